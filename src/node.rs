@@ -29,7 +29,7 @@ use crate::peer::{FrameKey, Message, frames};
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::hint::Hints;
 use crate::replica::witness::Witnesses;
-use crate::replica::{Replica, transfer};
+use crate::replica::{Replica, import, listing};
 use crate::requests::reply_cache::ReplyCache;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
 use crate::storage::Budget;
@@ -328,7 +328,17 @@ impl Node {
             response.extend_from_slice(self.roles.shared.watch.ask(now, &question).to_string().as_bytes());
             return true;
         }
-        transfer::keep(&self.replica, request, response) || transfer::answer(&self.replica, request, response)
+        import::keep(&self.replica, request, response) || self.answer_listing(request, response)
+    }
+
+    fn answer_listing(&self, request: &[u8], response: &mut Vec<u8>) -> bool {
+        let is_complete = |partition| {
+            let view = self.view.load();
+            partition < view.partitions()
+                && view.is_sure_owner(partition, view.me())
+                && self.is_complete(partition)
+        };
+        listing::answer(&self.replica, &is_complete, request, response)
     }
 
     /// Whether there is hardly any room left to remember requests in.

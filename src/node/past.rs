@@ -172,7 +172,7 @@ impl Node {
     }
 
     /// Whether this node has everything of a partition, or its last process had.
-    fn is_complete(&self, partition: u16) -> bool {
+    pub(super) fn is_complete(&self, partition: u16) -> bool {
         self.fence.serves(partition) && !self.fence.is_orphan(partition)
     }
 

@@ -3,6 +3,8 @@
 pub mod anti_entropy;
 pub mod claims;
 pub mod hint;
+pub mod import;
+pub mod listing;
 pub mod restore;
 pub mod transfer;
 pub mod witness;
@@ -13,7 +15,7 @@ use crate::peer::{Write, WriteOutcome};
 use crate::planted::Bugs;
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::siblings::Siblings;
-use crate::storage::{Change, Engine, Meta, Record, Usage, Written};
+use crate::storage::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
 use crate::time::Instant;
 use claims::{Claim, Claims};
 use hint::Hints;
@@ -225,6 +227,23 @@ impl Replica {
     /// Visits what is held in some leaves of a partition; see [`Engine::scan`].
     pub fn scan(&self, partition: u16, leaves: u32, visit: &mut dyn FnMut(&Key, &Meta)) {
         self.engine.scan(partition, leaves, visit);
+    }
+
+    /// Visits one page of a partition; see [`Engine::scan_page`].
+    pub fn scan_page(&self, partition: u16, scan: Scan, visit: Visitor<'_>) -> Option<Cursor> {
+        self.engine.scan_page(partition, scan, visit)
+    }
+
+    /// The size of a partition.
+    #[must_use]
+    pub fn size(&self, partition: u16) -> PartitionSize {
+        self.engine.size(partition)
+    }
+
+    /// The live bytes at which new keys are refused.
+    #[must_use]
+    pub fn capacity_bytes(&self) -> usize {
+        self.engine.capacity_bytes()
     }
 
     /// The partitions of which anything is held.

@@ -7,80 +7,17 @@
 
 use super::Replica;
 use crate::ids::RequestKey;
-use crate::peer::transfer::{self, Answer, Copied, Kept, Listed, Request};
+use crate::peer::transfer::{self, Copied, Listed, Request};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::digest::{Digest, LEAVES};
-use crate::storage::{Meta, Record};
 use std::collections::VecDeque;
 use violet_client::Key;
 
 /// Leaves asked for in one question, and records.
 const LEAVES_PER_QUESTION: usize = 1_024;
 const RECORDS_PER_QUESTION: usize = 512;
-/// Keys listed of one leaf at most: half a gigabyte of them in a partition, a hundred in a node.
-const LISTED_PER_LEAF_MAX: usize = 1_500;
 
 const _: () = assert!(LEAVES == transfer::DIGEST_LEAVES && LEAVES == u32::BITS as usize);
-
-/// Keeps records that a program brings back, unless something newer is here; `false` when the question is another one.
-pub fn keep(replica: &Replica, question: &[u8], out: &mut Vec<u8>) -> bool {
-    let kept = transfer::stored(question, |copied| {
-        let Copied { partition, key, mut version, value, is_set } = *copied;
-        // Whoever brings back what was wiped means to.
-        version.time = version.time.max(replica.wiped_at() + 1);
-        if replica.meta(partition, &key).is_some_and(|meta| version < meta.version) {
-            return out.push(Kept::Newer.code());
-        }
-        let write = Write { key, version, value, is_set, request: RequestKey(0) };
-        let has_room = replica.apply(partition, &write, false, false).0 != WriteOutcome::NoSpace;
-        out.push(if has_room { Kept::Stored } else { Kept::Refused }.code());
-    });
-    kept.is_some()
-}
-
-/// Answers another member's question; `false` when it is none.
-pub fn answer(replica: &Replica, question: &[u8], out: &mut Vec<u8>) -> bool {
-    let Some(question) = Request::decode(question) else { return false };
-    match question {
-        Request::Digests(partitions) => {
-            for partition in partitions {
-                transfer::push_digest(out, replica.digest(partition).leaves());
-            }
-        }
-        Request::Keys(leaves) => {
-            let mut answer = Answer::new(out);
-            for (partition, leaves) in leaves {
-                if answer.is_full() {
-                    break;
-                }
-                let mut listed = 0;
-                replica.scan(partition, leaves, &mut |key, meta| {
-                    listed += 1;
-                    if listed <= LISTED_PER_LEAF_MAX {
-                        let Meta { version, removed, contents, .. } = *meta;
-                        answer.list(&Listed { partition, key: *key, version, removed, contents });
-                    }
-                });
-                answer.cover();
-            }
-        }
-        Request::Records(keys) => {
-            let mut answer = Answer::new(out);
-            let mut bytes = Vec::new();
-            for (partition, key) in keys {
-                if answer.is_full() {
-                    break;
-                }
-                if let Some(record) = replica.read_record(partition, &key, &mut bytes) {
-                    let Record { version, value, is_set, .. } = record;
-                    answer.copy(&Copied { partition, key, version, value, is_set });
-                }
-                answer.cover();
-            }
-        }
-    }
-    true
-}
 
 /// What a pull needs next.
 #[derive(Debug)]

@@ -88,7 +88,37 @@ pub struct Usage {
     pub payload_bytes: usize,
     /// Bytes taken from the budget.
     pub held_bytes: usize,
+    /// Memory that records and their indexes occupy. Unlike `held_bytes` it falls when records are deleted.
+    pub live_bytes: usize,
 }
+
+/// The size of one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PartitionSize {
+    /// Values and tombstones.
+    pub records: usize,
+    /// Its share of [`Usage::live_bytes`].
+    pub live_bytes: usize,
+}
+
+/// Where a paged scan of a partition continues; the default is the start. Only the engine that issued a cursor can
+/// interpret it: any other value restarts the scan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cursor(pub u64);
+
+/// What [`Engine::scan_page`] visits.
+#[derive(Clone, Copy, Debug)]
+pub struct Scan {
+    /// Digest leaves, one bit each.
+    pub leaves: u32,
+    /// Where to continue.
+    pub cursor: Cursor,
+    /// Pass the value's bytes to the visitor, too.
+    pub with_values: bool,
+}
+
+/// Receives a key, its metadata and its value; returns whether the scan continues.
+pub type Visitor<'a> = &'a mut dyn FnMut(&Key, &Meta, &[u8]) -> bool;
 
 /// A store of records by key. A write is kept only if it is newer than what is there, and sets are merged,
 /// so writes may come in any order and more than once. Implementations are thread-safe and never block for long.
@@ -139,6 +169,20 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// partition, and of others that share its lock, wait meanwhile. So the time of a scan is bounded by
     /// the size of the partition only, visitors must be quick, and they must not call the engine.
     fn scan(&self, partition: u16, leaves: u32, visit: &mut dyn FnMut(&Key, &Meta));
+
+    /// Visits a bounded part of a partition and returns where to continue, or `None` at the end. A scan that runs to the
+    /// end visits every record that existed throughout at least once: it restarts if the index was rehashed in between.
+    /// The visitor must not call the engine.
+    fn scan_page(&self, partition: u16, scan: Scan, visit: Visitor<'_>) -> Option<Cursor>;
+
+    /// The size of a partition.
+    fn size(&self, partition: u16) -> PartitionSize;
+
+    /// The [`Usage::live_bytes`] at which new keys are refused.
+    fn capacity_bytes(&self) -> usize;
+
+    /// The version time of the newest tombstone that was garbage-collected; 0 if none was.
+    fn purged_until(&self) -> u64;
 
     /// Forgets a partition's records without a trace, and what was agreed on it. It is empty at once;
     /// its memory is free when the call returns.

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// End of a chain.
 pub(super) const NIL: u32 = u32::MAX;
 /// Part of a shard's memory that new keys may not take: overwrites and removals must find room.
-const RESERVE_SHARE: usize = 64;
-const BLOCK_BYTES: usize = 128;
+pub(super) const RESERVE_SHARE: usize = 64;
+pub(super) const BLOCK_BYTES: usize = 128;
 const LINK_BYTES: usize = 4;
 const HEADER_BYTES: usize = 28;
 const CHUNK_BLOCKS: usize = CHUNK_BYTES / BLOCK_BYTES;

@@ -16,9 +16,9 @@ mod promises;
 mod shard;
 mod tombstone_index;
 
-use super::chunks::Chunks;
+use super::chunks::{CHUNK_BYTES, Chunks};
 use super::digest::Digest;
-use super::{Change, Engine, Meta, Record, Usage, Written};
+use super::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
 use crate::ids::{RequestKey, Version};
 use crate::log::Log;
 use ahash::RandomState;
@@ -140,6 +140,25 @@ impl Engine for Ram {
         shard.lock().scan(slot, leaves, visit);
     }
 
+    fn scan_page(&self, partition: u16, scan: Scan, visit: Visitor<'_>) -> Option<Cursor> {
+        let (shard, slot) = self.place(partition);
+        shard.lock().scan_page(slot, scan, visit)
+    }
+
+    fn size(&self, partition: u16) -> PartitionSize {
+        let (shard, slot) = self.place(partition);
+        shard.lock().size(slot)
+    }
+
+    fn capacity_bytes(&self) -> usize {
+        let bytes = self.chunks.count_max() * CHUNK_BYTES;
+        bytes - bytes / blocks::RESERVE_SHARE
+    }
+
+    fn purged_until(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.lock().purged_until()).max().unwrap_or(0)
+    }
+
     fn forget_partition(&self, partition: u16) {
         let (shard, slot) = self.place(partition);
         shard.lock().forget(slot, partition);
@@ -179,6 +198,7 @@ impl Engine for Ram {
                 tombstones: sum.tombstones + one.tombstones,
                 payload_bytes: sum.payload_bytes + one.payload_bytes,
                 held_bytes: sum.held_bytes + one.held_bytes,
+                live_bytes: sum.live_bytes + one.live_bytes,
             }
         })
     }

@@ -4,8 +4,9 @@
 //! nothing then. The digest is there only beside records, and the index of tombstones only beside tombstones. A slot is
 //! one line of the processor's cache, which a lookup needs anyway; a write needs one more, of the digest.
 
-use super::blocks::{Blocks, Header};
+use super::blocks::{BLOCK_BYTES, Blocks, Header};
 use super::tombstone_index::{Entry, TombstoneIndex};
+use crate::storage::PartitionSize;
 use crate::storage::digest::Digest;
 use ahash::RandomState;
 use hashbrown::HashTable;
@@ -29,6 +30,10 @@ pub(super) struct Partition {
     digest: Option<Box<Digest>>,
     /// There if and only if there are tombstones.
     tombstones: Option<Box<TombstoneIndex>>,
+    /// Blocks that its records occupy.
+    blocks: u32,
+    /// Changes whenever records may have moved to other buckets of the index.
+    rehashes: u32,
 }
 
 impl Partition {
@@ -50,9 +55,27 @@ impl Partition {
         self.index.iter().copied()
     }
 
+    /// The index from this bucket on: each bucket's number and the first block of its record, if it has one.
+    pub(super) fn buckets_from(&self, first: usize) -> impl Iterator<Item = (usize, Option<u32>)> {
+        (first..self.index.num_buckets()).map(|bucket| (bucket, self.index.get_bucket(bucket).copied()))
+    }
+
+    /// Bucket numbers stay valid while this does not change.
+    pub(super) fn rehashes(&self) -> u32 {
+        self.rehashes
+    }
+
+    pub(super) fn size(&self) -> PartitionSize {
+        PartitionSize {
+            records: self.index.len(),
+            live_bytes: self.blocks as usize * BLOCK_BYTES + self.held_bytes(),
+        }
+    }
+
     /// Takes note of a record that was written at `head`, where no record was.
     pub(super) fn insert(&mut self, hash: u64, head: u32, blocks: &Blocks, hasher: &RandomState) {
         let hash_of = |block: &u32| hasher.hash_one(blocks.key_bytes(*block));
+        self.rehashes = self.rehashes.wrapping_add(u32::from(self.index.len() == self.index.capacity()));
         self.index.insert_unique(hash, head, hash_of);
         self.count_in(head, &blocks.key(head), &blocks.header(head));
     }
@@ -72,6 +95,7 @@ impl Partition {
 
     fn count_in(&mut self, head: u32, key: &Key, new: &Header) {
         self.digest.get_or_insert_default().add(key, &new.meta());
+        self.blocks += new.blocks() as u32;
         if new.removed {
             let entry = Entry { time: new.version.time, block: head };
             self.tombstones.get_or_insert_default().add(entry);
@@ -80,6 +104,7 @@ impl Partition {
 
     fn count_out(&mut self, key: &Key, old: &Header) {
         self.digest.as_mut().expect("a digest is there beside records").subtract(key, &old.meta());
+        self.blocks -= old.blocks() as u32;
         if old.removed {
             self.tombstones.as_mut().expect("the index is there beside tombstones").count_out();
         }
@@ -87,7 +112,7 @@ impl Partition {
 
     /// Empties the partition and returns the first blocks of what was in it.
     pub(super) fn take(&mut self) -> HashTable<u32> {
-        std::mem::take(self).index
+        std::mem::replace(self, Self { rehashes: self.rehashes, ..Self::default() }).index
     }
 
     /// All owners hold what was written up to this time.
@@ -121,6 +146,7 @@ impl Partition {
             self.index = HashTable::new();
             self.digest = None;
         } else if SPARSE * self.index.len() < self.index.num_buckets() {
+            self.rehashes = self.rehashes.wrapping_add(1);
             self.index.shrink_to(SPARSE_AFTER * self.index.len(), hash_of);
         }
         if self.tombstones.as_ref().is_some_and(|tombstones| tombstones.len() == 0) {

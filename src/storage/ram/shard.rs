@@ -1,14 +1,16 @@
 //! What is under one lock: the blocks of some partitions, their slots, and what all this costs.
 
-use super::blocks::{Blocks, Header, NIL, blocks_of};
+mod scan;
+
+use super::blocks::{BLOCK_BYTES, Blocks, Header, NIL, blocks_of};
 use super::partition::Partition;
 use super::promises::Promises;
 use crate::ids::{RequestKey, Version};
 use crate::log::{Entry, Log};
 use crate::storage::chunks::Chunks;
-use crate::storage::digest::{ALL_LEAVES, Digest, leaf_of};
+use crate::storage::digest::Digest;
 use crate::storage::siblings::{self, Joined, Siblings};
-use crate::storage::{Budget, Change, Existing, Meta, Record, Usage, Written};
+use crate::storage::{Budget, Change, Existing, Meta, PartitionSize, Record, Usage, Written};
 use ahash::RandomState;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -48,6 +50,10 @@ pub(super) struct Shard {
     has_held_sets: bool,
     /// Sets that were forgotten without something newer in their place, at least.
     losses: u64,
+    /// Distinguishes this shard's cursors from those of its predecessors and of other processes.
+    cursor_salt: u32,
+    /// The version time of the newest tombstone that was garbage-collected.
+    purged_until: u64,
     usage: Usage,
 }
 
@@ -60,6 +66,8 @@ impl Drop for Shard {
 impl Shard {
     pub(super) fn new(hasher: RandomState, budget: Arc<Budget>, log: Option<Arc<Log>>) -> Self {
         Self {
+            cursor_salt: hasher.hash_one(0_u32) as u32,
+            purged_until: 0,
             hasher,
             budget,
             log,
@@ -81,6 +89,8 @@ impl Shard {
         let losses = self.losses + u64::from(self.has_held_sets);
         let mut successor = Self::new(self.hasher.clone(), Arc::clone(&self.budget), self.log.clone());
         successor.losses = losses;
+        successor.cursor_salt = self.hasher.hash_one(self.cursor_salt) as u32;
+        successor.purged_until = self.purged_until;
         successor
     }
 
@@ -276,14 +286,12 @@ impl Shard {
         self.partitions.get(slot).map_or_else(Digest::default, Partition::digest)
     }
 
-    /// Visits the records of some leaves.
-    pub(super) fn scan(&self, slot: usize, leaves: u32, visit: &mut dyn FnMut(&Key, &Meta)) {
-        for head in self.partitions.get(slot).into_iter().flat_map(Partition::heads) {
-            let key = self.blocks.key(head);
-            if leaves == ALL_LEAVES || leaves >> leaf_of(&key) & 1 == 1 {
-                visit(&key, &self.blocks.header(head).meta());
-            }
-        }
+    pub(super) fn size(&self, slot: usize) -> PartitionSize {
+        self.partitions.get(slot).map_or_else(PartitionSize::default, Partition::size)
+    }
+
+    pub(super) fn purged_until(&self) -> u64 {
+        self.purged_until
     }
 
     /// Slots with records.
@@ -362,6 +370,7 @@ impl Shard {
             closed
         });
         for head in freed {
+            self.purged_until = self.purged_until.max(self.blocks.header(head).version.time);
             self.log_gone(&self.blocks.key(head));
             self.release(head);
         }
@@ -401,7 +410,11 @@ impl Shard {
 
     /// How much is held.
     pub(super) fn usage(&self) -> Usage {
-        Usage { held_bytes: self.blocks.held_bytes() + self.charged_bytes, ..self.usage }
+        Usage {
+            held_bytes: self.blocks.held_bytes() + self.charged_bytes,
+            live_bytes: self.usage.live_bytes + self.charged_bytes,
+            ..self.usage
+        }
     }
 
     fn find(&self, slot: usize, hash: u64, key: &Key) -> Option<u32> {
@@ -449,10 +462,12 @@ impl Shard {
     fn account(&mut self, old: Option<&Header>, new: Option<&Header>) {
         if let Some(old) = old {
             self.usage.payload_bytes -= old.payload_bytes();
+            self.usage.live_bytes -= old.blocks() * BLOCK_BYTES;
             *self.kind_count(old.removed) -= 1;
         }
         if let Some(new) = new {
             self.usage.payload_bytes += new.payload_bytes();
+            self.usage.live_bytes += new.blocks() * BLOCK_BYTES;
             *self.kind_count(new.removed) += 1;
         }
     }

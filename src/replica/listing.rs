@@ -1,0 +1,129 @@
+//! The source side of a partition transfer: answers bulk requests for digests, keys and records.
+//!
+//! Invariant: a response never reports a range as finished unless it listed all of it.
+
+use super::Replica;
+use crate::peer::bulk::FRAME_BYTES_MAX;
+use crate::peer::transfer::{self, Answer, Copied, Listed, Request};
+use crate::storage::{Cursor, Meta, Record, Scan};
+use violet_client::members::paging::{Page, PageRequest, SUMMARIES_MAX, Summary};
+use violet_client::{Key, Value};
+
+/// Engine scans per response. It bounds the time spent on a request that matches few keys.
+const SCANS_PER_PAGE: usize = 256;
+
+/// Answers a request. Returns `false` if it is invalid or cannot be answered in full.
+pub fn answer(
+    replica: &Replica,
+    is_complete: &dyn Fn(u16) -> bool,
+    request: &[u8],
+    out: &mut Vec<u8>,
+) -> bool {
+    if let Some(partitions) = Summary::requested(request) {
+        for partition in partitions {
+            let was_complete = is_complete(partition);
+            let (leaves, records) =
+                (*replica.digest(partition).leaves(), replica.size(partition).records as u32);
+            Summary { is_complete: was_complete && is_complete(partition), records, leaves }.encode(out);
+        }
+        return true;
+    }
+    if let Some(request) = PageRequest::decode(request) {
+        page(replica, is_complete, &request, out);
+        return true;
+    }
+    match Request::decode(request) {
+        Some(Request::Digests(partitions)) if partitions.len() <= SUMMARIES_MAX => {
+            partitions
+                .into_iter()
+                .for_each(|partition| transfer::push_digest(out, replica.digest(partition).leaves()));
+            true
+        }
+        Some(Request::Keys(ranges)) => unpaged_keys(replica, &ranges, out),
+        Some(Request::Records(keys)) => {
+            records(replica, &keys, out);
+            true
+        }
+        Some(Request::Digests(_)) | None => false,
+    }
+}
+
+fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequest, out: &mut Vec<u8>) {
+    let (mut answer, mut cursor, with_values) =
+        (Answer::new(out), Cursor(request.cursor), request.with_values);
+    let (mut ranges, mut all_complete) = (&request.ranges[..], true);
+    let mut entries_left = usize::MAX;
+    for _ in 0..SCANS_PER_PAGE {
+        let Some(&(partition, leaves)) = ranges.first().filter(|_| 0 < entries_left && !answer.is_full())
+        else {
+            break;
+        };
+        all_complete &= is_complete(partition);
+        let next =
+            replica.scan_page(partition, Scan { leaves, cursor, with_values }, &mut |key, meta, bytes| {
+                if with_values {
+                    let value = (!meta.removed).then_some(Value { bytes, version: meta.client_version });
+                    answer.copy(&Copied {
+                        partition,
+                        key: *key,
+                        version: meta.version,
+                        value,
+                        is_set: meta.is_set(),
+                    });
+                } else {
+                    answer.list(&listed(partition, key, meta));
+                }
+                entries_left -= 1;
+                0 < entries_left && !answer.is_full()
+            });
+        all_complete &= is_complete(partition);
+        cursor = next.unwrap_or_default();
+        if next.is_none() {
+            answer.cover();
+            ranges = &ranges[1..];
+        }
+    }
+    Page::finish(out, cursor.0, all_complete);
+}
+
+/// Serves a reader that cannot page. It takes whatever it gets of a leaf for the whole leaf, so a leaf that does not fit
+/// into one response fails the request.
+fn unpaged_keys(replica: &Replica, ranges: &[(u16, u32)], out: &mut Vec<u8>) -> bool {
+    /// A listed key with its partition, version, kind and hash of siblings.
+    const ENTRY_BYTES_MAX: usize = 28 + violet_client::wire::KEY_BYTES_MAX;
+    let (mut answer, mut entries_left) = (Answer::new(out), FRAME_BYTES_MAX / ENTRY_BYTES_MAX - 1);
+    for (finished, &(partition, leaves)) in ranges.iter().enumerate() {
+        let mut entries = Vec::new();
+        replica.scan(partition, leaves, &mut |key, meta| {
+            if entries.len() <= entries_left {
+                entries.push(listed(partition, key, meta));
+            }
+        });
+        if entries_left < entries.len() {
+            return 0 < finished;
+        }
+        entries_left -= entries.len();
+        entries.iter().for_each(|entry| answer.list(entry));
+        answer.cover();
+    }
+    true
+}
+
+fn records(replica: &Replica, keys: &[(u16, Key)], out: &mut Vec<u8>) {
+    let (mut answer, mut bytes) = (Answer::new(out), Vec::new());
+    for &(partition, key) in keys {
+        if answer.is_full() {
+            break;
+        }
+        if let Some(Record { version, value, is_set, .. }) = replica.read_record(partition, &key, &mut bytes)
+        {
+            answer.copy(&Copied { partition, key, version, value, is_set });
+        }
+        answer.cover();
+    }
+}
+
+fn listed(partition: u16, key: &Key, meta: &Meta) -> Listed {
+    let Meta { version, removed, contents, .. } = *meta;
+    Listed { partition, key: *key, version, removed, contents }
+}
