@@ -389,7 +389,7 @@ settings! {
     protocol "protocol": Protocol, "layout", "auto", ANY,
         "Which generations of the course protocol the port takes.";
     replicas "replicas": usize, "members", "3", range(1, 7),
-        "Members that hold each key. The same on all members.";
+        "Copies of each key. On every member either the count that the cluster was founded with, or its current one.";
     partitions_log2 "partitions-log2": u8, "log2", "11", range(6, 14),
         "The ring has 2^this partitions (11 balances 3 replicas over up to 100 members). The same on all members.";
     write_rule "write-rule": WriteRule, "rule", "all-live", ANY,
@@ -416,6 +416,8 @@ settings! {
         "A read whose replica has not answered for this long beyond the round trip (or longer, while all replicas are slow) is sent to a second one.";
     fence_after_ms "fence-after-ms": u64, "ms", "300", range(50, 60_000),
         "A gap in this process's time (suspended, starved) longer than this: serve nothing until caught up.";
+    max_clock_offset_ms "max-clock-offset-ms": u64, "ms", "30000", range(1_000, 86_400_000),
+        "A clock that differs from the median of all member clocks by more than this is reported and not used for versions.";
     stale_after_ms "stale-after-ms": u64, "ms", "2000", range(100, 60_000),
         "Frames between members that were on their way for longer are refused.";
     patience_ms "patience-ms": u64, "ms", "2000", range(50, 60_000),

@@ -8,6 +8,9 @@ mod awaiting;
 mod chronicle;
 mod door;
 mod layouts;
+mod replica_count;
+mod timekeeping;
+mod warnings;
 
 use crate::cluster::ejection;
 use crate::cluster::fence::Pursuit;
@@ -18,7 +21,6 @@ use crate::cluster::membership::kin::Acquaintance;
 use crate::cluster::strangers::Strangers;
 use crate::cluster::{FrameLane, Member, MemberState, Peer, Turn};
 use crate::config::Config;
-use crate::events::Level;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::node::{Boot, Node};
@@ -32,11 +34,14 @@ use layouts::{site_numbers, view_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use timekeeping::Timekeeping;
+use warnings::Warnings;
 
 /// How often the controller beats, asks and delivers.
 const TICK_EVERY: Duration = Duration::from_millis(50);
-/// Hints sent to one member per tick, and how long one waits for its acknowledgement.
-const HINTS_PER_TICK: usize = 64;
+/// How often the persisted cluster state is brought up to date.
+const PERSIST_EVERY: Duration = Duration::from_millis(250);
+/// How long a hint waits for its acknowledgement.
 const HINT_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// How often members are asked for their status while the layout is not settled.
 const ASK_STATUS_EVERY: Duration = Duration::from_millis(500);
@@ -68,6 +73,7 @@ pub struct Control {
     cut_off_until: (Instant, u64),
     /// The last gap after which it has learned the layouts anew.
     learned_after: u64,
+    /// The replica count of layouts that name none: the founding count.
     replicas: usize,
     partitions_log2: u8,
     stale_after: Duration,
@@ -83,7 +89,10 @@ pub struct Control {
     asked_status_at: Instant,
     probed_at: Instant,
     farewell_until: Option<Instant>,
+    persisted_at: Instant,
     chronicle: Chronicle,
+    timekeeping: Timekeeping,
+    warnings: Warnings,
 }
 
 /// A node's two planes.
@@ -162,7 +171,10 @@ impl Control {
             asked_status_at: Instant::ZERO,
             probed_at: Instant::ZERO,
             farewell_until: None,
+            persisted_at: Instant::ZERO,
             chronicle: Chronicle::default(),
+            timekeeping: Timekeeping::default(),
+            warnings: Warnings::default(),
         };
         control.node.link().say(control.member_status(boot.now, false));
         Planes { node, control }
@@ -237,12 +249,18 @@ impl Control {
         self.note_isolation(now, outbox);
         self.follow_awaited(now, outbox);
         self.catch_up(now, outbox);
+        self.check_directory(outbox);
+        self.keep_time(now);
         self.give_way(now, outbox);
         let verdict = self.repair(now, outbox);
         self.note_who_shares();
         self.tell_member_status(now, verdict, outbox);
         self.deliver_hints(now, outbox);
         self.tell_news(now, outbox);
+        self.log_warnings(now, outbox);
+        if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
+            self.note_cluster(now);
+        }
     }
 
     /// Takes the outcome of [`Outbox::ask_bulk`]: the response, or `None` when there is none (no member
@@ -325,11 +343,13 @@ impl Control {
         let mut turn =
             Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox: &mut *outbox };
         let verdict = node.anti_entropy().tick(&mut turn);
+        node.send_reports(&mut turn);
         let is_kept_out = !self.node.fence().has_joined() && self.is_kept_out(now);
         self.node.fence().note_refused(is_kept_out);
         let others_await = self.others_await(now);
         self.node.fence().note_waiting(others_await || !self.awaited.members.is_empty());
-        if verdict.counting && self.node.fence().is_active() && !is_kept_out && !others_await {
+        let is_caught_up = self.node.fence().is_active() && !self.node.fence().is_dubious();
+        if verdict.counting && is_caught_up && !is_kept_out && !others_await {
             let is_news = !self.node.fence().has_joined();
             self.node.fence().join();
             self.membership.give_name();
@@ -348,7 +368,10 @@ impl Control {
             self.layouts.settle(now);
             self.publish(now, outbox);
         }
-        let is_done = self.node.is_leaving() && verdict.everyone_full && self.node.is_empty();
+        let is_done = self.node.is_leaving()
+            && verdict.everyone_full
+            && self.node.is_empty()
+            && self.node.commit_leave();
         // Once it has said farewell it hears no gossip any more: there is no way back.
         if is_done || self.farewell_until.is_some() {
             let until = *self.farewell_until.get_or_insert(now + FAREWELL);
@@ -452,14 +475,6 @@ impl Control {
         match self.node.fence().pursue(now, living, &self.awaited.members) {
             Pursuit::Idle => {}
             Pursuit::CaughtUp(after) => {
-                self.node.fence().end_doubt();
-                let outlived = self.node.take_outlived();
-                if 0 < outlived {
-                    let text = format!(
-                        "data: the others went on for so long without this node that it takes {outlived} partitions anew from them"
-                    );
-                    outbox.say(Level::Warn, "data", text);
-                }
                 outbox.count_many(Metric::FenceMillis, after.as_millis() as u64);
                 // The members that answered have told their layouts, too: nothing is begun by old ones.
                 self.follow_members(now, outbox);
@@ -486,7 +501,12 @@ impl Control {
                 continue;
             }
             let again_after = HINT_AGAIN_AFTER + view.member(index).peer.round_trip();
-            let due = self.node.replica().hints.take_due(owner, now, again_after, HINTS_PER_TICK);
+            let due = self.node.replica().hints.take_due(
+                owner,
+                now,
+                again_after,
+                self.node.replica().limits().hints_per_tick,
+            );
             for (key, hint) in due {
                 let message = Message::Hint { write: hint.write(key) };
                 self.node.link().send(now, &view, index, &message, outbox);

@@ -1,8 +1,6 @@
 //! Names of members, versions and requests.
 
-use crate::time::{Duration, Instant};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 pub use violet_client::members::{Generation, MemberId, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -69,78 +67,6 @@ pub struct OwnAddress(pub u8);
 impl OwnAddress {
     /// The largest number: it shares a byte with two flags.
     pub const MAX: u8 = u8::MAX >> 2;
-}
-
-/// Assigns versions: later than every clock and every version seen, never the same twice.
-#[derive(Debug)]
-pub struct HybridClock {
-    last: AtomicU64,
-    /// By how much another member's clock is ahead of this node's at least, in nanoseconds.
-    behind: AtomicU64,
-    writer: u64,
-    /// Planted: the name under which versions are counted on, whatever the time is.
-    #[cfg(test)]
-    reused: std::sync::OnceLock<u64>,
-}
-
-impl HybridClock {
-    /// The clock of a process that just started; `writer` is new at every start.
-    #[must_use]
-    pub fn new(writer: u64) -> Self {
-        Self {
-            last: AtomicU64::new(0),
-            behind: AtomicU64::new(0),
-            writer,
-            #[cfg(test)]
-            reused: std::sync::OnceLock::new(),
-        }
-    }
-
-    /// Planted: starts from the same moment, under the same name, at every start.
-    #[cfg(test)]
-    pub(crate) fn reuse(&self, from: u64, writer: u64) {
-        self.last.store(from, Ordering::Relaxed);
-        self.reused.get_or_init(|| writer);
-    }
-
-    /// The next version.
-    pub fn next(&self, now: Instant) -> Version {
-        #[cfg(test)]
-        if let Some(writer) = self.reused.get() {
-            return Version { time: self.last.fetch_add(1, Ordering::Relaxed) + 1, writer: *writer };
-        }
-        let now = self.latest(now).as_nanos();
-        let step = |last: u64| Some((last + 1).max(now));
-        let before = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, step);
-        let before = before.expect("every step has a result");
-        Version { time: (before + 1).max(now), writer: self.writer }
-    }
-
-    /// The time by the clock that is most ahead of those that were heard, and of this node's own.
-    #[must_use]
-    pub fn latest(&self, now: Instant) -> Instant {
-        now + Duration::from_nanos(self.behind.load(Ordering::Relaxed))
-    }
-
-    /// Another member's clock showed `theirs` when this node's showed `ours`. A stand-in does not know what the owners
-    /// of a key have written; when they come back its own writes must have later versions than theirs.
-    pub fn follow(&self, theirs: Instant, ours: Instant) {
-        let ahead = theirs.since(ours).as_nanos() as u64;
-        if self.behind.load(Ordering::Relaxed) < ahead {
-            self.behind.fetch_max(ahead, Ordering::Relaxed);
-        }
-    }
-
-    /// The latest time of a version that was assigned here or seen.
-    #[must_use]
-    pub fn last(&self) -> u64 {
-        self.last.load(Ordering::Relaxed)
-    }
-
-    /// Takes note of a time that another process assigned.
-    pub fn observe(&self, time: u64) {
-        self.last.fetch_max(time, Ordering::Relaxed);
-    }
 }
 
 /// What makes two datagrams the same request: the client's id *and* all other bytes. Real clients reuse

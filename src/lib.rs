@@ -4,11 +4,13 @@
 extern crate violet_manners;
 
 pub mod admin;
+pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod control;
 pub mod events;
 pub mod ids;
+pub mod limits;
 pub mod local_cluster;
 pub mod log;
 pub mod metrics;

@@ -4,21 +4,27 @@
 //! frames of members and passes each message to its handler; everything else is a client's. It never
 //! blocks, reads no clock and sends nothing itself. Many threads call it at once.
 
+pub mod capacity;
+mod catch_up;
 pub mod disk;
 mod frames;
 mod gaps;
+pub mod health;
+pub mod operations;
+mod outdated;
 pub mod past;
 pub mod state;
 mod statistics;
 mod sweep;
 
-use crate::cluster::REPLICAS_MAX;
+use crate::clock::HybridClock;
 use crate::cluster::fence::Fence;
+use crate::cluster::layout::Layout;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Peer, Turn};
 use crate::config::Config;
 use crate::events::Recent;
-use crate::ids::{Generation, HybridClock, MemberId, Site};
+use crate::ids::{Generation, MemberId, Site};
 use crate::log::Log;
 use crate::metrics::{Metric, Metrics};
 use crate::outbox::{Datagram, Outbox};
@@ -37,6 +43,9 @@ use crate::storage::chunks::Chunks;
 use crate::storage::ram::Ram;
 use crate::time::{Duration, Instant};
 use arc_swap::ArcSwap;
+use health::Reports;
+use operations::{Leave, Refusal};
+use outdated::DirectoryCheck;
 use parking_lot::Mutex;
 use past::Past;
 use std::collections::BTreeMap;
@@ -44,6 +53,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Status;
+use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS};
 
 /// What a process takes beside values, hints and records: code, stacks, tables, receive batches.
 /// Measured; see "The budget" in storage/README.md.
@@ -117,22 +127,30 @@ pub struct Node {
     stale_after: Duration,
     hint_keep: Duration,
     ticked_at: AtomicU64,
-    /// When the last process of this node was there, if it kept its data; 0 = nothing is known of the time before this one. A
-    /// member that this process has not heard may have gone at any time since.
-    known_since: AtomicU64,
     swept_at: AtomicU64,
     /// How long a datagram waited for its turn lately, at most, and when that was.
     lateness: AtomicU64,
     late_at: AtomicU64,
-    /// It is on its way out.
-    leaving: AtomicBool,
-    /// Removals up to this time were forgotten.
+    /// A leaf lock.
+    leave: Mutex<Leave>,
+    /// Tombstones before this cluster time are eligible for GC now, and the largest value that this has had.
+    horizon: AtomicU64,
     swept_until: AtomicU64,
-    /// Partitions that were dropped because others have outlived this node.
-    outlived: AtomicU64,
+    /// The horizon does not advance before this local time.
+    horizon_held_until: AtomicU64,
+    /// The newest tombstone that other members or earlier processes have collected.
+    purged_elsewhere: AtomicU64,
+    /// Locked before `past`.
+    directory_check: Mutex<DirectoryCheck>,
+    /// Only leaf locks are taken while it is held.
+    reports: Mutex<Reports>,
+    /// Keeps the partition table of the last capacity check cached. A leaf lock.
+    last_plan: Mutex<Option<Layout>>,
+    /// The other members could take over this node's data.
+    failover_fits: AtomicBool,
     /// After which gap it last had all its data ([`Fence::round`]); 0 = it never had.
     filled_in: AtomicU64,
-    /// Written down for the next process. A leaf lock, but for the log's.
+    /// Written down for the next process. Locked before the engine and the log.
     past: Mutex<Past>,
     /// [`Node::replicas_change`].
     replicas: AtomicU64,
@@ -179,13 +197,20 @@ impl Node {
         let hint_keep = Duration::from_secs(config.hint_keep_s);
         let await_for = if replica.keeps_data() { config.await_members_s } else { 0 };
         let patience = (stale_after, Duration::from_secs(await_for));
-        let anti_entropy = AntiEntropy::new(Arc::clone(&replica), Arc::clone(&fence), link.clone(), patience);
+        let clock = Arc::new(HybridClock::new(boot.seed, Duration::from_millis(config.max_clock_offset_ms)));
+        let anti_entropy = AntiEntropy::new(
+            Arc::clone(&replica),
+            Arc::clone(&fence),
+            link.clone(),
+            Arc::clone(&clock),
+            patience,
+        );
         anti_entropy.adopt(&view, &view);
         let roles = Roles::new(Parts {
             settings: Settings::new(config),
             pid: boot.pid,
             link: link.clone(),
-            clock: HybridClock::new(boot.seed),
+            clock,
             replica: Arc::clone(&replica),
             fence: Arc::clone(&fence),
             reply_cache: ReplyCache::new(window, share(config.reply_cache_mib, 8), Arc::clone(&budget)),
@@ -208,13 +233,18 @@ impl Node {
             stale_after,
             hint_keep,
             ticked_at: AtomicU64::new(0),
-            known_since: AtomicU64::new(0),
             swept_at: AtomicU64::new(boot.now.as_nanos()),
             lateness: AtomicU64::new(0),
             late_at: AtomicU64::new(0),
-            leaving: AtomicBool::new(false),
+            leave: Mutex::default(),
+            horizon: AtomicU64::new(0),
             swept_until: AtomicU64::new(0),
-            outlived: AtomicU64::new(0),
+            horizon_held_until: AtomicU64::new(0),
+            purged_elsewhere: AtomicU64::new(0),
+            directory_check: Mutex::default(),
+            reports: Mutex::default(),
+            last_plan: Mutex::default(),
+            failover_fits: AtomicBool::new(true),
             filled_in: AtomicU64::new(0),
             past: Mutex::default(),
             replicas: AtomicU64::new(0),
@@ -248,10 +278,18 @@ impl Node {
             Some((client, NodeRequest::Stats)) => {
                 self.roles.shared.answer_text(&mut turn, &client, &self.stats_json());
             }
-            Some((client, NodeRequest::Leave)) => {
-                let status = if self.begin_leaving() { Status::Success } else { Status::InternalFailure };
-                self.roles.shared.answer_status(&mut turn, &client, status);
-            }
+            Some((client, NodeRequest::Leave)) => match self.begin_leaving() {
+                Ok(()) => self.roles.shared.answer_status(&mut turn, &client, Status::Success),
+                Err(refusal @ Refusal::NoCapacity(_)) => {
+                    self.roles.shared.answer_with_text(
+                        &mut turn,
+                        &client,
+                        Status::OutOfSpace,
+                        &refusal.to_string(),
+                    );
+                }
+                Err(_) => self.roles.shared.answer_status(&mut turn, &client, Status::InternalFailure),
+            },
             None => {}
         }
     }
@@ -276,32 +314,6 @@ impl Node {
         }
     }
 
-    /// How many replicas the cluster has changed to, in the low byte, and the so many-th change that was; 0 = it has what the
-    /// settings say. Members tell each other, and the last change counts.
-    #[must_use]
-    pub fn replicas_change(&self) -> u64 {
-        self.replicas.load(Ordering::Relaxed)
-    }
-
-    /// Another member, or the last process of this one, knows of this change.
-    pub(crate) fn hear_replicas(&self, change: u64) {
-        if (1..=REPLICAS_MAX as u64).contains(&(change & 0xff))
-            && !self.replica.planted().replicas_are_not_told
-        {
-            self.replicas.fetch_max(change, Ordering::Relaxed);
-        }
-    }
-
-    /// From now on so many members of the whole cluster hold each key; `false` when so many are not possible.
-    pub fn change_replicas(&self, replicas: u8) -> bool {
-        let is_possible = (1..=REPLICAS_MAX).contains(&usize::from(replicas));
-        if is_possible {
-            let next = |before: u64| ((before >> 8) + 1) << 8 | u64::from(replicas);
-            self.replicas.update(Ordering::Relaxed, Ordering::Relaxed, next);
-        }
-        is_possible
-    }
-
     /// Whether bulk requests are taken from there: from other members, and from programs that have the cluster's key.
     #[must_use]
     pub fn may_ask(&self, id: MemberId) -> bool {
@@ -319,8 +331,16 @@ impl Node {
             response.extend_from_slice(&latest.to_le_bytes());
             return true;
         }
-        if let [REPLICAS, replicas] = *request {
-            return self.change_replicas(replicas);
+        let operation = match *request {
+            // Its callers take any response for success.
+            [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),
+            [CHANGE_REPLICAS, replicas] => Some(self.change_replicas(replicas)),
+            [CANCEL_LEAVE] => Some(self.cancel_leave()),
+            _ => None,
+        };
+        if let Some(result) = operation {
+            response.extend(result.err().map_or_else(Vec::new, |refusal| refusal.to_string().into_bytes()));
+            return true;
         }
         if let Some(question) = request.strip_prefix(&[WATCH]) {
             let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
@@ -332,13 +352,9 @@ impl Node {
     }
 
     fn answer_listing(&self, request: &[u8], response: &mut Vec<u8>) -> bool {
-        let is_complete = |partition| {
-            let view = self.view.load();
-            partition < view.partitions()
-                && view.is_sure_owner(partition, view.me())
-                && self.is_complete(partition)
-        };
-        listing::answer(&self.replica, &is_complete, request, response)
+        // Unchecked data must not reach other members or a dump.
+        !self.fence.is_dubious()
+            && listing::answer(&self.replica, &|partition| self.is_complete(partition), request, response)
     }
 
     /// Whether there is hardly any room left to remember requests in.
@@ -357,29 +373,6 @@ impl Node {
     pub fn is_there(&self, view: &ClusterView, member: u16) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         view.is_there(member, now, self.suspect_after(now))
-    }
-
-    /// Starts a planned leave: the controller hands everything over and then asks for the end of this
-    /// process. `false` when no member is left to take it.
-    pub fn begin_leaving(&self) -> bool {
-        let view = self.view.load();
-        let stays =
-            |index: u16| self.is_there(&view, index) && !view.member(index).peer.member_status().leaving;
-        let is_other = |index: &u16| *index != view.me() && stays(*index);
-        let can_leave = (0..view.members().len() as u16).any(|index| is_other(&index));
-        self.leaving.fetch_or(can_leave, Ordering::Relaxed);
-        can_leave
-    }
-
-    /// Takes a leave back: no member is left to take anything.
-    pub(crate) fn stay(&self) {
-        self.leaving.store(false, Ordering::Relaxed);
-    }
-
-    /// Whether this node is on its way out.
-    #[must_use]
-    pub fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
     }
 
     /// The layouts that others have told of since the last call.
@@ -463,6 +456,10 @@ impl Node {
 
     pub(crate) fn link(&self) -> &Link {
         &self.link
+    }
+
+    pub(crate) fn clock(&self) -> &HybridClock {
+        &self.roles.shared.clock
     }
 
     pub(crate) fn fence(&self) -> &Fence {

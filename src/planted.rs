@@ -128,4 +128,14 @@ pub struct Bugs {
     pub old_frames_are_forgotten: bool,
     /// Marks of removals go by their age alone.
     pub tombstones_without_agreement: bool,
+    /// A listing ends with its first page.
+    pub listings_are_truncated: bool,
+    /// A copy counts as complete although records were refused for lack of memory.
+    pub refused_records_are_ignored: bool,
+    /// A leave or a higher replica count is accepted without a capacity check.
+    pub capacity_is_not_checked: bool,
+    /// Cluster time follows any member clock, however wrong.
+    pub any_clock_is_followed: bool,
+    /// Tombstone GC uses the local clock instead of cluster time.
+    pub gc_uses_local_time: bool,
 }

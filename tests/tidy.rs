@@ -7,24 +7,35 @@ use std::path::{Path, PathBuf};
 
 /// Which top-level module of `src/` may import which. A new edge needs a reason in its commit.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
+    ("clock", &["ids", "time"]),
+    ("limits", &[]),
     ("config", &["events", "ids"]),
     ("events", &[]),
-    ("ids", &["time"]),
+    ("ids", &[]),
     ("metrics", &[]),
     ("outbox", &["events", "ids", "metrics", "time"]),
     ("peer", &["ids", "time"]),
     ("planted", &[]),
     ("time", &[]),
-    ("cluster", &["config", "ids", "metrics", "outbox", "peer", "time"]),
+    ("cluster", &["clock", "config", "ids", "metrics", "outbox", "peer", "time"]),
     ("log", &["ids", "planted", "time"]),
     ("storage", &["ids", "log", "time"]),
-    ("replica", &["cluster", "ids", "log", "metrics", "outbox", "peer", "planted", "storage", "time"]),
-    ("requests", &["cluster", "config", "ids", "metrics", "outbox", "peer", "replica", "storage", "time"]),
+    (
+        "replica",
+        &[
+            "clock", "cluster", "ids", "limits", "log", "metrics", "outbox", "peer", "planted", "storage",
+            "time",
+        ],
+    ),
+    (
+        "requests",
+        &["clock", "cluster", "config", "ids", "metrics", "outbox", "peer", "replica", "storage", "time"],
+    ),
     (
         "node",
         &[
-            "cluster", "config", "events", "requests", "ids", "log", "metrics", "outbox", "peer", "replica",
-            "storage", "time",
+            "clock", "cluster", "config", "events", "requests", "ids", "log", "metrics", "outbox", "peer",
+            "replica", "storage", "time",
         ],
     ),
     (

@@ -133,6 +133,38 @@ impl Page<'_> {
                 "Memory that they may take; the last of it is kept from new values.",
                 limit,
             ),
+            (
+                "memory_allocated_bytes",
+                "Memory in use plus free blocks that the storage engine keeps.",
+                state.allocated_bytes,
+            ),
+            ("memory_live_bytes", "Memory that stored records and their indexes occupy.", state.live_bytes.0),
+            ("memory_capacity_bytes", "Live bytes at which new keys are refused.", state.live_bytes.1),
+            (
+                "failover_fits",
+                "1 if the other members have the capacity for this node's data.",
+                state.failover_fits.into(),
+            ),
+            (
+                "partitions_under_replicated",
+                "Partitions in the cluster with fewer complete copies than min(replicas, live members).",
+                state.redundancy.under_replicated,
+            ),
+            (
+                "partitions_incomplete",
+                "Partitions for which this node could not copy all records.",
+                state.redundancy.incomplete,
+            ),
+            (
+                "partitions_orphaned",
+                "Partitions in the cluster whose replicas all failed at once and have not returned.",
+                state.redundancy.orphaned,
+            ),
+            (
+                "clock_within_limit",
+                "1 if this node's clock is within max-clock-offset-ms of the median member clock.",
+                state.clock.is_within_limit.into(),
+            ),
             ("keys", "Keys with a value that this node holds.", state.keys),
             ("tombstones", "Marks of removed keys that this node holds.", state.tombstones),
             ("hints", "Writes that this node keeps for absent members.", state.hints.0),
@@ -153,6 +185,20 @@ impl Page<'_> {
         ];
         for (name, help, value) in gauges {
             self.gauge(name, help, value as u64);
+        }
+        for (name, help, millis) in [
+            (
+                "clock_offset_seconds",
+                "This node's clock minus the median member clock.",
+                state.clock.offset_ms,
+            ),
+            (
+                "cluster_time_ahead_seconds",
+                "Cluster time minus the median member clock.",
+                state.clock.cluster_ahead_ms,
+            ),
+        ] {
+            self.family(name, "gauge", help, [("", millis as f64 / 1e3)]);
         }
         let count = |(doing, name): (Doing, &str)| {
             let members = state.members.iter().filter(|member| member.doing == doing);

@@ -11,6 +11,7 @@
 //! which this node became one of its owners, until it was compared with all other owners
 //! ([`crate::replica::anti_entropy`]). What is filling is not served ([`Fence::serves`]).
 
+use crate::clock::HybridClock;
 use crate::ids::MemberId;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
@@ -301,6 +302,20 @@ impl Fence {
     #[must_use]
     pub fn away_since(&self) -> Instant {
         Instant::from_nanos(self.away_since.load(Ordering::Relaxed))
+    }
+
+    /// [`Fence::away_since`] in cluster time.
+    #[must_use]
+    pub fn in_sync_until(&self, clock: &HybridClock) -> Instant {
+        let away_since = self.away_since();
+        if away_since == self.recalled_until() { away_since } else { clock.time_at(away_since) }
+    }
+
+    /// Whether the catch-up has ended, or waits only for members that satisfy the predicate.
+    #[must_use]
+    pub fn waits_only_for(&self, predicate: impl Fn(&MemberId) -> bool) -> bool {
+        self.is_active()
+            || self.catch_up.lock().waiting.as_ref().is_some_and(|waiting| waiting.keys().all(predicate))
     }
 
     fn place(partition: u16) -> (usize, u64) {

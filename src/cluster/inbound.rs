@@ -156,6 +156,11 @@ impl Inbound {
         Some(Age { lag, ahead, was_away: is_late })
     }
 
+    /// The sender's clock minus the local one, in nanoseconds; too low by the one-way delay.
+    pub fn clock_offset(&self) -> Option<i64> {
+        (self.skew != i64::MAX).then(|| self.skew.saturating_neg())
+    }
+
     /// This node knows now by how much frames came too early, and counts from there.
     pub fn forget_ahead(&mut self) {
         self.skew_before = self.skew;

@@ -114,6 +114,14 @@ impl Layout {
         Self { list, ids, sites, hash, table }
     }
 
+    /// The layout that would follow with only the members to `keep` and this replica count.
+    #[must_use]
+    pub fn planned(&self, keep: impl Fn(MemberId) -> bool, replicas: usize) -> Self {
+        let sites = self.ids.iter().copied().zip(self.sites.iter().copied()).collect();
+        let ids = self.ids.iter().copied().filter(|id| keep(*id)).collect();
+        Self::on_sites(ids, &sites, replicas, self.table.partitions().ilog2() as u8)
+    }
+
     fn members_of(list: &[MemberId]) -> &[MemberId] {
         &list[..list.len() - usize::from(replicas_in(list).is_some())]
     }

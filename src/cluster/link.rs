@@ -99,6 +99,7 @@ impl Link {
             | Message::Compared { .. }
             | Message::Covered { .. }
             | Message::ReadRepair { .. }
+            | Message::Notice(_)
             | Message::Ping
             | Message::Pong
             | Message::Piece(_)

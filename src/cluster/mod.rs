@@ -74,8 +74,7 @@ pub struct ClusterView {
     addresses: Addresses,
     me: u16,
     layout: u64,
-    /// In order.
-    placed: Vec<MemberId>,
+    current: Layout,
     table: PartitionTable,
     /// Of layouts that were replaced and whose owners are still asked.
     previous: Vec<PartitionTable>,
@@ -168,7 +167,7 @@ impl ClusterView {
             addresses,
             me: me as u16,
             layout,
-            placed: layouts.current().ids().to_vec(),
+            current: layouts.current().clone(),
             table: current,
             previous,
             retired,
@@ -197,6 +196,12 @@ impl ClusterView {
     #[must_use]
     pub fn layout_lists(&self) -> &[u8] {
         &self.layout_lists
+    }
+
+    /// The layout in force.
+    #[must_use]
+    pub fn current(&self) -> &Layout {
+        &self.current
     }
 
     /// The hash of the layout in force.
@@ -373,7 +378,7 @@ impl ClusterView {
     /// Whether a member is to hold data in the layout in force.
     #[must_use]
     pub fn is_placed(&self, id: MemberId) -> bool {
-        self.placed.binary_search(&id).is_ok()
+        self.current.ids().binary_search(&id).is_ok()
     }
 
     /// Whether a member can be asked: alive and not silent, or called down but heard since.

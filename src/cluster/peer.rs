@@ -94,6 +94,12 @@ impl Peer {
         self.inbound.lock().generation
     }
 
+    /// Its clock minus the local one, in nanoseconds, once a frame was received.
+    #[must_use]
+    pub fn clock_offset(&self) -> Option<i64> {
+        self.inbound.lock().clock_offset()
+    }
+
     /// The next sequence number for a frame to this member; the first is 1.
     pub fn next_sequence(&self, lane: FrameLane) -> u64 {
         let counter = match lane {

@@ -6,7 +6,7 @@
 
 use super::Control;
 use crate::cluster::MemberState;
-use crate::cluster::layout::replicas_in;
+use crate::cluster::layout::{Layout, replicas_in};
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
@@ -38,9 +38,7 @@ impl Control {
         let listed = || self.membership.known().keys().map(|address| MemberId::of(*address)).collect();
         let mut members: BTreeSet<MemberId> =
             if layouts.is_empty() { listed() } else { layouts.into_iter().flatten().collect() };
-        if let Some(replicas) = past.layouts().first().and_then(|list| replicas_in(list)) {
-            self.node.hear_replicas(1 << 8 | replicas as u64);
-        }
+        self.recall_replica_count(&past);
         members.retain(|member| replicas_in(&[*member]).is_none());
         members.remove(&self.me.id);
         members.remove(&past.me);
@@ -53,17 +51,18 @@ impl Control {
         if past != Past::default() {
             self.membership.hear_name(past.cluster);
             self.membership.look_for(&past.addresses().collect::<Vec<_>>());
-            self.node.recall(now, &past);
+            self.node.recall(now);
         }
     }
 
     /// Keeps for the next process what is known of the cluster. A process that takes no part yet knows no better than the
     /// last one.
-    pub(super) fn note_cluster(&self, now: Instant) {
-        if self.node.keeps_data() && self.node.fence().has_joined() {
+    pub(super) fn note_cluster(&mut self, now: Instant) {
+        if self.node.fence().has_joined() {
+            self.persisted_at = now;
             let alive = self.membership.known().iter().filter(|(_, state)| **state == MemberState::Alive);
             let addresses: Vec<String> = alive.map(|(address, _)| address.to_string()).collect();
-            self.node.note_cluster(now, self.membership.name(), addresses.join("\n"));
+            self.node.note_cluster(now, self.membership.name(), self.replicas, addresses.join("\n"));
         }
     }
 
@@ -85,6 +84,7 @@ impl Control {
         } else if self.awaited.until <= now {
             self.awaited.members.clear();
             if !missing.is_empty() {
+                self.note_orphans(now, &missing);
                 outbox.count(Metric::StartedWithout);
                 let names = self.names_of(&missing);
                 let text = format!("data: goes on without {names}; what only they have comes when they do");
@@ -98,6 +98,45 @@ impl Control {
             let (names, patience) = (self.names_of(&missing), self.awaited.until.since(now).as_secs());
             let text = format!("data: waits for {names}, for {patience} s at most: they may have newer data");
             outbox.say(Level::Info, "data", text);
+        }
+    }
+
+    /// Records the partitions that only these members held when the cluster stopped.
+    fn note_orphans(&self, now: Instant, missing: &BTreeSet<MemberId>) {
+        let layouts = self.node.past().layouts();
+        // The oldest layout in use had all the data.
+        let Some(list) = layouts.get(1).or(layouts.first()) else { return };
+        let layout = Layout::on_sites(
+            list.iter().copied().collect(),
+            &self.sites(),
+            self.replicas,
+            self.partitions_log2,
+        );
+        for partition in 0..layout.table().partitions() as u16 {
+            let replicas: Vec<MemberId> = layout
+                .table()
+                .replicas_of(partition)
+                .iter()
+                .map(|place| layout.ids()[usize::from(*place)])
+                .collect();
+            if replicas.iter().all(|replica| missing.contains(replica)) {
+                self.node.replica().completeness.add_orphan(
+                    partition,
+                    &replicas,
+                    self.node.clock().latest(now).as_nanos(),
+                );
+            }
+        }
+    }
+
+    /// Advances the check of the data directory against the members' GC histories.
+    pub(super) fn check_directory(&self, outbox: &mut Outbox) {
+        if let Some(records @ 1..) = self.node.check_directory() {
+            let text = format!(
+                "data: the directory is older than deletes whose tombstones are gone; discarded {records} records \
+                 and copying the current ones from other replicas"
+            );
+            outbox.say(Level::Warn, "data", text);
         }
     }
 

@@ -27,6 +27,9 @@ impl Control {
         let Some(greeting) = Greeting::open(self.strangers.accord(), datagram.bytes) else {
             return outbox.count(Metric::GossipRejected);
         };
+        if self.reconcile_replica_count(now, datagram.from, &greeting, outbox) {
+            return;
+        }
         let outcome = self.strangers.hear(now, datagram.from, &greeting);
         if let Some(peer) = self.peers.get(&greeting.address).filter(|_| !outcome.is_refused) {
             // It may have come back with an older release, which does not open what it is sent.
@@ -112,7 +115,8 @@ impl Control {
         outcome.news.into_iter().for_each(|line| outbox.say(Level::Warn, "refused", line));
     }
 
-    fn greet(&self, to: SocketAddr, greeting: &Greeting, outbox: &mut Outbox) {
+    pub(super) fn greet(&self, to: SocketAddr, greeting: &Greeting, outbox: &mut Outbox) {
+        let greeting = Greeting { replicas_change: self.node.replicas_change(), ..greeting.clone() };
         outbox.send(Lane::Gossip, to, |out| greeting.seal(self.strangers.accord(), out));
     }
 

@@ -78,7 +78,7 @@ impl Control {
         let mut placed: BTreeSet<MemberId> = known.map(|(address, _)| MemberId::of(*address)).collect();
         if placed.is_empty() && self.farewell_until.is_none() {
             // All other members want to leave as well, or are gone: one must keep the data.
-            self.node.stay();
+            let _ = self.node.cancel_leave();
         }
         if !self.node.is_leaving() {
             placed.insert(self.me.id);
@@ -90,7 +90,7 @@ impl Control {
     }
 
     /// The sites of those members that are on one.
-    fn sites(&self) -> BTreeMap<MemberId, u64> {
+    pub(super) fn sites(&self) -> BTreeMap<MemberId, u64> {
         if self.node.replica().planted().sites_are_ignored {
             return BTreeMap::new();
         }

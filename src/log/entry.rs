@@ -19,6 +19,8 @@ const CLUSTER: u8 = 5;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
+/// A cluster entry ends with an extension. Release `5895255` ignores both the flag and the bytes.
+const EXTENDED: u8 = 1;
 /// A program that does not know the entry's kind may pass it over.
 const OPTIONAL: u8 = 128;
 
@@ -77,6 +79,8 @@ pub enum Entry<'a> {
         swept: u64,
         /// A bit for each partition of which it did not have everything.
         incomplete: &'a [u8],
+        /// More state, encoded by the node; empty in logs of release `5895255`.
+        extension: &'a [u8],
     },
 }
 
@@ -122,16 +126,26 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&status.to_le_bytes());
                 (DONE, OPTIONAL)
             }
-            Self::Cluster { name, me, replaced, lists, addresses, departed, swept, incomplete } => {
+            Self::Cluster {
+                name,
+                me,
+                replaced,
+                lists,
+                addresses,
+                departed,
+                swept,
+                incomplete,
+                extension,
+            } => {
                 out.extend_from_slice(&name.to_le_bytes());
                 out.extend_from_slice(&me.to_le_bytes());
                 out.push(replaced);
                 out.extend_from_slice(&swept.to_le_bytes());
-                for bytes in [lists, addresses.as_bytes(), departed, incomplete] {
+                for bytes in [lists, addresses.as_bytes(), departed, incomplete, extension] {
                     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
                     out.extend_from_slice(bytes);
                 }
-                (CLUSTER, OPTIONAL)
+                (CLUSTER, OPTIONAL | EXTENDED)
             }
         };
         let units = (out.len() - start).div_ceil(UNIT_BYTES);
@@ -159,7 +173,7 @@ impl<'a> Entry<'a> {
                 .zip(take(&mut fields))
                 .map(|(partition, [partitions_log2])| Self::Forgotten { partitions_log2, partition }),
             DONE => Self::decode_done(&mut fields),
-            CLUSTER => Self::decode_cluster(&mut fields),
+            CLUSTER => Self::decode_cluster(flags, &mut fields),
             _ if flags & OPTIONAL != 0 => return Ok(None),
             _ => return Err(Unreadable::Unknown),
         };
@@ -183,13 +197,14 @@ impl<'a> Entry<'a> {
         Some(Self::Done { request, time, status })
     }
 
-    fn decode_cluster(fields: &mut &'a [u8]) -> Option<Self> {
+    fn decode_cluster(flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
         let (name, me, [replaced]) = (take_u64(fields)?, take_u64(fields)?, take(fields)?);
         let swept = take_u64(fields)?;
         let (lists, addresses) = (take_bytes(fields)?, take_bytes(fields)?);
         let addresses = std::str::from_utf8(addresses).ok()?;
         let (departed, incomplete) = (take_bytes(fields)?, take_bytes(fields)?);
-        Some(Self::Cluster { name, me, replaced, lists, addresses, departed, swept, incomplete })
+        let extension = if flags & EXTENDED == 0 { &[] } else { take_bytes(fields)? };
+        Some(Self::Cluster { name, me, replaced, lists, addresses, departed, swept, incomplete, extension })
     }
 }
 
@@ -253,6 +268,7 @@ mod tests {
                 departed: &[7; 16],
                 swept: 8,
                 incomplete: &[9],
+                extension: &[1, 2],
             },
         ];
         let mut bytes = Vec::new();

@@ -182,7 +182,7 @@ impl DiskPlane {
         }
         self.renewing = (partition < partitions).then_some((epoch, partition));
         if self.renewing.is_none() {
-            self.log.append(&self.node.past.lock().entry());
+            self.node.persist(&self.node.past.lock());
             self.writer.release(&self.log);
         }
     }

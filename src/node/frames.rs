@@ -1,18 +1,18 @@
 //! Frames of members: which are taken, and which role handles what they say.
 
-use super::{HeardLayouts, Node};
+use super::Node;
 use crate::cluster::{ClusterView, FrameLane, Turn};
-use crate::ids::{Generation, Version};
+use crate::ids::{Generation, MemberId, Version};
 use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::message::answered::split_answered;
+use crate::peer::notice::Notice;
 use crate::peer::pieces::{Piece, Reassembled};
-use crate::peer::{MemberLists, Message, Write};
+use crate::peer::{Message, Write};
 use crate::replica::anti_entropy::Since;
 use crate::requests::Roles;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use violet_client::Key;
 
 impl Node {
@@ -161,43 +161,17 @@ impl Node {
                     self.drop_handed_over(turn, &key, version);
                 }
             }
-            Message::CatchUp { round } => {
-                let hints = self.replica.hints.count_for(turn.view.member(from).id);
-                let hints = (hints + self.anti_entropy.keeps_for(turn, from)) as u64;
-                let remembers = 0 < self.roles.shared.reply_cache_bytes();
-                let layouts = MemberLists::over(turn.view.layout_lists());
-                let replaced = turn.view.replaced();
-                let (seen_at, outlived) = self.outlived(turn, from);
-                let outlived = &outlived;
-                let message =
-                    Message::HintsLeft { round, hints, remembers, seen_at, outlived, replaced, layouts };
-                if round != 0 && !self.fence.stood_still() {
-                    // It takes over what is replaced here. What it hears of a member that knows no better it may ignore.
-                    turn.view.member(from).peer.share(turn.view.common());
-                }
-                self.answer_peer(turn, from, &message);
-            }
-            Message::HintsLeft { round, hints, remembers, seen_at, outlived, replaced, layouts } => {
-                self.drop_outlived(Instant::from_nanos(seen_at), outlived);
-                // A member that stood still itself knows no better.
-                let was_there = !turn.view.member(from).peer.member_status().stood_still;
-                // But for those who start again together: each knows what it wrote down.
-                if was_there || self.fence.recalled_at().is_some() {
-                    let after_gap = (was_there && self.fence.stood_still()).then_some(round);
-                    let (mut lists, only_placed) = (layouts.to_vecs(), round == 0);
-                    let settled = lists.split_off(lists.len().min(1 + usize::from(replaced)));
-                    let peer = Some(Arc::clone(&turn.view.member(from).peer));
-                    let heard = HeardLayouts { peer, lists, settled, after_gap, only_placed };
-                    self.heard_layouts.lock().push(heard);
-                }
-                self.fence.on_hints_left(round, turn.view.member(from).id, hints, remembers, was_there);
-            }
+            Message::CatchUp { round } => self.on_catch_up(turn, from, round),
+            Message::HintsLeft { .. } => self.on_hints_left(turn, from, message),
+            Message::Notice(body) => self.on_notice(turn, from, body),
             Message::Compare { asked_at, wiped_at, tombstones_from, roots } => {
-                let since = Since { wiped_at, tombstones_from, serves: false };
+                let since = Since { wiped_at, tombstones_from, serves: false, origin: None };
                 self.anti_entropy.on_compare(turn, from, asked_at, since, roots);
             }
-            Message::Compared { asked_at, wiped_at, tombstones_from, serves, roots } => {
-                let since = Since { wiped_at, tombstones_from, serves };
+            Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
+                // Copies of a release that tracks no origin count as old as the cluster.
+                let origin = origin.or(serves.then_some(0)).filter(|origin| *origin != u64::MAX);
+                let since = Since { wiped_at, tombstones_from, serves, origin };
                 self.anti_entropy.on_compared(turn, from, asked_at, since, roots);
             }
             Message::Covered { roots } => self.anti_entropy.on_covered(turn, from, roots),
@@ -216,6 +190,29 @@ impl Node {
             // Hearing it was all there is to it; pieces were put together before.
             Message::Pong | Message::Piece(_) => {}
         }
+    }
+
+    fn on_notice(&self, turn: &mut Turn<'_>, from: u16, body: &[u8]) {
+        let sender = turn.view.member(from);
+        match Notice::decode(body) {
+            Some(Notice::Report(serial, report)) => {
+                self.reports.lock().on_report(sender, serial, report);
+                self.send_notice(turn, from, &Notice::ReportReceived(serial));
+            }
+            Some(Notice::ReportReceived(serial)) => self.reports.lock().on_acknowledged(sender, serial),
+            Some(Notice::CheckDirectory { round, cluster, member, synced_until }) => {
+                self.hold_horizon(turn.now);
+                let history = self.gc_history(cluster, MemberId(member), Instant::from_nanos(synced_until));
+                self.send_notice(turn, from, &Notice::GcHistory(history));
+                self.on_catch_up(turn, from, round);
+            }
+            Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),
+            None => turn.outbox.count(Metric::PeerMalformed),
+        }
+    }
+
+    pub(super) fn send_notice(&self, turn: &mut Turn<'_>, to: u16, notice: &Notice) {
+        self.answer_peer(turn, to, &Message::Notice(&notice.encode()));
     }
 
     /// A copy that this node kept while it stood in has been handed over. Kept any longer it would be

@@ -39,7 +39,9 @@ impl Node {
         sent_at: Instant,
         outbox: &mut Outbox,
     ) -> bool {
-        if !self.replica.planted().own_clocks_are_trusted {
+        if self.replica.planted().any_clock_is_followed {
+            self.clock().advance_to(sent_at, now);
+        } else if !self.replica.planted().own_clocks_are_trusted {
             self.roles.shared.clock.follow(sent_at, now);
         }
         let has_lost =

@@ -1,8 +1,11 @@
 //! How a node is doing, for those who watch it: whether it is ready, and figures that go up and down.
 
 use super::Node;
+use super::health::Redundancy;
+use crate::clock::ClockHealth;
 use crate::cluster::MemberState;
 use crate::peer::MemberStatus;
+use crate::storage::Usage;
 use crate::time::Duration;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -49,6 +52,16 @@ pub struct KnownMember {
 pub struct NodeState {
     /// Memory that values, hints and records take, and how much they may take.
     pub memory_bytes: (usize, usize),
+    /// The memory in use plus free blocks that the engine keeps.
+    pub allocated_bytes: usize,
+    /// Memory that stored records occupy, and the amount at which new keys are refused.
+    pub live_bytes: (usize, usize),
+    /// The other members could take over this node's data.
+    pub failover_fits: bool,
+    /// Partitions with too few copies.
+    pub redundancy: Redundancy,
+    /// How this node's clock compares with the others.
+    pub clock: ClockHealth,
     /// Keys that have a value here.
     pub keys: usize,
     /// Marks of removed keys.
@@ -91,7 +104,12 @@ impl Node {
             KnownMember { address: member.address, doing, usual_read: member.peer.usual_read.get() }
         };
         NodeState {
-            memory_bytes: (self.budget.used_bytes(), self.budget.limit_bytes()),
+            memory_bytes: (self.used_bytes(&usage), self.budget.limit_bytes()),
+            allocated_bytes: self.budget.used_bytes(),
+            live_bytes: (usage.live_bytes, self.replica.capacity_bytes()),
+            failover_fits: self.failover_fits.load(Ordering::Relaxed),
+            redundancy: self.redundancy(),
+            clock: self.clock().health(),
             keys: usage.keys,
             tombstones: usage.tombstones,
             hints: self.replica.hints.usage(),
@@ -128,6 +146,16 @@ impl Node {
             }
         };
         Some(reason.to_owned())
+    }
+
+    /// Memory in use by records, hints and the reply cache.
+    pub(super) fn used_bytes(&self, usage: &Usage) -> usize {
+        (self.budget.used_bytes() + usage.live_bytes).saturating_sub(usage.held_bytes)
+    }
+
+    /// Whether all partitions of this node were in sync at some time since it started.
+    pub(crate) fn has_been_in_sync(&self) -> bool {
+        self.filled_in.load(Ordering::Relaxed) != 0
     }
 
     /// Whether this node has had all its data since it started or was away.

@@ -1,10 +1,10 @@
 //! What a node says of itself in numbers.
 
+use super::health::Redundancy;
 use super::{Node, PROCESS_BYTES};
-use crate::cluster::{ClusterView, MemberState};
+use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::{Group, Metric};
 use crate::time::Instant;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 
@@ -24,10 +24,16 @@ impl Node {
         self.roles.unanswered()
     }
 
-    /// Partitions that are not compared, not handed over or being copied, and a layout that is not settled.
+    /// Partitions that are syncing, not handed off or under-replicated, pulls, and a layout that is not settled.
     #[must_use]
     pub fn unsettled(&self) -> usize {
-        self.anti_entropy.backlog().total() + usize::from(!self.view.load().is_settled())
+        self.unsettled_with(self.redundancy())
+    }
+
+    fn unsettled_with(&self, redundancy: Redundancy) -> usize {
+        self.anti_entropy.backlog().total()
+            + redundancy.under_replicated
+            + usize::from(!self.view.load().is_settled())
     }
 
     /// Counters and ledger as JSON, as the STATS command returns them.
@@ -45,6 +51,7 @@ impl Node {
         let (hints, hint_bytes) = self.replica.hints.usage();
         let view = self.view.load();
         let backlog = self.anti_entropy.backlog();
+        let (redundancy, clock) = (self.redundancy(), self.clock().health());
         let mut stats = serde_json::json!({
             "address": view.member(view.me()).address.to_string(),
             "members_alive": view.alive_count(),
@@ -68,7 +75,10 @@ impl Node {
             },
             "repair": {
                 // Nothing is left to do when this is 0 at every node.
-                "unsettled": backlog.total() + usize::from(!view.is_settled()),
+                "unsettled": self.unsettled_with(redundancy),
+                "under_replicated_partitions": redundancy.under_replicated,
+                "incomplete_partitions": redundancy.incomplete,
+                "orphaned_partitions": redundancy.orphaned,
                 "filling_partitions": backlog.filling,
                 "stray_partitions": backlog.leftovers,
                 "pulls": backlog.pulls,
@@ -81,7 +91,11 @@ impl Node {
             "memory": {
                 "limit_bytes": self.budget.limit_bytes() + PROCESS_BYTES,
                 "budget_bytes": self.budget.limit_bytes(),
-                "used_bytes": self.budget.used_bytes(),
+                "used_bytes": self.used_bytes(&usage),
+                "allocated_bytes": self.budget.used_bytes(),
+                "live_bytes": usage.live_bytes,
+                "capacity_bytes": self.replica.capacity_bytes(),
+                "failover_fits": self.failover_fits.load(Ordering::Relaxed),
                 "keys": usage.keys,
                 "tombstones": usage.tombstones,
                 "payload_bytes": usage.payload_bytes,
@@ -99,6 +113,11 @@ impl Node {
                 "waits_for_members": self.fence.waits(),
             })),
         });
+        stats["clock"] = serde_json::json!({
+            "offset_ms": clock.offset_ms,
+            "within_limit": clock.is_within_limit,
+            "cluster_time_ahead_ms": clock.cluster_ahead_ms,
+        });
         // A text that is cut is no JSON, so the lists get what room there is.
         let taken = stats.to_string().len() + ",\"events\":[]".len();
         let mut room = PROTOBUF_VALUE_BYTES_MAX.saturating_sub(taken);
@@ -113,12 +132,12 @@ impl Node {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         let members = view.members().iter().filter_map(|member| match member.state {
             MemberState::Alive => None,
-            MemberState::Down(since) => Some((member.address, since)),
+            MemberState::Down(since) => Some((member, since)),
         });
-        let one = |(address, since): (SocketAddr, Instant)| {
+        let one = |(member, since): (&Member, Instant)| {
             // Nobody knows when a member went that was never here.
             let seconds = (since != Instant::ZERO).then(|| now.since(since).as_secs());
-            serde_json::json!({ "address": address.to_string(), "seconds": seconds })
+            serde_json::json!({ "address": member.address.to_string(), "seconds": seconds, "left": member.has_left() })
         };
         members.map(one).collect()
     }

@@ -1,4 +1,4 @@
-//! When a node forgets removals and hints.
+//! Tombstone GC and hint expiry. Ages are measured in cluster time ([`crate::clock`]).
 
 use super::Node;
 use crate::cluster::{Member, MemberState, Turn};
@@ -6,7 +6,10 @@ use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 
-/// How often old tombstones and hints are looked for.
+/// How long the GC horizon stays where a returning node was told it is: until its comparisons take over.
+const HORIZON_HELD_FOR: Duration = Duration::from_secs(5);
+
+/// How often the GC horizon is computed and hints expire.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
@@ -21,20 +24,42 @@ pub(super) fn is_back(member: &Member) -> bool {
 }
 
 impl Node {
-    /// Drops old tombstones and hints, if it is time for that.
+    /// Collects a batch of tombstones, and now and then expires hints.
     pub(super) fn sweep(&self, turn: &mut Turn<'_>) {
-        let swept_at = Instant::from_nanos(self.swept_at.load(Ordering::Relaxed));
-        if turn.now.since(swept_at) < SWEEP_EVERY {
+        if !self.fence.has_joined() {
             return;
         }
-        self.swept_at.store(turn.now.as_nanos(), Ordering::Relaxed);
-        let hints_before = (turn.now - self.hint_keep).as_nanos();
-        let tombstones_from = self.tombstones_from(turn).as_nanos();
-        self.replica.keep_tombstones_from(tombstones_from);
-        let tombstones_before = tombstones_from.min(self.others_keep_from(turn));
-        self.swept_until.fetch_max(tombstones_before, Ordering::Relaxed);
-        let swept = self.replica.sweep(hints_before, tombstones_before);
-        turn.outbox.count_many(Metric::HintsDropped, swept as u64);
+        let swept_at = Instant::from_nanos(self.swept_at.load(Ordering::Relaxed));
+        if SWEEP_EVERY <= turn.now.since(swept_at) {
+            self.swept_at.store(turn.now.as_nanos(), Ordering::Relaxed);
+            let tombstones_from = self.tombstones_from(turn).as_nanos();
+            self.replica.keep_tombstones_from(tombstones_from);
+            let mut horizon = tombstones_from.min(self.others_keep_from(turn));
+            if turn.now.as_nanos() < self.horizon_held_until.load(Ordering::Relaxed) {
+                horizon = horizon.min(self.swept_until.load(Ordering::Relaxed));
+            }
+            self.horizon.store(horizon, Ordering::Relaxed);
+            self.swept_until.fetch_max(horizon, Ordering::Relaxed);
+            let expired = self.replica.hints.sweep(self.expired_before(turn.now).as_nanos());
+            turn.outbox.count_many(Metric::HintsDropped, expired as u64);
+        }
+        self.replica.sweep(self.horizon.load(Ordering::Relaxed));
+    }
+
+    /// Keeps the GC horizon from advancing for a while.
+    pub(super) fn hold_horizon(&self, now: Instant) {
+        self.horizon_held_until.store((now + HORIZON_HELD_FOR).as_nanos(), Ordering::Relaxed);
+    }
+
+    /// The newest tombstone known to have been collected in the cluster.
+    pub(super) fn purged_until(&self) -> u64 {
+        self.purged_elsewhere.load(Ordering::Relaxed).max(self.replica.purged_until())
+    }
+
+    /// Versions before this are older than `hint-keep-s`.
+    fn expired_before(&self, now: Instant) -> Instant {
+        let then = now - self.hint_keep;
+        if self.replica.planted().gc_uses_local_time { then } else { self.clock().time_at(then) }
     }
 
     /// A member that is away for longer has forgotten removals that it has not heard of.
@@ -61,25 +86,25 @@ impl Node {
     /// it go may have started anew as well. So everything is kept for it.
     fn tombstones_from(&self, turn: &Turn<'_>) -> Instant {
         if self.replica.planted().tombstones_without_agreement {
-            return turn.now - self.hint_keep;
+            return self.expired_before(turn.now);
         }
-        let known_since = Instant::from_nanos(self.known_since.load(Ordering::Relaxed));
         let departed = turn.view.members().iter().filter_map(|member| match member.state {
-            MemberState::Down(since) if !member.has_left() => {
-                // It was gone before it was called down.
-                let heard_at = member.peer.heard_at().clamp(known_since, since.max(known_since));
-                (turn.now.since(since) < self.comes_back_within()).then_some(heard_at - DEPARTURE_MARGIN)
+            MemberState::Down(since)
+                if !member.has_left() && turn.now.since(since) < self.comes_back_within() =>
+            {
+                Some(member.peer.heard_at().min(since))
             }
             MemberState::Down(_) => None,
-            MemberState::Alive => member.peer.apart_since(turn.now).map(|since| since - DEPARTURE_MARGIN),
+            MemberState::Alive => member.peer.apart_since(turn.now),
         });
-        // Those that were gone before this process started.
-        let past = self.past.lock();
-        let gone_before = past.departed().filter(|(id, last_there)| {
-            let member = turn.view.index_of(*id).map(|index| turn.view.member(index));
-            !member.is_some_and(is_back) && turn.now.since(*last_there) < self.comes_back_within()
-        });
-        let gone_before = gone_before.map(|(_, last_there)| last_there - DEPARTURE_MARGIN);
-        departed.chain(gone_before).fold(turn.now - self.hint_keep, Instant::min)
+        // The persisted state also knows the members that were gone before this process started.
+        let (past, given_up_before) =
+            (self.past.lock(), self.clock().time_at(turn.now - self.comes_back_within()));
+        let gone_before = past.departed.values().copied().filter(|seen_at| given_up_before < *seen_at);
+        let absences = departed
+            .map(|heard_at| self.last_contact(heard_at))
+            .chain(gone_before)
+            .chain(past.synced_until());
+        absences.map(|since| since - DEPARTURE_MARGIN).fold(self.expired_before(turn.now), Instant::min)
     }
 }

@@ -19,6 +19,8 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 use std::fmt::Write as _;
 use std::hash::Hasher;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::members::conversation::BulkKey;
 use violet_client::members::key;
 use xxhash_rust::xxh3::xxh3_64;
@@ -31,6 +33,35 @@ const TEXT_FROM: usize = CHECKED_FROM + TAG_BYTES;
 /// Longest value that is read: it is shown to users.
 const VALUE_BYTES_MAX: usize = 64;
 
+/// The replica count that the cluster was founded with, which is part of the frame key for good. It starts as the `replicas`
+/// setting; a node that was started with the cluster's current count corrects it. All clones share the value.
+#[derive(Clone, Debug)]
+pub struct FoundingCount(Arc<AtomicUsize>);
+
+impl FoundingCount {
+    /// Counts are below this.
+    pub const VALUES: usize = 8;
+    const SETTING: &str = "replicas";
+
+    /// The count.
+    #[must_use]
+    pub fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed) % Self::VALUES
+    }
+
+    /// Switches all keys of this process to another count.
+    pub fn set(&self, count: usize) {
+        self.0.store(count, Ordering::Relaxed);
+    }
+
+    /// The count in these settings.
+    #[must_use]
+    pub fn of(settings: &[(impl AsRef<str>, String)]) -> Option<usize> {
+        let (_, count) = settings.iter().find(|(name, _)| name.as_ref() == Self::SETTING)?;
+        count.parse().ok().filter(|count| (1..Self::VALUES).contains(count))
+    }
+}
+
 /// What all members of a cluster have in common: the key, and some settings.
 #[derive(Clone)]
 pub struct Accord {
@@ -38,6 +69,7 @@ pub struct Accord {
     /// Of members that have changed to another key already, or not yet.
     accepted_key: Option<[u8; 32]>,
     settings: Vec<(&'static str, String)>,
+    founding: FoundingCount,
     frame_versions: FrameVersions,
 }
 
@@ -51,7 +83,8 @@ impl Accord {
     /// What a process brings: the cluster's key, and settings by name.
     #[must_use]
     pub fn new(cluster_key: [u8; 32], settings: Vec<(&'static str, String)>) -> Self {
-        Self { cluster_key, accepted_key: None, settings, frame_versions: FrameVersions::OWN }
+        let founding = FoundingCount(Arc::new(AtomicUsize::new(FoundingCount::of(&settings).unwrap_or(0))));
+        Self { cluster_key, accepted_key: None, settings, founding, frame_versions: FrameVersions::OWN }
     }
 
     /// The same process; it understands members with this key as well.
@@ -72,32 +105,39 @@ impl Accord {
         self.frame_versions
     }
 
-    /// The key that all frames between members start from: another one for a process that differs in anything.
+    /// The replica count in the frame key.
     #[must_use]
-    pub fn member_key(&self) -> [u8; 32] {
-        self.member_key_by(&self.cluster_key)
+    pub fn founding(&self) -> &FoundingCount {
+        &self.founding
+    }
+
+    /// The keys that frame keys are derived from, given a founding count: this node's own, and the second one if there is one.
+    #[must_use]
+    pub fn member_keys(&self, founding: usize) -> ([u8; 32], Option<[u8; 32]>) {
+        let derive = |key| self.member_key_by(key, founding);
+        (derive(&self.cluster_key), self.accepted_key.as_ref().map(derive))
+    }
+
+    fn settings(&self, founding: usize) -> impl Iterator<Item = (&'static str, String)> {
+        self.settings.iter().map(move |(name, value)| {
+            (*name, if *name == FoundingCount::SETTING { founding.to_string() } else { value.clone() })
+        })
     }
 
     /// What the other side of a bulk connection may have: the key of a member, or that of a program with the cluster's key.
     #[must_use]
     pub fn bulk_key(&self) -> BulkKey {
-        let own = BulkKey::new(self.frame_versions.newest, &self.member_key());
-        let others = self.accepted_key.iter().map(|key| self.member_key_by(key));
+        let (own, accepted) = self.member_keys(self.founding.get());
+        let own = BulkKey::new(self.frame_versions.newest, &own);
         let programs = [Some(self.cluster_key), self.accepted_key];
         let programs = programs.iter().flatten().map(key::for_programs);
-        others.chain(programs).fold(own, |keys, key| keys.accepting(&key))
+        accepted.into_iter().chain(programs).fold(own, |keys, key| keys.accepting(&key))
     }
 
-    /// The one of members with the second key, if there is one.
-    #[must_use]
-    pub fn accepted_member_key(&self) -> Option<[u8; 32]> {
-        self.accepted_key.as_ref().map(|key| self.member_key_by(key))
-    }
-
-    fn member_key_by(&self, cluster_key: &[u8; 32]) -> [u8; 32] {
+    fn member_key_by(&self, cluster_key: &[u8; 32], founding: usize) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("violet members");
         hasher.update(cluster_key);
-        for (name, value) in &self.settings {
+        for (name, value) in self.settings(founding) {
             hasher.update(format!("{name} {value}\n").as_bytes());
         }
         *hasher.finalize().as_bytes()
@@ -114,8 +154,8 @@ impl Accord {
             return Some(format!("frames of {theirs} there and of {own} here"));
         }
         let theirs = |name: &str| greeting.settings.iter().find(|(other, _)| other == name);
-        self.settings.iter().find_map(|(name, here)| {
-            let (_, there) = theirs(name).filter(|(_, there)| there != here)?;
+        self.settings(self.founding.get()).find_map(|(name, here)| {
+            let (_, there) = theirs(name).filter(|(_, there)| *there != here)?;
             Some(format!("{name} is {there} there and {here} here"))
         })
     }
@@ -153,6 +193,8 @@ pub struct Greeting {
     pub denies: Option<SocketAddr>,
     /// The receiver's cluster is not the sender's: it looks for a member that had the sender's address before.
     pub is_other_cluster: bool,
+    /// The cluster's last change of the replica count ([`crate::node::Node::replicas_change`]).
+    pub replicas_change: u64,
     /// Its settings that members must have in common. Empty to be written: the accord has them.
     pub settings: Vec<(String, String)>,
     /// It was made with the key of this cluster.
@@ -172,6 +214,7 @@ impl Greeting {
             knows: 0,
             denies: None,
             is_other_cluster: false,
+            replicas_change: 0,
             settings: Vec::new(),
             is_signed: true,
         }
@@ -198,6 +241,7 @@ impl Greeting {
             ("answers", answers),
             ("knows", knows),
             ("other-cluster", other_cluster),
+            ("replicas-change", &self.replicas_change),
         ];
         for (name, number) in numbers {
             if *number != 0 {
@@ -207,7 +251,7 @@ impl Greeting {
         if let Some(denied) = denies {
             writeln!(text, "denies {denied}").expect("a string takes any text");
         }
-        for (name, value) in &accord.settings {
+        for (name, value) in accord.settings(accord.founding.get()) {
             writeln!(text, "setting.{name} {value}").expect("a string takes any text");
         }
         let length = u16::try_from(TEXT_FROM + text.len()).expect("a few short lines");
@@ -255,6 +299,7 @@ impl Greeting {
             answers: number("answers").unwrap_or(0),
             knows: number("knows").unwrap_or(0),
             is_other_cluster: number("other-cluster").is_some(),
+            replicas_change: number("replicas-change").unwrap_or(0),
             denies: value("denies").and_then(|address| address.parse().ok()),
             settings: lines.iter().filter_map(setting).collect(),
             is_signed,
@@ -289,12 +334,13 @@ mod tests {
         assert_eq!(difference(&accord(1, "2")).as_deref(), Some("replicas is 2 there and 3 here"));
         let other_key = difference(&accord(2, "3")).expect("it has another key");
         assert!(other_key.starts_with("cluster-key-file"), "{other_key}");
-        let keys = [accord(1, "3"), accord(1, "2"), accord(2, "3")].map(|accord| accord.member_key());
+        let keys = [accord(1, "3"), accord(1, "2"), accord(2, "3")]
+            .map(|accord| accord.member_keys(accord.founding.get()).0);
         assert!(keys[0] != keys[1] && keys[0] != keys[2], "nobody opens frames of another accord");
         let both = accord(1, "3").accepting([2; 32]);
         let greeting = Greeting::open(&both, &sealed(&accord(2, "3"))).expect("it is whole");
         assert_eq!(both.difference(&greeting), None);
-        assert_eq!(both.accepted_member_key(), Some(keys[2]));
+        assert_eq!(both.member_keys(3).1, Some(keys[2]));
     }
 
     #[test]

@@ -23,16 +23,19 @@
 mod fields;
 pub mod greeting;
 pub mod message;
+pub mod notice;
+mod partition_set;
 pub mod pieces;
 
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
 use fields::Reader;
-use greeting::Accord;
+use greeting::{Accord, FoundingCount};
 pub use message::{
     Answered, ClientAddress, CompletionRecord, FastPath, MemberLists, Message, ReadRole, Room, Roots, Write,
     WriteOutcome,
 };
+pub use partition_set::PartitionSet;
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::hash::Hasher;
 pub use violet_client::members::{conversation as bulk, questions as transfer};
@@ -44,6 +47,8 @@ pub const GOSSIP_MAGIC: [u8; 4] = *b"VltG";
 
 /// Since this version members pass writes on to each other ([`Message::Chained`]).
 pub const CHAINS_SINCE: u8 = 2;
+/// Since this version members exchange [`notice`]s, cluster time and the origin of their copies, and page their listings.
+pub const NOTICES_SINCE: u8 = 3;
 
 /// The versions of frames that a process speaks. 0 is a [`greeting`]'s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,9 +61,9 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 2 };
-    /// Those of the release before it, for simulated upgrades.
-    pub const BEFORE: Self = Self { oldest: 1, newest: 1 };
+    pub const OWN: Self = Self { oldest: 1, newest: 3 };
+    /// Those of earlier releases, for simulated upgrades.
+    pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 
     fn has(self, version: u8) -> bool {
         (self.oldest..=self.newest).contains(&version)
@@ -215,9 +220,9 @@ impl MemberStatus {
 pub struct FrameKey {
     magic: [u8; 4],
     versions: FrameVersions,
-    key: [u8; 16],
-    /// Opens frames, too.
-    accepted: Option<[u8; 16]>,
+    founding: FoundingCount,
+    /// For each founding count the key that seals and opens, and a second one that only opens.
+    keys: [([u8; 16], Option<[u8; 16]>); FoundingCount::VALUES],
 }
 
 impl std::fmt::Debug for FrameKey {
@@ -263,8 +268,11 @@ impl FrameKey {
         Self {
             magic,
             versions: accord.frame_versions(),
-            key: key(accord.member_key()),
-            accepted: accord.accepted_member_key().map(key),
+            founding: accord.founding().clone(),
+            keys: std::array::from_fn(|count| {
+                let (own, accepted) = accord.member_keys(count);
+                (key(own), accepted.map(key))
+            }),
         }
     }
 
@@ -302,7 +310,7 @@ impl FrameKey {
         body(out);
         // What is longer than a datagram can be is refused by the network, and by this, too.
         let length = u16::try_from(out.len() - start).unwrap_or(0);
-        let tag = tag(&self.key, receiver, version, &out[start + SEALED_FROM..]);
+        let tag = tag(&self.keys[self.founding.get()].0, receiver, version, &out[start + SEALED_FROM..]);
         let frame = &mut out[start..];
         frame[LENGTH_FROM..TAG_FROM].copy_from_slice(&length.to_le_bytes());
         frame[TAG_FROM..SEALED_FROM].copy_from_slice(&tag);
@@ -321,7 +329,8 @@ impl FrameKey {
             let tag = tag(key, receiver, bytes[VERSION_AT], &bytes[SEALED_FROM..]);
             constant_time_eq::constant_time_eq_16(claimed, &tag)
         };
-        if !is_of(&self.key) && !self.accepted.as_ref().is_some_and(is_of) {
+        let (own, accepted) = &self.keys[self.founding.get()];
+        if !is_of(own) && !accepted.as_ref().is_some_and(is_of) {
             return None;
         }
         let mut reader = Reader(&bytes[SEALED_FROM..]);

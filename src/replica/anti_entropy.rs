@@ -18,18 +18,20 @@
 mod asking;
 mod dropping;
 mod filling;
+mod pulling;
 
 use super::Replica;
 use super::claims::Claim;
-use super::transfer::{Pull, Step};
+use crate::clock::HybridClock;
 use crate::cluster::fence::Fence;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, MemberState, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
-use crate::peer::{Message, Roots};
+use crate::peer::{Message, NOTICES_SINCE, Roots};
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
+use pulling::Running;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -38,8 +40,6 @@ const COMPARE_EVERY: Duration = Duration::from_secs(10);
 /// How soon a question without an answer is asked again: while filling, and otherwise.
 const ASK_AGAIN_SOON: Duration = Duration::from_millis(250);
 const ASK_AGAIN: Duration = Duration::from_secs(2);
-/// How long a partner that failed a pull is left alone.
-const PULL_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// How often leftover partitions and agreements are looked at.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 /// A member that was called down and was heard since takes part for this long without being heard again;
@@ -58,6 +58,7 @@ struct Local {
     replica: Arc<Replica>,
     fence: Arc<Fence>,
     link: Link,
+    clock: Arc<HybridClock>,
     /// How long owners that are gone all at once are awaited, because they may come back with their data.
     await_for: Duration,
 }
@@ -84,6 +85,8 @@ pub struct Since {
     pub tombstones_from: u64,
     /// It serves what it compares.
     pub serves: bool,
+    /// The latest origin of those copies ([`super::completeness`]), if all have one.
+    pub origin: Option<u64>,
 }
 
 /// How much is left to do, for people and tests.
@@ -95,7 +98,7 @@ pub struct Backlog {
     pub owned: usize,
     /// Partitions held that this node does not own.
     pub leftovers: usize,
-    /// Pulls in progress.
+    /// Pulls in progress or waiting to start.
     pub pulls: usize,
 }
 
@@ -133,6 +136,10 @@ struct State {
     /// When the owners of leftover partitions were asked for the last time whether they hold what may go then.
     dropping_since: Instant,
     next_ticket: u64,
+    /// Pulls that are waiting to start.
+    pulls_waiting: usize,
+    /// The last source of a pull; sources take turns.
+    pulled_from: MemberId,
 }
 
 /// What was compared with one member.
@@ -150,16 +157,11 @@ struct Partner {
     /// How long its last answer took. That may be much more than the way: its link may have become slow.
     answer_took: Duration,
     wanted: BTreeSet<u16>,
+    /// Partitions of which it has records that could not be copied, and when that is retried.
+    uncopied: BTreeSet<u16>,
+    retry_at: Instant,
     running: Option<Running>,
     not_before: Instant,
-}
-
-#[derive(Debug)]
-struct Running {
-    ticket: u64,
-    generation: Generation,
-    begun: Instant,
-    pull: Pull,
 }
 
 /// One partition, compared with one member.
@@ -174,14 +176,14 @@ struct Item {
     equal_at: Instant,
     /// Its last wipe-out.
     wiped_at: u64,
-    /// It serves the partition.
+    /// It serves the partition and lacks nothing.
     is_served: bool,
+    /// The origin of its copy.
+    origin: Option<u64>,
     /// It holds everything that was here when the root was this, and when it said so.
     covered: Option<(u64, Instant)>,
     /// With these roots (here, there) there was nothing to copy.
     nothing_new: Option<(u64, u64)>,
-    /// It has something for which there was no room here.
-    has_more: bool,
 }
 
 impl AntiEntropy {
@@ -192,9 +194,10 @@ impl AntiEntropy {
         replica: Arc<Replica>,
         fence: Arc<Fence>,
         link: Link,
+        clock: Arc<HybridClock>,
         (stale_after, await_for): (Duration, Duration),
     ) -> Self {
-        let local = Local { replica, fence, link, await_for };
+        let local = Local { replica, fence, link, clock, await_for };
         Self { local, stale_after, state: Mutex::default() }
     }
 
@@ -238,14 +241,20 @@ impl AntiEntropy {
             state.housekept_at = turn.now;
             state.find_leftovers(local, turn);
             state.agree(local, turn);
+            state.review_uncopied(local, turn);
+            if local.fence.has_joined() {
+                local.replica.completeness.retain_origins(|partition| state.owned.contains(&partition));
+            }
         }
         state.drop_leftovers(local, turn);
         let confirmed = state.follow_confirmations(local, turn, self.stale_after);
-        state.end_fillings(local, turn);
+        state.publish_lacking(local);
         if !local.fence.is_dubious() {
+            state.end_fillings(local, turn);
             state.send_compares(local, turn);
+            state.resume_pulls(local, turn);
+            state.begin_pulls(local, turn);
         }
-        state.begin_pulls(local, turn);
         let full = local.fence.is_active() && state.filling(local).next().is_none();
         let everyone_full =
             full && confirmed && state.living(local, turn).all(|member| status_of(turn, member).full);
@@ -257,6 +266,9 @@ impl AntiEntropy {
     /// Another member tells what it holds, and asks what is held here.
     pub fn on_compare(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
         let local = &self.local;
+        if local.fence.is_dubious() {
+            return;
+        }
         let mut state = self.state.lock();
         let member = turn.view.member(from);
         let partner = state.partners.entry(member.id).or_default();
@@ -266,7 +278,8 @@ impl AntiEntropy {
         let (mut answers, mut covered) = ([Vec::new(), Vec::new()], Vec::new());
         for (partition, theirs) in roots.iter().filter(|(partition, _)| *partition < turn.view.partitions()) {
             let mine = local.replica.digest(partition).root();
-            Roots::push(&mut answers[usize::from(local.fence.serves(partition))], partition, mine);
+            let serves = local.fence.serves(partition) && !local.replica.completeness.is_lacking(partition);
+            Roots::push(&mut answers[usize::from(serves)], partition, mine);
             let owns = turn.view.is_owner(partition, turn.view.me());
             if let Some(item) = partner.items.get_mut(&partition) {
                 item.wiped_at = since.wiped_at;
@@ -276,7 +289,7 @@ impl AntiEntropy {
                     item.equal_at = turn.now;
                 }
                 if item.nothing_new == Some((mine, theirs)) {
-                    if !item.has_more {
+                    if !partner.uncopied.contains(&partition) {
                         Roots::push(&mut covered, partition, theirs);
                     }
                     continue;
@@ -285,20 +298,24 @@ impl AntiEntropy {
             if owns && mine == theirs && !turn.view.primaries(partition).contains(&from) {
                 Roots::push(&mut covered, partition, theirs);
             }
-            if owns && theirs != 0 && mine != theirs {
+            if owns && theirs != 0 && mine != theirs && !partner.uncopied.contains(&partition) {
                 partner.wanted.insert(partition);
             }
         }
         drop(state);
-        if local.fence.is_dubious() {
-            return;
-        }
         let (wiped_at, tombstones_from) = (local.replica.wiped_at(), local.replica.tombstones_from());
         for (serves, answer) in
             [false, true].into_iter().zip(&answers).filter(|(_, answer)| !answer.is_empty())
         {
             let roots = Roots::over(answer);
-            let message = Message::Compared { asked_at, wiped_at, tombstones_from, serves, roots };
+            let origins = roots.iter().map(|(partition, _)| local.replica.completeness.origin(partition));
+            // A partition that is served and has no origin is not owned here, and the comparison does not count for it.
+            let origin = origins
+                .filter_map(|origin| origin.or((!serves).then_some(u64::MAX)))
+                .max()
+                .unwrap_or(u64::MAX);
+            let origin = local.link.speaks(&member.peer, NOTICES_SINCE).then_some(origin);
+            let message = Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots };
             local.send(turn, from, &message);
         }
         local.claim(turn, from, covered);
@@ -323,15 +340,15 @@ impl AntiEntropy {
             compared += 1;
             item.wiped_at = since.wiped_at;
             item.is_served = since.serves;
+            item.origin = since.origin;
             let mine = local.replica.digest(partition).root();
             if theirs == item.asked_root {
                 item.equal_at = asked_at;
             }
-            item.has_more &= theirs != item.asked_root && theirs != 0;
-            // What had no room is tried again when there is some, if the partition waits for it.
-            let is_tried_again =
-                item.has_more && local.fence.is_filling(partition) && !local.replica.is_short();
-            let is_known = item.nothing_new == Some((mine, theirs)) && !is_tried_again;
+            if theirs == item.asked_root || theirs == 0 {
+                partner.uncopied.remove(&partition);
+            }
+            let is_known = item.nothing_new == Some((mine, theirs));
             if theirs == item.asked_root || theirs == 0 || is_known {
                 item.verified_at = asked_at;
             } else if owned.contains(&partition) {
@@ -361,40 +378,11 @@ impl AntiEntropy {
         }
     }
 
-    /// A question of a pull was answered, or not.
-    pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
-        let local = &self.local;
-        let mut state = self.state.lock();
-        let of_ticket =
-            |partner: &Partner| partner.running.as_ref().is_some_and(|running| running.ticket == ticket);
-        let Some((member, partner)) = state.partners.iter_mut().find(|(_, partner)| of_ticket(partner))
-        else {
-            return;
-        };
-        let (member, Some(mut running)) = (*member, partner.running.take()) else { return };
-        let step = response.map_or(Step::Broken, |bytes| running.pull.on_answer(&local.replica, bytes));
-        match (step, turn.view.index_of(member)) {
-            (Step::Ask(question), Some(index)) => {
-                turn.outbox.ask_bulk(turn.view.member(index).address, member, ticket, &question);
-                partner.running = Some(running);
-            }
-            (Step::Done, Some(index)) if running.generation == partner.generation => {
-                finish(local, turn, partner, index, &running);
-            }
-            (Step::Ask(_) | Step::Done | Step::Broken, _) => {
-                turn.outbox.count(Metric::RepairPullsFailed);
-                partner.wanted.extend(running.pull.partitions());
-                partner.not_before = turn.now + PULL_AGAIN_AFTER;
-            }
-        }
-    }
-
     /// From when on this node keeps tombstones for the sake of the others that hold the same: what one of them keeps it would
     /// copy back again and again.
     pub fn tombstones_from(&self, is_usable: impl Fn(MemberId) -> bool) -> u64 {
         let state = self.state.lock();
-        let others =
-            state.partners.iter().filter(|(id, partner)| !partner.items.is_empty() && is_usable(**id));
+        let others = state.partners.iter().filter(|(id, partner)| partner.shares_data() && is_usable(**id));
         others.map(|(_, partner)| partner.tombstones_from).min().unwrap_or(u64::MAX)
     }
 
@@ -423,7 +411,8 @@ impl AntiEntropy {
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
         let filling = state.sure.iter().filter(|partition| self.local.fence.is_filling(**partition)).count();
-        let pulls = state.partners.values().filter(|partner| partner.running.is_some()).count();
+        let pulls =
+            state.partners.values().filter(|partner| partner.running.is_some()).count() + state.pulls_waiting;
         Backlog { filling, owned: state.sure.len(), leftovers: state.leftovers.len(), pulls }
     }
 }
@@ -439,26 +428,6 @@ fn partner_of<'a>(
     let partner = partners.get_mut(&member.id)?;
     partner.follow(member.peer.generation());
     Some(partner)
-}
-
-/// Everything that the other held is here.
-fn finish(local: &Local, turn: &mut Turn<'_>, partner: &mut Partner, index: u16, running: &Running) {
-    turn.outbox.count_many(Metric::RepairRecords, running.pull.copied as u64);
-    let mut covered = Vec::new();
-    for (partition, theirs) in running.pull.roots() {
-        let mine = local.replica.digest(partition).root();
-        if running.pull.refused == 0 {
-            Roots::push(&mut covered, partition, theirs);
-        }
-        let Some(item) = partner.items.get_mut(&partition) else { continue };
-        item.verified_at = item.verified_at.max(running.begun);
-        item.nothing_new = Some((mine, theirs));
-        item.has_more = running.pull.refused != 0 && mine != theirs;
-        if mine == theirs {
-            item.equal_at = running.begun;
-        }
-    }
-    local.claim(turn, index, covered);
 }
 
 fn status_of(turn: &Turn<'_>, member: u16) -> crate::peer::MemberStatus {
@@ -549,12 +518,19 @@ impl State {
                 partner.due = Instant::ZERO;
             }
         }
-        let is_needed = |partner: &Partner| !partner.items.is_empty() || !partner.wanted.is_empty();
+        let is_needed = |partner: &Partner| {
+            !partner.items.is_empty() || !partner.wanted.is_empty() || !partner.uncopied.is_empty()
+        };
         self.partners.retain(|_, partner| is_needed(partner) || partner.running.is_some());
     }
 }
 
 impl Partner {
+    /// Whether it is a replica of a partition here, or is handing one off to this node.
+    fn shares_data(&self) -> bool {
+        !self.items.is_empty() || !self.wanted.is_empty() || self.running.is_some()
+    }
+
     /// Another start of it: it holds nothing of what the last one held, and what was being copied from
     /// that one broke off.
     fn follow(&mut self, generation: Generation) {
@@ -569,5 +545,6 @@ impl Partner {
             *item = Item { due: Instant::ZERO, ..Item::default() };
         }
         self.due = Instant::ZERO;
+        self.retry_at = Instant::ZERO;
     }
 }

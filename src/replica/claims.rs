@@ -46,9 +46,6 @@ pub struct Claims {
     waiting: Mutex<VecDeque<(u64, MemberId, Claim)>>,
 }
 
-/// Most claims that wait.
-const WAITING_MAX: usize = 16_384;
-
 impl Claims {
     /// None yet.
     #[must_use]
@@ -57,14 +54,14 @@ impl Claims {
     }
 
     /// Returns the claim if it can be made at once, and keeps it otherwise.
-    pub fn make(&self, to: MemberId, claim: Claim) -> Option<Claim> {
+    pub fn make(&self, to: MemberId, claim: Claim, waiting_max: usize) -> Option<Claim> {
         let Some(log) = &self.log else { return Some(claim) };
         let end = log.end();
         if end <= log.safe() {
             return Some(claim);
         }
         let mut waiting = self.waiting.lock();
-        if waiting.len() < WAITING_MAX {
+        if waiting.len() < waiting_max {
             waiting.push_back((end, to, claim));
         }
         None

@@ -52,7 +52,7 @@ fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequ
     let (mut answer, mut cursor, with_values) =
         (Answer::new(out), Cursor(request.cursor), request.with_values);
     let (mut ranges, mut all_complete) = (&request.ranges[..], true);
-    let mut entries_left = usize::MAX;
+    let mut entries_left = replica.limits().entries_per_page;
     for _ in 0..SCANS_PER_PAGE {
         let Some(&(partition, leaves)) = ranges.first().filter(|_| 0 < entries_left && !answer.is_full())
         else {
@@ -77,6 +77,7 @@ fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequ
                 0 < entries_left && !answer.is_full()
             });
         all_complete &= is_complete(partition);
+        let next = next.filter(|_| !replica.planted().listings_are_truncated);
         cursor = next.unwrap_or_default();
         if next.is_none() {
             answer.cover();
@@ -111,7 +112,7 @@ fn unpaged_keys(replica: &Replica, ranges: &[(u16, u32)], out: &mut Vec<u8>) -> 
 
 fn records(replica: &Replica, keys: &[(u16, Key)], out: &mut Vec<u8>) {
     let (mut answer, mut bytes) = (Answer::new(out), Vec::new());
-    for &(partition, key) in keys {
+    for &(partition, key) in keys.iter().take(replica.limits().entries_per_page) {
         if answer.is_full() {
             break;
         }

@@ -2,6 +2,7 @@
 
 pub mod anti_entropy;
 pub mod claims;
+pub mod completeness;
 pub mod hint;
 pub mod import;
 pub mod listing;
@@ -10,6 +11,7 @@ pub mod transfer;
 pub mod witness;
 
 use crate::ids::{MemberId, RequestKey, Version};
+use crate::limits::Limits;
 use crate::log::{Entry, Log, LogState};
 use crate::peer::{Write, WriteOutcome};
 use crate::planted::Bugs;
@@ -18,6 +20,7 @@ use crate::storage::siblings::Siblings;
 use crate::storage::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
 use crate::time::Instant;
 use claims::{Claim, Claims};
+use completeness::Completeness;
 use hint::Hints;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +37,10 @@ pub struct Replica {
     pub hints: Hints,
     /// Writes that this node has only heard of.
     pub witnesses: Witnesses,
+    /// What is known about gaps in this data.
+    pub completeness: Completeness,
     claims: Claims,
+    limits: std::sync::OnceLock<Limits>,
     /// Time of the last wipe-out: nothing older is taken, so what was in flight cannot come back.
     wipe_floor: AtomicU64,
     /// Tombstones from this time on are kept here, whatever the other owners do.
@@ -54,6 +60,8 @@ impl Replica {
             log,
             hints,
             witnesses,
+            completeness: Completeness::default(),
+            limits: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
             #[cfg(test)]
@@ -214,6 +222,29 @@ impl Replica {
         Bugs::default()
     }
 
+    /// The batch sizes in force.
+    #[must_use]
+    pub fn limits(&self) -> &Limits {
+        self.limits.get().unwrap_or(&Limits::DEFAULT)
+    }
+
+    /// Replaces the default batch sizes; only the first call has an effect.
+    pub fn set_limits(&self, limits: Limits) {
+        self.limits.get_or_init(|| limits);
+    }
+
+    /// The version time of the newest tombstone that this process has garbage-collected.
+    #[must_use]
+    pub fn purged_until(&self) -> u64 {
+        self.engine.purged_until()
+    }
+
+    /// Whether the log cannot grow.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_full())
+    }
+
     /// Stands for everything that is held of a partition.
     #[must_use]
     pub fn digest(&self, partition: u16) -> Digest {
@@ -276,8 +307,8 @@ impl Replica {
         self.engine.agree(partition, up_to);
     }
 
-    /// Forgets hints and tombstones older than these times; returns how many hints.
-    pub fn sweep(&self, hints_before: u64, tombstones_before: u64) -> usize {
+    /// Garbage-collects some of the tombstones that are older than this.
+    pub fn sweep(&self, tombstones_before: u64) {
         #[cfg(test)]
         if self.planted().tombstones_without_agreement {
             self.engine
@@ -286,13 +317,16 @@ impl Replica {
                 .for_each(|partition| self.engine.agree(partition, u64::MAX));
         }
         self.engine.sweep(tombstones_before);
-        self.hints.sweep(hints_before)
     }
 
     /// Tells a member that this node has something: at once if that is safe here, or else when it is
     /// ([`Replica::claim_again`]).
     pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
-        if self.planted().claims_do_not_wait { Some(claim) } else { self.claims.make(to, claim) }
+        if self.planted().claims_do_not_wait {
+            Some(claim)
+        } else {
+            self.claims.make(to, claim, self.limits().claims_waiting)
+        }
     }
 
     /// The next claim that had to wait and can be made now.

@@ -1,168 +1,272 @@
-//! Copying what another member holds of some partitions: digests, then keys, then records.
+//! The receiving side of a partition transfer; [`super::listing`] is the source side.
 //!
-//! A [`Pull`] compares the other's digests with this node's, lists the keys of the leaves that differ,
-//! and fetches what is missing or older here, and sets of siblings that differ. The other side only answers ([`answer`]); both are
-//! functions of what is held, so a pull that breaks off is simply begun again. Equal leaves cost
-//! nothing but their sums.
+//! A [`Pull`] fetches the source's digests and then handles the leaves that differ. If most of a partition is missing
+//! here it streams the records. Otherwise it lists keys and versions and fetches only what is missing or older. The source
+//! keeps no state, so a failed pull is simply repeated.
+//!
+//! Invariant: a partition ends as [`Outcome::Complete`] only if its listing reached the end and no record was refused.
 
 use super::Replica;
 use crate::ids::RequestKey;
 use crate::peer::transfer::{self, Copied, Listed, Request};
 use crate::peer::{Write, WriteOutcome};
-use crate::storage::digest::{Digest, LEAVES};
-use std::collections::VecDeque;
+use crate::storage::digest::{Digest, LEAVES, leaf_of};
+use std::collections::{BTreeMap, VecDeque};
 use violet_client::Key;
-
-/// Leaves asked for in one question, and records.
-const LEAVES_PER_QUESTION: usize = 1_024;
-const RECORDS_PER_QUESTION: usize = 512;
+use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 
 const _: () = assert!(LEAVES == transfer::DIGEST_LEAVES && LEAVES == u32::BITS as usize);
 
 /// What a pull needs next.
 #[derive(Debug)]
 pub enum Step {
-    /// Ask this.
+    /// Send this request.
     Ask(Vec<u8>),
-    /// Everything that the other held is here.
+    /// The log is behind; call [`Pull::next_step`] again later.
+    WaitForDisk,
+    /// The pull has ended; see [`Pull::partitions`].
     Done,
-    /// What came was no answer.
+    /// The response was invalid.
     Broken,
 }
 
-/// One copy in progress.
-#[derive(Debug)]
-pub struct Pull {
-    partitions: Vec<u16>,
-    /// The other's roots, once its digests are here.
-    roots: Vec<u64>,
-    leaves: VecDeque<(u16, u32)>,
-    wanted: VecDeque<(u16, Key)>,
-    stage: Stage,
-    /// Records taken over.
-    pub copied: usize,
-    /// Records for which there was no memory.
-    pub refused: usize,
+/// How the transfer of one partition ended, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    /// Everything that the source held is here.
+    #[default]
+    Complete,
+    /// Some keys did not fit. Nothing that is here is older than at the source.
+    Refused,
+    /// Some keys were not compared or not updated, so values here may be stale.
+    Unverified,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// One partition of a pull.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Transfer {
+    /// The root of the source's digest when the pull began.
+    pub root: u64,
+    /// The result so far.
+    pub outcome: Outcome,
+    may_stream: bool,
+}
+
+/// One transfer in progress, from one source.
+#[derive(Debug, Default)]
+pub struct Pull {
+    partitions: BTreeMap<u16, Transfer>,
+    /// The source runs a release that pages its listings.
+    is_paged: bool,
+    /// Partitions and their leaves to stream, and then those to list.
+    to_stream: VecDeque<(u16, u32)>,
+    to_list: VecDeque<(u16, u32)>,
+    /// Where the first of these ranges continues.
+    cursor: u64,
+    wanted: VecDeque<(u16, Key)>,
+    stage: Stage,
+    /// A record was refused, so only keys that exist here are still fetched.
+    is_full: bool,
+    /// Records applied.
+    pub copied: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
+    #[default]
     Digests,
+    Stream,
     Keys,
     Records,
 }
 
 impl Pull {
-    /// A pull of these partitions, and its first question.
+    /// A pull of these partitions, each with whether it may be streamed, and its first request.
     #[must_use]
-    pub fn begin(partitions: Vec<u16>) -> (Self, Vec<u8>) {
-        let question = question(Request::Digests(partitions.clone()));
-        let pull = Self {
-            partitions,
-            roots: Vec::new(),
-            leaves: VecDeque::new(),
-            wanted: VecDeque::new(),
-            stage: Stage::Digests,
-            copied: 0,
-            refused: 0,
-        };
-        (pull, question)
+    pub fn begin(partitions: impl Iterator<Item = (u16, bool)>, is_paged: bool) -> (Self, Vec<u8>) {
+        let transfer = |(partition, may_stream)| (partition, Transfer { may_stream, ..Transfer::default() });
+        let pull = Self { partitions: partitions.map(transfer).collect(), is_paged, ..Self::default() };
+        let numbers: Vec<u16> = pull.partitions.keys().copied().collect();
+        (pull, if is_paged { Summary::request(&numbers) } else { encode(&Request::Digests(numbers)) })
     }
 
-    /// The partitions, each with the root of what the other held.
-    pub fn roots(&self) -> impl Iterator<Item = (u16, u64)> + '_ {
-        self.partitions.iter().copied().zip(self.roots.iter().copied())
-    }
-
-    /// The partitions that it is about.
+    /// Its partitions.
     #[must_use]
-    pub fn partitions(&self) -> &[u16] {
+    pub fn partitions(&self) -> &BTreeMap<u16, Transfer> {
         &self.partitions
     }
 
-    /// Takes an answer in.
+    /// Processes the response to the last request.
     pub fn on_answer(&mut self, replica: &Replica, bytes: &[u8]) -> Step {
         let taken = match self.stage {
             Stage::Digests => self.take_digests(replica, bytes),
+            Stage::Stream => self.take_stream(replica, bytes),
             Stage::Keys => self.take_keys(replica, bytes),
             Stage::Records => self.take_records(replica, bytes),
         };
-        if taken.is_some() { self.next_question() } else { Step::Broken }
+        if taken.is_some() { self.next_step(replica) } else { Step::Broken }
     }
 
-    fn next_question(&mut self) -> Step {
-        // Records first: the list of what is wanted stays short.
-        if !self.wanted.is_empty() && (self.leaves.is_empty() || RECORDS_PER_QUESTION <= self.wanted.len()) {
-            self.stage = Stage::Records;
-            let keys = self.wanted.iter().take(RECORDS_PER_QUESTION).copied().collect();
-            return Step::Ask(question(Request::Records(keys)));
-        }
-        if self.leaves.is_empty() {
+    /// Decides on the next request.
+    pub fn next_step(&mut self, replica: &Replica) -> Step {
+        self.skip_what_cannot_be_stored(replica);
+        let limits = replica.limits();
+        let is_batch_ready = self.to_list.is_empty() || limits.records_per_request <= self.wanted.len();
+        self.stage = if !self.to_stream.is_empty() {
+            Stage::Stream
+        } else if !self.wanted.is_empty() && is_batch_ready {
+            Stage::Records
+        } else if !self.to_list.is_empty() {
+            Stage::Keys
+        } else {
             return Step::Done;
+        };
+        if self.stage != Stage::Keys && replica.is_behind() {
+            return Step::WaitForDisk;
         }
-        self.stage = Stage::Keys;
-        let leaves = self.leaves.iter().take(LEAVES_PER_QUESTION).copied().collect();
-        Step::Ask(question(Request::Keys(leaves)))
+        if self.stage == Stage::Records {
+            return Step::Ask(encode(&Request::Records(
+                self.wanted.iter().take(limits.records_per_request).copied().collect(),
+            )));
+        }
+        let with_values = self.stage == Stage::Stream;
+        let ranges = if with_values { &self.to_stream } else { &self.to_list };
+        let ranges = ranges.iter().take(limits.ranges_per_request).copied().collect();
+        Step::Ask(if self.is_paged {
+            PageRequest { with_values, cursor: self.cursor, ranges }.encode()
+        } else {
+            encode(&Request::Keys(ranges))
+        })
+    }
+
+    /// A full node still needs overwrites and tombstones for the keys it has. One whose disk takes nothing at all must not
+    /// wait for it: that would hold up the partitions that need no record.
+    fn skip_what_cannot_be_stored(&mut self, replica: &Replica) {
+        if !self.is_full && !replica.is_disk_full() {
+            return;
+        }
+        while let Some(range) = self.to_stream.pop_back() {
+            self.to_list.push_front(range);
+        }
+        let is_stuck = replica.is_disk_full() && replica.is_behind();
+        for (partition, key) in std::mem::take(&mut self.wanted) {
+            if replica.meta(partition, &key).is_none() {
+                self.degrade(partition, Outcome::Refused);
+            } else if is_stuck {
+                self.degrade(partition, Outcome::Unverified);
+            } else {
+                self.wanted.push_back((partition, key));
+            }
+        }
+    }
+
+    fn degrade(&mut self, partition: u16, outcome: Outcome) {
+        if let Some(transfer) = self.partitions.get_mut(&partition) {
+            transfer.outcome = transfer.outcome.max(outcome);
+        }
     }
 
     fn take_digests(&mut self, replica: &Replica, bytes: &[u8]) -> Option<()> {
-        let digests = transfer::digests(bytes).filter(|list| list.len() == self.partitions.len())?;
-        for (&partition, leaves) in self.partitions.iter().zip(digests) {
+        let summaries = if self.is_paged {
+            Summary::decode_all(bytes)?
+        } else {
+            transfer::digests(bytes)?
+                .into_iter()
+                .map(|leaves| Summary { is_complete: false, records: 0, leaves })
+                .collect()
+        };
+        if summaries.len() != self.partitions.len() {
+            return None;
+        }
+        for ((&partition, transfer), Summary { records, leaves, .. }) in
+            self.partitions.iter_mut().zip(summaries)
+        {
             let theirs = Digest::from_leaves(leaves);
-            self.roots.push(theirs.root());
-            let differing = replica.digest(partition).differing(&theirs);
-            for leaf in (0..LEAVES).filter(|leaf| differing >> leaf & 1 == 1 && leaves[*leaf] != 0) {
-                self.leaves.push_back((partition, 1 << leaf));
+            transfer.root = theirs.root();
+            let needed = replica.digest(partition).differing(&theirs) & theirs.differing(&Digest::default());
+            if needed == 0 {
+                continue;
+            }
+            if !self.is_paged {
+                let leaves = (0..LEAVES).map(|leaf| 1 << leaf).filter(|leaf| needed & leaf != 0);
+                self.to_list.extend(leaves.map(|leaf| (partition, leaf)));
+            } else if transfer.may_stream && 2 * replica.size(partition).records < records as usize {
+                self.to_stream.push_back((partition, needed));
+            } else {
+                self.to_list.push_back((partition, needed));
             }
         }
         Some(())
+    }
+
+    fn take_stream(&mut self, replica: &Replica, bytes: &[u8]) -> Option<()> {
+        let page = Page::decode(bytes)?;
+        let finished = self.apply(replica, page.body)?;
+        self.cursor = page.cursor;
+        advance(&mut self.to_stream, finished, page.cursor)
     }
 
     fn take_keys(&mut self, replica: &Replica, bytes: &[u8]) -> Option<()> {
-        let (covered, listed) = transfer::keys(bytes)?;
-        if covered == 0 || self.leaves.len() < covered {
-            return None;
+        let page = if self.is_paged {
+            Page::decode(bytes)?
+        } else {
+            Page { body: bytes, cursor: 0, is_complete: false }
+        };
+        let (finished, listed) = transfer::keys(page.body)?;
+        if !self.is_paged {
+            let leaves =
+                listed.chunk_by(|a, b| (a.partition, leaf_of(&a.key)) == (b.partition, leaf_of(&b.key)));
+            for truncated in leaves.filter(|leaf| leaf.len() == LEGACY_LEAF_KEYS_MAX) {
+                self.degrade(truncated[0].partition, Outcome::Unverified);
+            }
         }
-        self.leaves.drain(..covered);
-        let lacking = listed.iter().filter(|listed| Self::lacks(replica, listed));
-        let lacking: Vec<(u16, Key)> = lacking.map(|listed| (listed.partition, listed.key)).collect();
-        self.wanted.extend(lacking);
-        Some(())
-    }
-
-    fn lacks(replica: &Replica, listed: &Listed) -> bool {
-        if listed.version.time <= replica.wiped_at() {
-            return false;
-        }
-        // Old tombstones are copied, too: only then does their holder hear that all owners hold them.
-        let Some(mine) = replica.meta(listed.partition, &listed.key) else { return true };
-        // A set takes in even what is older.
-        mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
+        let lacking = listed.iter().filter(|listed| lacks(replica, listed));
+        self.wanted.extend(lacking.map(|listed| (listed.partition, listed.key)));
+        self.cursor = page.cursor;
+        advance(&mut self.to_list, finished, page.cursor)
     }
 
     fn take_records(&mut self, replica: &Replica, bytes: &[u8]) -> Option<()> {
-        let (mut copied, mut refused) = (0, 0);
-        let covered = transfer::records(bytes, |record| {
+        let finished = self.apply(replica, bytes)?;
+        advance(&mut self.wanted, finished, 0)
+    }
+
+    /// Applies the records of a response and returns how many of the requested items it finishes.
+    fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
+        transfer::records(bytes, |record| {
             let Copied { partition, key, version, value, is_set } = *record;
-            let write = Write { key, version, value, is_set, request: RequestKey(0) };
-            match replica.replace(partition, &write) {
-                WriteOutcome::Applied => copied += 1,
-                WriteOutcome::NoSpace => refused += 1,
+            match replica.replace(partition, &Write { key, version, value, is_set, request: RequestKey(0) }) {
+                WriteOutcome::Applied => self.copied += 1,
+                WriteOutcome::NoSpace => {
+                    self.is_full = true;
+                    self.degrade(partition, Outcome::Refused);
+                }
                 WriteOutcome::BelowWipe(_) => {}
             }
-        })?;
-        self.copied += copied;
-        self.refused += refused;
-        if covered == 0 || self.wanted.len() < covered {
-            return None;
-        }
-        self.wanted.drain(..covered);
-        Some(())
+        })
     }
 }
 
-fn question(request: Request) -> Vec<u8> {
+/// Removes the finished items. `None` if the response made no progress or claims more than was requested.
+fn advance<T>(queue: &mut VecDeque<T>, finished: usize, cursor: u64) -> Option<()> {
+    ((0 < finished || cursor != 0) && finished <= queue.len()).then(|| drop(queue.drain(..finished)))
+}
+
+fn lacks(replica: &Replica, listed: &Listed) -> bool {
+    if listed.version.time <= replica.wiped_at() {
+        return false;
+    }
+    // Old tombstones are copied, too: the source collects them only after all replicas have them.
+    let Some(mine) = replica.meta(listed.partition, &listed.key) else { return true };
+    // Siblings are merged, so even an older set can add something.
+    mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
+}
+
+fn encode(request: &Request) -> Vec<u8> {
     let mut bytes = Vec::new();
     request.encode(&mut bytes);
     bytes
 }
+
+#[cfg(test)]
+mod tests;

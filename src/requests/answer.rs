@@ -18,9 +18,14 @@ impl Shared {
 
     /// Answers a client of this front end with text, cut to what a value may hold.
     pub fn answer_text(&self, turn: &mut Turn<'_>, client: &Client, text: &str) {
+        self.answer_with_text(turn, client, Status::Success, text);
+    }
+
+    /// The same with any status.
+    pub fn answer_with_text(&self, turn: &mut Turn<'_>, client: &Client, status: Status, text: &str) {
         let bytes = &text.as_bytes()[..text.len().min(client.format.value_bytes_max())];
         let value = Some(Value { bytes, version: 0 });
-        let response = Response { value, ..Response::of_status(client.id, Status::Success) };
+        let response = Response { value, ..Response::of_status(client.id, status) };
         self.answer(turn, client, &response);
     }
 

@@ -270,6 +270,10 @@ impl Holder {
         let status = if existed { Status::Success } else { Status::NoSuchKey };
         self.shared.reply_cache.record(turn.now, request, Progress::Done(status));
         // Its coordinator may not be there when this node starts again and the request is repeated.
-        self.shared.replica.note_done(turn.now, request, status.code(Format::Protobuf));
+        self.shared.replica.note_done(
+            self.shared.clock.latest(turn.now),
+            request,
+            status.code(Format::Protobuf),
+        );
     }
 }

@@ -179,7 +179,11 @@ impl Coordinator {
         // A client that wipes one node wipes all: what they refused before says nothing of what comes.
         turn.view.members().iter().for_each(|member| member.peer.forget_refused_space());
         self.shared.reply_cache.record(turn.now, arrival.request, Progress::Done(Status::Success));
-        self.shared.replica.note_done(turn.now, arrival.request, Status::Success.code(Format::Protobuf));
+        self.shared.replica.note_done(
+            self.shared.clock.latest(turn.now),
+            arrival.request,
+            Status::Success.code(Format::Protobuf),
+        );
         self.shared.answer(turn, &arrival.client, &Response::of_status(arrival.client.id, Status::Success));
     }
 

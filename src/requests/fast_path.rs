@@ -114,7 +114,8 @@ impl Coordinator {
         holders: &[HolderInfo],
     ) -> bool {
         let at = Instant::from_nanos(fast_path.version.time);
-        let is_near = at.since(turn.now).max(turn.now.since(at)) < self.shared.settings.patience;
+        let now = self.shared.clock.latest(turn.now);
+        let is_near = at.since(now).max(now.since(at)) < self.shared.settings.patience;
         let is_newest = held.is_none_or(|held| held.version < fast_path.version)
             && self.shared.replica.wiped_at() < fast_path.version.time;
         is_near

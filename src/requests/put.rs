@@ -226,7 +226,11 @@ impl Coordinator {
         self.tell_watchers(turn, op, turn.now, "answered by its coordinator, which wrote to all holders");
         if status == Status::NoSuchKey {
             // No record tells of this request.
-            self.shared.replica.note_done(turn.now, op.request, status.code(Format::Protobuf));
+            self.shared.replica.note_done(
+                self.shared.clock.latest(turn.now),
+                op.request,
+                status.code(Format::Protobuf),
+            );
         }
         if op.only_if_present || status == Status::NoSuchKey {
             self.tell_holders(turn, op);

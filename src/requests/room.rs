@@ -50,6 +50,11 @@ impl Holder {
     pub(super) fn keep_room(&self, turn: &Turn<'_>, room: &Room) -> bool {
         let partition = Shared::partition_of(turn, &room.key);
         !turn.view.is_owner(partition, turn.view.me())
-            || self.shared.replica.keep_room(partition, &room.key, room.value_bytes as usize, turn.now)
+            || self.shared.replica.keep_room(
+                partition,
+                &room.key,
+                room.value_bytes as usize,
+                self.shared.clock.latest(turn.now),
+            )
     }
 }

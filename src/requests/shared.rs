@@ -6,11 +6,12 @@ use super::clients::Clients;
 use super::pending::Pending;
 use super::reply_cache::ReplyCache;
 use super::watch::Watch;
+use crate::clock::HybridClock;
 use crate::cluster::fence::Fence;
 use crate::cluster::link::Link;
 use crate::cluster::{Holders, Turn};
 use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
-use crate::ids::{HybridClock, MemberId, OwnAddress, RequestKey, Token};
+use crate::ids::{MemberId, OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{ClientAddress, FastPath, Message};
 use crate::replica::Replica;
@@ -121,7 +122,7 @@ pub struct Shared {
     /// The settings in force.
     pub settings: Settings,
     pub(super) link: Link,
-    pub(crate) clock: HybridClock,
+    pub(crate) clock: Arc<HybridClock>,
     pub(super) replica: Arc<Replica>,
     pub(super) fence: Arc<Fence>,
     pub(super) reply_cache: ReplyCache,
@@ -142,7 +143,7 @@ pub struct Parts {
     /// How frames are sent.
     pub link: Link,
     /// Assigns versions.
-    pub clock: HybridClock,
+    pub clock: Arc<HybridClock>,
     /// This node's data.
     pub replica: Arc<Replica>,
     /// Whether that data may be served.

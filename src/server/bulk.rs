@@ -102,11 +102,11 @@ impl Default for Times {
 }
 
 /// This node's identity towards others.
-#[derive(Clone, Debug)]
 pub(super) struct Identity {
     pub(super) me: MemberId,
     pub(super) generation: Generation,
-    pub(super) key: BulkKey,
+    /// The key for a new connection. It changes if the node corrects its founding replica count.
+    pub(super) key: Box<dyn Fn() -> BulkKey + Send>,
 }
 
 /// What became of a request.

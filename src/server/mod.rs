@@ -346,10 +346,11 @@ fn open(plan: Plan) -> Result<(Sockets, TcpListener), StartError> {
 
 /// This node's identity towards the members that it talks to by the bulk transport.
 fn identity(config: &Config, boot: &Boot) -> Identity {
+    let accord = boot.accord.clone();
     Identity {
         me: MemberId::of(config.address()),
         generation: boot.generation(),
-        key: boot.accord.bulk_key(),
+        key: Box::new(move || accord.bulk_key()),
     }
 }
 

@@ -123,9 +123,41 @@ fn differing(hosts: &[Host], nodes: &[usize]) -> Vec<String> {
     lines
 }
 
-/// What exactly differs; nothing when it is older than an owner's wipe-out.
-fn difference(hosts: &[Host], owners: &[usize], partition: u16) -> Option<String> {
-    let floor = owners.iter().map(|node| hosts[*node].wiped_at()).max().unwrap_or(0);
+/// The latest cluster time of any node.
+#[must_use]
+pub fn cluster_time(hosts: &[Host], now: Instant) -> Instant {
+    hosts.iter().filter_map(|host| host.cluster_time(now)).fold(now, Instant::max)
+}
+
+/// Values older than `age` that a replica lacks or has in an older version.
+#[must_use]
+pub fn missing_copies(world: &World, age: Duration) -> Vec<String> {
+    let (hosts, nodes, mut lines) = (&world.hosts, world.living(), Vec::new());
+    let before =
+        hosts.iter().filter_map(|host| host.cluster_time(world.now)).min().unwrap_or(world.now) - age;
+    for partition in 0..partitions(hosts, &nodes) {
+        let owners = owners(hosts, &nodes, partition);
+        let floor = owners.iter().map(|node| hosts[*node].wiped_at()).max().unwrap_or(0);
+        for (key, marks) in records(hosts, &owners, partition, floor) {
+            let newest = marks
+                .values()
+                .max()
+                .filter(|(version, removed)| !removed && version.time <= before.as_nanos());
+            if newest.is_some() && owners.iter().any(|owner| marks.get(owner) != newest) {
+                lines.push(format!("{key:?}: replicas {owners:?} have {marks:?}"));
+            }
+        }
+    }
+    lines
+}
+
+/// The records of a partition that are newer than `floor`, by key and node.
+fn records(
+    hosts: &[Host],
+    owners: &[usize],
+    partition: u16,
+    floor: u64,
+) -> BTreeMap<Key, BTreeMap<usize, Mark>> {
     let mut held: BTreeMap<Key, BTreeMap<usize, Mark>> = BTreeMap::new();
     for &node in owners {
         let Some(process) = &hosts[node].process else { continue };
@@ -135,6 +167,13 @@ fn difference(hosts: &[Host], owners: &[usize], partition: u16) -> Option<String
             }
         });
     }
+    held
+}
+
+/// What exactly differs; nothing when it is older than an owner's wipe-out.
+fn difference(hosts: &[Host], owners: &[usize], partition: u16) -> Option<String> {
+    let floor = owners.iter().map(|node| hosts[*node].wiped_at()).max().unwrap_or(0);
+    let mut held = records(hosts, owners, partition, floor);
     let agree = |marks: &BTreeMap<usize, Mark>| {
         let distinct: BTreeSet<&Mark> = marks.values().collect();
         marks.len() == owners.len() && distinct.len() == 1
@@ -158,7 +197,8 @@ pub fn judge(history: &History, hosts: &[Host], now: Instant, grace: Duration) -
     let nodes = living(hosts);
     let mut violations = Vec::new();
     for (key, version, id) in history.newest_kept() {
-        let may_be_gone = version.time < (now - grace).as_nanos() && is_removed(history, key);
+        let may_be_gone =
+            version.time < (cluster_time(hosts, now) - grace).as_nanos() && is_removed(history, key);
         let name = &history.keys[key];
         let Some(process) = nodes.first().and_then(|node| hosts[*node].process.as_ref()) else { continue };
         let owners = owners(hosts, &nodes, process.node.view().partition_of(name.as_bytes()));

@@ -89,7 +89,9 @@ impl Fault {
             }
             Self::SlowDisk(node, time) => world.hosts[*node].slow_disk_down(*time),
             Self::FullDisk(node, is_full) => world.hosts[*node].fill_disk(*is_full),
-            Self::Replicas(node, replicas) => world.change_replicas(*node, *replicas),
+            Self::Replicas(node, replicas) => {
+                world.change_replicas(*node, *replicas);
+            }
             Self::LoseDisk(node, dies) => {
                 tally.disks_lost += 1;
                 world.lose_disk(*node, *dies);

@@ -7,6 +7,7 @@
 
 mod inspection;
 mod keeper;
+mod operator;
 mod thread;
 
 pub use inspection::Report;
@@ -17,6 +18,7 @@ use super::network::Place;
 use crate::config::Config;
 use crate::control::{Control, Planes};
 use crate::ids::{MemberId, OwnAddress, Version};
+use crate::limits::Limits;
 use crate::log::{Log, Slots};
 use crate::metrics::{Metric, Metrics};
 use crate::node::disk::Start;
@@ -136,6 +138,10 @@ pub struct Host {
     pub unheard: u64,
     /// What its process reads when it starts: where to look for others.
     pub members: Vec<SocketAddr>,
+    /// The batch sizes of its processes.
+    pub limits: Limits,
+    /// A copy of its disk.
+    backup: Disk,
     plan: Plan,
     dice: Dice,
     disk: Disk,
@@ -171,6 +177,8 @@ impl Host {
             events: Vec::new(),
             unheard: 0,
             members,
+            limits: Limits::DEFAULT,
+            backup: Disk::default(),
             plan,
             dice: Dice::of_part(seed, "host", number as u64),
             disk: Disk::default(),
@@ -220,6 +228,7 @@ impl Host {
         let metrics = Arc::new(Metrics::default());
         let outbox = Outbox::new(metrics.sheet());
         let Planes { node, mut control } = start(&self.plan, &boot, Arc::clone(&metrics));
+        node.replica().set_limits(self.limits);
         let mut keeper = None;
         if let Some(log) = boot.log {
             let flush_after = Duration::from_millis(self.plan.config.flush_ms);
@@ -246,9 +255,9 @@ impl Host {
         let shared = if self.plan.bugs.settings_are_not_compared { Vec::new() } else { config.shared() };
         Accord::new(key, shared).speaking(match is_next {
             // A release that knows no older frames cannot take part before all have it.
-            true if self.plan.bugs.old_frames_are_forgotten => FrameVersions { oldest: 2, newest: 2 },
+            true if self.plan.bugs.old_frames_are_forgotten => FrameVersions { oldest: 3, newest: 3 },
             true => FrameVersions::OWN,
-            false if self.plan.is_upgraded => FrameVersions::BEFORE,
+            false if self.plan.is_upgraded => FrameVersions::BEFORE[self.dice.index(2)],
             false => FrameVersions::OWN,
         })
     }

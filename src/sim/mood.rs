@@ -46,13 +46,19 @@ pub enum Mood {
     /// Each process that starts is of one of two releases, the later of which speaks a version of frames that the other does not.
     /// The number of replicas changes, too.
     Upgrades,
+    /// Nodes are nearly full while they crash, join and leave and the replica count changes.
+    Full,
+    /// Nodes restart from backups of their data directories, often older than the tombstone horizon.
+    Restores,
+    /// Nodes restart with clocks that are minutes to years wrong; sometimes the whole cluster does.
+    Clocks,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
 
 impl Mood {
     /// All moods that a seed may choose.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 21] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -71,6 +77,9 @@ impl Mood {
         Self::Power,
         Self::Disks,
         Self::Upgrades,
+        Self::Full,
+        Self::Restores,
+        Self::Clocks,
     ];
 
     /// Its name on the command line.
@@ -95,6 +104,9 @@ impl Mood {
             Self::Power => "power",
             Self::Disks => "disks",
             Self::Upgrades => "upgrades",
+            Self::Full => "full",
+            Self::Restores => "restores",
+            Self::Clocks => "clocks",
             Self::Timeline => "timeline",
         }
     }
@@ -115,8 +127,8 @@ impl Mood {
             Self::Far | Self::FarCrashes | Self::Busy => 10,
             Self::Everything => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks => 20,
-            Self::Forget => 30,
-            Self::Tombstones => 60,
+            Self::Forget | Self::Clocks => 30,
+            Self::Tombstones | Self::Full | Self::Restores => 60,
         })
     }
 
@@ -129,7 +141,16 @@ impl Mood {
     /// Whether machines beside the first members take part.
     #[must_use]
     pub fn has_spares(self) -> bool {
-        matches!(self, Self::Churn | Self::Rolling | Self::Everything | Self::Power | Self::Disks)
+        matches!(
+            self,
+            Self::Churn
+                | Self::Rolling
+                | Self::Everything
+                | Self::Power
+                | Self::Disks
+                | Self::Full
+                | Self::Restores
+        )
     }
 
     /// What the links of such a run are like.

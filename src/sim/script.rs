@@ -114,7 +114,12 @@ impl Script {
     /// set delay=TIME loss=PERCENT …        all links, in the words of violet-link
     /// bad NODE delay=TIME …                the links of one node, over what 'set' says
     /// list NODE NODES                      the list of members that it is started with from now on
-    /// clock NODE -5s                       its clock is set back; for a machine without a process
+    /// clock NODE -5s|+5s                   moves the clock of a machine without a process
+    /// disk NODE dies|is damaged            its process is killed, too
+    /// backup NODE / restore NODE           copies its disk / kills its process and puts the copy back
+    /// replicas N via NODE / cancel NODE    changes the replica count / cancels a planned leave
+    /// configure NODE replicas=N            the setting of its next process
+    /// redundancy                           under-replicated and orphaned partitions, as each node reports them
     /// said NODE                            what its user has read since the last time
     /// unheard NODE                         datagrams that came since the last time while it had no process
     /// count METRIC                         summed over all nodes
@@ -141,13 +146,13 @@ impl Script {
             "replicas" => {
                 let (replicas, node) = rest.split_once(" via ").ok_or("'replicas N via NODE' is wanted")?;
                 let node = self.node(node)?;
-                self.world()?.change_replicas(node, replicas.parse().map_err(|_| "how many?")?);
-                Ok(Vec::new())
+                let is_accepted =
+                    self.world()?.change_replicas(node, replicas.parse().map_err(|_| "how many?")?);
+                Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
-            "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" => {
-                self.disturb(command, rest)
-            }
+            "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
+            | "restore" | "cancel" | "clock" | "configure" => self.disturb(command, rest),
             "partition" | "cut" | "heal" => self.divide(command, rest),
             "set" => self.change_links(rest),
             "bad" => self.worsen(rest),
@@ -164,15 +169,10 @@ impl Script {
                 hosts[node].members = listed.iter().map(|listed| hosts[*listed].address).collect();
                 Ok(Vec::new())
             }
-            "clock" => {
-                let (node, by) = rest.split_once(" -").ok_or("'clock NODE -TIME' is wanted")?;
-                let (node, by) = (self.node(node)?, time_of(by)?);
-                let world = self.world()?;
-                world.hosts[node].lose_time(world.now, by);
-                Ok(Vec::new())
-            }
             "said" | "events" | "unheard" | "layouts" | "holders" | "place" | "members" | "hints"
-            | "fenced" | "who" | "ledger" | "gone" | "lost" | "tombstones" => self.tell(command, rest),
+            | "fenced" | "who" | "ledger" | "gone" | "lost" | "tombstones" | "redundancy" => {
+                self.tell(command, rest)
+            }
             _ => Err("no such command".into()),
         }
     }
@@ -302,6 +302,24 @@ impl Script {
             "crash" => world.crash(node),
             "power" => world.cut_power(&[node]),
             "start" => world.start(node),
+            "disk" if matches!(argument, "dies" | "is damaged") => world.lose_disk(node, argument == "dies"),
+            "disk" => return Err("expected 'disk NODE dies' or 'disk NODE is damaged'".into()),
+            "backup" => world.back_up(node),
+            "restore" => world.restore(node),
+            "cancel" if world.cancel_leave(node) => {}
+            "cancel" => return Ok(vec!["refused".into()]),
+            "clock" => match argument.split_at_checked(1) {
+                Some(("+", by)) => world.shift_clock(node, time_of(by)?.as_nanos() as i64),
+                Some(("-", by)) => world.hosts[node].lose_time(world.now, time_of(by)?),
+                _ => return Err("expected 'clock NODE +TIME' or 'clock NODE -TIME'".into()),
+            },
+            "configure" => {
+                let count = argument.strip_prefix("replicas=").and_then(|count| count.parse().ok());
+                let count = count.filter(|count| (1..=crate::cluster::REPLICAS_MAX).contains(count));
+                world.hosts[node].configure_replicas(
+                    count.ok_or("expected 'configure NODE replicas=N', with N from 1 to 7")?,
+                );
+            }
             "pause" => world.pause(node),
             "resume" if argument == "unaware" => world.resume_unaware(node),
             "resume" => world.resume(node),

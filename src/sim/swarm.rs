@@ -5,12 +5,12 @@
 //! judged. A failure prints the claim, the key's history and the command that repeats it.
 
 mod aftermath;
+mod operations;
 mod promises;
 
 use super::Bugs;
 use super::checker::{self, Findings, Violation};
 use super::client::{Client, ClientProfile, Habits, key_of};
-use super::convergence;
 use super::faults::{self, Fault, Tally};
 use super::history::OpId;
 use super::host::{Host, Plan};
@@ -22,7 +22,7 @@ use super::world::{BEGIN, World};
 use crate::config::{Config, CutFrames, ReplyMode};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
-use promises::{claims_of, config_of};
+use promises::{claims_of, config_of, limits_of};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_client::{Format, RetryPolicy};
@@ -166,6 +166,7 @@ impl Stage {
         if let Some(timeline) = &options.timeline {
             config.gossip = timeline.gossip();
         }
+        let limits = limits_of(options.seed, &mut config);
         let links = mood.links(&mut dice);
         let skew = |dice: &mut Dice| {
             let apart = match mood {
@@ -184,6 +185,7 @@ impl Stage {
         });
         let plans = plans.collect();
         let mut world = World::new(options.seed, plans, nodes, links);
+        world.hosts.iter_mut().for_each(|host| host.limits = limits);
         world.is_traced = options.is_traced;
         if let Some(timeline) = &options.timeline {
             timeline.lay(&mut world);
@@ -215,8 +217,12 @@ impl Stage {
         if let Some(timeline) = self.timeline.clone() {
             self.violations.extend(timeline.play(&mut self.world, &mut self.tally));
         }
-        if self.mood == Mood::Rolling {
-            self.roll(until);
+        match self.mood {
+            Mood::Rolling => self.roll(until),
+            Mood::Full => self.operate_nearly_full(until),
+            Mood::Restores => self.restore_backups(until),
+            Mood::Clocks => self.restart_with_wrong_clocks(until),
+            _ => {}
         }
         let faults = faults::plan(self.mood, self.first, from, until, &mut self.dice);
         // By moment, and then in the order in which they were planned.
@@ -236,9 +242,15 @@ impl Stage {
     /// For how long clients go on when the trouble is over.
     fn aftermath(&self) -> Duration {
         match self.mood {
-            Mood::Calm | Mood::Skewed | Mood::Crashes | Mood::Churn | Mood::Rolling | Mood::Upgrades => {
-                Duration::ZERO
-            }
+            Mood::Calm
+            | Mood::Skewed
+            | Mood::Crashes
+            | Mood::Churn
+            | Mood::Rolling
+            | Mood::Upgrades
+            | Mood::Full
+            | Mood::Restores
+            | Mood::Clocks => Duration::ZERO,
             Mood::Rough
             | Mood::Split
             | Mood::Pauses
@@ -265,15 +277,8 @@ impl Stage {
                 self.world.run_for(after);
                 fault.strike(&mut self.world, &mut self.tally);
             }
-            let begun = self.world.now;
-            while !convergence::is_calm(&self.world) {
-                if REST_WITHIN <= self.world.now.since(begun) {
-                    let story = convergence::restless(&self.world).join("\n");
-                    self.violations
-                        .push(Violation { claim: "the cluster comes to terms with a change", story });
-                    return;
-                }
-                self.world.run_for(Duration::from_millis(100));
+            if !self.settle() {
+                return;
             }
         }
     }
@@ -295,7 +300,7 @@ impl Stage {
     fn add_clients(&mut self, until: Instant) {
         let count = match self.mood {
             Mood::Forget | Mood::Churn | Mood::Rolling => 30 + self.dice.index(120),
-            Mood::Tombstones => 8 + self.dice.index(40),
+            Mood::Tombstones | Mood::Full | Mood::Restores | Mood::Clocks => 8 + self.dice.index(40),
             Mood::Everything => 3 + self.dice.index(60),
             Mood::Split | Mood::Timeline => 3 + self.dice.index(30),
             Mood::Calm

@@ -151,8 +151,9 @@ fn check_is_found(bugs: Bugs, mood: Mood, seeds: u64) {
         let run = swarm::run(&Options { bugs, ..options(seed, Some(mood)) });
         !run.findings.violations.is_empty()
     };
-    let found = (0..seeds).any(|seed| breaks(seed, bugs) && !breaks(seed, Bugs::default()));
-    assert!(found, "{bugs:?} was not found in {seeds} seeds of mood {mood:?}");
+    let found = (0..seeds).find(|seed| breaks(*seed, bugs) && !breaks(*seed, Bugs::default()));
+    println!("{mood:?}: found by seed {found:?}");
+    assert!(found.is_some(), "{bugs:?} was not found in {seeds} seeds of mood {mood:?}");
 }
 
 #[test]
@@ -282,4 +283,25 @@ fn bugs_of_repair_are_found() {
     check_is_found(Bugs { no_dual_write: true, ..none }, Mood::Rolling, 20);
     check_is_found(Bugs { reused_writer: true, ..none }, Mood::Everything, 40);
     check_is_found(Bugs { cut_offs_are_not_noticed: true, ..none }, Mood::Split, 80);
+}
+
+#[test]
+fn operations_lose_and_revive_nothing() {
+    check(Mood::Full, 12);
+    check(Mood::Restores, 12);
+    check(Mood::Clocks, 12);
+}
+
+#[test]
+fn bugs_of_operations_are_found() {
+    let none = Bugs::default();
+    check_is_found(Bugs { old_data_is_believed: true, ..none }, Mood::Restores, 50);
+    check_is_found(Bugs { refused_records_are_ignored: true, ..none }, Mood::Full, 50);
+    check_is_found(Bugs { any_clock_is_followed: true, ..none }, Mood::Clocks, 50);
+    check_is_found(Bugs { gc_uses_local_time: true, ..none }, Mood::Clocks, 50);
+    check_is_found(Bugs { listings_are_truncated: true, ..none }, Mood::Full, 50);
+    check_changes(
+        Bugs { capacity_is_not_checked: true, ..none },
+        include_str!("scenarios/capacity_check.txt"),
+    );
 }

@@ -6,6 +6,7 @@
 
 mod bulk;
 mod events;
+mod operator;
 
 use super::client::{Client, ClientDatagram};
 use super::faults;
@@ -116,7 +117,7 @@ impl World {
         self.write_down(format!("leave n{node}"));
         let host = &self.hosts[node];
         let process = host.process.as_ref().filter(|_| host.state == State::Up);
-        process.is_some_and(|process| process.node.begin_leaving())
+        process.is_some_and(|process| process.node.begin_leaving().is_ok())
     }
 
     /// Kills a machine's process; its memory is lost.
@@ -134,12 +135,13 @@ impl World {
         }
     }
 
-    /// The cluster is told by a node, if it runs, to have so many replicas.
-    pub fn change_replicas(&mut self, node: usize, replicas: u8) {
+    /// Changes the replica count through a node; `false` if that is down or refuses.
+    pub fn change_replicas(&mut self, node: usize, replicas: u8) -> bool {
         self.write_down(format!("replicas {replicas} via n{node}"));
-        if let Some(process) = &self.hosts[node].process {
-            process.node.change_replicas(replicas);
-        }
+        self.hosts[node]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.node.change_replicas(replicas).is_ok())
     }
 
     /// A machine's disk dies with its process, or is damaged.
@@ -169,9 +171,10 @@ impl World {
             let ops = &self.history.ops;
             // The mark of a removal may go for other reasons. Whether the key is back shows to those who read it.
             let was_safe = |id: &&OpId| {
-                let Op { returned, action, .. } = &ops[**id];
+                let Op { returned, action, key, version, .. } = &ops[**id];
                 let is_old = returned.is_some_and(|at| safe_within < self.now.since(at));
-                is_old && matches!(action, Action::Put { .. })
+                let was_removed = self.history.is_removed_after(*key, *version, self.now - safe_within);
+                is_old && !was_removed && matches!(action, Action::Put { .. })
             };
             let lost_late: Vec<OpId> = lost.iter().filter(was_safe).copied().collect();
             self.history.lost_from_disks.extend(lost_late);

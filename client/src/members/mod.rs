@@ -8,6 +8,7 @@ pub mod conversation;
 pub mod fields;
 pub mod key;
 pub mod line;
+pub mod operations;
 pub mod paging;
 pub mod questions;
 pub mod whole;

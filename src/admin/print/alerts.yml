@@ -35,7 +35,7 @@ groups:
           summary: "{{ $labels.instance }} still has {{ $value }} partitions to copy"
           description: "Until then these have a copy less. A member that cannot be reached, or has no memory left, holds it up."
       - alert: VioletMemoryNearlyFull
-        expr: violet_memory_used_bytes / violet_memory_limit_bytes > 0.85
+        expr: violet_memory_live_bytes / violet_memory_capacity_bytes > 0.85
         for: 5m
         labels:
           severity: warning
@@ -58,3 +58,35 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second"
           description: "It has too much to do. violet_requests_shed_total says by its reason what is full."
+      - alert: VioletUnderReplicated
+        expr: max by (job) (violet_partitions_under_replicated) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} are under-replicated"
+          description: "Restart the members that are down. If violet_partitions_incomplete is above 0, add nodes or delete keys."
+      - alert: VioletPartitionsOrphaned
+        expr: max by (job) (violet_partitions_orphaned) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} lost all their replicas"
+          description: "Their keys read as missing. Restart the members that are down, with their data directories."
+      - alert: VioletNoFailoverCapacity
+        expr: violet_failover_fits == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data of {{ $labels.instance }} would not fit on the other members"
+          description: "If it fails, partitions stay under-replicated. Add nodes or raise memory-mib."
+      - alert: VioletClockOffset
+        expr: violet_clock_within_limit == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by more than max-clock-offset-ms"
+          description: "Correct the system time, then restart the node."

@@ -114,7 +114,9 @@ impl<'a> Message<'a> {
             11 => Self::Hint { write: reader.write()? },
             12 => Self::HintStored { version: reader.version()?, key: reader.key()? },
             13 => Self::CatchUp { round: reader.u64()? },
-            14 => Self::HintsLeft {
+            46 => Self::Notice(reader.rest()),
+            kind @ (14 | 44) => Self::HintsLeft {
+                times: if kind == 44 { Some((reader.u64()?, reader.u64()?)) } else { None },
                 round: reader.u64()?,
                 hints: reader.u64()?,
                 remembers: reader.flag()?,
@@ -161,10 +163,11 @@ impl<'a> Message<'a> {
                 let (asked_at, wiped_at, tombstones_from) = (reader.u64()?, reader.u64()?, reader.u64()?);
                 Self::Compare { asked_at, wiped_at, tombstones_from, roots: Roots::over(reader.rest()) }
             }
-            21 => {
+            kind @ (21 | 45) => {
+                let origin = if kind == 45 { Some(reader.u64()?) } else { None };
                 let (asked_at, wiped_at, tombstones_from) = (reader.u64()?, reader.u64()?, reader.u64()?);
                 let (serves, roots) = (reader.flag()?, Roots::over(reader.rest()));
-                Self::Compared { asked_at, wiped_at, tombstones_from, serves, roots }
+                Self::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots }
             }
             22 => Self::Covered { roots: Roots::over(reader.rest()) },
             24 => {

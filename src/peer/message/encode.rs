@@ -133,8 +133,16 @@ impl Message<'_> {
                 out.push(13);
                 push_u64(out, *round);
             }
-            Self::HintsLeft { round, hints, remembers, seen_at, outlived, replaced, layouts } => {
-                out.push(14);
+            Self::Notice(body) => {
+                out.push(46);
+                out.extend_from_slice(body);
+            }
+            Self::HintsLeft { times, round, hints, remembers, seen_at, outlived, replaced, layouts } => {
+                out.push(if times.is_some() { 44 } else { 14 });
+                if let Some((cluster_time, purged_until)) = times {
+                    push_u64(out, *cluster_time);
+                    push_u64(out, *purged_until);
+                }
                 push_u64(out, *round);
                 push_u64(out, *hints);
                 out.push(u8::from(*remembers));
@@ -179,8 +187,9 @@ impl Message<'_> {
                 push_u64(out, *tombstones_from);
                 out.extend_from_slice(roots.0);
             }
-            Self::Compared { asked_at, wiped_at, tombstones_from, serves, roots } => {
-                out.push(21);
+            Self::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
+                out.push(if origin.is_some() { 45 } else { 21 });
+                origin.iter().for_each(|origin| push_u64(out, *origin));
                 push_u64(out, *asked_at);
                 push_u64(out, *wiped_at);
                 push_u64(out, *tombstones_from);

@@ -278,6 +278,8 @@ pub enum Message<'a> {
     },
     /// Answer to [`Message::CatchUp`].
     HintsLeft {
+        /// Since version 3: a time that the cluster has reached, and the newest tombstone collected in the cluster.
+        times: Option<(u64, u64)>,
         /// Which catch-up.
         round: u64,
         /// How many hints the sender still keeps for the receiver.
@@ -330,6 +332,8 @@ pub enum Message<'a> {
     },
     /// Answer to [`Message::Compare`].
     Compared {
+        /// Since version 3: the latest origin of the sender's copies ([`crate::replica::completeness`]).
+        origin: Option<u64>,
         /// From the question.
         asked_at: u64,
         /// The sender takes nothing from before this time.
@@ -367,6 +371,8 @@ pub enum Message<'a> {
     },
     /// A part of the body of a frame that was too long for its way.
     Piece(Piece<'a>),
+    /// Since version 3: an encoded [`Notice`](super::notice::Notice).
+    Notice(&'a [u8]),
     /// Are you there?
     Ping,
     /// Yes. Also what carries [`Answered`] reads when there is nothing else to say.
@@ -408,6 +414,7 @@ impl Message<'_> {
             | Self::Covered { .. }
             | Self::ReadRepair { .. }
             | Self::Echo { .. }
+            | Self::Notice(_)
             | Self::Piece(_)
             | Self::Pong => false,
         }

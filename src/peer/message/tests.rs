@@ -1,6 +1,7 @@
 //! What is written is read again, and nothing that was cut off.
 
 use super::*;
+use crate::peer::notice::{GcHistory, Notice, Report};
 
 fn samples() -> Vec<Message<'static>> {
     let key = Key::parse(b"a key").expect("short enough");
@@ -68,6 +69,7 @@ fn samples() -> Vec<Message<'static>> {
         Message::HintStored { key, version },
         Message::CatchUp { round: 1 },
         Message::HintsLeft {
+            times: None,
             round: 1,
             hints: 2,
             remembers: true,
@@ -77,7 +79,14 @@ fn samples() -> Vec<Message<'static>> {
             layouts: MemberLists(b"\x01\0ABCDEFGH"),
         },
         Message::Compare { asked_at: 1, wiped_at: 2, tombstones_from: 3, roots: Roots(b"ABCDEFGHIJ") },
-        Message::Compared { asked_at: 1, wiped_at: 2, tombstones_from: 3, serves: true, roots: Roots(b"") },
+        Message::Compared {
+            origin: None,
+            asked_at: 1,
+            wiped_at: 2,
+            tombstones_from: 3,
+            serves: true,
+            roots: Roots(b""),
+        },
         Message::Covered { roots: Roots(b"ABCDEFGHIJabcdefghij") },
         Message::ReadRepair { key, to: MemberId(3) },
         Message::AskCompletion { token: 8, request, room: None },
@@ -113,6 +122,53 @@ fn samples_2() -> Vec<Message<'static>> {
     vec![chained(Some(MemberId(3)), false, Format::Raw), chained(None, true, Format::Protobuf)]
 }
 
+/// What frames can carry since version 3.
+fn samples_3() -> Vec<Message<'static>> {
+    let set = |partition| [partition].into_iter().collect();
+    let report = Report {
+        live_bytes: 1_000,
+        capacity_bytes: 2_000,
+        has_leftovers: true,
+        syncing: set(1),
+        lacking: set(9),
+        orphaned: set(3),
+    };
+    let notices = [
+        Notice::Report(1, report),
+        Notice::ReportReceived(1),
+        Notice::CheckDirectory { round: 1, cluster: 2, member: 3, synced_until: 4 },
+        Notice::GcHistory(GcHistory {
+            is_live: true,
+            horizon: 2,
+            purged_until: 3,
+            seen_at: 4,
+            vouched: set(5),
+        }),
+    ];
+    let mut samples = vec![
+        Message::HintsLeft {
+            times: Some((5, 6)),
+            round: 1,
+            hints: 2,
+            remembers: true,
+            seen_at: 0,
+            outlived: b"",
+            replaced: 3,
+            layouts: MemberLists(b""),
+        },
+        Message::Compared {
+            origin: Some(4),
+            asked_at: 1,
+            wiped_at: 2,
+            tombstones_from: 3,
+            serves: true,
+            roots: Roots(b""),
+        },
+    ];
+    samples.extend(notices.map(|notice| Message::Notice(notice.encode().leak())));
+    samples
+}
+
 #[test]
 fn member_lists_survive_the_wire_and_differences_are_short() {
     let list = |ids: &[u64]| ids.iter().map(|id| MemberId(*id)).collect::<Vec<_>>();
@@ -130,7 +186,7 @@ fn member_lists_survive_the_wire_and_differences_are_short() {
 
 #[test]
 fn messages_survive_the_wire_and_cut_ones_do_not() {
-    for message in samples().into_iter().chain(samples_2()) {
+    for message in samples().into_iter().chain(samples_2()).chain(samples_3()) {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         assert_eq!(Message::decode(&bytes), Some(message));
@@ -142,6 +198,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Compare { .. }
                 | Message::Compared { .. }
                 | Message::Covered { .. }
+                | Message::Notice(_)
                 | Message::Piece(_)
         );
         if !open_ended {
@@ -170,4 +227,5 @@ fn recorded(samples: Vec<Message<'_>>) -> String {
 fn frames_of_each_version_are_what_they_were() {
     expect_test::expect_file!["recorded/frames-1.txt"].assert_eq(&recorded(samples()));
     expect_test::expect_file!["recorded/frames-2.txt"].assert_eq(&recorded(samples_2()));
+    expect_test::expect_file!["recorded/frames-3.txt"].assert_eq(&recorded(samples_3()));
 }

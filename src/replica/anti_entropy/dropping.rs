@@ -83,7 +83,7 @@ impl State {
             let earliest = other_owners(turn, partition)
                 .try_fold(turn.now, |earliest, owner| Some(earliest.min(equal_at(owner)?)));
             if let Some(at) = earliest {
-                local.replica.agree(partition, (at - AGREE_MARGIN).as_nanos());
+                local.replica.agree(partition, local.clock.time_at(at - AGREE_MARGIN).as_nanos());
             }
         }
     }

@@ -54,7 +54,8 @@ impl State {
                 });
             let is_orphan = turn.view.was_given_up(partition, |owner| turn.is_usable(owner));
             if is_verified && !self.may_be_old(local, turn, partition) && !self.lacks_room(turn, partition) {
-                let wiped_at = wiped_at.filter(|at| local.fence.away_since().as_nanos() <= *at);
+                let wiped_at =
+                    wiped_at.filter(|at| local.fence.in_sync_until(&local.clock).as_nanos() <= *at);
                 if let Some(wiped_at) = wiped_at {
                     // All others were wiped while this node was away: so it would have been.
                     local.replica.forget_until(partition, wiped_at);
@@ -62,8 +63,29 @@ impl State {
                 if is_orphan {
                     local.fence.note_orphan(partition);
                 }
+                self.note_descent(local, turn, partition, is_orphan);
                 local.fence.end_filling(round, partition);
             }
+        }
+    }
+
+    /// Records what a copy that was just synced descends from.
+    fn note_descent(&self, local: &Local, turn: &Turn<'_>, partition: u16, is_orphan: bool) {
+        let (completeness, now) = (&local.replica.completeness, local.clock.latest(turn.now).as_nanos());
+        let sources = || {
+            let usable = other_owners(turn, partition).filter(|owner| turn.is_usable(*owner));
+            usable.filter_map(|owner| self.partners.get(&turn.view.member(owner).id)?.items.get(&partition))
+        };
+        let serving = sources().filter(|item| item.is_served).filter_map(|item| item.origin).min();
+        completeness.on_synced(
+            partition,
+            serving,
+            sources().filter_map(|item| item.origin).fold(now, u64::min),
+        );
+        let earlier = || turn.view.oldest_owners(partition).iter().map(|owner| turn.view.member(*owner));
+        // A listed member that never started had no data.
+        if is_orphan && earlier().any(|member| Instant::ZERO < member.peer.heard_at() && !member.has_left()) {
+            completeness.add_orphan(partition, &earlier().map(|member| member.id).collect::<Vec<_>>(), now);
         }
     }
 
@@ -75,11 +97,11 @@ impl State {
             return false;
         }
         // What a member has that cannot be asked keeps nobody waiting.
-        let item_of = |owner: u16| {
-            let partner = self.partners.get(&view.member(owner).id).filter(|_| turn.is_usable(owner));
-            partner.and_then(|partner| partner.items.get(&partition))
-        };
-        let has_more = |owner: u16| item_of(owner).is_some_and(|item| item.has_more);
+        let partner_of =
+            |owner: u16| self.partners.get(&view.member(owner).id).filter(|_| turn.is_usable(owner));
+        let has_more =
+            |owner: u16| partner_of(owner).is_some_and(|partner| partner.uncopied.contains(&partition));
+        let item_of = |owner: u16| partner_of(owner)?.items.get(&partition);
         let has_all = |owner: &u16| item_of(*owner).is_some_and(|item| item.is_served);
         view.former_owners(partition).any(has_more) && !view.primaries(partition).iter().any(has_all)
     }

@@ -261,7 +261,7 @@ fn connect(to: SocketAddr, member: MemberId, tools: &mut Tools) -> Option<Outbou
         generation: identity.generation,
         nonce: new_nonce()?,
     };
-    let talk = Conversation::ask(identity.key.clone(), hello);
+    let talk = Conversation::ask((identity.key)(), hello);
     let stream = TcpStream::connect(to).ok()?;
     let token = tools.new_token();
     let mut pipe = Pipe::open(stream, talk, token, tools.now() + tools.times.connect, tools)?;

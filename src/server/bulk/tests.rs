@@ -81,7 +81,7 @@ impl Host {
         let parts = Parts {
             listener,
             plane: Arc::clone(&plane),
-            identity: Identity { me, generation: 1, key: BulkKey::new(1, &key) },
+            identity: Identity { me, generation: 1, key: Box::new(move || BulkKey::new(1, &key)) },
             clock: Clock::start(),
             sheet: metrics.sheet(),
             times,

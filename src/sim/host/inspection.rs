@@ -4,6 +4,7 @@ use super::Host;
 use crate::ids::{MemberId, Version};
 use crate::metrics::Group;
 use crate::node::Admission;
+use crate::time::Instant;
 use std::net::SocketAddr;
 use violet_client::Key;
 
@@ -56,6 +57,20 @@ impl Host {
     #[must_use]
     pub fn wiped_at(&self) -> u64 {
         self.process.as_ref().map_or(0, |process| process.node.replica().wiped_at())
+    }
+
+    /// Its cluster time, once its process has joined.
+    #[must_use]
+    pub fn cluster_time(&self, now: Instant) -> Option<Instant> {
+        let node = &self.process.as_ref()?.node;
+        node.fence().has_joined().then(|| node.clock().latest(self.local(now)))
+    }
+
+    /// Its live bytes as a percentage of its capacity.
+    #[must_use]
+    pub fn fill_percent(&self) -> usize {
+        let replica = self.process.as_ref().map(|process| process.node.replica());
+        replica.map_or(0, |replica| 100 * replica.usage().live_bytes / replica.capacity_bytes())
     }
 
     /// Its process is on its way out.

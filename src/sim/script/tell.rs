@@ -4,6 +4,7 @@
 use super::{Output, Script, key_named, short};
 use crate::cluster::layout::replicas_in;
 use crate::ids::MemberId;
+use crate::node::health::Redundancy;
 use crate::peer::MemberLists;
 use crate::sim::client::key_of;
 use crate::sim::convergence;
@@ -40,6 +41,11 @@ impl Script {
                     _ => vec![std::mem::take(&mut host.unheard).to_string()],
                 }
             }
+            "redundancy" => some_or_none(world.hosts.iter().enumerate().filter_map(|(node, host)| {
+                let Redundancy { under_replicated, orphaned, .. } = host.process.as_ref()?.node.redundancy();
+                (0 < under_replicated + orphaned)
+                    .then(|| format!("n{node} {under_replicated} under-replicated {orphaned} orphaned"))
+            })),
             "hints" => hints(world),
             "layouts" => layouts(world),
             "gone" => {

@@ -111,6 +111,7 @@ impl Stage {
             if restless.is_empty() {
                 return waited;
             }
+            self.check_settled_copies();
             if REST_WITHIN <= waited {
                 let story = restless.join("\n");
                 self.violations.push(Violation { claim: "mended, the cluster comes to rest", story });
@@ -122,7 +123,8 @@ impl Stage {
 
     /// Checks that the nodes hold what was acknowledged, and that marks of removals do not stay for ever.
     pub(super) fn look(&mut self) {
-        let grace = Duration::from_secs(self.config.hint_keep_s);
+        // A full node collects tombstones after five seconds.
+        let grace = Duration::from_secs(if self.mood == Mood::Full { 5 } else { self.config.hint_keep_s });
         let World { history, hosts, now, .. } = &self.world;
         self.violations.extend(convergence::judge(history, hosts, *now, grace));
         for id in &history.lost_by_leaving {
@@ -140,7 +142,7 @@ impl Stage {
             let story = checker::tell(history, hosts, history.ops[id].key, &[id]);
             self.violations.push(Violation { claim: "one failure at a time loses nothing", story });
         }
-        if self.mood != Mood::Tombstones {
+        if !matches!(self.mood, Mood::Tombstones | Mood::Clocks) {
             return;
         }
         self.world.run_for(grace + TOMBSTONES_WITHIN);
@@ -153,17 +155,26 @@ impl Stage {
         self.violations.extend(convergence::judge(history, hosts, *now, grace));
     }
 
-    /// Reads every key through every node, and writes through every node.
-    pub(super) fn probe(&mut self) {
-        self.probes_from = self.world.history.ops.len();
+    /// Adds a client that sends only what it is told to.
+    pub(super) fn add_probe_client(&mut self) -> usize {
         let profile = ClientProfile {
             format: Format::Protobuf,
             needs_front_end: false,
             policy: RetryPolicy::default(),
         };
-        let (nodes, number) = (self.world.living(), self.world.clients.len());
-        let client = Client::new(number, self.first, profile, None, self.world.seed);
-        let client = self.world.add_client(client);
+        self.world.add_client(Client::new(
+            self.world.clients.len(),
+            self.first,
+            profile,
+            None,
+            self.world.seed,
+        ))
+    }
+
+    /// Reads every key through every node, and writes through every node.
+    pub(super) fn probe(&mut self) {
+        self.probes_from = self.world.history.ops.len();
+        let (nodes, client) = (self.world.living(), self.add_probe_client());
         let keys = self.world.history.keys.len();
         let through = (PROBES_MAX / keys.max(1)).clamp(1, nodes.len());
         for key in 0..keys {

@@ -1,6 +1,7 @@
 //! The settings of a run, and what clients may rely on in each mood.
 
 use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
+use crate::limits::Limits;
 use crate::sim::checker::Claims;
 use crate::sim::faults::Tally;
 use crate::sim::mood::Mood;
@@ -24,6 +25,16 @@ pub(super) fn config_of(mood: Mood, dice: &mut Dice) -> Config {
             config.data = Some("yes".into());
             config.flush_ms = [20, 100, 1_000][dice.index(3)];
             config.hint_keep_s = [10, 3_600][dice.index(2)];
+            config.forget_after_ms = [2_000, 8_000][dice.index(2)];
+        }
+        Mood::Full => {
+            // One chunk of 2 MiB for records.
+            (config.memory_mib, config.forget_after_ms) = (12, 2_000);
+            config.replicas = 2 + dice.index(2);
+        }
+        Mood::Restores | Mood::Clocks => {
+            config.data = Some("yes".into());
+            config.hint_keep_s = 10;
             config.forget_after_ms = [2_000, 8_000][dice.index(2)];
         }
         Mood::Forget | Mood::Churn => config.forget_after_ms = 2_000 + dice.below(3_000),
@@ -54,6 +65,30 @@ pub(super) fn config_of(mood: Mood, dice: &mut Dice) -> Config {
         config.read_rule = ReadRule::Quorum;
     }
     config
+}
+
+/// In every third run, each limit is tiny with a probability of one half.
+pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
+    let mut dice = Dice::of_part(seed, "limits", 0);
+    let usual = Limits::DEFAULT;
+    if dice.index(3) != 0 {
+        return usual;
+    }
+    let mut tiny =
+        |least: usize, usual: usize| if dice.chance(500_000) { least + dice.index(3) } else { usual };
+    config.pending_max = tiny(16, config.pending_max);
+    Limits {
+        entries_per_page: tiny(1, usual.entries_per_page),
+        ranges_per_request: tiny(1, usual.ranges_per_request),
+        records_per_request: tiny(1, usual.records_per_request),
+        partitions_per_pull: tiny(2, usual.partitions_per_pull),
+        pulls: tiny(2, usual.pulls),
+        roots_per_message: tiny(6, usual.roots_per_message),
+        compares_per_tick: tiny(4, usual.compares_per_tick),
+        hints_per_tick: tiny(1, usual.hints_per_tick),
+        claims_waiting: tiny(4, usual.claims_waiting),
+        discards_per_tick: tiny(1, usual.discards_per_tick),
+    }
 }
 
 /// Nodes that are cut off notice it when the cut lasts longer than this: three times `suspect-after-ms`, the longest
@@ -99,11 +134,22 @@ pub(super) fn claims_of(mood: Mood, config: &Config, tally: &Tally) -> Claims {
             | Mood::Power
             | Mood::Disks => Some(Duration::ZERO),
             Mood::Forget | Mood::Churn | Mood::Rolling | Mood::Tombstones => Some(Duration::ZERO),
-            Mood::Timeline => Some(Duration::ZERO),
+            Mood::Timeline | Mood::Full | Mood::Restores | Mood::Clocks => Some(Duration::ZERO),
             Mood::Split | Mood::Guests | Mood::Everything => None,
         },
         mended_from: None,
-        durable: calm || brief || matches!(mood, Mood::Churn | Mood::Rolling | Mood::Power | Mood::Disks),
+        durable: calm
+            || brief
+            || matches!(
+                mood,
+                Mood::Churn
+                    | Mood::Rolling
+                    | Mood::Power
+                    | Mood::Disks
+                    | Mood::Full
+                    | Mood::Restores
+                    | Mood::Clocks
+            ),
         wiped: mood == Mood::Skewed,
         resume: (matches!(mood, Mood::Pauses | Mood::Guests) && all_live)
             .then(|| Duration::from_millis(config.fence_after_ms)),

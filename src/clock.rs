@@ -1,0 +1,226 @@
+//! Cluster time and the hybrid logical clock (Kulkarni et al. 2014) that assigns versions from it.
+//!
+//! Cluster time is the process's own clock plus an offset. It is the one time base of versions, tombstone GC, hint expiry
+//! and everything persisted. It follows the fastest member clock that is within `max-clock-offset-ms` of the reference:
+//! the median of all member clocks, or the time that the cluster has already reached. Other clocks are ignored, this
+//! node's own included.
+//!
+//! Invariant: once a node has joined, its cluster time never moves back and never lags a stored version for long. So a
+//! cluster whose data carries versions from the future continues from there at the normal rate.
+
+use crate::ids::Version;
+use crate::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+/// Changes of the offset that are remembered. Dropping one makes [`HybridClock::time_at`] earlier, which only delays GC.
+const STEPS_MAX: usize = 64;
+/// Smaller changes, in nanoseconds, are remembered once they add up.
+const STEP_MIN: i64 = 50_000_000;
+
+/// Assigns versions: later than cluster time and than every version seen, and never the same twice.
+#[derive(Debug, Default)]
+pub struct HybridClock {
+    last: AtomicU64,
+    /// Cluster time minus the local clock. This and the other offsets are nanoseconds.
+    offset: AtomicI64,
+    /// The offset of the time that the cluster is known to have reached.
+    floor: AtomicI64,
+    /// Member clocks with a larger offset are ignored.
+    ceiling: AtomicI64,
+    /// The offset of the median member clock.
+    median: AtomicI64,
+    offset_max: i64,
+    /// Local times and the offset from then on, oldest first. A leaf lock.
+    steps: Mutex<Vec<(Instant, i64)>>,
+    writer: u64,
+    /// Injected bug: the writer under which versions are counted up, whatever the time is.
+    #[cfg(test)]
+    reused: std::sync::OnceLock<u64>,
+}
+
+/// How this node's clock compares with the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockHealth {
+    /// This node's clock minus the median member clock.
+    pub offset_ms: i64,
+    /// That is within `max-clock-offset-ms`.
+    pub is_within_limit: bool,
+    /// Cluster time minus the median member clock.
+    pub cluster_ahead_ms: i64,
+}
+
+impl HybridClock {
+    /// The clock of a process that just started; `writer` is new at every start.
+    #[must_use]
+    pub fn new(writer: u64, offset_max: Duration) -> Self {
+        let offset_max = i64::try_from(offset_max.as_nanos()).unwrap_or(i64::MAX);
+        Self {
+            floor: AtomicI64::new(i64::MIN),
+            ceiling: AtomicI64::new(offset_max),
+            offset_max,
+            writer,
+            ..Self::default()
+        }
+    }
+
+    /// Injected bug: starts from the same time, with the same writer, at every start.
+    #[cfg(test)]
+    pub(crate) fn reuse(&self, from: u64, writer: u64) {
+        self.last.store(from, Ordering::Relaxed);
+        self.reused.get_or_init(|| writer);
+    }
+
+    /// The next version.
+    pub fn next(&self, now: Instant) -> Version {
+        #[cfg(test)]
+        if let Some(writer) = self.reused.get() {
+            return Version { time: self.last.fetch_add(1, Ordering::Relaxed) + 1, writer: *writer };
+        }
+        let now = self.latest(now).as_nanos();
+        let step = |last: u64| (last + 1).max(now);
+        Version {
+            time: step(self.last.update(Ordering::Relaxed, Ordering::Relaxed, step)),
+            writer: self.writer,
+        }
+    }
+
+    /// Cluster time.
+    #[must_use]
+    pub fn latest(&self, now: Instant) -> Instant {
+        shifted(now, self.offset.load(Ordering::Relaxed))
+    }
+
+    /// What cluster time was at an earlier local time. Ages are measured with this, so that a jump of cluster time does
+    /// not make tombstones and hints expire early.
+    #[must_use]
+    pub fn time_at(&self, then: Instant) -> Instant {
+        let steps = self.steps.lock();
+        let step = steps.iter().rfind(|(from, _)| *from <= then).or(steps.first());
+        step.map_or_else(|| self.latest(then), |(_, offset)| shifted(then, *offset))
+    }
+
+    /// Follows a member clock that showed `theirs` at local time `ours`, if that is plausible. A fallback replica does not
+    /// know the versions of a key's absent replicas, yet its writes must be newer.
+    pub fn follow(&self, theirs: Instant, ours: Instant) {
+        let offset = offset_of(theirs, ours);
+        if self.offset.load(Ordering::Relaxed) < offset && offset <= self.ceiling.load(Ordering::Relaxed) {
+            self.offset.fetch_max(offset, Ordering::Relaxed);
+        }
+    }
+
+    /// Cluster time had reached `time` by the local time `now`, according to a member, a version or the log.
+    pub fn advance_to(&self, time: Instant, now: Instant) {
+        self.floor.fetch_max(offset_of(time, now), Ordering::Relaxed);
+        self.offset.fetch_max(offset_of(time, now), Ordering::Relaxed);
+    }
+
+    /// Derives cluster time from the offsets of the other members' clocks. It can move back only before the node has joined.
+    pub fn synchronize(&self, now: Instant, mut offsets: Vec<i64>, has_joined: bool) {
+        offsets.push(0);
+        offsets.sort_unstable();
+        // Of two clocks the slower one wins: cluster time can be advanced later, but never set back.
+        let median = offsets[(offsets.len() - 1) / 2];
+        let reached = if has_joined { &self.offset } else { &self.floor };
+        let reference = median.max(reached.load(Ordering::Relaxed));
+        let ceiling = reference.saturating_add(self.offset_max);
+        let offset = offsets.into_iter().filter(|offset| *offset <= ceiling).fold(reference, i64::max);
+        self.median.store(median, Ordering::Relaxed);
+        self.ceiling.store(ceiling, Ordering::Relaxed);
+        let mut steps = self.steps.lock();
+        if !has_joined {
+            steps.clear();
+            self.offset.store(offset, Ordering::Relaxed);
+        }
+        self.offset.fetch_max(offset.max(self.floor.load(Ordering::Relaxed)), Ordering::Relaxed);
+        if steps.last().is_none_or(|(_, before)| STEP_MIN <= offset.saturating_sub(*before)) {
+            if steps.len() == STEPS_MAX {
+                steps.remove(1);
+            }
+            steps.push((now, offset));
+        }
+    }
+
+    /// How far a clock with this offset is from the median, in milliseconds, if that exceeds `max-clock-offset-ms`.
+    #[must_use]
+    pub fn excess_ms(&self, offset: i64) -> Option<i64> {
+        let from_median = offset.saturating_sub(self.median.load(Ordering::Relaxed));
+        (self.offset_max < from_median.saturating_abs()).then_some(from_median / 1_000_000)
+    }
+
+    /// How this node's clock compares with the others.
+    #[must_use]
+    pub fn health(&self) -> ClockHealth {
+        let median_ms = self.median.load(Ordering::Relaxed) / 1_000_000;
+        ClockHealth {
+            offset_ms: -median_ms,
+            is_within_limit: self.excess_ms(0).is_none(),
+            cluster_ahead_ms: self.offset.load(Ordering::Relaxed) / 1_000_000 - median_ms,
+        }
+    }
+
+    /// The time of the newest version that was assigned here or observed.
+    #[must_use]
+    pub fn last(&self) -> u64 {
+        self.last.load(Ordering::Relaxed)
+    }
+
+    /// Observes the time of a version that another process assigned.
+    pub fn observe(&self, time: u64) {
+        self.last.fetch_max(time, Ordering::Relaxed);
+    }
+}
+
+fn shifted(time: Instant, offset: i64) -> Instant {
+    Instant::from_nanos(time.as_nanos().saturating_add_signed(offset))
+}
+
+fn offset_of(theirs: Instant, ours: Instant) -> i64 {
+    theirs.as_nanos().wrapping_sub(ours.as_nanos()) as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: i64 = 1_000_000_000;
+    const NOW: Instant = Instant::from_nanos(1_000_000 * SECOND as u64);
+
+    fn clock() -> HybridClock {
+        HybridClock::new(1, Duration::from_secs(30))
+    }
+
+    #[test]
+    fn cluster_time_follows_the_fastest_plausible_clock() {
+        for (others, expected) in [
+            (&[][..], 0),
+            (&[0, 30], 30),
+            (&[0, 31], 0),
+            (&[9_000], 0),
+            (&[-9_000, -9_002], -9_000),
+            (&[9_000, 9_002], 9_002),
+            (&[1, -9_000], 1),
+        ] {
+            let clock = clock();
+            clock.synchronize(NOW, others.iter().map(|seconds| seconds * SECOND).collect(), false);
+            others.iter().for_each(|seconds| clock.follow(shifted(NOW, seconds * SECOND), NOW));
+            assert_eq!(offset_of(clock.latest(NOW), NOW) / SECOND, expected, "{others:?}");
+        }
+    }
+
+    #[test]
+    fn jumps_never_make_the_past_look_later() {
+        let clock = clock();
+        clock.synchronize(NOW, Vec::new(), false);
+        let local = |step: i64| shifted(NOW, step * SECOND);
+        let cluster = |step: i64| shifted(NOW, step * 1_000 * SECOND);
+        let last = 2 * STEPS_MAX as i64;
+        for step in 1..=last {
+            clock.advance_to(cluster(step), local(step));
+            clock.synchronize(local(step), vec![0, 0], true);
+        }
+        assert!((0..=last).all(|step| clock.time_at(local(step)) <= cluster(step)));
+        assert_eq!(clock.time_at(local(last - 1)), cluster(last - 1));
+        assert_eq!(clock.steps.lock().len(), STEPS_MAX);
+    }
+}

@@ -1,0 +1,32 @@
+//! Feeds the members' clock offsets and the versions seen into cluster time ([`crate::clock`]).
+
+use super::Control;
+use crate::time::{Duration, Instant};
+
+/// How often a node that has joined recomputes the median clock.
+const SYNCHRONIZE_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(super) struct Timekeeping {
+    synchronized_at: Instant,
+    /// The newest version at the previous tick. A current one may be younger than this tick's `now`, and would push
+    /// cluster time ahead by the scheduling delay each time.
+    newest_version: u64,
+}
+
+impl Control {
+    pub(super) fn keep_time(&mut self, now: Instant) {
+        let (clock, has_joined) = (self.node.clock(), self.node.fence().has_joined());
+        if self.node.replica().planted().own_clocks_are_trusted {
+            return;
+        }
+        let newest_version = std::mem::replace(&mut self.timekeeping.newest_version, clock.last());
+        clock.advance_to(Instant::from_nanos(newest_version), now);
+        if !has_joined || SYNCHRONIZE_EVERY <= now.since(self.timekeeping.synchronized_at) {
+            self.timekeeping.synchronized_at = now;
+            // Members that are down still count: a wrong clock must not become the median by outliving the others.
+            let offsets = self.peers.values().filter_map(|peer| peer.clock_offset());
+            clock.synchronize(now, offsets.collect(), has_joined);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Logs conditions that put data at risk: once when each begins and once when it ends.
+
+use super::Control;
+use crate::events::Level;
+use crate::outbox::Outbox;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Under-replication is logged only after this long: routine repair ends sooner.
+const GRACE: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(super) struct Warnings {
+    checked_at: Instant,
+    /// The current conditions by event name: since when, and whether it was logged.
+    active: BTreeMap<&'static str, (Instant, bool)>,
+    replicas: Option<usize>,
+}
+
+impl Control {
+    pub(super) fn log_warnings(&mut self, now: Instant, outbox: &mut Outbox) {
+        if !self.node.fence().has_joined() || now.since(self.warnings.checked_at) < CHECK_EVERY {
+            return;
+        }
+        self.warnings.checked_at = now;
+        let replicas = self.node.view().changed_replicas();
+        if let Some(count) =
+            replicas.filter(|_| std::mem::replace(&mut self.warnings.replicas, replicas) != replicas)
+        {
+            outbox.say(
+                Level::Info,
+                "replicas",
+                format!("the replica count is {count} (founded with {})", self.replicas),
+            );
+        }
+        let redundancy = self.node.redundancy();
+        let partitions = |count: usize, what: &str| {
+            (0 < count).then(|| format!("{count} of {} partitions {what}", self.node.view().partitions()))
+        };
+        let incomplete =
+            "are incomplete on this node; check its free memory and disk, add nodes or delete keys";
+        let orphaned = "lost all their replicas and miss keys; restart the members that are down";
+        let no_capacity = self.node.check_failover().map(|shortfall| match self.node.is_leaving() {
+            true => format!("the leave cannot finish: {shortfall}, or run `violet-client leave --cancel`"),
+            false => format!("if this node fails its data will not fit on the others: {shortfall}"),
+        });
+        let conditions = [
+            (
+                "under-replicated",
+                GRACE,
+                partitions(redundancy.under_replicated, "are under-replicated"),
+                "all partitions are fully replicated",
+            ),
+            (
+                "incomplete",
+                Duration::ZERO,
+                partitions(redundancy.incomplete, incomplete),
+                "all partitions on this node are complete",
+            ),
+            (
+                "orphaned",
+                Duration::ZERO,
+                partitions(redundancy.orphaned, orphaned),
+                "no partition is waiting for lost replicas",
+            ),
+            (
+                "capacity",
+                Duration::ZERO,
+                no_capacity,
+                "the other members have the capacity for this node's data",
+            ),
+            ("clock", CHECK_EVERY, self.wrong_clock(), "all clocks are within max-clock-offset-ms"),
+        ];
+        for (name, grace, warning, resolved) in conditions {
+            if let Some(text) = warning {
+                let (since, is_logged) = self.warnings.active.entry(name).or_insert((now, false));
+                if grace <= now.since(*since) && !std::mem::replace(is_logged, true) {
+                    outbox.say(Level::Warn, name, text);
+                }
+            } else if let Some((_, true)) = self.warnings.active.remove(name) {
+                outbox.say(Level::Info, name, resolved.to_owned());
+            }
+        }
+    }
+
+    /// Names a live member whose clock exceeds the limit, this node first.
+    fn wrong_clock(&self) -> Option<String> {
+        let view = self.node.view();
+        let live = (0..).zip(view.members()).filter(|(index, _)| self.node.is_there(&view, *index));
+        let others = live.filter_map(|(_, member)| Some((member.address, member.peer.clock_offset()?)));
+        [(self.me.address, 0)].into_iter().chain(others).find_map(|(address, offset)| {
+            let seconds = self.node.clock().excess_ms(offset)? as f64 / 1e3;
+            Some(format!(
+                "the clock of {address} is {seconds:+.0} s from the median, beyond max-clock-offset-ms, and is ignored; \
+                 correct its system time and restart it"
+            ))
+        })
+    }
+}

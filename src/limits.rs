@@ -1,0 +1,45 @@
+//! Batch sizes of repair and hinted handoff.
+//!
+//! Work above one of these limits continues in the next batch; none may change a result. They are values rather than
+//! constants so that the simulator can shrink them until its few keys exceed them.
+
+/// The limits of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Keys or records in one bulk response.
+    pub entries_per_page: usize,
+    /// Key ranges in one request for a listing.
+    pub ranges_per_request: usize,
+    /// Keys in one request for records.
+    pub records_per_request: usize,
+    /// Partitions in one pull.
+    pub partitions_per_pull: usize,
+    /// Concurrent pulls.
+    pub pulls: usize,
+    /// Partition digests in one datagram.
+    pub roots_per_message: usize,
+    /// Such datagrams per controller tick.
+    pub compares_per_tick: usize,
+    /// Hints sent to one member per controller tick.
+    pub hints_per_tick: usize,
+    /// Handoff acknowledgements that wait for an fsync. Further ones are dropped, and the peer asks again.
+    pub claims_waiting: usize,
+    /// Records of an outdated data directory that are examined per controller tick.
+    pub discards_per_tick: usize,
+}
+
+impl Limits {
+    /// The limits of a real node.
+    pub const DEFAULT: Self = Self {
+        entries_per_page: 8_192,
+        ranges_per_request: 1_024,
+        records_per_request: 512,
+        partitions_per_pull: 32,
+        pulls: 4,
+        roots_per_message: 120,
+        compares_per_tick: 48,
+        hints_per_tick: 64,
+        claims_waiting: 16_384,
+        discards_per_tick: 32_768,
+    };
+}

@@ -1,0 +1,138 @@
+//! Predicts whether the data fits into a planned layout.
+//!
+//! This node knows the size of its own partitions exactly. Any other partition is assumed to have the average size of
+//! the other partitions of its replicas, from their reports.
+
+use super::Node;
+use crate::cluster::ClusterView;
+use crate::cluster::layout::Layout;
+use crate::ids::MemberId;
+use crate::peer::notice::Report;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+/// A plan may fill a node to this percentage of its capacity. Shards do not fill evenly.
+const FILL_PERCENT_MAX: u64 = 95;
+
+/// Why a layout does not fit: its most overfull member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    address: SocketAddr,
+    live_bytes: u64,
+    needed_bytes: u64,
+    usable_bytes: u64,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [live, needed, usable] = [self.live_bytes, self.needed_bytes, self.usable_bytes]
+            .map(|bytes| bytes as f64 / f64::from(1 << 20));
+        write!(
+            f,
+            "{} would need {needed:.1} MiB (now {live:.1} MiB) and has {usable:.1} MiB usable; add nodes, delete keys or raise memory-mib",
+            self.address
+        )
+    }
+}
+
+impl Node {
+    /// Checks the layout of the reachable members, less one if given, with this replica count. Members of a release that
+    /// reports no capacity are assumed to have enough.
+    pub(super) fn shortfall(&self, without: Option<MemberId>, replicas: usize) -> Option<Shortfall> {
+        let view = self.view.load();
+        let reports = self.reports(&view);
+        let stays = |id: MemberId| {
+            let is_staying = |index: u16| {
+                reports[usize::from(index)].is_some() && !view.member(index).peer.member_status().leaving
+            };
+            Some(id) != without && view.index_of(id).is_some_and(is_staying)
+        };
+        if !view.current().ids().iter().copied().any(stays) || self.replica.planted().capacity_is_not_checked
+        {
+            return None;
+        }
+        let plan = view.current().planned(stays, replicas);
+        let shortfall = worst_member(&view, &plan, &reports, &self.partition_bytes(&view, &reports));
+        *self.last_plan.lock() = Some(plan);
+        shortfall
+    }
+
+    /// Checks whether the other members could take over this node's data, and remembers the result for metrics.
+    pub(crate) fn check_failover(&self) -> Option<Shortfall> {
+        let (view, own_bytes) = (self.view.load(), self.replica.usage().live_bytes as u64);
+        let is_tight = |report: &Report| usable_bytes(report) < report.live_bytes + own_bytes;
+        let needs_plan = self.reports(&view).iter().flatten().any(is_tight);
+        let shortfall = needs_plan.then(|| self.shortfall(Some(self.me), view.primaries(0).len())).flatten();
+        self.failover_fits.store(shortfall.is_none(), Ordering::Relaxed);
+        shortfall
+    }
+
+    fn partition_bytes(&self, view: &ClusterView, reports: &[Option<Report>]) -> Vec<u64> {
+        let holders = |partition| match view.oldest_owners(partition) {
+            [] => view.primaries(partition),
+            oldest => oldest,
+        };
+        let exact: Vec<Option<u64>> = (0..view.partitions())
+            .map(|partition| {
+                self.is_complete(partition).then(|| self.replica.size(partition).live_bytes as u64)
+            })
+            .collect();
+        // Per member: the bytes and the number of its partitions whose size is not known here.
+        let mut rest: Vec<(u64, u64)> =
+            reports.iter().map(|report| (report.as_ref().map_or(0, |report| report.live_bytes), 0)).collect();
+        for (partition, bytes) in (0..).zip(&exact) {
+            for holder in holders(partition) {
+                let rest = &mut rest[usize::from(*holder)];
+                *rest = (rest.0.saturating_sub(bytes.unwrap_or(0)), rest.1 + u64::from(bytes.is_none()));
+            }
+        }
+        let average = |holder: &u16| rest[usize::from(*holder)].0 / rest[usize::from(*holder)].1;
+        (0..)
+            .zip(exact)
+            .map(|(partition, bytes)| {
+                bytes.or_else(|| holders(partition).iter().map(average).max()).unwrap_or(0)
+            })
+            .collect()
+    }
+}
+
+fn usable_bytes(report: &Report) -> u64 {
+    if report.capacity_bytes == 0 { u64::MAX } else { report.capacity_bytes / 100 * FILL_PERCENT_MAX }
+}
+
+fn worst_member(
+    view: &ClusterView,
+    plan: &Layout,
+    reports: &[Option<Report>],
+    sizes: &[u64],
+) -> Option<Shortfall> {
+    let shortfall_of = |(place, id): (u16, &MemberId)| {
+        let index = view.index_of(*id)?;
+        let report = reports[usize::from(index)].as_ref()?;
+        let (mut total, mut gained) = (0, 0);
+        for (partition, bytes) in
+            (0..).zip(sizes).filter(|(partition, _)| plan.table().replicas_of(*partition).contains(&place))
+        {
+            total += bytes;
+            gained += if view.is_sure_owner(partition, index) { 0 } else { *bytes };
+        }
+        // The live bytes of a member that is still copying are too low.
+        let is_copying = !view.is_settled() || !report.syncing.is_empty() || !report.lacking.is_empty();
+        let needed_bytes = (report.live_bytes + gained).max(if is_copying { total } else { 0 });
+        let (address, live_bytes, usable_bytes) =
+            (view.member(index).address, report.live_bytes, usable_bytes(report));
+        // Reports lag a little, so a small difference to the estimate is no growth.
+        let grows = 0 < gained || !report.lacking.is_empty() || live_bytes + live_bytes / 50 < needed_bytes;
+        (grows && usable_bytes < needed_bytes).then_some(Shortfall {
+            address,
+            live_bytes,
+            needed_bytes,
+            usable_bytes,
+        })
+    };
+    (0..)
+        .zip(plan.ids())
+        .filter_map(shortfall_of)
+        .max_by_key(|shortfall| shortfall.needed_bytes - shortfall.usable_bytes)
+}

@@ -1,0 +1,61 @@
+//! The handshake after a start or a pause: a node asks every member for its pending hints, its layouts and cluster time.
+
+use super::{HeardLayouts, Node};
+use crate::cluster::Turn;
+use crate::peer::{MemberLists, Message, NOTICES_SINCE};
+use crate::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Node {
+    pub(super) fn on_catch_up(&self, turn: &mut Turn<'_>, from: u16, round: u64) {
+        let member = turn.view.member(from);
+        let is_current = self.link.speaks(&member.peer, NOTICES_SINCE);
+        let (seen_at, outlived) =
+            if is_current { Default::default() } else { self.legacy_gc_history(member.id) };
+        // Before joining, this node's own clock is unchecked; its log is not.
+        let time =
+            if self.fence.has_joined() { self.clock().latest(turn.now) } else { self.fence.recalled_until() };
+        let message = Message::HintsLeft {
+            times: is_current.then(|| (time.as_nanos(), self.purged_until())),
+            round,
+            hints: (self.replica.hints.count_for(member.id) + self.anti_entropy.keeps_for(turn, from)) as u64,
+            remembers: 0 < self.roles.shared.reply_cache_bytes(),
+            seen_at,
+            outlived: outlived.as_bytes(),
+            replaced: turn.view.replaced(),
+            layouts: MemberLists::over(turn.view.layout_lists()),
+        };
+        if round != 0 && !self.fence.stood_still() {
+            // The member adopts the layouts being replaced here. It may ignore those of a node that was paused itself.
+            member.peer.share(turn.view.common());
+        }
+        self.answer_peer(turn, from, &message);
+    }
+
+    pub(super) fn on_hints_left(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
+        let Message::HintsLeft { times, round, hints, remembers, seen_at, outlived, replaced, layouts } =
+            *message
+        else {
+            return;
+        };
+        let member = turn.view.member(from);
+        if let Some((cluster_time, purged_until)) =
+            times.filter(|_| !self.replica.planted().own_clocks_are_trusted)
+        {
+            self.clock().advance_to(Instant::from_nanos(cluster_time), turn.now);
+            self.purged_elsewhere.fetch_max(purged_until, Ordering::Relaxed);
+        }
+        // The layouts of a member that was paused are stale. After a full restart, however, persisted ones are all there is.
+        let was_there = !member.peer.member_status().stood_still;
+        if was_there || self.fence.recalled_at().is_some() {
+            let after_gap = (was_there && self.fence.stood_still()).then_some(round);
+            let (mut lists, only_placed) = (layouts.to_vecs(), round == 0);
+            let settled = lists.split_off(lists.len().min(1 + usize::from(replaced)));
+            let peer = Some(Arc::clone(&member.peer));
+            self.heard_layouts.lock().push(HeardLayouts { peer, lists, settled, after_gap, only_placed });
+        }
+        let pending = hints + u64::from(!self.has_history_of(turn, from, round, (seen_at, outlived)));
+        self.fence.on_hints_left(round, member.id, pending, remembers, was_there);
+    }
+}

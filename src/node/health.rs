@@ -1,0 +1,214 @@
+//! Replication health: members exchange [`Report`]s, from which each derives the under-replicated partitions.
+//!
+//! A report is sent when it has changed, and resent until it is acknowledged. An idle cluster sends none.
+
+use super::Node;
+use super::sweep::is_back;
+use crate::cluster::{ClusterView, Member, Turn};
+use crate::ids::{Generation, MemberId};
+use crate::peer::notice::{Notice, Report};
+use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+/// The shortest interval between two reports, and the time per member that a large cluster takes instead.
+const REPORT_EVERY: Duration = Duration::from_millis(500);
+const REPORT_EVERY_PER_MEMBER: Duration = Duration::from_millis(20);
+/// A change of the live bytes is reported when it exceeds the capacity divided by this.
+const FILL_STEPS: u64 = 200;
+
+/// The reports of all members.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    own: Report,
+    serial: u64,
+    sent_at: Instant,
+    members: BTreeMap<MemberId, Exchange>,
+}
+
+/// What was exchanged with one process of a member.
+#[derive(Debug, Default)]
+struct Exchange {
+    generation: Generation,
+    received: Option<(u64, Report)>,
+    acknowledged: u64,
+}
+
+/// Counts of partitions whose redundancy is reduced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Redundancy {
+    /// In the cluster: partitions with fewer complete, reachable copies than min(replicas, live members).
+    pub under_replicated: usize,
+    /// On this node: copies that lack records of another member.
+    pub incomplete: usize,
+    /// In the cluster: partitions whose replicas all failed at once and have not returned.
+    pub orphaned: usize,
+}
+
+impl Reports {
+    fn with(&mut self, member: &Member) -> &mut Exchange {
+        let (exchange, generation) = (self.members.entry(member.id).or_default(), member.peer.generation());
+        if exchange.generation != generation {
+            *exchange = Exchange { generation, ..Exchange::default() };
+        }
+        exchange
+    }
+
+    fn of(&self, member: MemberId) -> Option<&Report> {
+        self.members.get(&member)?.received.as_ref().map(|(_, report)| report)
+    }
+
+    pub(super) fn on_report(&mut self, from: &Member, serial: u64, report: Report) {
+        let received = &mut self.with(from).received;
+        if received.as_ref().is_none_or(|(known, _)| *known < serial) {
+            *received = Some((serial, report));
+        }
+    }
+
+    pub(super) fn on_acknowledged(&mut self, by: &Member, serial: u64) {
+        let exchange = self.with(by);
+        exchange.acknowledged = exchange.acknowledged.max(serial);
+    }
+}
+
+impl Node {
+    /// Sends this node's report to the members that do not have it.
+    pub(crate) fn send_reports(&self, turn: &mut Turn<'_>) {
+        let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.members().len() as u32);
+        if !self.fence.has_joined() || turn.now.since(self.reports.lock().sent_at) < every {
+            return;
+        }
+        self.review_orphans(turn);
+        let report = self.own_report(turn.view);
+        let mut reports = self.reports.lock();
+        reports.sent_at = turn.now;
+        let has_moved =
+            report.capacity_bytes / FILL_STEPS < report.live_bytes.abs_diff(reports.own.live_bytes);
+        if has_moved || reports.own != (Report { live_bytes: reports.own.live_bytes, ..report.clone() }) {
+            (reports.own, reports.serial) = (report, reports.serial + 1);
+        }
+        let (serial, notice) = (reports.serial, Notice::Report(reports.serial, reports.own.clone()));
+        let others = (0..)
+            .zip(turn.view.members())
+            .filter(|(index, _)| *index != turn.view.me() && turn.is_usable(*index));
+        let due = others.filter(|(_, member)| {
+            reports.with(member).acknowledged < serial && self.link.speaks(&member.peer, NOTICES_SINCE)
+        });
+        let due: Vec<u16> = due.map(|(index, _)| index).collect();
+        drop(reports);
+        due.into_iter().for_each(|to| self.send_notice(turn, to, &notice));
+    }
+
+    fn own_report(&self, view: &ClusterView) -> Report {
+        let live_bytes = self.replica.usage().live_bytes as u64;
+        let is_syncing =
+            |partition: &u16| self.fence.is_filling(*partition) && view.is_sure_owner(*partition, view.me());
+        Report {
+            live_bytes,
+            capacity_bytes: if self.replica.is_disk_full() {
+                live_bytes
+            } else {
+                self.replica.capacity_bytes() as u64
+            },
+            has_leftovers: self
+                .replica
+                .partitions_held()
+                .into_iter()
+                .any(|partition| !view.primaries(partition).contains(&view.me())),
+            syncing: (0..view.partitions()).filter(is_syncing).collect(),
+            lacking: self.replica.completeness.lacking(),
+            orphaned: self.replica.completeness.orphans().partitions,
+        }
+    }
+
+    fn review_orphans(&self, turn: &Turn<'_>) {
+        let reports = self.reports.lock();
+        let has_handed_off = |member: &Member| match reports.of(member.id) {
+            Some(report) => !report.has_leftovers,
+            None => !self.link.speaks(&member.peer, NOTICES_SINCE),
+        };
+        let has_returned = |member: &&Member| {
+            member.has_left() || (turn.view.is_settled() && is_back(member) && has_handed_off(member))
+        };
+        let returned: Vec<MemberId> =
+            turn.view.members().iter().filter(has_returned).map(|member| member.id).collect();
+        drop(reports);
+        let expired_before = self.clock().time_at(turn.now - self.comes_back_within());
+        self.replica.completeness.review_orphans(&returned, expired_before.as_nanos());
+    }
+
+    /// The latest report of each member, by index. That of an unreachable member is `None`; a member that has sent none
+    /// has the default, with no capacity.
+    pub(super) fn reports(&self, view: &ClusterView) -> Vec<Option<Report>> {
+        let own = self.own_report(view);
+        let reports = self.reports.lock();
+        let report_of = |(index, member): (u16, &Member)| {
+            if index == view.me() {
+                return Some(own.clone());
+            }
+            let mut report = reports.of(member.id).cloned().unwrap_or_default();
+            // The status travels in every frame, so it is newer than the report.
+            if member.peer.member_status().full {
+                report.syncing = PartitionSet::default();
+            }
+            self.is_reachable(view, index).then_some(report)
+        };
+        (0..).zip(view.members()).map(report_of).collect()
+    }
+
+    fn is_reachable(&self, view: &ClusterView, member: u16) -> bool {
+        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
+        view.is_usable(member, now, self.suspect_after(now))
+    }
+
+    /// The partitions whose redundancy is reduced.
+    #[must_use]
+    pub fn redundancy(&self) -> Redundancy {
+        let view = self.view.load();
+        let reports = self.reports(&view);
+        let live = view
+            .members()
+            .iter()
+            .zip(&reports)
+            .filter(|(member, report)| report.is_some() && view.is_placed(member.id));
+        let wanted = view.primaries(0).len().min(live.count());
+        let is_under_replicated = |&partition: &u16| {
+            let replicas = view.primaries(partition);
+            let former = view.oldest_owners(partition).iter().filter(|owner| !replicas.contains(owner));
+            let copies =
+                replicas.iter().chain(former).filter_map(|owner| reports[usize::from(*owner)].as_ref());
+            copies
+                .filter(|report| !report.syncing.contains(partition) && !report.lacking.contains(partition))
+                .count()
+                < wanted
+        };
+        let orphaned: PartitionSet =
+            reports.iter().flatten().flat_map(|report| report.orphaned.iter()).collect();
+        Redundancy {
+            under_replicated: (0..view.partitions()).filter(is_under_replicated).count(),
+            incomplete: self.replica.completeness.lacking().iter().count(),
+            orphaned: orphaned.iter().count(),
+        }
+    }
+
+    /// Whether this node or a reachable member saw all replicas of the partition fail.
+    pub(super) fn is_orphaned(&self, partition: u16) -> bool {
+        let (view, reports) = (self.view.load(), self.reports.lock());
+        let reports_it = |(index, member): (u16, &Member)| {
+            reports.of(member.id).is_some_and(|report| report.orphaned.contains(partition))
+                && self.is_reachable(&view, index)
+        };
+        self.replica.completeness.is_orphaned(partition) || (0..).zip(view.members()).any(reports_it)
+    }
+
+    /// Whether this node is a replica of the partition, is in sync, and knows of no record that it lacks.
+    pub(super) fn is_complete(&self, partition: u16) -> bool {
+        let view = self.view.load();
+        partition < view.partitions()
+            && view.is_sure_owner(partition, view.me())
+            && self.fence.serves(partition)
+            && !self.replica.completeness.is_lacking(partition)
+            && !self.is_orphaned(partition)
+    }
+}

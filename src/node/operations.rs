@@ -1,0 +1,145 @@
+//! Operator commands that move data: a planned leave and a change of the replica count. Both check capacity first.
+
+use super::Node;
+use super::capacity::Shortfall;
+use crate::cluster::REPLICAS_MAX;
+use crate::time::Instant;
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+/// The progress of a planned leave.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Leave {
+    #[default]
+    None,
+    HandingOff,
+    /// All data is handed off and the node has left the gossip group.
+    Exiting,
+}
+
+/// Why a command changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// No other member could take the data.
+    LastMember,
+    /// The data would not fit.
+    NoCapacity(Shortfall),
+    /// The node has not joined a cluster yet.
+    NotJoined,
+    /// The replica count is out of range.
+    InvalidCount,
+    /// There is no leave to cancel.
+    NotLeaving,
+    /// The leave is too far along to cancel.
+    Exiting,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LastMember => f.write_str("no other member can take the data"),
+            Self::NoCapacity(shortfall) => write!(f, "the data would not fit: {shortfall}"),
+            Self::NotJoined => f.write_str("the node has not joined the cluster yet; retry when it is ready"),
+            Self::InvalidCount => write!(f, "the replica count must be 1 to {REPLICAS_MAX}"),
+            Self::NotLeaving => f.write_str("the node is not leaving"),
+            Self::Exiting => {
+                f.write_str("the node has handed off all data and is exiting; start it again to rejoin")
+            }
+        }
+    }
+}
+
+impl Node {
+    /// The last change of the replica count: the count in the low byte, and above it a number that orders changes.
+    /// 0 if there was none. Gossip spreads the largest value.
+    #[must_use]
+    pub fn replicas_change(&self) -> u64 {
+        self.replicas.load(Ordering::Relaxed)
+    }
+
+    /// Merges a change known to another member or to the previous process.
+    pub(crate) fn hear_replicas(&self, change: u64) {
+        if (1..=REPLICAS_MAX as u64).contains(&(change & 0xff))
+            && !self.replica.planted().replicas_are_not_told
+        {
+            self.replicas.fetch_max(change, Ordering::Relaxed);
+        }
+    }
+
+    /// Changes the replica count of the whole cluster.
+    ///
+    /// # Errors
+    /// The count is invalid, or the additional copies would not fit.
+    pub fn change_replicas(&self, replicas: u8) -> Result<(), Refusal> {
+        let count = usize::from(replicas);
+        if !(1..=REPLICAS_MAX).contains(&count) {
+            return Err(Refusal::InvalidCount);
+        }
+        if !self.fence.has_joined() {
+            return Err(Refusal::NotJoined);
+        }
+        if self.view.load().primaries(0).len() < count
+            && let Some(shortfall) = self.shortfall(None, count)
+        {
+            return Err(Refusal::NoCapacity(shortfall));
+        }
+        // Ordered by time, so that it also supersedes changes that only absent members know.
+        let time =
+            self.clock().latest(Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed))).as_millis();
+        let next = |before: u64| ((before >> 8) + 1).max(time) << 8 | u64::from(replicas);
+        self.replicas.update(Ordering::Relaxed, Ordering::Relaxed, next);
+        Ok(())
+    }
+
+    /// Starts a planned leave: the controller hands off all data and then ends the process.
+    ///
+    /// # Errors
+    /// The other members cannot take the data.
+    pub fn begin_leaving(&self) -> Result<(), Refusal> {
+        let view = self.view.load();
+        let stays = |index: u16| {
+            index != view.me()
+                && self.is_there(&view, index)
+                && !view.member(index).peer.member_status().leaving
+        };
+        if !(0..view.members().len() as u16).any(stays) {
+            return Err(Refusal::LastMember);
+        }
+        if !self.is_leaving()
+            && let Some(shortfall) = self.shortfall(Some(self.me), view.primaries(0).len())
+        {
+            return Err(Refusal::NoCapacity(shortfall));
+        }
+        self.advance_leave(Leave::None, Leave::HandingOff);
+        Ok(())
+    }
+
+    /// Cancels a planned leave; the node takes its partitions back.
+    ///
+    /// # Errors
+    /// There is none, or it is complete.
+    pub fn cancel_leave(&self) -> Result<(), Refusal> {
+        match self.advance_leave(Leave::HandingOff, Leave::None) {
+            Leave::None => Err(Refusal::NotLeaving),
+            Leave::HandingOff => Ok(()),
+            Leave::Exiting => Err(Refusal::Exiting),
+        }
+    }
+
+    /// Makes the leave final; `false` if it was cancelled first.
+    pub(crate) fn commit_leave(&self) -> bool {
+        self.advance_leave(Leave::HandingOff, Leave::Exiting) != Leave::None
+    }
+
+    /// Whether a planned leave is in progress.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        *self.leave.lock() != Leave::None
+    }
+
+    /// Compare-and-swap; returns the previous state.
+    fn advance_leave(&self, from: Leave, to: Leave) -> Leave {
+        let mut leave = self.leave.lock();
+        if *leave == from { std::mem::replace(&mut leave, to) } else { *leave }
+    }
+}

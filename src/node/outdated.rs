@@ -1,0 +1,200 @@
+//! Keeps an outdated data directory from reviving deleted keys.
+//!
+//! A node that starts with data shares none of it until every reachable member has sent its [`GcHistory`]. If tombstones
+//! were collected that are newer than the directory, a key that only the directory has may be a deleted one. The node then
+//! discards its old records and copies the partition again.
+//!
+//! Invariant: a record is discarded only if another member vouches for its partition and was in contact with the
+//! directory's writer after the record was written. So a lone node and a wholly restored cluster keep everything.
+
+use super::Node;
+use super::sweep::DEPARTURE_MARGIN;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::peer::notice::{GcHistory, Notice};
+use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::storage::digest::ALL_LEAVES;
+use crate::storage::{Cursor, Scan};
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+/// A replica that counts as in sync may still lack a delete for this long, until anti-entropy repairs it.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The progress of the check.
+#[derive(Debug, Default)]
+pub(super) struct DirectoryCheck {
+    histories: BTreeMap<MemberId, GcHistory>,
+    /// Once decided: the remaining partitions, each with the version time up to which its records are discarded.
+    to_discard: Option<Vec<(u16, u64)>>,
+    cursor: Cursor,
+    discarded: u64,
+}
+
+impl Node {
+    /// Whether a member's answer to a catch-up counts yet. If its history is still needed, this requests it.
+    pub(super) fn has_history_of(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        round: u64,
+        (seen_at, outlived): (u64, &[u8]),
+    ) -> bool {
+        let member = turn.view.member(from);
+        if !self.fence.is_dubious() || self.directory_check.lock().histories.contains_key(&member.id) {
+            return true;
+        }
+        if !self.link.speaks(&member.peer, NOTICES_SINCE) {
+            let (horizon, vouched) =
+                (seen_at + DEPARTURE_MARGIN.as_nanos() as u64, PartitionSet::from_bytes(outlived));
+            self.on_gc_history(
+                member.id,
+                GcHistory { is_live: false, horizon, purged_until: horizon, seen_at, vouched },
+            );
+            return true;
+        }
+        let past = self.past();
+        let synced_until = past.synced_until().unwrap_or(past.until).as_nanos();
+        self.send_notice(
+            turn,
+            from,
+            &Notice::CheckDirectory { round, cluster: past.cluster, member: past.me.0, synced_until },
+        );
+        false
+    }
+
+    pub(super) fn on_gc_history(&self, from: MemberId, history: GcHistory) {
+        if self.fence.is_dubious() {
+            self.directory_check.lock().histories.entry(from).or_insert(history);
+        }
+    }
+
+    /// This node's answer about a directory that `member` of `cluster` wrote.
+    pub(super) fn gc_history(&self, cluster: u64, member: MemberId, synced_until: Instant) -> GcHistory {
+        let past = self.past();
+        let (is_live, own_until) = (self.has_been_in_sync(), past.synced_until().unwrap_or_default());
+        let extension = past.extension.unwrap_or_default();
+        // Clusters that merge take the lower ID, so the current one may come from that very directory.
+        let had_this_id =
+            cluster == past.cluster && extension.merged_at <= (synced_until + DEPARTURE_MARGIN).as_nanos();
+        if cluster == 0 || !(had_this_id || cluster == extension.former_cluster) {
+            return GcHistory::default();
+        }
+        let was_in_sync = !is_live || synced_until <= self.fence.in_sync_until(self.clock());
+        let vouches = |&(partition, origin): &(u16, u64)| {
+            let is_whole = origin <= synced_until.as_nanos() && !self.is_orphaned(partition);
+            (is_whole || self.replica.planted().survivors_had_all)
+                && (was_in_sync || self.fence.serves(partition))
+        };
+        let vouched = self
+            .replica
+            .completeness
+            .origins()
+            .into_iter()
+            .filter(vouches)
+            .map(|(partition, _)| partition)
+            .collect();
+        let departed_at = past.departed.get(&member).copied();
+        let (purged_until, seen_at) = if is_live {
+            (self.purged_until(), departed_at.unwrap_or_default())
+        } else {
+            (extension.purged_until, departed_at.unwrap_or(own_until).min(own_until))
+        };
+        // A full node collects tombstones ahead of the horizon.
+        let horizon = self.swept_until.load(Ordering::Relaxed).max(purged_until);
+        GcHistory { is_live, horizon, purged_until, seen_at: seen_at.as_nanos(), vouched }
+    }
+
+    /// The answer for a member of release `5895255`, which does not send its directory's age: the last contact, and the
+    /// vouched partitions if the horizon has passed that.
+    pub(super) fn legacy_gc_history(&self, member: MemberId) -> (u64, PartitionSet) {
+        let past = self.past();
+        let Some(seen_at) = past.departed.get(&member) else { return Default::default() };
+        let history = self.gc_history(past.cluster, member, *seen_at);
+        if history.seen_at < history.horizon {
+            (history.seen_at, history.vouched)
+        } else {
+            Default::default()
+        }
+    }
+
+    /// Advances the check by a bounded amount of work. When it ends, returns the number of discarded records.
+    pub(crate) fn check_directory(&self) -> Option<u64> {
+        if !self.fence.is_dubious() {
+            return None;
+        }
+        let mut check = self.directory_check.lock();
+        let DirectoryCheck { histories, to_discard, cursor, discarded } = &mut *check;
+        if to_discard.is_none() && !self.fence.waits_only_for(|member| histories.contains_key(member)) {
+            return None;
+        }
+        let to_discard = to_discard.get_or_insert_with(|| self.decide(histories));
+        let mut budget = self.replica.limits().discards_per_tick;
+        while let Some(&(partition, until)) = to_discard.last() {
+            if budget == 0 || self.replica.is_behind() {
+                return None;
+            }
+            let mut old = Vec::new();
+            let scan = Scan { leaves: ALL_LEAVES, cursor: *cursor, with_values: false };
+            let next = self.replica.scan_page(partition, scan, &mut |key, meta, _| {
+                old.extend((meta.version.time <= until).then_some((*key, meta.version)));
+                budget -= 1;
+                0 < budget
+            });
+            old.iter().for_each(|(key, version)| self.replica.forget_record(partition, key, *version));
+            *discarded += old.len() as u64;
+            *cursor = next.unwrap_or_default();
+            to_discard.pop_if(|_| next.is_none());
+        }
+        self.fence.end_doubt();
+        Some(std::mem::take(&mut *check).discarded)
+    }
+
+    /// Chooses what to discard, and stops vouching for those partitions.
+    fn decide(&self, histories: &BTreeMap<MemberId, GcHistory>) -> Vec<(u16, u64)> {
+        let mut past = self.past.lock();
+        let synced_until = past.synced_until().unwrap_or(past.until);
+        let mut cutoffs: BTreeMap<u16, u64> = BTreeMap::new();
+        for history in histories.values().filter(|history| !history.is_live).chain([&merge_live(histories)]) {
+            if history.horizon <= synced_until.as_nanos()
+                || history.purged_until <= (synced_until - REPAIRED_WITHIN).as_nanos()
+            {
+                continue;
+            }
+            // What the directory's writer accepted after the last contact exists nowhere else.
+            let seen_at = Instant::from_nanos(history.seen_at);
+            let ran_alone =
+                seen_at + DEPARTURE_MARGIN < past.until && !self.replica.planted().who_lived_on_is_outlived;
+            let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { past.until };
+            for partition in history.vouched.iter() {
+                let cutoff = cutoffs.entry(partition).or_default();
+                *cutoff = until.as_nanos().max(*cutoff);
+            }
+        }
+        if !cutoffs.is_empty() {
+            self.replica.completeness.retain_origins(|partition| !cutoffs.contains_key(&partition));
+            past.incomplete.extend(cutoffs.keys().copied());
+            let complete = &mut past.extension.get_or_insert_default().complete;
+            *complete = complete.iter().filter(|partition| !cutoffs.contains_key(partition)).collect();
+            self.persist(&past);
+        }
+        cutoffs.into_iter().collect()
+    }
+}
+
+/// Live members share one history, of which each may know only a part: some have joined since.
+fn merge_live(histories: &BTreeMap<MemberId, GcHistory>) -> GcHistory {
+    let mut merged = GcHistory::default();
+    for history in histories.values().filter(|history| history.is_live) {
+        merged.horizon = merged.horizon.max(history.horizon);
+        merged.purged_until = merged.purged_until.max(history.purged_until);
+        merged.seen_at = merged.seen_at.max(history.seen_at);
+        merged.vouched.extend(history.vouched.iter());
+    }
+    if merged.seen_at == 0 {
+        // No absence is on record: the member was running until just now, or it handed everything off.
+        merged.seen_at = u64::MAX;
+    }
+    merged
+}

@@ -1,0 +1,77 @@
+//! Control messages of frame version 3. They are rare, so they own their data and use `postcard`'s encoding.
+//!
+//! A later release may append variants, and fields at the end of a variant: trailing bytes are ignored.
+
+use super::PartitionSet;
+use serde::{Deserialize, Serialize};
+
+/// The body of a [`Message::Notice`](super::Message::Notice). Times are cluster time in nanoseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Notice {
+    /// The sender's serial number of a report, and the report. It is resent until acknowledged.
+    Report(u64, Report),
+    /// The report with this serial number has arrived.
+    ReportReceived(u64),
+    /// Asks whether the sender's data directory has missed deletes. It also acts as a `CatchUp`.
+    CheckDirectory {
+        /// The sender's catch-up round.
+        round: u64,
+        /// The cluster that the directory belongs to.
+        cluster: u64,
+        /// The member that wrote the directory.
+        member: u64,
+        /// When the directory was last in sync.
+        synced_until: u64,
+    },
+    /// The answer to [`Notice::CheckDirectory`].
+    GcHistory(GcHistory),
+}
+
+/// A node's fill level and the state of its copies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Memory that its records occupy.
+    pub live_bytes: u64,
+    /// The live bytes at which it refuses new keys.
+    pub capacity_bytes: u64,
+    /// It still has partitions to hand off.
+    pub has_leftovers: bool,
+    /// Its partitions that are not yet compared with the other replicas.
+    pub syncing: PartitionSet,
+    /// Its partitions of which another member has records that it could not copy.
+    pub lacking: PartitionSet,
+    /// Partitions whose replicas it saw fail all at once.
+    pub orphaned: PartitionSet,
+}
+
+/// What a member knows of the deletes that a returning node may have missed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcHistory {
+    /// The sender has been in sync since it started. Otherwise it only knows its own data directory.
+    pub is_live: bool,
+    /// Tombstones before this time were eligible for GC.
+    pub horizon: u64,
+    /// The newest tombstone that was in fact collected, anywhere in the cluster.
+    pub purged_until: u64,
+    /// When the sender was last in contact with the directory's writer; 0 if it has recorded no absence.
+    pub seen_at: u64,
+    /// The sender's copies of these partitions contain all that the directory had, less what was deleted.
+    pub vouched: PartitionSet,
+}
+
+impl Notice {
+    /// The body of the message.
+    ///
+    /// # Panics
+    /// Never: a vector takes any length.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).expect("a vector takes any length")
+    }
+
+    /// Decodes a body.
+    #[must_use]
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        postcard::from_bytes(body).ok()
+    }
+}

@@ -1,0 +1,56 @@
+//! A set of partitions as a bitmap.
+
+use serde::{Deserialize, Serialize};
+
+/// One bit per partition, lowest first, without trailing zero bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionSet(Vec<u8>);
+
+impl PartitionSet {
+    /// The set with this bitmap.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        Self(bytes.to_vec())
+    }
+
+    /// The bitmap.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Whether it has no partition.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether it has this partition.
+    #[must_use]
+    pub fn contains(&self, partition: u16) -> bool {
+        self.0.get(usize::from(partition / 8)).is_some_and(|byte| byte >> (partition % 8) & 1 == 1)
+    }
+
+    /// Its partitions in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
+        (0..=u16::MAX).take(self.0.len() * 8).filter(|partition| self.contains(*partition))
+    }
+}
+
+impl Extend<u16> for PartitionSet {
+    fn extend<I: IntoIterator<Item = u16>>(&mut self, partitions: I) {
+        for partition in partitions {
+            let byte = usize::from(partition / 8);
+            self.0.resize(self.0.len().max(byte + 1), 0);
+            self.0[byte] |= 1 << (partition % 8);
+        }
+    }
+}
+
+impl FromIterator<u16> for PartitionSet {
+    fn from_iter<I: IntoIterator<Item = u16>>(partitions: I) -> Self {
+        let mut set = Self::default();
+        set.extend(partitions);
+        set
+    }
+}

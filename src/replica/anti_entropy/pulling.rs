@@ -1,0 +1,205 @@
+//! Schedules pulls of the partitions that differ, and records their results.
+//!
+//! Invariant: a source is told that a partition is covered only after a complete transfer. Any other partition stays
+//! marked as lacking, and is retried, until a transfer completes or the digests match.
+
+use super::{AntiEntropy, Local, Partner, State};
+use crate::cluster::Turn;
+use crate::ids::{Generation, MemberId};
+use crate::metrics::Metric;
+use crate::peer::{NOTICES_SINCE, Roots};
+use crate::replica::transfer::{Outcome, Pull, Step};
+use crate::time::{Duration, Instant};
+use std::collections::BTreeSet;
+
+/// Backoff after a failed pull.
+const PULL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// How often records that did not fit are tried again.
+const RETRY_EVERY: Duration = Duration::from_secs(10);
+/// A pull without a response for this long no longer keeps other sources from its partitions.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// A pull in progress.
+#[derive(Debug)]
+pub(super) struct Running {
+    ticket: u64,
+    generation: Generation,
+    begun: Instant,
+    /// When the request in flight was sent; `None` while the pull waits for the disk.
+    asked_at: Option<Instant>,
+    pull: Pull,
+}
+
+impl AntiEntropy {
+    /// Handles the response to a bulk request, or its failure.
+    pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
+        let mut state = self.state.lock();
+        for (member, partner) in &mut state.partners {
+            let Some(mut running) = partner.running.take_if(|running| running.ticket == ticket) else {
+                continue;
+            };
+            let step =
+                response.map_or(Step::Broken, |bytes| running.pull.on_answer(&self.local.replica, bytes));
+            partner.proceed(&self.local, turn, *member, running, step);
+        }
+        state.publish_lacking(&self.local);
+    }
+}
+
+impl State {
+    /// Continues the pulls that wait for the disk.
+    pub(super) fn resume_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        for (member, partner) in &mut self.partners {
+            let Some(mut running) = partner.running.take_if(|running| running.asked_at.is_none()) else {
+                continue;
+            };
+            let step = running.pull.next_step(&local.replica);
+            partner.proceed(local, turn, *member, running, step);
+        }
+    }
+
+    /// Starts pulls. A partition is pulled from one source at a time, so that its records cross the network once.
+    pub(super) fn begin_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        let limits = local.replica.limits();
+        let all_running = || self.partners.values().filter_map(|partner| partner.running.as_ref());
+        let mut count = all_running().count();
+        let active = all_running()
+            .filter(|running| running.asked_at.is_none_or(|at| turn.now.since(at) < STALLED_AFTER));
+        let mut in_transfer: BTreeSet<u16> =
+            active.flat_map(|running| running.pull.partitions().keys().copied()).collect();
+        let mut sources: Vec<_> = self
+            .partners
+            .iter_mut()
+            .filter(|(_, partner)| partner.running.is_none() && !partner.wanted.is_empty())
+            .collect();
+        sources.sort_by_key(|(member, _)| **member <= self.pulled_from);
+        self.pulls_waiting = 0;
+        for (member, partner) in sources {
+            let Some(index) = usable_index(turn, *member) else { continue };
+            self.pulls_waiting += 1;
+            if limits.pulls <= count || turn.now < partner.not_before {
+                continue;
+            }
+            if !partner.hears_this_node(turn, index) {
+                partner.ask_whether_it_hears(local, turn, index);
+                continue;
+            }
+            let free = partner.wanted.extract_if(.., |partition| in_transfer.insert(*partition));
+            let may_stream = |partition| {
+                local.fence.is_filling(partition) && !local.replica.completeness.is_lacking(partition)
+            };
+            let partitions =
+                free.take(limits.partitions_per_pull).map(|partition| (partition, may_stream(partition)));
+            let (pull, request) =
+                Pull::begin(partitions, local.link.speaks(&turn.view.member(index).peer, NOTICES_SINCE));
+            if pull.partitions().is_empty() {
+                continue;
+            }
+            self.pulls_waiting -= 1;
+            self.next_ticket += 1;
+            self.pulled_from = *member;
+            count += 1;
+            turn.outbox.count(Metric::RepairPulls);
+            let running = Running {
+                ticket: self.next_ticket,
+                generation: partner.generation,
+                begun: turn.now,
+                asked_at: None,
+                pull,
+            };
+            partner.proceed(local, turn, *member, running, Step::Ask(request));
+        }
+    }
+
+    /// Retries what could not be copied, and resolves what a member that is now unreachable had.
+    pub(super) fn review_uncopied(&mut self, local: &Local, turn: &Turn<'_>) {
+        if self.partners.values().all(|partner| partner.uncopied.is_empty()) {
+            return;
+        }
+        let reachable = self.partners.iter().filter(|(member, _)| usable_index(turn, **member).is_some());
+        let items = reachable.flat_map(|(_, partner)| &partner.items);
+        let has_source: BTreeSet<u16> =
+            items.filter(|(_, item)| item.is_served).map(|(partition, _)| *partition).collect();
+        for (member, partner) in &mut self.partners {
+            partner.uncopied.retain(|partition| self.owned.contains(partition));
+            if usable_index(turn, *member).is_none() {
+                // The comparison with a complete replica shows what is still missing.
+                partner.uncopied.retain(|partition| !has_source.contains(partition));
+                for partition in
+                    partner.uncopied.extract_if(.., |partition| !partner.items.contains_key(partition))
+                {
+                    local.replica.completeness.add_orphan(
+                        partition,
+                        &[*member],
+                        local.clock.latest(turn.now).as_nanos(),
+                    );
+                }
+            } else if partner.retry_at <= turn.now {
+                partner.retry_at = turn.now + RETRY_EVERY;
+                partner.wanted.extend(&partner.uncopied);
+            }
+        }
+    }
+
+    /// Makes the lacking copies visible outside anti-entropy.
+    pub(super) fn publish_lacking(&self, local: &Local) {
+        if !local.replica.planted().refused_records_are_ignored {
+            let lacking = self.partners.values().flat_map(|partner| &partner.uncopied);
+            local.replica.completeness.set_lacking(lacking.copied().collect());
+        }
+    }
+}
+
+impl Partner {
+    fn proceed(
+        &mut self,
+        local: &Local,
+        turn: &mut Turn<'_>,
+        member: MemberId,
+        mut running: Running,
+        step: Step,
+    ) {
+        turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut running.pull.copied) as u64);
+        let index = turn.view.index_of(member).filter(|_| running.generation == self.generation);
+        match (step, index) {
+            (Step::Ask(request), Some(index)) => {
+                turn.outbox.ask_bulk(turn.view.member(index).address, member, running.ticket, &request);
+                self.running = Some(Running { asked_at: Some(turn.now), ..running });
+            }
+            (Step::WaitForDisk, Some(_)) => self.running = Some(Running { asked_at: None, ..running }),
+            (Step::Done, Some(index)) => self.finish(local, turn, index, &running),
+            (Step::Ask(_) | Step::WaitForDisk | Step::Done | Step::Broken, _) => {
+                turn.outbox.count(Metric::RepairPullsFailed);
+                self.wanted.extend(running.pull.partitions().keys());
+                self.not_before = turn.now + PULL_AGAIN_AFTER;
+            }
+        }
+    }
+
+    fn finish(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, running: &Running) {
+        let mut covered = Vec::new();
+        for (&partition, transfer) in running.pull.partitions() {
+            let (mine, theirs) = (local.replica.digest(partition).root(), transfer.root);
+            let outcome = if mine == theirs { Outcome::Complete } else { transfer.outcome };
+            if outcome == Outcome::Complete {
+                self.uncopied.remove(&partition);
+                Roots::push(&mut covered, partition, theirs);
+            } else {
+                self.uncopied.insert(partition);
+            }
+            let Some(item) = self.items.get_mut(&partition).filter(|_| outcome != Outcome::Unverified) else {
+                continue;
+            };
+            item.verified_at = item.verified_at.max(running.begun);
+            item.nothing_new = Some((mine, theirs));
+            if mine == theirs {
+                item.equal_at = running.begun;
+            }
+        }
+        local.claim(turn, index, covered);
+    }
+}
+
+fn usable_index(turn: &Turn<'_>, member: MemberId) -> Option<u16> {
+    turn.view.index_of(member).filter(|index| turn.is_usable(*index))
+}

@@ -1,0 +1,101 @@
+//! Transfers between two replicas, above the size of a response and of the receiver's memory.
+
+use super::*;
+use crate::ids::Version;
+use crate::peer::bulk::FRAME_BYTES_MAX;
+use crate::peer::transfer::Answer;
+use crate::replica::{hint::Hints, listing, witness::Witnesses};
+use crate::storage::{Budget, chunks::Chunks, ram::Ram};
+use std::sync::Arc;
+use violet_client::Value;
+
+const PAYLOAD_BYTES: usize = 32 + 30;
+
+/// A replica with so many keys, all in one leaf of partition 0.
+fn replica(memory_mib: usize, keys: usize) -> Replica {
+    let budget = Arc::new(Budget::new(memory_mib << 20));
+    let engine = Ram::new(Chunks::new(Arc::clone(&budget), 0, false), keys as u64, None);
+    let replica =
+        Replica::new(Box::new(engine), Hints::new(Arc::clone(&budget), 0), Witnesses::new(budget, 1), None);
+    let all = (0..).map(|number| Key::parse(format!("{number:032}").as_bytes()).unwrap());
+    for key in all.filter(|key| leaf_of(key) == 0).take(keys) {
+        let (version, value) = (Version { time: 1, writer: 1 }, Some(Value { bytes: &[7; 30], version: 0 }));
+        replica.replace(0, &Write { key, version, value, is_set: false, request: RequestKey(0) });
+    }
+    replica
+}
+
+fn respond(source: &Replica, request: &[u8]) -> Option<Vec<u8>> {
+    let mut response = Vec::new();
+    listing::answer(source, &|_| true, request, &mut response).then_some(response)
+}
+
+/// The outcome and the bytes transferred; `None` if the source refused a request.
+fn pull(
+    target: &Replica,
+    is_paged: bool,
+    source: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> Option<(Outcome, usize)> {
+    let (mut pull, mut request) = Pull::begin([(0, true)].into_iter(), is_paged);
+    let mut bytes = 0;
+    loop {
+        let response = source(&request)?;
+        assert!(response.len() <= FRAME_BYTES_MAX);
+        bytes += request.len() + response.len();
+        match pull.on_answer(target, &response) {
+            Step::Ask(next) => request = next,
+            Step::Done => return Some((pull.partitions()[&0].outcome, bytes)),
+            step => panic!("{step:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_leaf_of_many_pages_is_copied_whole_for_less_than_twice_its_payload() {
+    let source = replica(8, 10_000);
+    for present in [0, 4_000, 6_000] {
+        let target = replica(8, present);
+        let (outcome, bytes) = pull(&target, true, |request| respond(&source, request)).unwrap();
+        assert_eq!((outcome, target.digest(0)), (Outcome::Complete, source.digest(0)));
+        assert!(bytes < 2 * 10_000 * PAYLOAD_BYTES, "{bytes}");
+    }
+}
+
+#[test]
+fn refused_records_make_a_copy_incomplete() {
+    let (source, target) = (replica(8, 20_000), replica(3, 0));
+    assert_eq!(pull(&target, true, |request| respond(&source, request)).unwrap().0, Outcome::Refused);
+}
+
+#[test]
+fn a_reader_that_cannot_page_gets_a_whole_leaf_or_an_error() {
+    let (source, target) = (replica(8, 4_000), replica(8, 0));
+    pull(&target, false, |request| respond(&source, request)).unwrap();
+    assert_eq!(target.digest(0), source.digest(0));
+    let source = replica(8, 5_000);
+    assert_eq!(pull(&target, false, |request| respond(&source, request)), None);
+}
+
+#[test]
+fn a_listing_that_an_old_release_truncated_is_not_trusted() {
+    let source = replica(8, 2_000);
+    let old_release = |request: &[u8]| {
+        let mut response = respond(&source, request)?;
+        if let Some(Request::Keys(_)) = Request::decode(request) {
+            let (_, listed) = transfer::keys(&std::mem::take(&mut response))?;
+            let mut answer = Answer::new(&mut response);
+            listed[..LEGACY_LEAF_KEYS_MAX].iter().for_each(|entry| answer.list(entry));
+            answer.cover();
+        }
+        Some(response)
+    };
+    assert_eq!(pull(&replica(8, 0), false, old_release).unwrap().0, Outcome::Unverified);
+}
+
+#[test]
+fn a_request_for_too_many_digests_is_rejected() {
+    use violet_client::members::paging::SUMMARIES_MAX;
+    let source = replica(8, 1);
+    assert!(respond(&source, &Summary::request(&[0; SUMMARIES_MAX])).unwrap().len() <= FRAME_BYTES_MAX);
+    assert_eq!(respond(&source, &Summary::request(&[0; SUMMARIES_MAX + 1])), None);
+}

@@ -1,0 +1,220 @@
+//! Runs in which an operator acts, one step at a time: on nearly full nodes, with old backups, and with wrong clocks.
+
+use super::{REST_WITHIN, Stage};
+use crate::ids::{RequestKey, Version};
+use crate::peer::{Write, WriteOutcome};
+use crate::sim::checker::Violation;
+use crate::sim::client::key_of;
+use crate::sim::history::Action;
+use crate::sim::host::State;
+use crate::sim::world::BEGIN;
+use crate::sim::{convergence, faults};
+use crate::time::{Duration, Instant};
+use violet_client::{Key, Value};
+
+const STEP: Duration = Duration::from_millis(100);
+/// Replicas compare digests every ten seconds, so they know of a difference that is this old.
+const DETECTED_WITHIN: Duration = Duration::from_secs(15);
+/// A nearly full cluster gets this long to settle. It is allowed not to.
+const FULL_WAIT: Duration = Duration::from_secs(20);
+const BALLAST_BYTES: usize = 9_000;
+
+impl Stage {
+    fn fail(&mut self, claim: &'static str, story: String) {
+        if self.violations.iter().all(|violation| violation.claim != claim) {
+            self.violations.push(Violation { claim, story });
+        }
+    }
+
+    /// The oracle: if every node reports "settled", every key has its full number of equal copies.
+    pub(super) fn check_settled_copies(&mut self) {
+        let is_just_healed =
+            self.mended_at <= self.world.now && self.world.now.since(self.mended_at) < DETECTED_WITHIN;
+        if !is_just_healed && convergence::is_calm(&self.world) {
+            let missing = convergence::missing_copies(&self.world, DETECTED_WITHIN);
+            if !missing.is_empty() {
+                self.fail("a settled cluster has all copies", missing.join("\n"));
+            }
+        }
+    }
+
+    fn settles_within(&mut self, limit: Duration) -> bool {
+        let deadline = self.world.now + limit;
+        while !convergence::is_calm(&self.world) && self.world.now < deadline {
+            self.world.run_for(STEP);
+        }
+        self.check_settled_copies();
+        convergence::is_calm(&self.world)
+    }
+
+    /// Waits until the cluster has settled, which it must.
+    pub(super) fn settle(&mut self) -> bool {
+        let is_settled = self.settles_within(REST_WITHIN);
+        if !is_settled {
+            self.fail("the cluster settles after a change", convergence::restless(&self.world).join("\n"));
+        }
+        is_settled
+    }
+
+    fn any_living(&mut self) -> usize {
+        let living = self.world.living();
+        living[self.dice.index(living.len())]
+    }
+
+    fn join_spare(&mut self) {
+        if let Some(spare) = self.world.hosts.iter().position(|host| host.state == State::Down) {
+            let via = self.any_living();
+            self.tally.joins += 1;
+            self.world.join(spare, via);
+        }
+    }
+
+    fn wait_up_to(&mut self, seconds: u64) {
+        self.world.run_for(self.dice.time(Duration::ZERO, Duration::from_secs(seconds)));
+    }
+
+    pub(super) fn operate_nearly_full(&mut self, until: Instant) {
+        let mut is_settled = self.settle();
+        let ballast = self.add_ballast();
+        self.world.run_for(Duration::from_secs(1));
+        while self.world.now < until {
+            let node = self.any_living();
+            match self.dice.index(4) {
+                _ if !is_settled || self.world.living().len() < 3 => self.join_spare(),
+                0 => self.join_spare(),
+                1 => {
+                    self.tally.crashes += 1;
+                    self.world.crash(node);
+                }
+                2 => {
+                    self.world.change_replicas(node, 2 + self.dice.below(3) as u8);
+                }
+                _ => {
+                    self.tally.leaves += u64::from(self.world.leave(node));
+                    self.wait_up_to(8);
+                    self.world.cancel_leave(node);
+                }
+            }
+            self.world.run_for(Duration::from_secs(2));
+            is_settled = self.settles_within(FULL_WAIT);
+        }
+        let hosts = &self.world.hosts;
+        let lost =
+            ballast.iter().filter(|key| hosts.iter().all(|host| host.version_of(key).is_none())).count();
+        if 0 < lost {
+            self.fail(
+                "one failure at a time loses nothing",
+                format!("{lost} of {} keys are gone", ballast.len()),
+            );
+        }
+        // With the ballast deleted, the cluster must complete its copies by itself.
+        let deleted = Version { time: self.world.now.as_nanos(), writer: 0 };
+        for key in ballast {
+            let holders: Vec<usize> = (0..self.world.hosts.len())
+                .filter(|node| self.world.hosts[*node].version_of(&key).is_some())
+                .collect();
+            holders.into_iter().for_each(|node| self.write_directly(node, key, deleted, None));
+        }
+    }
+
+    /// Writes old records directly to their replicas until one node is 60 to 90 % full.
+    fn add_ballast(&mut self) -> Vec<Key> {
+        let (percent, mut keys) = (60 + self.dice.index(31), Vec::new());
+        let version = Version { time: (BEGIN - DETECTED_WITHIN).as_nanos(), writer: 0 };
+        while self.world.hosts.iter().all(|host| host.fill_percent() < percent) {
+            let key = key_of(&format!("ballast{}", keys.len()));
+            let (list, replicas) = self.world.hosts[0].preference_list(&key);
+            for node in
+                (0..self.first).filter(|node| list[..replicas].contains(&self.world.hosts[*node].address))
+            {
+                self.write_directly(
+                    node,
+                    key,
+                    version,
+                    Some(Value { bytes: &[0; BALLAST_BYTES], version: 0 }),
+                );
+            }
+            keys.push(key);
+        }
+        keys
+    }
+
+    fn write_directly(&self, node: usize, key: Key, version: Version, value: Option<Value<'_>>) {
+        let node = &self.world.hosts[node].process.as_ref().expect("it holds the key").node;
+        let write = Write { key, version, value, is_set: false, request: RequestKey(0) };
+        assert_eq!(
+            node.replica().replace(node.view().partition_of(key.as_bytes()), &write),
+            WriteOutcome::Applied
+        );
+    }
+
+    pub(super) fn restore_backups(&mut self, until: Instant) {
+        let client = self.add_probe_client();
+        while self.world.now < until && self.settle() {
+            // The other clients soon overwrite their keys, which would hide a revived value.
+            let first = self.world.history.keys.len();
+            let cold: Vec<usize> = (first..first + 12)
+                .map(|number| self.world.history.key(key_of(&format!("cold{number}"))))
+                .collect();
+            let (via, mut restored) = (self.any_living(), vec![self.any_living(), self.any_living()]);
+            restored.dedup();
+            restored.truncate(self.world.living().len() - 1);
+            for &key in &cold {
+                self.ask(
+                    client,
+                    key,
+                    Action::Put { value: format!("cold {key} ").into_bytes(), version: 0 },
+                    via,
+                );
+            }
+            self.wait_up_to(2);
+            restored.iter().for_each(|node| self.world.back_up(*node));
+            for &key in cold.iter().step_by(2) {
+                self.ask(client, key, Action::Remove, via);
+            }
+            self.wait_up_to(60);
+            match self.dice.index(3) {
+                0 => self.join_spare(),
+                1 => faults::revive(&mut self.world, via),
+                _ => {}
+            }
+            self.settle();
+            restored.iter().for_each(|node| self.world.restore(*node));
+            for node in restored {
+                self.tally.crashes += 1;
+                self.wait_up_to(4);
+                faults::revive(&mut self.world, node);
+                if self.dice.chance(300_000) {
+                    self.world.run_for(self.dice.time(Duration::ZERO, 3 * STEP));
+                    self.world.start(node);
+                }
+            }
+        }
+    }
+
+    pub(super) fn restart_with_wrong_clocks(&mut self, until: Instant) {
+        const MINUTE: i64 = 60_000_000_000;
+        let mut allowed_ahead = Duration::from_millis(self.config.max_clock_offset_ms);
+        while self.world.now < until && self.settle() {
+            let error = [2, 60, 24 * 60, 10 * 365 * 24 * 60][self.dice.index(4)]
+                * MINUTE
+                * [1, 1, -1][self.dice.index(3)];
+            let nodes = if self.dice.chance(250_000) { self.world.living() } else { vec![self.any_living()] };
+            if nodes.len() == self.first {
+                allowed_ahead += Duration::from_nanos(error.max(0).unsigned_abs());
+            }
+            for shift in [error, -error] {
+                self.tally.crashes += nodes.len() as u64;
+                nodes.iter().for_each(|node| self.world.crash(*node));
+                nodes.iter().for_each(|node| self.world.shift_clock(*node, shift));
+                nodes.iter().for_each(|node| self.world.start(*node));
+                self.settle();
+                self.wait_up_to(8);
+            }
+            let ahead = convergence::cluster_time(&self.world.hosts, self.world.now).since(self.world.now);
+            if allowed_ahead < ahead {
+                self.fail("one wrong clock does not move cluster time", format!("it is {ahead:?} ahead"));
+            }
+        }
+    }
+}

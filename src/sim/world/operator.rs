@@ -1,0 +1,32 @@
+//! Operator actions, recorded in the journal as script commands.
+
+use super::World;
+
+impl World {
+    /// Cancels a node's planned leave; `false` if there is none or it is too late.
+    pub fn cancel_leave(&mut self, node: usize) -> bool {
+        self.write_down(format!("cancel n{node}"));
+        self.hosts[node].process.as_ref().is_some_and(|process| process.node.cancel_leave().is_ok())
+    }
+
+    /// Copies a machine's disk.
+    pub fn back_up(&mut self, node: usize) {
+        self.write_down(format!("backup n{node}"));
+        self.hosts[node].back_up();
+    }
+
+    /// Kills a machine's process and restores its last backup.
+    pub fn restore(&mut self, node: usize) {
+        self.write_down(format!("restore n{node}"));
+        self.note("restore", node as u64, 0);
+        let at_stake = self.history.keys_at_stake(&self.hosts[node]);
+        self.hosts[node].restore();
+        self.history.note_losses(&at_stake, self.now, &self.hosts);
+    }
+
+    /// Moves the clock of a machine without a process.
+    pub fn shift_clock(&mut self, node: usize, nanos: i64) {
+        self.write_down(format!("clock n{node} {:+}ms", nanos / 1_000_000));
+        self.hosts[node].shift_clock(nanos);
+    }
+}
