@@ -90,6 +90,9 @@ fn any_node_knows_how_all_do() {
         let seen = cluster.await_look(node, |seen| seen["settled"] == true && seen["members_alive"] == NODES);
         assert_eq!(seen["seen_by"], format!("127.0.0.1:{}", cluster.port + node));
         assert_eq!(seen["keys"], 0);
+        assert_eq!(seen["under_replicated_partitions"], 0);
+        assert_eq!(seen["clock_within_limit"], true);
+        assert!(seen["warnings"].is_array() && seen["memory_live_bytes"].is_u64(), "{seen:#}");
         for member in seen["members"].as_array().expect("a list") {
             assert_eq!((&member["state"], &member["site"]), (&"alive".into(), &SITE.into()));
             assert_eq!(member["owned_share"], 0.3333);

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use super::report::Failure;
 use serde_json::json;
 use violet_client::Client;
-use violet_client::overview::{Cluster, Watcher};
+use violet_client::overview::{Cluster, Health, Watcher};
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -51,7 +51,8 @@ pub fn show(
         wait_since(looked_at);
         looked_at = Instant::now();
         let cluster = watcher.look(&mut client)?;
-        let text = if is_json { object(&cluster) } else { plain(&cluster, 0 < number) };
+        let health = watcher.health();
+        let text = if is_json { object(&cluster, health) } else { plain(&cluster, health, 0 < number) };
         match io::stdout().lock().write_all(text.as_bytes()) {
             // Its reader has seen enough.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
@@ -69,14 +70,14 @@ fn wait_since(looked_at: Instant) {
 }
 
 /// A line of JSON, as all commands print them.
-fn object(cluster: &Cluster) -> String {
-    let mut object = cluster.to_json();
+fn object(cluster: &Cluster, health: &Health) -> String {
+    let mut object = health.to_json(cluster);
     object["outcome"] = json!("success");
     format!("{object}\n")
 }
 
-fn plain(cluster: &Cluster, follows_another: bool) -> String {
-    let lines = table::lines(cluster, usize::MAX);
+fn plain(cluster: &Cluster, health: &Health, follows_another: bool) -> String {
+    let lines = [table::lines(cluster, health, usize::MAX), table::warnings(health, usize::MAX)].concat();
     let text: String = lines.iter().map(|line| line.text.clone() + "\n").collect();
     if follows_another { format!("\n{text}") } else { text }
 }

@@ -32,10 +32,14 @@ struct Playing {
 impl Playing {
     /// The list may name other members beside it.
     fn start(others: &str) -> Self {
+        let stats = r#"{"memory": {"used_bytes": 1, "budget_bytes": 2, "keys": 3, "hints": 4}}"#;
+        Self::with_stats(others, stats)
+    }
+
+    fn with_stats(others: &str, stats: &'static str) -> Self {
         let server = Server::open();
         let address = server.address();
         let list: &str = format!("{address} alive\n{others}").leak();
-        let stats = r#"{"memory": {"used_bytes": 1, "budget_bytes": 2, "keys": 3, "hints": 4}}"#;
         let script = Script::play(move || {
             loop {
                 let request = server.receive();
@@ -74,6 +78,45 @@ fn one_address_is_enough_and_a_silent_member_holds_nothing_up() {
     assert!(line(&silent_address).ends_with(" silent"), "{text}");
     assert!(line("10.0.0.1:1").ends_with(" down"), "{text}");
     assert!(!text.contains(|character: char| character.is_control() && character != '\n'), "{text:?}");
+}
+
+#[test]
+fn health_problems_appear_in_the_table_and_in_json() {
+    let stats = r#"{
+        "memory": {"used_bytes": 99, "budget_bytes": 100, "keys": 3, "hints": 0,
+                   "live_bytes": 20, "capacity_bytes": 80, "failover_fits": false},
+        "repair": {"unsettled": 7, "under_replicated_partitions": 7, "incomplete_partitions": 2,
+                   "orphaned_partitions": 1},
+        "clock": {"offset_ms": -9000, "within_limit": false}
+    }"#;
+    let server = Playing::with_stats("", stats);
+    let address = server.address.to_string();
+    let top = |flags: &[&str]| {
+        text(
+            &Command::new(PROGRAM)
+                .args(["--servers", &address, "top", "--once"])
+                .args(flags)
+                .output()
+                .unwrap(),
+        )
+    };
+    let (table, json) = (top(&[]).replace(&address, "NODE"), top(&["--json"]));
+    server.end();
+    let lines: Vec<&str> = table.lines().collect();
+    assert!(lines[0].contains("not settled") && lines[2].contains(" 25 % "), "{table}");
+    assert!(lines[0].ends_with("25 % of memory · max clock offset 9,000 ms"), "{table}");
+    let warnings = [
+        "error: incomplete partitions (out of memory or disk): NODE (2)",
+        "error: clock offset over the limit: NODE (-9000 ms)",
+        "warn: orphaned partitions (all replicas lost): 1",
+        "warn: under-replicated partitions: 7",
+        "warn: too little capacity to take over from: NODE",
+    ];
+    assert_eq!(lines[3..], warnings);
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(["settled", "failover_fits", "clock_within_limit"].map(|name| &json[name]), [false; 3]);
+    assert_eq!(json["under_replicated_partitions"], 7);
+    assert_eq!(json["members"][0]["clock_offset_ms"], -9_000);
 }
 
 #[test]

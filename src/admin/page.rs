@@ -98,7 +98,8 @@ fn look(node: &Node, sheet: &mut Sheet, now: Duration) -> serde_json::Value {
     let told = own.into_iter().map(|member| (member, Some(own_answer.clone())));
     let told =
         told.chain(alive.into_iter().zip(answers)).chain(down.into_iter().map(|member| (member, None)));
-    sheet.add(now, own_address, told.collect()).to_json()
+    let cluster = sheet.add(now, own_address, told.collect());
+    sheet.health().to_json(&cluster)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //!
 //! Deliberately not here: showing it. The name of a site is what a member says, so whoever shows it takes it for text.
 
+mod health;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+pub use health::{Health, Warning};
 pub use watcher::{Watcher, ask};
 
 /// Counts that are older say nothing about the load of now.
@@ -188,6 +190,7 @@ pub struct Cluster {
 #[derive(Debug, Default)]
 pub struct Sheet {
     seen: BTreeMap<SocketAddr, Seen>,
+    health: Health,
 }
 
 #[derive(Debug, Default)]
@@ -226,8 +229,15 @@ impl Sheet {
             .collect();
         members.sort_by_key(|member| member.address);
         let told = parsed.iter().filter_map(|(listed, _, stats)| Some((listed.address, stats.as_ref()?)));
+        self.health = Health::parse(told.clone());
         let events = merged(told.flat_map(|(member, stats)| events_of(member, stats)).collect());
         Cluster { seen_by, members, events }
+    }
+
+    /// The health reports from the latest [`Self::add`].
+    #[must_use]
+    pub fn health(&self) -> &Health {
+        &self.health
     }
 
     fn answering(
@@ -345,7 +355,7 @@ fn figures(stats: &Value) -> Option<Figures> {
         keys: memory("keys")?,
         hints: memory("hints")?,
         owned_partitions: placement["owned"].as_u64().zip(placement["partitions"].as_u64()),
-        is_settled: repair["unsettled"] == 0,
+        is_settled: repair["unsettled"] == 0 && !health::lacks_copies(stats),
     })
 }
 

@@ -182,3 +182,59 @@ fn the_object_has_null_for_what_is_not_known() {
     });
     assert_eq!(sheet.add(at(2), address(1), told(3)).to_json(), expected);
 }
+
+/// The JSON of a cluster with one member for each set of extra stats.
+fn health_json(extras: &[Value]) -> Value {
+    let member = |(number, extra): (u16, &Value)| {
+        let merge = |stats: &mut Value| {
+            for (section, fields) in extra.as_object().unwrap() {
+                for (name, value) in fields.as_object().unwrap() {
+                    stats[section][name] = value.clone();
+                }
+            }
+        };
+        (listed(number, true), answer(0, merge))
+    };
+    let mut sheet = Sheet::default();
+    let cluster = sheet.add(at(1), address(1), (1..).zip(extras).map(member).collect());
+    sheet.health().to_json(&cluster)
+}
+
+#[test]
+fn missing_copies_unsettle_the_cluster_and_orphans_only_warn() {
+    for (field, total, is_settled, warning) in [
+        ("under_replicated_partitions", 5, false, "under-replicated"),
+        ("incomplete_partitions", 8, false, "incomplete"),
+        ("orphaned_partitions", 5, true, "orphaned"),
+    ] {
+        let object = health_json(&[3, 5, 0].map(|count| json!({ "repair": { field: count } })));
+        assert_eq!(object[field], total);
+        assert_eq!(object["members"][0][field], 3);
+        assert_eq!(object["settled"], is_settled, "{field}");
+        assert_eq!(object["warnings"][0]["name"], warning);
+        let healthy = health_json(&[json!({ "repair": { field: 0 } })]);
+        assert_eq!((&healthy["settled"], &healthy["warnings"]), (&json!(true), &json!([])));
+    }
+}
+
+#[test]
+fn older_nodes_have_unknown_health_and_count_with_their_used_bytes() {
+    let old = health_json(&[json!({})]);
+    for field in ["under_replicated_partitions", "memory_live_bytes", "failover_fits", "clock_within_limit"] {
+        assert_eq!([old.get(field), old["members"][0].get(field)], [Some(&Value::Null); 2], "{field}");
+    }
+    let mixed = health_json(&[json!({}), json!({ "memory": { "live_bytes": 5, "capacity_bytes": 80 } })]);
+    let totals = ["memory_live_bytes", "memory_capacity_bytes", "memory_used_bytes"].map(|name| &mixed[name]);
+    assert_eq!(totals, [30, 180, 50]);
+    assert_eq!(mixed["warnings"], json!([]));
+}
+
+#[test]
+fn the_memory_warning_uses_live_bytes_and_names_few_members() {
+    let fill =
+        |live: u64| json!({ "memory": { "used_bytes": 100, "live_bytes": live, "capacity_bytes": 100 } });
+    assert_eq!(
+        health_json(&[85, 86, 92, 93, 94].map(fill))["warnings"][0]["text"],
+        "memory nearly full: 10.0.0.1:2 (86 %), 10.0.0.1:3 (92 %), 10.0.0.1:4 (93 %) and 1 more"
+    );
+}

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::{Answer, Cluster, Listed, Sheet};
+use super::{Answer, Cluster, Health, Listed, Sheet};
 use crate::blocking::{Client, Error, succeed};
 use crate::exchange::{Reply, RetryPolicy};
 use crate::wire::Operation;
@@ -63,6 +63,12 @@ impl Watcher {
         self.tellers.insert(0, seen_by);
         self.list = Some((seen_by, members));
         Ok(self.sheet.add(now, seen_by, told))
+    }
+
+    /// The health reports from the latest [`Self::look`].
+    #[must_use]
+    pub fn health(&self) -> &Health {
+        self.sheet.health()
     }
 
     fn ask_for_list(&self, client: &mut Client) -> Option<(SocketAddr, Vec<Listed>)> {

@@ -18,7 +18,7 @@ use super::super::report::Failure;
 use super::table::{self, Line, Tone};
 use super::wait_since;
 use violet_client::Client;
-use violet_client::overview::{Cluster, Watcher};
+use violet_client::overview::{Cluster, Health, Watcher};
 use violet_manners::signals;
 
 /// The alternate screen, and no cursor; and back.
@@ -99,6 +99,7 @@ impl Drop for Screen {
 
 /// Shows the cluster until a person or a signal ends it.
 pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster) -> Result<(), Failure> {
+    let mut health = watcher.health().clone();
     let (looks, seen) = mpsc::channel();
     thread::Builder::new()
         .spawn(move || look_on(client, watcher, &looks))
@@ -108,13 +109,16 @@ pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster)
     let signal = loop {
         let (width, height) = screen.size();
         let events = table::events(&cluster, SystemTime::now(), width);
-        let lines = table::lines(&cluster, width);
-        let picture = picture((&lines, &events), (width, height), &mut at, has_colours);
+        let lines = table::lines(&cluster, &health, width);
+        let mut warnings = table::warnings(&health, width);
+        // A short terminal keeps half of its rows for members.
+        warnings.truncate(height.saturating_sub(FIXED + 1) / 2);
+        let picture = picture((&lines, &warnings, &events), (width, height), &mut at, has_colours);
         if picture != drawn && screen.terminal.write_all(picture.as_bytes()).is_err() {
             break 0;
         }
         drawn = picture;
-        let page = height.saturating_sub(FIXED + 1).max(1) as isize;
+        let page = height.saturating_sub(FIXED + warnings.len() + 1).max(1) as isize;
         match screen.wish() {
             Ok(Some(Wish::End)) | Err(_) => break 0,
             Ok(Some(Wish::Move(lines))) => at = at.saturating_add_signed(lines),
@@ -126,7 +130,7 @@ pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster)
             signal => break signal,
         }
         match seen.try_recv() {
-            Ok(look) => cluster = look?,
+            Ok(look) => (cluster, health) = look?,
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => break 0,
         }
@@ -143,13 +147,14 @@ pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster)
 fn look_on(
     mut client: Client,
     mut watcher: Watcher,
-    looks: &mpsc::Sender<Result<Cluster, violet_client::Error>>,
+    looks: &mpsc::Sender<Result<(Cluster, Health), violet_client::Error>>,
 ) {
     let mut looked_at = Instant::now();
     loop {
         wait_since(looked_at);
         looked_at = Instant::now();
-        if looks.send(watcher.look(&mut client)).is_err() {
+        let look = watcher.look(&mut client).map(|cluster| (cluster, watcher.health().clone()));
+        if looks.send(look).is_err() {
             return;
         }
     }
@@ -169,15 +174,15 @@ fn wish_of(keys: &[u8]) -> Option<Wish> {
 }
 
 /// The screen as one text. Of more members than there are lines for it shows those from `at` on, which it corrects. Events
-/// have the room that members leave.
+/// have the room that members leave. Warnings stay below the members and do not scroll.
 fn picture(
-    (lines, events): (&[Line], &[Line]),
+    (lines, warnings, events): (&[Line], &[Line], &[Line]),
     (width, height): (usize, usize),
     at: &mut usize,
     has_colours: bool,
 ) -> String {
     let (fixed, members) = lines.split_at(FIXED.min(lines.len()));
-    let room = height.saturating_sub(FIXED + 1);
+    let room = height.saturating_sub(FIXED + warnings.len() + 1);
     *at = (*at).min(members.len().saturating_sub(room));
     let shown = &members[*at..members.len().min(*at + room)];
     let help = match shown.len() < members.len() {
@@ -190,7 +195,8 @@ fn picture(
     let events = &events[..events.len().min(EVENTS_SHOWN_MAX).min((room - shown.len()).saturating_sub(2))];
     let gaps = if events.is_empty() { [None, None] } else { [Some(&gap), Some(&gap)] };
     let events = gaps[0].into_iter().chain(events).chain(gaps[1]);
-    let lines: Vec<&Line> = fixed.iter().chain(shown).chain(events).chain([&help]).take(height).collect();
+    let lines: Vec<&Line> =
+        fixed.iter().chain(shown).chain(warnings).chain(events).chain([&help]).take(height).collect();
     let mut picture = "\x1b[H".to_owned();
     for (number, line) in (1..).zip(&lines) {
         // What was there goes first: behind a line that fills the row the last character would go, too.
@@ -225,7 +231,9 @@ mod tests {
 
     fn shown(members: usize, height: usize, at: &mut usize) -> String {
         let events = ["e0", "e1"].map(|text| Line { text: text.to_owned(), tone: Tone::Plain });
-        picture((&lines(members), &events), (80, height), at, true).replace("\x1b[K", "").replace("\r\n", "|")
+        picture((&lines(members), &[], &events), (80, height), at, true)
+            .replace("\x1b[K", "")
+            .replace("\r\n", "|")
     }
 
     #[test]
@@ -243,6 +251,16 @@ mod tests {
         for height in 0..4 {
             assert!(shown(5, height, &mut at).matches('|').count() <= height);
         }
+    }
+
+    #[test]
+    fn warnings_stay_visible_when_members_scroll() {
+        let warnings = [Line { text: "warning".to_owned(), tone: Tone::Plain }];
+        let screen = picture((&lines(9), &warnings, &[]), (80, 6), &mut 3, true);
+        assert_eq!(
+            screen.replace("\x1b[K", "").replace("\r\n", "|"),
+            "\x1b[Hsummary|headings|m3|m4|warning|\x1b[J4 to 5 of 9; arrows move, q ends"
+        );
     }
 
     #[test]

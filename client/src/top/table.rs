@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use violet_client::overview::{Cluster, Event, Figures, Level, Member, State};
+use violet_client::overview::{Cluster, Event, Figures, Health, Level, Member, State, Warning};
 use violet_manners::text::shown;
 
 /// A line, and how it stands out where there are colours.
@@ -29,28 +29,31 @@ struct Column {
     /// The higher, the sooner it goes.
     rank: usize,
     is_number: bool,
-    cell: fn(&Member) -> String,
+    cell: fn(&Member, &Health) -> String,
 }
 
 const GAP: &str = "  ";
 const UNKNOWN: &str = "–";
 const COLUMNS: [Column; 8] = [
-    Column { heading: "member", rank: 0, is_number: false, cell: |member| member.address.to_string() },
-    Column { heading: "site", rank: 6, is_number: false, cell: |member| or_unknown(&member.site) },
-    Column { heading: "req/s", rank: 2, is_number: true, cell: |member| figure(member, rate) },
-    Column { heading: "reply", rank: 7, is_number: true, cell: |member| figure(member, reply) },
-    Column { heading: "memory", rank: 3, is_number: true, cell: |member| figure(member, memory) },
-    Column { heading: "keys", rank: 4, is_number: true, cell: |member| figure(member, keys) },
-    Column { heading: "hints", rank: 5, is_number: true, cell: |member| figure(member, hints) },
-    Column { heading: "state", rank: 1, is_number: false, cell: state },
+    Column { heading: "member", rank: 0, is_number: false, cell: |member, _| member.address.to_string() },
+    Column { heading: "site", rank: 6, is_number: false, cell: |member, _| or_unknown(&member.site) },
+    Column { heading: "req/s", rank: 2, is_number: true, cell: |member, _| figure(member, rate) },
+    Column { heading: "reply", rank: 7, is_number: true, cell: |member, _| figure(member, reply) },
+    Column { heading: "memory", rank: 3, is_number: true, cell: memory },
+    Column { heading: "keys", rank: 4, is_number: true, cell: |member, _| figure(member, keys) },
+    Column { heading: "hints", rank: 5, is_number: true, cell: |member, _| figure(member, hints) },
+    Column { heading: "state", rank: 1, is_number: false, cell: |member, _| state(member) },
 ];
 /// Member and state are always there, if need be cut.
 const RANK_KEPT: usize = 1;
 
 /// The whole table, no line wider than this.
-pub fn lines(cluster: &Cluster, width: usize) -> Vec<Line> {
-    let rows: Vec<[String; COLUMNS.len()]> =
-        cluster.members.iter().map(|member| COLUMNS.each_ref().map(|column| (column.cell)(member))).collect();
+pub fn lines(cluster: &Cluster, health: &Health, width: usize) -> Vec<Line> {
+    let rows: Vec<[String; COLUMNS.len()]> = cluster
+        .members
+        .iter()
+        .map(|member| COLUMNS.each_ref().map(|column| (column.cell)(member, health)))
+        .collect();
     let widths: [usize; COLUMNS.len()] = std::array::from_fn(|place| {
         let cells = rows.iter().map(|row| width_of(&row[place]));
         cells.max().unwrap_or(0).max(COLUMNS[place].heading.len())
@@ -62,7 +65,7 @@ pub fn lines(cluster: &Cluster, width: usize) -> Vec<Line> {
         Line { text: cut(cells.join(GAP).trim_end(), width), tone }
     };
     let mut lines = vec![
-        Line { text: summary(cluster, width), tone: Tone::Plain },
+        Line { text: summary(cluster, health, width), tone: Tone::Plain },
         line(&COLUMNS.each_ref().map(|column| column.heading.to_owned()), Tone::Heading),
     ];
     lines.extend(rows.iter().zip(&cluster.members).map(|(row, member)| line(row, tone(member.state))));
@@ -76,14 +79,27 @@ pub fn events(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line> {
         let ago = duration(unix.saturating_sub(Duration::from_millis(event.unix_ms)));
         let others = if event.others == 0 { String::new() } else { format!(" and {} more", event.others) };
         let (level, member, text) = (event.level.name(), event.member, shown(&event.text));
-        let tone = match event.level {
-            Level::Error => Tone::Bad,
-            Level::Warn => Tone::Doubtful,
-            Level::Info => Tone::Plain,
-        };
+        let tone = level_tone(event.level);
         Line { text: cut(&format!("{ago:>7} ago  {level:5}  {member}{others}: {text}"), width), tone }
     };
     cluster.events.iter().map(line).collect()
+}
+
+/// One line per current warning, cut to this width.
+pub fn warnings(health: &Health, width: usize) -> Vec<Line> {
+    let line = |warning: &Warning| Line {
+        text: cut(&format!("{}: {}", warning.level.name(), warning.text), width),
+        tone: level_tone(warning.level),
+    };
+    health.warnings().iter().map(line).collect()
+}
+
+fn level_tone(level: Level) -> Tone {
+    match level {
+        Level::Error => Tone::Bad,
+        Level::Warn => Tone::Doubtful,
+        Level::Info => Tone::Plain,
+    }
 }
 
 /// The places of the columns for which there is room.
@@ -103,8 +119,8 @@ fn fitting(widths: &[usize; COLUMNS.len()], width: usize) -> Vec<usize> {
 }
 
 /// What there is to say of the whole cluster, the most important part first: what finds no room is left out.
-fn summary(cluster: &Cluster, width: usize) -> String {
-    let (used, budget) = cluster.memory_bytes();
+fn summary(cluster: &Cluster, health: &Health, width: usize) -> String {
+    let (live, capacity) = health.total_fill_bytes(cluster);
     let parts = [
         format!("{} of {} members alive", cluster.alive(), cluster.expected()),
         if cluster.is_settled() { "settled" } else { "not settled" }.to_owned(),
@@ -113,10 +129,12 @@ fn summary(cluster: &Cluster, width: usize) -> String {
             cluster.requests_per_second().map_or_else(|| UNKNOWN.to_owned(), per_second)
         ),
         format!("{} keys", cluster.keys().map_or_else(|| UNKNOWN.to_owned(), grouped)),
-        format!("{} of memory", share(used, budget)),
+        format!("{} of memory", share(live, capacity)),
     ];
+    let clocks =
+        health.clock_offset_ms_max().map(|offset| format!("max clock offset {} ms", grouped(offset)));
     let mut text = String::new();
-    for part in parts {
+    for part in parts.into_iter().chain(clocks) {
         let longer = if text.is_empty() { part } else { format!("{text} · {part}") };
         if width < width_of(&longer) {
             break;
@@ -156,8 +174,8 @@ fn reply(figures: &Figures) -> Option<String> {
     Some(if millis < 10.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") })
 }
 
-fn memory(figures: &Figures) -> Option<String> {
-    Some(share(figures.memory_used_bytes, figures.memory_budget_bytes))
+fn memory(member: &Member, health: &Health) -> String {
+    health.fill_bytes(member).map_or_else(|| UNKNOWN.to_owned(), |(live, capacity)| share(live, capacity))
 }
 
 fn keys(figures: &Figures) -> Option<String> {

@@ -26,7 +26,7 @@ fn member(number: u16, site: &str, state: State) -> Member {
 
 fn table(members: Vec<Member>, width: usize) -> Vec<String> {
     let seen_by: SocketAddr = members[0].address;
-    lines(&Cluster { seen_by, members, events: Vec::new() }, width)
+    lines(&Cluster { seen_by, members, events: Vec::new() }, &Health::default(), width)
         .into_iter()
         .map(|line| line.text)
         .collect()
