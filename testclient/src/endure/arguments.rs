@@ -9,7 +9,7 @@ use crate::settings::RunArguments;
 /// Options of `endure`.
 #[derive(Clone, Debug, Args)]
 pub struct EndureArguments {
-    /// The scenarios, one after the other; or all.
+    /// The scenarios, one after the other; or all, which omits many-keys.
     #[arg(value_name = "SCENARIO")]
     pub scenarios: Vec<String>,
     /// Prints the scenarios and ends.
@@ -24,7 +24,7 @@ pub struct EndureArguments {
     /// Number of nodes; each scenario has its own when not given.
     #[arg(long, value_name = "COUNT")]
     pub nodes: Option<usize>,
-    /// Number of keys; each scenario has its own when not given.
+    /// Number of keys; each scenario has its own default. many-keys first runs a tenth of them as its baseline.
     #[arg(long, value_name = "COUNT")]
     pub keys: Option<u64>,
     /// Where member lists and logs go, a directory for each scenario in it.

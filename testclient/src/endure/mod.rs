@@ -13,6 +13,7 @@ mod halves;
 mod held_back;
 mod kept;
 mod machines;
+mod many_keys;
 mod network;
 mod power_loss;
 mod restarts;
@@ -177,6 +178,15 @@ const SCENARIOS: &[Scenario] = &[
         layout: Layout::OneApart,
         run: bad_node::bad_node,
     },
+    Scenario {
+        name: many_keys::NAME,
+        about: "fill, join, kill -9, restart, leave, dump, load: exact counts, linear cost (not part of 'all')",
+        nodes: 4,
+        keys: many_keys::KEYS,
+        settings: &[],
+        layout: Layout::Loopback,
+        run: many_keys::run,
+    },
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,7 +273,8 @@ fn chosen(arguments: &EndureArguments) -> Result<Vec<&'static Scenario>, String>
         return Err("name a scenario, or all; --list shows them".to_owned());
     }
     if names == ["all"] {
-        return Ok(SCENARIOS.iter().collect());
+        // That scenario needs gigabytes of memory and disk, so it runs only by name.
+        return Ok(SCENARIOS.iter().filter(|scenario| scenario.name != many_keys::NAME).collect());
     }
     let find = |name: &&str| {
         let found = SCENARIOS.iter().find(|scenario| scenario.name == *name);
@@ -310,7 +321,10 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
         Some(network) => network.place(&mut nodes),
         None => nodes.check_ports()?,
     }
-    let mut trial = Trial::new(nodes, network, arguments, seed, scenario.keys)?;
+    // The judge keeps a history per key, which many-keys neither needs nor has the memory for.
+    let judged_keys =
+        if scenario.name == many_keys::NAME { 0 } else { arguments.keys.unwrap_or(scenario.keys) };
+    let mut trial = Trial::new(nodes, network, arguments, seed, judged_keys)?;
     let finding = (scenario.run)(&mut trial).err();
     trial.check_processes();
     let mut record = Record::new(scenario, count, finding);

@@ -114,8 +114,7 @@ impl Trial {
         let format = options.run.format.map_or(Format::Protobuf, Format::from);
         let servers = nodes.addresses();
         let mut random = Random::new(seed);
-        let count = options.keys.unwrap_or(key_count);
-        let keys = KeySet::drawn(&mut random, count, Sizes::UpTo(1_000));
+        let keys = KeySet::drawn(&mut random, key_count, Sizes::UpTo(1_000));
         Ok(Self {
             poller: HealthPoller::new(&servers, format)?,
             nodes,
@@ -131,7 +130,7 @@ impl Trial {
             servers,
             progress: Progress::begin(),
             started: Instant::now(),
-            busy: (count / 3).max(LOAD_CLIENTS as u64),
+            busy: (key_count / 3).max(LOAD_CLIENTS as u64),
         })
     }
 

@@ -31,6 +31,14 @@ pub struct Account {
     pub keys: u64,
     /// Removal marks that it holds.
     pub tombstones: u64,
+    /// Members that it considers alive, itself included.
+    pub members_alive: u64,
+    /// Partitions of which it is a replica.
+    pub owned_partitions: u64,
+    /// Bytes received over the bulk transport since it started.
+    pub bulk_bytes_in: u64,
+    /// Bytes sent over the bulk transport since it started.
+    pub bulk_bytes_out: u64,
 }
 
 impl Account {
@@ -44,6 +52,10 @@ impl Account {
             unsettled: number("/repair/unsettled"),
             keys: number("/memory/keys"),
             tombstones: number("/memory/tombstones"),
+            members_alive: number("/members_alive"),
+            owned_partitions: number("/placement/owned"),
+            bulk_bytes_in: number("/counters/bulk_bytes_in"),
+            bulk_bytes_out: number("/counters/bulk_bytes_out"),
         })
     }
 

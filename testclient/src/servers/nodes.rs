@@ -135,6 +135,16 @@ impl Nodes {
         self.slots[node].is_other = is_other;
     }
 
+    /// The path of the violet binary.
+    pub fn program(&self) -> &Path {
+        &self.recipe.program
+    }
+
+    /// The path of the cluster key.
+    pub fn key_file(&self) -> &Path {
+        &self.key
+    }
+
     /// Where lists, key and logs are.
     pub fn directory(&self) -> &Path {
         &self.recipe.directory

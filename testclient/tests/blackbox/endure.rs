@@ -35,6 +35,18 @@ fn nodes_that_do_not_start_decide_nothing() {
 }
 
 #[test]
+fn many_keys_names_a_missing_prerequisite() {
+    let dir = std::env::temp_dir().join(format!("violet-many-keys-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("violet"), "").unwrap();
+    let line = format!("endure many-keys --violet {0}/violet --port 28430 --dir {0}", dir.display());
+    ends_with(&format!("{line} --keys 9"), 1, "needs at least 10 keys");
+    ends_with(&format!("{line} --keys 1000000000000"), 1, "lower --keys");
+    ends_with(&format!("{line} --keys 10"), 1, "violet-client; 'make build' builds it");
+    std::fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
 fn without_a_c_compiler_clocks_are_left_alone_and_it_says_so() {
     let dir = std::env::temp_dir().join(format!("violet-machines-{}", std::process::id()));
     let line = "endure machine-stops --violet /bin/false --nodes 3 --port 28420 --allow-skip --dir";

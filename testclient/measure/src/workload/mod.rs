@@ -4,6 +4,7 @@
 //! in plan files. [`Keys`] is a set of numbered keys with what is known of each ([`ledger`]), and asks and judges for
 //! the load engine ([`keys`]).
 
+pub mod dataset;
 pub mod keys;
 pub mod ledger;
 mod mix;

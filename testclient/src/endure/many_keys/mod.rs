@@ -1,0 +1,105 @@
+//! The `many-keys` scenario: routine operations on millions of small keys lose nothing and scale linearly.
+//!
+//! For each partition count the steps run twice on fresh clusters: with a tenth of the keys as a baseline, then with all
+//! of them. `--set partitions-log2=N` selects a single partition count.
+
+mod cost;
+mod scratch;
+mod steps;
+
+use std::path::PathBuf;
+
+use self::cost::{Cost, GROWTH_MAX};
+use super::trial::Trial;
+use crate::cluster::{Finding, StageResult};
+use crate::workload::dataset::Dataset;
+
+/// The scenario's name.
+pub const NAME: &str = "many-keys";
+/// The default key count of the full run.
+pub const KEYS: u64 = 10_000_000;
+/// The full run has this many times the keys of the baseline.
+const SCALE: u64 = 10;
+/// The memory that a node needs for one record, index included.
+const RECORD_BYTES: f64 = 140.0;
+/// A node's memory limit before any records.
+const BASE_MIB: f64 = 160.0;
+/// The nodes' default replica count.
+const REPLICAS_DEFAULT: usize = 3;
+
+/// The parameters of one pass through the steps.
+struct Setup {
+    label: String,
+    dataset: Dataset,
+    replicas: usize,
+    /// Node settings in addition to the user's.
+    settings: Vec<String>,
+    client: PathBuf,
+}
+
+/// Runs the scenario.
+pub fn run(trial: &mut Trial) -> StageResult {
+    let keys = trial.options.keys.unwrap_or(KEYS);
+    let replicas = setting(trial, "replicas").and_then(|text| text.parse().ok()).unwrap_or(REPLICAS_DEFAULT);
+    let client = trial.nodes.program().with_file_name("violet-client");
+    check_size(keys, trial.nodes.addresses().len(), replicas).map_err(Finding::Skip)?;
+    if !client.is_file() {
+        return Err(Finding::Skip(format!("needs {}; 'make build' builds it", client.display())));
+    }
+    let variants = match setting(trial, "partitions-log2") {
+        Some(log2) => vec![(format!("partitions-log2={log2}"), false)],
+        None => vec![("default partitions".to_owned(), false), ("partitions-log2=6".to_owned(), true)],
+    };
+    for (variant, is_extra_setting) in variants {
+        let mut pass = |keys: u64| {
+            let mut settings = Vec::from_iter(is_extra_setting.then(|| variant.clone()));
+            if setting(trial, "memory-mib").is_none() {
+                // Twice the data leaves room for growing hash tables and for the capacity check of `leave`.
+                settings.push(format!("memory-mib={:.0}", BASE_MIB + 2.0 * data_mib(keys)));
+            }
+            let dataset = Dataset { keys, seed: trial.random.next() };
+            let label = format!("{variant}, {keys} keys");
+            steps::run(trial, &Setup { label, dataset, replicas, settings, client: client.clone() })
+        };
+        let (baseline, full) = (pass(keys / SCALE)?, pass(keys)?);
+        for ((step, baseline), (_, full)) in baseline.iter().zip(&full) {
+            judge_growth(trial, &format!("{variant}, {step}"), baseline, full);
+        }
+    }
+    Ok(())
+}
+
+fn check_size(keys: u64, nodes: usize, replicas: usize) -> Result<(), String> {
+    if keys < SCALE || nodes < 2 || replicas < 2 {
+        return Err(format!("needs at least {SCALE} keys, 2 nodes and 2 replicas"));
+    }
+    let available = cost::available_mib().ok_or("needs /proc to measure the nodes")?;
+    let needed = data_mib(keys) * nodes.min(replicas.saturating_add(1)) as f64;
+    if available < needed {
+        return Err(format!(
+            "{keys} keys need {needed:.0} MiB, but {available:.0} MiB are available; lower --keys"
+        ));
+    }
+    Ok(())
+}
+
+fn data_mib(keys: u64) -> f64 {
+    keys as f64 * RECORD_BYTES / cost::MIB
+}
+
+/// The value that the user gave with `--set`.
+fn setting<'a>(trial: &'a Trial, name: &str) -> Option<&'a str> {
+    trial.options.settings.iter().find_map(|setting| setting.strip_prefix(name)?.strip_prefix('='))
+}
+
+fn judge_growth(trial: &mut Trial, when: &str, baseline: &Cost, full: &Cost) {
+    let growth = full.growth(baseline);
+    let ratios = growth.map(|(what, ratio)| format!("{what} {ratio:.2}x")).join(", ");
+    trial.say(&format!("{when}: per key, against {} keys: {ratios}", baseline.keys));
+    for (what, ratio) in growth {
+        trial.figure(format!("{when}: growth of {what} per key"), ratio, "ratio");
+        trial.claim(ratio <= GROWTH_MAX, || {
+            format!("{when}: {what} per key grew {ratio:.2} times; the limit is {GROWTH_MAX}")
+        });
+    }
+}
