@@ -13,9 +13,9 @@ FLAME_SECONDS ?= 3
 DIR     ?= .violet
 SEEDS   ?= 2000
 SWARM_SEEDS ?= 20000
-# The first commit whose nodes and data later ones work beside.
-RELEASE ?= 5d1e898
-OLD     = $(DIR)/releases/$(RELEASE)
+# What `make upgrade` tests against: the oldest compatible commit and the previous release.
+RELEASE ?= 5d1e898 5895255
+OLD     = $(DIR)/releases/$$release
 MOOD_SEEDS ?= 3000
 DIST_PORT ?= 28410
 CELLS   ?= S1,S16,S32,R1,R16,R32,R64,R128,R256
@@ -123,13 +123,16 @@ overload: build ## Four times the clients that saturate the cluster
 endure: build ## One fault scenario, SCENARIO=name: nodes killed, stopped, added, cut off under load
 	$(ENDURE) $(SCENARIO)
 
-endure-all: build ## All fault scenarios, one after the other: 10 to 30 minutes; figures in DIR/endure.json
+endure-all: build ## All fault scenarios except many-keys, one after the other: 10 to 30 minutes; figures in DIR/endure.json
 	$(ENDURE) --allow-skip --json $(DIR)/endure.json all
 
-upgrade: build ## This release beside an earlier one (RELEASE=commit), node by node and back, under load
-	@mkdir -p $(OLD)/source && git archive $(RELEASE) | tar -x -C $(OLD)/source
-	$(CARGO) build --release --locked --manifest-path $(OLD)/source/Cargo.toml --target-dir $(OLD)/target --bin violet
-	$(ENDURE) --other $(OLD)/target/release/violet upgrade
+upgrade: build ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one)
+	@set -e; for release in $(or $(RELEASE),$(error RELEASE is empty; name a commit)); do \
+	  echo "== upgrade from $$release"; \
+	  mkdir -p $(OLD)/source; git archive $$release | tar -x -C $(OLD)/source; \
+	  $(CARGO) build --release --locked --manifest-path $(OLD)/source/Cargo.toml --target-dir $(OLD)/target --bin violet; \
+	  $(ENDURE) --other $(OLD)/target/release/violet upgrade; \
+	done
 
 endure-list: build ## What the scenarios are
 	$(TEST) endure --list
