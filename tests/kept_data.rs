@@ -231,15 +231,13 @@ fn a_node_whose_disk_fails_ends_although_nobody_reads_what_it_says() {
         client.put(b"key", b"value", 0).expect("it is taken");
     }
     std::fs::remove_dir_all(&data).expect("it is ours");
-    // It goes on until it needs another file.
     let until = Instant::now() + Duration::from_secs(60);
     let status = loop {
         if let Some(status) = node.process.try_wait().expect("a child") {
             break status;
         }
         assert!(Instant::now() < until, "it goes on without a disk");
-        // Fails when the node has ended.
-        let _ = client.put(b"key", &[1; 9_000], 0);
+        std::thread::sleep(Duration::from_millis(20));
     };
     assert_eq!(status.code(), Some(5));
 }

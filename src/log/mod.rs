@@ -25,6 +25,7 @@ pub use load::{Apply, Damage, Loaded, Slots, load, slot_name};
 pub use salvage::{Salvaged, salvage};
 pub use writer::{Outcome, Task, Times, Writer};
 
+use crate::ids::RequestKey;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -55,6 +56,12 @@ pub struct Log {
     is_full: AtomicBool,
     /// And what is free is needed to make the log shorter.
     is_stuck: AtomicBool,
+    /// Compaction is under way and will free slots.
+    is_compacting: AtomicBool,
+    /// The disk has no space even for writes into existing slots.
+    is_blocked: AtomicBool,
+    /// The data directory or a slot was deleted, replaced or renamed.
+    is_detached: AtomicBool,
     /// Bytes that it takes on the disk.
     held_bytes: AtomicU64,
 }
@@ -70,6 +77,10 @@ pub struct LogState {
     pub unsafe_bytes: u64,
     /// The disk has no room for a longer log.
     pub is_full: bool,
+    /// All writes are refused; see [`Log::is_read_only`].
+    pub is_read_only: bool,
+    /// The data directory or a slot was deleted, replaced or renamed.
+    pub is_detached: bool,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +93,8 @@ struct Buffer {
     last_bytes: usize,
     /// Bytes ever appended.
     end: u64,
+    /// `end` after the last entry that changed a record.
+    data_end: u64,
     latest: u64,
     wiped_at: u64,
 }
@@ -125,6 +138,9 @@ impl Log {
             safe: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             is_stuck: AtomicBool::new(false),
+            is_compacting: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
+            is_detached: AtomicBool::new(false),
             held_bytes: AtomicU64::new(0),
         }
     }
@@ -165,6 +181,9 @@ impl Log {
         (batch.latest, batch.wiped_at) = (latest, wiped_at);
         buffer.end += bytes as u64;
         let end = buffer.end;
+        if !matches!(entry, Entry::Done { .. } | Entry::Cluster { .. }) {
+            buffer.data_end = end;
+        }
         buffer.batches.back_mut().expect("as before").end = end;
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         epoch
@@ -209,7 +228,54 @@ impl Log {
     /// Whether clients must be told to come back later.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.is_crowded() || self.is_stuck.load(Ordering::Relaxed)
+        self.is_crowded() || self.is_stuck.load(Ordering::Relaxed) || self.is_read_only()
+    }
+
+    /// Whether writes from other members must be skipped, too: the buffer is at its limit, or the disk has no space
+    /// beyond what compaction needs.
+    #[must_use]
+    pub fn is_saturated(&self) -> bool {
+        self.limit_bytes <= self.waiting_bytes.load(Ordering::Relaxed)
+            || self.is_stuck.load(Ordering::Relaxed)
+            || self.is_read_only()
+    }
+
+    /// Whether nothing can be written until an operator frees disk space or puts the data directory back.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed) || self.is_detached.load(Ordering::Relaxed)
+    }
+
+    /// Whether tombstone GC may append entries. On a full disk it leaves the last slots to a running compaction. If none
+    /// is running it proceeds, because only GC can then give compaction something to reclaim.
+    #[must_use]
+    pub fn admits_gc(&self) -> bool {
+        let yields = self.is_stuck.load(Ordering::Relaxed) && self.is_compacting.load(Ordering::Relaxed);
+        !(self.is_crowded() || self.is_read_only() || yields)
+    }
+
+    /// Whether every change of a record is fsynced.
+    #[must_use]
+    pub fn is_data_safe(&self) -> bool {
+        self.buffer.lock().data_end <= self.safe()
+    }
+
+    /// Records whether compaction is under way.
+    pub fn note_compacting(&self, is_compacting: bool) {
+        self.is_compacting.store(is_compacting, Ordering::Relaxed);
+    }
+
+    /// Records whether the log's files are missing from the data directory.
+    pub fn note_detached(&self, is_detached: bool) {
+        self.note_read_only(&self.is_detached, is_detached);
+    }
+
+    fn note_read_only(&self, cause: &AtomicBool, applies: bool) {
+        if !cause.swap(applies, Ordering::Relaxed) && applies {
+            // Even old entries may not be durable now. This no-op keeps `safe` below `end`, so that no member is told
+            // that it may drop its copy.
+            self.append(&Entry::Done { request: RequestKey(0), time: 0, status: 0 });
+        }
     }
 
     /// Whether the disk has no room for more: then what is new is refused, as by a full memory.
@@ -226,6 +292,8 @@ impl Log {
             waiting_bytes: self.waiting_bytes.load(Ordering::Relaxed) as u64,
             unsafe_bytes: self.end().saturating_sub(self.safe()),
             is_full: self.is_full(),
+            is_read_only: self.is_read_only(),
+            is_detached: self.is_detached.load(Ordering::Relaxed),
         }
     }
 

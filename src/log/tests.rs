@@ -115,8 +115,10 @@ impl Node {
             disk.fail(slot);
             return false;
         }
-        let outcome = disk.obey(&task);
-        self.writer.on_done(now, &self.log, outcome);
+        match disk.obey(&task) {
+            Outcome::Done => self.writer.on_done(now, &self.log, Outcome::Done),
+            Outcome::NoRoom => self.writer.retry(now, &self.log, task),
+        }
         let safe = self.log.safe();
         // What is older than the newest safe state cannot come back.
         if self.writer.is_ready() {
@@ -338,6 +340,28 @@ fn a_full_disk_takes_what_replaces_something() {
     }
     assert!(0 < refused && 2_000 < written, "{written} written, {refused} refused");
     node.restart(&mut disk, now);
+}
+
+#[test]
+fn a_log_survives_running_out_of_space_at_any_page() {
+    let (mut disk, mut now, mut dice) = (Disk::default(), Instant::ZERO, Dice::new(1));
+    let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
+    let mut blocked = 0;
+    for round in 0..300 {
+        node.record(round % 9, Some(dice.index(60_000)));
+        for pages in [Some(dice.index(12)), Some(dice.index(4)), None] {
+            if pages.is_some() && dice.chance(100_000) {
+                disk.lose_power(&mut dice);
+                node = node.restart(&mut disk, now);
+            }
+            disk.limit_writes(pages);
+            now = now + Duration::from_secs(1);
+            while node.work(now, &mut disk, false) {}
+            blocked += u32::from(node.log.is_read_only());
+        }
+        assert!(!node.log.is_read_only() && node.log.written() == node.log.end(), "round {round}");
+    }
+    assert!(100 < blocked, "{blocked}");
 }
 
 #[test]

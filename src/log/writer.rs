@@ -4,6 +4,8 @@
 //! another one follows, and only then entries go to the next. So a segment that is gone is missed, the newest one included, and a
 //! crash in between looks like no loss.
 
+mod retry;
+
 use super::format::{
     BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, SEGMENT_BYTES, pages_of, position,
 };
@@ -58,7 +60,7 @@ pub enum Task {
 pub enum Outcome {
     /// It is done.
     Done,
-    /// There is no room for another slot.
+    /// The disk is full. After a write or an fsync, report this with [`Writer::retry`].
     NoRoom,
 }
 
@@ -144,6 +146,7 @@ pub struct Writer {
     standing_bytes: usize,
     /// When the disk had no room for another slot.
     refused_at: Option<Instant>,
+    retry: retry::Retry,
     /// A batch has to say that everything before it is safe.
     is_closing: bool,
     /// Planted, for proving that tests find them.
@@ -222,6 +225,7 @@ impl Writer {
             leaving: Vec::new(),
             standing_bytes: 0,
             refused_at: None,
+            retry: retry::Retry::default(),
             is_closing: false,
             #[cfg(test)]
             bugs: Bugs::default(),
@@ -240,7 +244,7 @@ impl Writer {
         self.first + self.segments.len() as u64 - 1
     }
 
-    /// Whether this process has begun a segment. Before that the node says nothing to anyone.
+    /// Whether this process has begun a segment. Before that the node may only serve reads.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.is_new
@@ -271,11 +275,15 @@ impl Writer {
     /// The next thing to do, if there is one now. Tell [`Writer::on_done`] what came of it before you ask again.
     pub fn next_task(&mut self, now: Instant, log: &Log) -> Option<Task> {
         assert!(self.running.is_none(), "one task at a time");
+        if self.retry.is_waiting(now) {
+            return None;
+        }
         if self.tasks.is_empty() {
             self.plan(now, log);
         }
         let (task, then) = self.tasks.pop_front()?;
         self.running = Some(then);
+        self.retry.on_task(&task, self.is_new);
         Some(task)
     }
 
@@ -307,7 +315,8 @@ impl Writer {
         if self.spares() <= self.free.len() {
             self.refused_at = None;
         }
-        let is_full = self.refused_at.is_some();
+        self.update_blocked(log, outcome, then);
+        let is_full = self.refused_at.is_some() || self.retry.is_blocked;
         log.note_full(is_full, is_full && self.free.len() <= self.oldest_segments());
     }
 
@@ -463,6 +472,12 @@ impl Writer {
     pub fn release(&mut self, log: &Log) {
         self.epochs.pop_front();
         self.release = self.epochs.front().map(|oldest| (oldest.segment, log.end()));
+    }
+
+    /// Whether slots of a released epoch are about to become free.
+    #[must_use]
+    pub fn is_releasing(&self) -> bool {
+        self.release.is_some() || !self.leaving.is_empty()
     }
 
     /// Lets segments go that are not needed when everything that is written by now can be read.

@@ -9,6 +9,7 @@ use crate::ids::RequestKey;
 use crate::log::{Damage, Entry, Log, Outcome, Slots, Task, Times, Writer, load};
 pub use crate::replica::restore::Hands;
 use crate::requests::reply_cache::Progress;
+use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ const ENTRY_BYTES: usize = 48;
 const SEEN_SHARE: u32 = 144;
 /// Records that are looked at between two tasks, about.
 const RECORDS_PER_TASK: usize = 32_768;
+/// Records in one page of a large partition, about.
+const RECORDS_PER_PAGE: usize = 1_024;
 
 /// Keeps the node's data on a disk.
 #[derive(Debug)]
@@ -27,8 +30,8 @@ pub struct DiskPlane {
     node: Arc<Node>,
     log: Arc<Log>,
     writer: Writer,
-    /// The epoch whose records are appended anew, and the next partition to look through.
-    renewing: Option<(u64, u16)>,
+    /// The epoch that is being compacted, and the partition and cursor at which that continues.
+    renewing: Option<(u64, u16, Cursor)>,
     /// When the log was last told that the node is there.
     seen_at: Instant,
 }
@@ -126,10 +129,16 @@ impl DiskPlane {
         Ok(Self { node, log, writer, renewing: None, seen_at: now })
     }
 
-    /// Whether what was restored is safe. Before that the node must not say anything.
+    /// Whether what was restored is fsynced and the log can be appended to.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.writer.is_ready()
+    }
+
+    /// Whether the node may start: it is ready, or it has an existing log on a full disk and starts read-only.
+    #[must_use]
+    pub fn may_serve(&self) -> bool {
+        self.is_ready() || (self.log.is_read_only() && self.writer.has_segments())
     }
 
     /// What the node has now.
@@ -155,8 +164,9 @@ impl DiskPlane {
         self.writer.note_standing(usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones));
         self.log.note_held(self.writer.held_bytes());
         self.renew(now);
+        self.log.note_compacting(self.renewing.is_some() || self.writer.is_releasing());
         // What is on the disk counts only if the node was there lately, also when nobody writes.
-        if self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at) {
+        if self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at) && !self.log.is_read_only() {
             self.seen_at = now;
             self.node.note_presence(now);
         }
@@ -164,23 +174,32 @@ impl DiskPlane {
     }
 
     /// The last task is done, or had no room.
-    pub fn on_done(&mut self, now: Instant, outcome: Outcome) {
-        self.writer.on_done(now, &self.log, outcome);
+    pub fn on_done(&mut self, now: Instant, task: Task, outcome: Outcome) {
+        match outcome {
+            Outcome::Done => self.writer.on_done(now, &self.log, outcome),
+            Outcome::NoRoom => self.writer.retry(now, &self.log, task),
+        }
     }
 
-    /// Appends anew what stands from the oldest epoch, as fast as the disk takes it.
+    /// Compaction: appends the live records of the oldest epoch again, as fast as the disk takes them.
     fn renew(&mut self, now: Instant) {
-        let begin = || self.writer.epoch_to_go(now).map(|epoch| (epoch, 0));
-        let Some((epoch, mut partition)) = self.renewing.or_else(begin) else { return };
+        if !self.is_ready() || self.log.is_read_only() {
+            return;
+        }
+        let begin = || self.writer.epoch_to_go(now).map(|epoch| (epoch, 0, Cursor::default()));
+        let Some((epoch, mut partition, mut cursor)) = self.renewing.or_else(begin) else { return };
         let partitions = self.node.view().partitions();
         let usage = self.node.replica.usage();
         let in_each = (usage.keys + usage.tombstones) / usize::from(partitions) + 1;
-        let end = usize::from(partition) + (RECORDS_PER_TASK / in_each).max(1);
-        let end = partitions.min(u16::try_from(end).unwrap_or(u16::MAX));
-        while partition < end && !self.log.is_crowded() {
-            partition += u16::from(self.node.replica.renew(partition, epoch));
+        for _ in 0..RECORDS_PER_TASK / in_each.min(RECORDS_PER_PAGE) {
+            if partition == partitions || self.log.is_crowded() {
+                break;
+            }
+            let next = self.node.replica.renew(partition, epoch, cursor);
+            partition += u16::from(next.is_none());
+            cursor = next.unwrap_or_default();
         }
-        self.renewing = (partition < partitions).then_some((epoch, partition));
+        self.renewing = (partition < partitions).then_some((epoch, partition, cursor));
         if self.renewing.is_none() {
             self.node.persist(&self.node.past.lock());
             self.writer.release(&self.log);
@@ -197,11 +216,17 @@ mod tests {
     use crate::metrics::Metrics;
     use crate::node::Boot;
     use crate::peer::greeting::Accord;
+    use crate::peer::{Write, WriteOutcome};
     use crate::sim::disk::Disk;
+    use violet_client::{Key, Value};
 
     /// A node alone that begins at this moment.
     fn start(disk: &mut Disk, now: Instant) -> (Arc<Node>, DiskPlane) {
-        let (config, log) = (Config::default(), Arc::new(Log::new(1 << 20, 11)));
+        start_with(&Config::default(), disk, now).expect("nothing is damaged")
+    }
+
+    fn start_with(config: &Config, disk: &mut Disk, now: Instant) -> Result<(Arc<Node>, DiskPlane), Damage> {
+        let log = Arc::new(Log::new(1 << 20, config.partitions_log2));
         let boot = Boot {
             now,
             pid: 1,
@@ -212,10 +237,81 @@ mod tests {
             log: Some(Arc::clone(&log)),
             large_pages: false,
         };
-        let node = Control::start(&config, &boot, Arc::new(Metrics::default())).node;
-        let start = Start { id: 1, now, flush_after: Duration::from_millis(1), hands: Hands::ONE };
-        let plane = DiskPlane::open(Arc::clone(&node), log, disk, start).expect("nothing is damaged");
-        (node, plane)
+        let node = Control::start(config, &boot, Arc::new(Metrics::default())).node;
+        let hands = Hands { count: 3, work: |pieces, piece| (0..pieces).rev().for_each(piece) };
+        let start = Start { id: 1, now, flush_after: Duration::from_millis(1), hands };
+        let plane = DiskPlane::open(Arc::clone(&node), log, disk, start)?;
+        Ok((node, plane))
+    }
+
+    /// Writes a value or a tombstone to a partition that `wanted` accepts; `false` if there is no memory.
+    fn write(
+        node: &Node,
+        number: u32,
+        time: u64,
+        bytes: Option<&[u8]>,
+        wanted: impl Fn(u16) -> bool,
+    ) -> bool {
+        let key = Key::parse(&number.to_le_bytes()).expect("a key");
+        let partition = node.view().partition_of(key.as_bytes());
+        let (version, value) = (Version { time, writer: 1 }, bytes.map(|bytes| Value { bytes, version: 0 }));
+        let write = Write { key, version, value, is_set: false, request: RequestKey(0) };
+        !wanted(partition) || node.replica.apply(partition, &write, true, false).0 == WriteOutcome::Applied
+    }
+
+    /// Runs a workload, then restarts with the same memory limit and with a much smaller one.
+    fn check_restart(memory_mib: u64, workload: impl Fn(&Node)) {
+        let (mut disk, now) = (Disk::default(), Instant::ZERO);
+        let config = Config { memory_mib, ..Config::default() };
+        let (node, mut plane) = start_with(&config, &mut disk, now).expect("a new log");
+        workload(&node);
+        while let Some(task) = plane.next_task(now) {
+            let outcome = disk.obey(&task);
+            plane.on_done(now, task, outcome);
+        }
+        let (next, _) = start_with(&config, &mut disk, now).expect("it loads what it wrote");
+        assert!((0..node.view().partitions()).all(|at| node.replica.digest(at) == next.replica.digest(at)));
+        let smaller = Config { memory_mib: memory_mib * 3 / 4, ..config };
+        let refusal =
+            start_with(&smaller, &mut disk, now).map(drop).expect_err("it does not fit").to_string();
+        assert!(refusal.ends_with("needs more memory than memory-mib allows"), "{refusal}");
+    }
+
+    #[test]
+    fn a_full_node_restarts_although_its_indexes_grew_after_it_took_its_last_chunk() {
+        check_restart(24, |node| {
+            // A promise of room takes chunks, as compacted records did, and leaves no trace in the log.
+            let key = |number: u32| Key::parse(&number.to_le_bytes()).expect("a key");
+            (0..).find(|number| !node.replica.keep_room(0, &key(*number), 60_000, Instant::ZERO));
+            (0..).find(|number| !write(node, *number, 3_000_000_000, None, |_| true));
+        });
+    }
+
+    #[test]
+    fn a_node_restarts_after_its_memory_moved_between_shards() {
+        check_restart(64, |node| {
+            for (time, shard) in [(2, 0), (4, 1)] {
+                node.replica.wipe(Version { time: time - 1, writer: 1 });
+                (0..).find(|number| !write(node, *number, time, Some(&[1; 9_000]), |at| at % 2 == shard));
+            }
+        });
+    }
+
+    #[test]
+    fn a_dropped_partition_stays_dropped_under_another_partition_count() {
+        let (mut disk, now) = (Disk::default(), Instant::ZERO);
+        let config = |partitions_log2| Config { partitions_log2, ..Config::default() };
+        let (node, mut plane) = start_with(&config(8), &mut disk, now).expect("a new log");
+        assert!((0..5_000).all(|number| write(&node, number, 1, Some(b"x"), |_| true)));
+        [0, 77, 255].into_iter().for_each(|partition| node.replica.forget_partition(partition));
+        while let Some(task) = plane.next_task(now) {
+            let outcome = disk.obey(&task);
+            plane.on_done(now, task, outcome);
+        }
+        for partitions_log2 in [6, 11] {
+            let (next, _) = start_with(&config(partitions_log2), &mut disk, now).expect("it loads");
+            assert_eq!(next.replica.usage().keys, node.replica.usage().keys);
+        }
     }
 
     #[test]
@@ -229,7 +325,7 @@ mod tests {
             now = now + Duration::from_millis(1);
             while let Some(task) = plane.next_task(now) {
                 let outcome = disk.obey(&task);
-                plane.on_done(now, outcome);
+                plane.on_done(now, task, outcome);
             }
         }
         let an_hour_earlier = wiped_at - Duration::from_secs(3_600);

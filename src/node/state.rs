@@ -126,6 +126,8 @@ impl Node {
     pub fn unready(&self) -> Option<String> {
         let reason = if self.is_leaving() {
             "leaving: its data goes to the other members"
+        } else if self.replica.log_state().is_some_and(|log| log.is_detached) {
+            "read-only: its data directory or a slot is missing or was replaced"
         } else if self.fence.is_refused() {
             "refused by the members that it is to join"
         } else if self.fence.waits() {

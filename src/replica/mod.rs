@@ -293,13 +293,17 @@ impl Replica {
         if time <= self.wiped_at() {
             return;
         }
-        let mut old = Vec::new();
-        self.engine.scan(partition, ALL_LEAVES, &mut |key, meta| {
-            if meta.version.time <= time {
-                old.push((*key, meta.version));
-            }
-        });
-        old.iter().for_each(|(key, version)| self.engine.undo(partition, key, *version));
+        let (mut old, mut next) = (Vec::new(), Some(Cursor::default()));
+        while let Some(cursor) = next {
+            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false };
+            next = self.engine.scan_page(partition, scan, &mut |key, meta, _| {
+                if meta.version.time <= time {
+                    old.push((*key, meta.version));
+                }
+                true
+            });
+            old.drain(..).for_each(|(key, version)| self.engine.undo(partition, &key, version));
+        }
     }
 
     /// All owners of a partition are known to hold what was written up to this time.
@@ -352,15 +356,29 @@ impl Replica {
         self.log.as_ref().is_some_and(|log| log.is_behind())
     }
 
+    /// Whether the log cannot take writes from other members either; see [`Log::is_saturated`].
+    #[must_use]
+    pub fn is_saturated(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_saturated())
+    }
+
+    /// Whether the log cannot be written at all; see [`Log::is_read_only`].
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_read_only())
+    }
+
     /// How much was changed by now, and how much of that outlives the process; nothing, if nothing is to be kept.
     #[must_use]
     pub fn changes_and_kept(&self) -> (u64, u64) {
         self.log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
     }
 
-    /// Keeps in the log how a request ended of which no record tells.
+    /// Logs the outcome of a request that left no record. With a saturated log only the reply cache has it.
     pub fn note_done(&self, now: Instant, request: RequestKey, status: u32) {
-        self.note(&Entry::Done { request, time: now.as_nanos(), status });
+        if !self.is_saturated() {
+            self.note(&Entry::Done { request, time: now.as_nanos(), status });
+        }
     }
 
     /// It is this late by now, for the log.
@@ -377,10 +395,10 @@ impl Replica {
         }
     }
 
-    /// Appends to the log anew what stands in a partition; see [`Engine::renew`].
+    /// Compacts one page of a partition; see [`Engine::renew`].
     #[must_use]
-    pub fn renew(&self, partition: u16, epoch: u64) -> bool {
-        self.engine.renew(partition, epoch)
+    pub fn renew(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
+        self.engine.renew(partition, epoch, cursor)
     }
 
     /// How much is held.

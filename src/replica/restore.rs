@@ -1,14 +1,15 @@
 //! What the log has comes back into memory.
 //!
-//! The order of entries counts only within a partition. So several threads apply them side by side, if the shell has some to spare.
+//! Each shard replays its entries in log order, so that it needs no more memory than it had. Shards replay in parallel
+//! if the shell has threads to spare.
 
 use super::Replica;
 use crate::cluster::ClusterView;
 use crate::cluster::placement::key_hash;
 use crate::ids::Version;
 use crate::log::Entry;
+use crate::storage::Record;
 use crate::storage::digest::ALL_LEAVES;
-use crate::storage::{Record, Written};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
@@ -47,13 +48,16 @@ impl Replica {
             if let Some(Entry::Forgotten { partitions_log2, partition }) =
                 entries.last().filter(|entry| is_for_all(entry))
             {
-                self.restore_forgotten(*partitions_log2, *partition);
+                self.restore_forgotten(view, *partitions_log2, *partition);
             }
+        }
+        if !self.engine.replay_fits() {
+            return Err("the data needs more memory than memory-mib allows".into());
         }
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Applies the entries of every so-manieth partition.
+    /// Applies the entries of the shards that belong to this piece.
     fn restore_piece(
         &self,
         entries: &[Entry<'_>],
@@ -68,7 +72,7 @@ impl Replica {
                 }
                 Entry::Forgotten { .. } | Entry::Done { .. } | Entry::Cluster { .. } => continue,
             };
-            if usize::from(partition) % pieces == piece {
+            if self.engine.shard_of(partition) % pieces == piece {
                 self.restore_one(partition, entry)?;
             }
         }
@@ -79,8 +83,8 @@ impl Replica {
         match *entry {
             Entry::Record { key, version, value, is_set, request } => {
                 let record = Record { version, value, is_set, request };
-                if self.engine.write(partition, &key, &record, true) == Written::NoSpace {
-                    return Err("the data needs more memory than memory-mib allows".into());
+                if !self.engine.replay(partition, &key, &record) {
+                    return Err("the operating system has no memory for the data".into());
                 }
             }
             Entry::Gone { key } => self.engine.undo(partition, &key, LATEST),
@@ -90,8 +94,12 @@ impl Replica {
         Ok(())
     }
 
-    fn restore_forgotten(&self, partitions_log2: u8, partition: u16) {
-        for held in self.engine.partitions_held() {
+    /// Drops a partition of another partition count. Only the partitions that overlap its hash range are scanned.
+    fn restore_forgotten(&self, view: &ClusterView, partitions_log2: u8, partition: u16) {
+        let count = u64::from(view.partitions());
+        let first = (u64::from(partition) * count) >> partitions_log2;
+        let overlapping = (count >> partitions_log2).max(1);
+        for held in (first..first + overlapping).map(|held| held as u16) {
             let mut keys = Vec::new();
             self.engine.scan(held, ALL_LEAVES, &mut |key, _| {
                 let hash = key_hash(key.as_bytes());

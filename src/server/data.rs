@@ -117,6 +117,11 @@ impl Files {
         Ok(())
     }
 
+    /// Whether [`Files::get`] has the slot's file open already.
+    pub(super) fn is_open(&self, slot: u32) -> bool {
+        self.open.iter().any(|(open, _)| *open == slot)
+    }
+
     /// The file of a slot.
     pub(super) fn get(&mut self, slot: u32) -> io::Result<&File> {
         let place = self.open.iter().position(|(other, _)| *other == slot);

@@ -1,8 +1,11 @@
 //! The data directory: its lock, its slots, and the thread that works on them.
 //!
-//! Every slot is a file of its own, made ahead with all its bytes, so that a write finds room and no directory has to be made safe
-//! after it. After an error of a write or a sync nobody knows what the disk holds: the process ends, and the next one reads what is
-//! there. Deliberately not here: what is written and when ([`crate::log`]).
+//! Every slot is a preallocated file, so that a write needs no directory fsync and, except on copy-on-write filesystems,
+//! no new space. While writes fail for lack of space, or the files are missing from the directory, the node is read-only:
+//! its memory may hold the only copy of the data. The process exits if the directory itself is deleted, and after any other
+//! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
+
+mod inventory;
 
 use super::clock::Clock;
 use super::data::{Files, open_file, take, take_itself};
@@ -11,6 +14,7 @@ use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer,
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Hands, Restored, Start};
 use crate::time::{Duration, Instant};
+use inventory::Inventory;
 use rustix::fs::{Access, FallocateFlags, access, fallocate};
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -31,6 +35,8 @@ const LOG_BYTES: usize = 32 << 20;
 const HANDS_MAX: usize = 4;
 /// Longest wait for the disk when the node ends.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(10);
+/// How often the files are looked up by path.
+const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
 /// Status of a process whose disk failed.
 const DISK_STATUS: i32 = 5;
 /// Only the node's user may read values.
@@ -43,8 +49,10 @@ const ROOM_BYTES: u64 = 512;
 struct Directory {
     path: PathBuf,
     files: Files,
-    /// They hold the locks for as long as they are open.
-    _locks: [File; 2],
+    inventory: Inventory,
+    /// The directory and its lock file; each holds a lock while it is open.
+    itself: File,
+    _lock: File,
 }
 
 impl Directory {
@@ -61,43 +69,56 @@ impl Directory {
         let itself = take_itself(path)?;
         // The number is for messages only, and a full disk may have no room for it.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
-        Ok(Self { path: path.to_owned(), files: Files::open(path, true)?, _locks: [lock, itself] })
+        let (files, inventory) = (Files::open(path, true)?, Inventory::new(path).map_err(fail)?);
+        Ok(Self { path: path.to_owned(), files, inventory, itself, _lock: lock })
     }
 
-    fn obey(&mut self, task: &Task) -> io::Result<Outcome> {
+    /// Does a task. A full disk is an outcome, not an error, wherever the task can be retried.
+    fn obey(&mut self, task: &Task, may_retry_fsync: bool) -> io::Result<Outcome> {
+        let may_retry = may_retry_fsync || !matches!(task, Task::Sync { .. });
+        match self.run(task) {
+            Ok(()) => Ok(Outcome::Done),
+            Err(error)
+                if may_retry && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
+                Ok(Outcome::NoRoom)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn run(&mut self, task: &Task) -> io::Result<()> {
         match task {
-            Task::Make { slot } => match self.make(*slot) {
-                Ok(file) => self.files.add(file),
-                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                    return Ok(Outcome::NoRoom);
-                }
-                Err(error) => return Err(error),
-            },
+            Task::Make { slot } => {
+                self.files.add(self.make(*slot)?);
+                self.inventory.add_slot()
+            }
             Task::Write { slot, at, bytes } => {
                 let file = self.files.get(*slot)?;
                 if *at == 0 && file.metadata()?.len() < SEGMENT_BYTES as u64 {
-                    // A free slot that somebody has cut.
-                    fill(file)?;
+                    // This free slot was truncated before the node started.
+                    let filled = fill(file);
+                    self.inventory.note_resized(*slot, file.metadata()?.len());
+                    filled?;
                 }
-                file.write_all_at(bytes, *at as u64)?;
+                file.write_all_at(bytes, *at as u64)
             }
-            Task::Sync { slot } => self.files.get(*slot)?.sync_data()?,
+            Task::Sync { slot } => self.files.get(*slot)?.sync_data(),
         }
-        Ok(Outcome::Done)
     }
 
-    /// A copy may have holes in place of zeros. Writing there needs room that a full disk does not have, so it is taken now.
-    fn fill_holes(&mut self) -> io::Result<()> {
+    /// Records the existing slots in the inventory, and allocates the holes that a sparse copy has.
+    fn adopt_slots(&mut self) -> io::Result<()> {
         for slot in 0..self.files.count() {
             let file = self.files.get(slot)?;
-            if SEGMENT_BYTES as u64 <= file.metadata()?.blocks() * ROOM_BYTES {
-                continue;
+            if file.metadata()?.blocks() * ROOM_BYTES < SEGMENT_BYTES as u64 {
+                match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
+                    // Without preallocation a later write may find the disk full; it is retried then.
+                    Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOSPC | Errno::DQUOT) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
-            match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
-                // Some file systems keep no room for anybody.
-                Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
-                Err(error) => return Err(error.into()),
-            }
+            self.inventory.add_slot()?;
         }
         Ok(())
     }
@@ -129,15 +150,15 @@ fn keep_name(directory: &Path) -> io::Result<()> {
 }
 
 /// Gives a slot room for all its bytes, which are zeros.
-fn fill(mut file: &File) -> io::Result<()> {
+fn fill(file: &File) -> io::Result<()> {
     const PIECE_BYTES: usize = 256 << 10;
     file.set_len(0)?;
     match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
         Ok(()) => {}
         // Some file systems can only be given room by writing to it.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-            for _ in 0..SEGMENT_BYTES / PIECE_BYTES {
-                file.write_all(&[0; PIECE_BYTES])?;
+            for at in (0..SEGMENT_BYTES as u64).step_by(PIECE_BYTES) {
+                file.write_all_at(&[0; PIECE_BYTES], at)?;
             }
         }
         Err(error) => return Err(error.into()),
@@ -209,7 +230,7 @@ impl NewLog {
         let place = self.directory.path.display().to_string();
         let fail = |why: &dyn std::fmt::Display| format!("{place}: {why}");
         while let Some(task) = self.writer.next_task(self.now, &self.log) {
-            let outcome = self.directory.obey(&task).map_err(|error| fail(&error))?;
+            let outcome = self.directory.obey(&task, false).map_err(|error| fail(&error))?;
             if outcome == Outcome::NoRoom {
                 return Err(fail(&"the disk is full"));
             }
@@ -245,33 +266,23 @@ impl Disk {
         let begin = Start { id: seed, now: clock.now(), flush_after, hands: hands() };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), &mut directory.files, begin);
         let mut plane = opened.map_err(|damage| fail(damage.to_string()))?;
-        directory.fill_holes().map_err(|error| fail(error.to_string()))?;
-        while !plane.is_ready() {
-            let done = work(&mut plane, &mut directory, clock).map_err(|error| fail(error.to_string()))?;
-            if done.is_none() {
-                return Err(fail("the disk is full".into()));
-            }
+        directory.adopt_slots().map_err(|error| fail(error.to_string()))?;
+        while !plane.may_serve() {
+            let task = plane.next_task(clock.now()).ok_or_else(|| fail("the disk is full".into()))?;
+            let outcome = directory.obey(&task, true).map_err(|error| fail(error.to_string()))?;
+            plane.on_done(clock.now(), task, outcome);
         }
         let restored = plane.restored();
+        let log = Arc::clone(log);
+        let mut worker =
+            Worker { plane, directory, log, clock, checked_at: clock.now(), loss: None, postponed: None };
         let (stop, is_stopped) = flume::bounded::<()>(0);
         let run = move || {
             let mut pause = WRITE_EVERY;
             while is_stopped.recv_timeout(pause) == Err(flume::RecvTimeoutError::Timeout) {
-                let written = work_off(&mut plane, &mut directory, clock);
-                pause = if written < MANY_BYTES { WRITE_EVERY } else { WRITE_SOON };
+                pause = if worker.work_off() < MANY_BYTES { WRITE_EVERY } else { WRITE_SOON };
             }
-            plane.close();
-            let until = clock.now() + LAST_WRITES_MAX;
-            while !plane.is_safe() {
-                if until < clock.now() {
-                    fail_with(
-                        &directory,
-                        "the last changes are not safe yet, and the node does not wait any longer",
-                    );
-                }
-                work_off(&mut plane, &mut directory, clock);
-                std::thread::sleep(WRITE_SOON);
-            }
+            worker.close();
             Ok(())
         };
         let thread = spawn("v-disk".into(), run).map_err(|error| fail(error.to_string()))?;
@@ -301,27 +312,97 @@ fn hands() -> Hands {
     Hands { count: super::cores().min(HANDS_MAX), work }
 }
 
-/// Does the next task, and returns how many bytes it has written; `None` when there is none.
-fn work(plane: &mut DiskPlane, directory: &mut Directory, clock: Clock) -> io::Result<Option<usize>> {
-    let Some(task) = plane.next_task(clock.now()) else { return Ok(None) };
-    let outcome = directory.obey(&task)?;
-    plane.on_done(clock.now(), outcome);
-    let written = if let Task::Write { bytes, .. } = task { bytes.len() } else { 0 };
-    Ok(Some(written))
+/// The state of the disk thread.
+struct Worker {
+    plane: DiskPlane,
+    directory: Directory,
+    log: Arc<Log>,
+    clock: Clock,
+    checked_at: Instant,
+    /// What is missing from the directory. No task runs meanwhile.
+    loss: Option<String>,
+    /// The task that was next when the loss was found.
+    postponed: Option<Task>,
 }
 
-fn work_off(plane: &mut DiskPlane, directory: &mut Directory, clock: Clock) -> usize {
-    let mut written = 0;
-    loop {
-        match work(plane, directory, clock) {
-            Ok(Some(bytes)) => written += bytes,
-            Ok(None) => return written,
-            Err(error) => {
+impl Worker {
+    /// Does all tasks that are due; returns the bytes written.
+    fn work_off(&mut self) -> usize {
+        let mut written = 0;
+        while let Some(task) = self.next_task() {
+            let outcome = self.directory.obey(&task, !self.plane.is_ready()).unwrap_or_else(|error| {
                 fail_with(
-                    directory,
+                    &self.directory,
                     &format!("{error}; nobody knows what the disk holds now, so this node ends"),
-                );
+                )
+            });
+            if let Task::Write { bytes, .. } = &task {
+                written += bytes.len();
             }
+            self.plane.on_done(self.clock.now(), task, outcome);
+        }
+        written
+    }
+
+    fn next_task(&mut self) -> Option<Task> {
+        let now = self.clock.now();
+        if CHECK_FILES_EVERY <= now.since(self.checked_at) {
+            self.check_files();
+        }
+        if self.loss.is_some() {
+            return None;
+        }
+        let task = self.postponed.take().or_else(|| self.plane.next_task(now))?;
+        let (Task::Make { slot } | Task::Write { slot, .. } | Task::Sync { slot }) = task;
+        // Opening by path must not reach a file that has taken the slot's place.
+        if !self.directory.files.is_open(slot) && self.directory.inventory.check([slot]).is_err() {
+            self.postponed = Some(task);
+            self.check_files();
+            return None;
+        }
+        Some(task)
+    }
+
+    fn check_files(&mut self) {
+        self.checked_at = self.clock.now();
+        let loss = self.directory.inventory.check(0..self.directory.files.count()).err();
+        if loss.is_some() && self.directory.itself.metadata().is_ok_and(|itself| itself.nlink() == 0) {
+            fail_with(
+                &self.directory,
+                "the directory was deleted, so this node exits. Restart it to copy the data from other replicas, or restore a backup",
+            );
+        }
+        if loss == self.loss {
+            return;
+        }
+        self.log.note_detached(loss.is_some());
+        let text = loss.as_ref().map_or_else(|| "the files are back; writes resume".to_owned(), |loss| {
+            format!("{loss}; this node is read-only. Move it back, or save the data with `violet-client dump` and restart with an empty directory")
+        });
+        lines::write(format!("violet: data: {}: {text}\n", self.directory.path.display()));
+        self.loss = loss;
+    }
+
+    /// Returns when all data is durable; exits the process if it cannot be made so.
+    fn close(&mut self) {
+        self.plane.close();
+        self.check_files();
+        let until = self.clock.now() + LAST_WRITES_MAX;
+        loop {
+            self.work_off();
+            if let Some(loss) = &self.loss {
+                fail_with(&self.directory, &format!("{loss}; the data of this node is not saved there"));
+            }
+            let is_full = self.log.is_read_only();
+            if self.plane.is_safe() || (is_full && self.log.is_data_safe()) {
+                return;
+            }
+            if until < self.clock.now() {
+                let cause = if is_full { "the disk is full: " } else { "" };
+                let why = "the last changes are not safe yet, and the node does not wait any longer";
+                fail_with(&self.directory, &format!("{cause}{why}"));
+            }
+            std::thread::sleep(WRITE_SOON);
         }
     }
 }

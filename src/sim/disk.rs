@@ -15,6 +15,8 @@ pub struct Disk {
     slots: u32,
     /// There is room for so many; 0 = for any number.
     slots_max: u32,
+    /// On a nearly full copy-on-write filesystem, the pages that can still be written.
+    writable_pages: Option<usize>,
     /// Those that were written, and not with zeros alone. All others are zeros.
     pages: BTreeMap<Place, Vec<u8>>,
     /// What a power cut may take back: the last safe bytes of each page that was written since.
@@ -35,6 +37,11 @@ impl Disk {
         self.slots_max = slots_max;
     }
 
+    /// Every write fails after so many more pages, as on a copy-on-write filesystem; `None` lifts the limit.
+    pub fn limit_writes(&mut self, pages: Option<usize>) {
+        self.writable_pages = pages;
+    }
+
     /// Does a task.
     ///
     /// # Panics
@@ -43,7 +50,7 @@ impl Disk {
         match task {
             Task::Make { slot } => {
                 assert_eq!(*slot, self.slots);
-                if self.slots_max != 0 && self.slots_max <= self.slots {
+                if self.writable_pages.is_some() || (self.slots_max != 0 && self.slots_max <= self.slots) {
                     return Outcome::NoRoom;
                 }
                 self.slots += 1;
@@ -51,6 +58,11 @@ impl Disk {
             Task::Write { slot, at, bytes } => {
                 assert!(*slot < self.slots && at % PAGE_BYTES == 0 && bytes.len() % PAGE_BYTES == 0);
                 for (number, page) in bytes.chunks(PAGE_BYTES).enumerate() {
+                    match &mut self.writable_pages {
+                        Some(0) => return Outcome::NoRoom,
+                        Some(left) => *left -= 1,
+                        None => {}
+                    }
                     let place = (*slot, at + number * PAGE_BYTES);
                     if page == ZEROS && !self.pages.contains_key(&place) {
                         continue;

@@ -50,6 +50,8 @@ pub struct Chunks {
     /// Bytes of the budget that are left to others.
     leave_bytes: usize,
     large_pages: bool,
+    /// Chunks are charged to the budget even beyond its limit.
+    overdraws: bool,
 }
 
 impl Chunks {
@@ -57,7 +59,13 @@ impl Chunks {
     /// memory that was written to.
     #[must_use]
     pub fn new(budget: Arc<Budget>, leave_bytes: usize, large_pages: bool) -> Self {
-        Self { budget, leave_bytes, large_pages }
+        Self { budget, leave_bytes, large_pages, overdraws: false }
+    }
+
+    /// The same source without the limit, for a caller that enforces [`Chunks::count_max`] itself.
+    #[must_use]
+    pub fn overdrawing(&self) -> Self {
+        Self { budget: Arc::clone(&self.budget), overdraws: true, ..*self }
     }
 
     /// What the chunks are taken from.
@@ -82,7 +90,9 @@ impl Chunks {
     /// A chunk of zeros, if there is one.
     #[must_use]
     pub fn take(&self) -> Option<Chunk> {
-        if !self.budget.take(CHUNK_BYTES, self.leave_bytes) {
+        if self.overdraws {
+            self.budget.charge(CHUNK_BYTES);
+        } else if !self.budget.take(CHUNK_BYTES, self.leave_bytes) {
             return None;
         }
         let Ok(memory) = map_aligned(CHUNK_BYTES) else {

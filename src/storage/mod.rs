@@ -197,12 +197,24 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Forgets tombstones whose version is older than this time (nanoseconds since the epoch), but only
     /// what all owners hold ([`agree`](Self::agree)); bounded work per call. Without a free block a
-    /// write does the same for any but the youngest tombstones.
+    /// write does the same for any but the youngest tombstones. If a call leaves a backlog, deletes help to collect it.
+    /// Collection pauses while the log cannot take its entries.
     fn sweep(&self, older_than: u64);
 
-    /// Appends to the log anew what stands in a partition and whose last entry is of this epoch, some of it. `false`
-    /// when there is more.
-    fn renew(&self, partition: u16, epoch: u64) -> bool;
+    /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
+    /// Returns where to continue, or `None` at the end.
+    fn renew(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor>;
+
+    /// Log replay: stores a record in place of whatever is there, ignoring the memory limit. `false` if the operating
+    /// system has no memory. Call [`replay_fits`](Self::replay_fits) after each batch of entries.
+    fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool;
+
+    /// Whether the replayed records fit the memory limit. They always do if an engine with the same limit wrote the log
+    /// and the entries of each [shard](Self::shard_of) were replayed in order.
+    fn replay_fits(&self) -> bool;
+
+    /// Partitions with the same shard number share a lock and their free memory.
+    fn shard_of(&self, partition: u16) -> usize;
 
     /// How much is held.
     fn usage(&self) -> Usage;

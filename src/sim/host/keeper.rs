@@ -32,7 +32,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Restores a node; `None` when the disk has no room for another segment.
+    /// Restores a node; `None` when the disk has no room for a new log.
     pub(super) fn start(
         node: &Arc<Node>,
         log: Arc<Log>,
@@ -43,23 +43,28 @@ impl Keeper {
         let now = start.now;
         let opened = DiskPlane::open(Arc::clone(node), log, disk, start);
         let mut plane = opened.unwrap_or_else(|damage| panic!("a log that nobody damaged: {damage}"));
-        while !plane.is_ready() {
+        while !plane.may_serve() {
             let task = plane.next_task(now)?;
             let outcome = disk.obey(&task);
-            plane.on_done(now, outcome);
+            plane.on_done(now, task, outcome);
         }
         Some(Self { plane, thread, task: None })
     }
 }
 
 impl Host {
+    /// Makes the disk behave like a full copy-on-write filesystem, or gives it space again.
+    pub fn fill_cow_disk(&mut self, is_full: bool) {
+        self.disk.limit_writes(is_full.then_some(1));
+    }
+
     /// Ends one task and begins the next.
     pub(super) fn step_disk(&mut self, now: Instant) -> Option<Stepped> {
         let local = self.local(now);
         let keeper = self.process.as_mut()?.keeper.as_mut()?;
         if let Some(task) = keeper.task.take() {
             let outcome = self.disk.obey(&task);
-            keeper.plane.on_done(local, outcome);
+            keeper.plane.on_done(local, task, outcome);
         }
         keeper.task = keeper.plane.next_task(local);
         let slowness = self.dice.time(Duration::ZERO, self.slow_disk.0);

@@ -9,6 +9,7 @@ use crate::log::EPOCHS_MAX;
 use crate::storage::chunks::{CHUNK_BYTES, Chunk, Chunks};
 use crate::storage::siblings::SET_BYTES_MAX;
 use crate::storage::{Meta, Record};
+use std::sync::Arc;
 use violet_client::wire::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use violet_client::{Key, Value};
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,6 +19,8 @@ pub(super) const NIL: u32 = u32::MAX;
 /// Part of a shard's memory that new keys may not take: overwrites and removals must find room.
 pub(super) const RESERVE_SHARE: usize = 64;
 pub(super) const BLOCK_BYTES: usize = 128;
+/// A shard has spare memory once a chunk plus one block in so many is free, until half of that share is used again.
+const SPARE_SHARE: usize = 8;
 const LINK_BYTES: usize = 4;
 const HEADER_BYTES: usize = 28;
 const CHUNK_BLOCKS: usize = CHUNK_BYTES / BLOCK_BYTES;
@@ -143,11 +146,33 @@ pub(super) struct Blocks {
     used_count: u32,
     /// Free blocks of both kinds.
     free_count: usize,
+    /// Held while the shard has spare memory, so that the engine can count such shards without their locks.
+    spare_token: Option<Arc<()>>,
+    /// The token is dropped below this `free_count`; 0 without a token.
+    spare_min: usize,
 }
 
 impl Blocks {
     pub(super) fn new() -> Self {
-        Self { chunks: Vec::new(), free: NIL, used_count: 0, free_count: 0 }
+        Self { chunks: Vec::new(), free: NIL, used_count: 0, free_count: 0, spare_token: None, spare_min: 0 }
+    }
+
+    /// Takes a clone of `token` if deletes have left many blocks free.
+    pub(super) fn report_spare(&mut self, token: &Arc<()>) {
+        let share = self.chunks.len() * CHUNK_BLOCKS / SPARE_SHARE;
+        if CHUNK_BLOCKS + share <= self.free_count {
+            (self.spare_token, self.spare_min) = (Some(Arc::clone(token)), CHUNK_BLOCKS + share / 2);
+        }
+    }
+
+    /// If no block is in use, returns all chunks to the budget except those needed for `kept_blocks`.
+    pub(super) fn trim_if_empty(&mut self, kept_blocks: usize) {
+        let kept = kept_blocks.div_ceil(CHUNK_BLOCKS);
+        if self.free_count == self.chunks.len() * CHUNK_BLOCKS && kept < self.chunks.len() {
+            let mut chunks = std::mem::take(&mut self.chunks);
+            chunks.truncate(kept);
+            *self = Self { chunks, free_count: kept * CHUNK_BLOCKS, ..Self::new() };
+        }
     }
 
     /// Bytes of the chunks.
@@ -206,6 +231,9 @@ impl Blocks {
         chunks: &Chunks,
         is_urgent: bool,
     ) -> bool {
+        if self.free_count < self.spare_min {
+            (self.spare_token, self.spare_min) = (None, 0);
+        }
         let reserve = if is_urgent { 0 } else { self.chunks.len() * CHUNK_BLOCKS / RESERVE_SHARE };
         let reserve = reserve + promised;
         if blocks + reserve <= self.free_count {

@@ -8,6 +8,11 @@
 //! without a look at others. Reads and writes copy under the shard's lock, for at most some
 //! microseconds; nothing is sent meanwhile.
 //!
+//! Log replay always fits. A running engine never holds more than [`Chunks::count_max`] chunks. At every log position a
+//! replaying shard holds a subset of the records that it held originally, takes a chunk only when it has no free block,
+//! and gives chunks back at the same points (when it is empty). So it never needs more chunks than it had. Replay
+//! therefore checks the number of chunks alone: the size of the indexes depends on the hash seed and on history.
+//!
 //! Deliberately not here: eviction. At the limit a write of a new key is refused.
 
 mod blocks;
@@ -22,7 +27,7 @@ use super::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Vi
 use crate::ids::{RequestKey, Version};
 use crate::log::Log;
 use ahash::RandomState;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use shard::Shard;
 use std::sync::Arc;
 use violet_client::Key;
@@ -32,12 +37,17 @@ const SHARDS_MAX: usize = 16;
 const CHUNKS_PER_SHARD_MIN: usize = 12;
 /// Records of a forgotten partition whose blocks are freed before others get the lock.
 const FREED_MAX: usize = 256;
+/// Tombstones after which a call of [`Engine::sweep`] starts no further round over the shards: a few milliseconds.
+const SWEEP_CALL_MAX: usize = 8_192;
 
 /// Records in memory; see the module's text.
 #[derive(Debug)]
 pub struct Ram {
     hasher: RandomState,
     chunks: Chunks,
+    replay_chunks: Chunks,
+    /// Each shard with spare memory holds a clone.
+    spare_token: Arc<()>,
     /// Locked one at a time.
     shards: Vec<Mutex<Shard>>,
 }
@@ -50,7 +60,7 @@ impl Ram {
         let shards = (chunks.count_max() / CHUNKS_PER_SHARD_MIN).clamp(1, SHARDS_MAX);
         let shard = || Mutex::new(Shard::new(hasher.clone(), Arc::clone(chunks.budget()), log.clone()));
         let shards = (0..shards).map(|_| shard()).collect();
-        Self { hasher, chunks, shards }
+        Self { hasher, replay_chunks: chunks.overdrawing(), chunks, spare_token: Arc::default(), shards }
     }
 
     /// The shard of a partition, and its slot there.
@@ -96,7 +106,7 @@ impl Engine for Ram {
     }
 
     fn is_short(&self) -> bool {
-        self.chunks.are_short()
+        self.chunks.are_short() && Arc::strong_count(&self.spare_token) - 1 < self.shards.len()
     }
 
     fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
@@ -180,14 +190,39 @@ impl Engine for Ram {
     }
 
     fn sweep(&self, older_than: u64) {
-        for shard in &self.shards {
-            shard.lock().sweep(older_than);
+        let (mut swept, mut has_backlog) = (0, true);
+        while has_backlog && swept < SWEEP_CALL_MAX {
+            has_backlog = false;
+            for shard in &self.shards {
+                let mut shard = shard.lock();
+                let count = shard.sweep_in_background(older_than);
+                shard.report_spare(&self.spare_token);
+                // A waiting worker gets the lock before the next round does.
+                MutexGuard::unlock_fair(shard);
+                has_backlog |= count == shard::SWEEP_MAX;
+                swept += count;
+            }
         }
     }
 
-    fn renew(&self, partition: u16, epoch: u64) -> bool {
+    fn renew(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
         let (shard, slot) = self.place(partition);
-        shard.lock().renew(slot, epoch)
+        shard.lock().renew(slot, epoch, cursor)
+    }
+
+    fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool {
+        let (shard, slot) = self.place(partition);
+        let hash = self.hash(key);
+        shard.lock().replay((slot, hash), key, record, &self.replay_chunks)
+    }
+
+    fn replay_fits(&self) -> bool {
+        let bytes: usize = self.shards.iter().map(|shard| shard.lock().trim_after_replay()).sum();
+        bytes <= self.chunks.count_max() * CHUNK_BYTES
+    }
+
+    fn shard_of(&self, partition: u16) -> usize {
+        usize::from(partition) % self.shards.len()
     }
 
     fn usage(&self) -> Usage {

@@ -1,5 +1,6 @@
 //! What is under one lock: the blocks of some partitions, their slots, and what all this costs.
 
+mod gc;
 mod scan;
 
 use super::blocks::{BLOCK_BYTES, Blocks, Header, NIL, blocks_of};
@@ -22,9 +23,6 @@ pub(super) const SWEEP_MAX: usize = 256;
 /// when they are older, so only a hint could still bring back what such a tombstone removed.
 pub(super) const TOMBSTONE_NANOS_MIN: u64 = 5_000_000_000;
 
-/// Records that are appended to the log anew before others get the lock.
-const RENEWED_MAX: usize = 64;
-
 /// A shard; its bytes return to the budget when it is dropped.
 #[derive(Debug)]
 pub(super) struct Shard {
@@ -46,6 +44,8 @@ pub(super) struct Shard {
     /// No tombstone that all owners hold is older than this. It spares a full shard that refuses writes
     /// a search for tombstones before each.
     due_from: u64,
+    /// The horizon of the last background sweep if that left a backlog, else 0.
+    backlog_before: u64,
     /// It has held a set of siblings.
     has_held_sets: bool,
     /// Sets that were forgotten without something newer in their place, at least.
@@ -78,6 +78,7 @@ impl Shard {
             doomed: Vec::new(),
             sweep_slot: 0,
             due_from: u64::MAX,
+            backlog_before: 0,
             has_held_sets: false,
             losses: 0,
             usage: Usage::default(),
@@ -116,7 +117,10 @@ impl Shard {
                 _ => self.put_if_room(place, key, old, record, may_use_reserve, chunks),
             };
             // Removal marks must not hold the space of what they removed.
-            if written != Written::NoSpace || !self.sweep_for(record.version) {
+            if written != Written::NoSpace
+                || self.lacks_disk(old, record, may_use_reserve)
+                || !self.sweep_for(record.version)
+            {
                 return written;
             }
         }
@@ -145,7 +149,10 @@ impl Shard {
         loop {
             let old = self.find_with_header(place, key);
             let written = self.put_if_room(place, key, old, &record, may_use_reserve, chunks);
-            if written != Written::NoSpace || !self.sweep_for(version) {
+            if written != Written::NoSpace
+                || self.lacks_disk(old, &record, may_use_reserve)
+                || !self.sweep_for(version)
+            {
                 return written;
             }
         }
@@ -234,6 +241,9 @@ impl Shard {
             None => partition.insert(hash, head, blocks, hasher),
         });
         self.account(old.as_ref(), Some(&new));
+        if new.removed && self.backlog_before != 0 {
+            self.assist_sweep(slot);
+        }
         Written::Stored { existed }
     }
 
@@ -250,9 +260,10 @@ impl Shard {
         Record { version, value, is_set: header.is_set(), ..Record::default() }
     }
 
-    /// Makes room for a write of this version; `false` when nothing more can go.
-    fn sweep_for(&mut self, version: Version) -> bool {
-        0 < self.sweep(version.time.saturating_sub(TOMBSTONE_NANOS_MIN))
+    /// Whether a full disk refuses this write, so that freeing memory would not help.
+    fn lacks_disk(&self, old: Option<(u32, Header)>, record: &Record<'_>, may_use_reserve: bool) -> bool {
+        let is_new_key = record.value.is_some() && old.is_none_or(|(_, old)| old.removed);
+        is_new_key && !may_use_reserve && self.log.as_ref().is_some_and(|log| log.is_full())
     }
 
     /// Forgets a record if it is not newer than `version`.
@@ -331,68 +342,27 @@ impl Shard {
         !self.doomed.is_empty()
     }
 
-    /// Forgets tombstones that all owners hold and that are older than this; returns how many entries
-    /// were closed.
-    pub(super) fn sweep(&mut self, older_than: u64) -> usize {
-        if older_than <= self.due_from {
-            return 0;
-        }
-        let mut closed = 0;
-        for _ in 0..self.partitions.len() {
-            let slot = self.sweep_slot % self.partitions.len();
-            self.sweep_slot = slot + 1;
-            closed += self.sweep_partition(slot, older_than, SWEEP_MAX - closed);
-            if closed == SWEEP_MAX {
-                return closed;
-            }
-        }
-        let due_from = self.partitions.iter().filter_map(Partition::due_from).min();
-        self.due_from = due_from.unwrap_or(u64::MAX);
-        closed
+    /// See [`Engine::replay`](crate::storage::Engine::replay).
+    pub(super) fn replay(
+        &mut self,
+        place: (usize, u64),
+        key: &Key,
+        record: &Record<'_>,
+        chunks: &Chunks,
+    ) -> bool {
+        let old = self.find_with_header(place, key);
+        self.put_if_room(place, key, old, record, true, chunks) != Written::NoSpace
     }
 
-    fn sweep_partition(&mut self, slot: usize, older_than: u64, entries_max: usize) -> usize {
-        if self.partitions[slot].due_from().is_none_or(|time| older_than <= time) {
-            return 0;
-        }
-        let mut freed = Vec::new();
-        let closed = self.change(slot, |partition, blocks, hasher| {
-            let mut closed = 0;
-            while closed < entries_max
-                && let Some(tombstone) = partition.take_oldest_tombstone(older_than, blocks, hasher)
-            {
-                closed += 1;
-                if let Some((hash, head)) = tombstone {
-                    partition.remove(hash, head, blocks);
-                    freed.push(head);
-                }
-            }
-            closed
-        });
-        for head in freed {
-            self.purged_until = self.purged_until.max(self.blocks.header(head).version.time);
-            self.log_gone(&self.blocks.key(head));
-            self.release(head);
-        }
-        closed
+    /// Gives up the last chunk of an empty shard, as a wipeout did; returns the bytes of the remaining chunks.
+    pub(super) fn trim_after_replay(&mut self) -> usize {
+        self.blocks.trim_if_empty(0);
+        self.blocks.held_bytes()
     }
 
-    /// Appends anew what stands in a slot and whose last entry is of this epoch, up to [`RENEWED_MAX`] records; `false` when
-    /// there is more.
-    pub(super) fn renew(&mut self, slot: usize, epoch: u64) -> bool {
-        let Some(log) = self.log.clone() else { return true };
-        let heads = self.partitions.get(slot).into_iter().flat_map(Partition::heads);
-        let old = heads.filter(|head| self.blocks.header(*head).is_of(epoch));
-        let old: Vec<u32> = old.take(RENEWED_MAX).collect();
-        let mut bytes = Vec::new();
-        for head in &old {
-            let header = self.blocks.header(*head);
-            bytes.clear();
-            let entry = entry_of(&self.blocks.key(*head), &self.record(*head, &header, &mut bytes));
-            let epoch = log.append(&entry);
-            self.blocks.set_header(*head, &header.in_epoch(epoch));
-        }
-        old.len() < RENEWED_MAX
+    /// See [`Blocks::report_spare`].
+    pub(super) fn report_spare(&mut self, token: &Arc<()>) {
+        self.blocks.report_spare(token);
     }
 
     fn log_gone(&self, key: &Key) {
@@ -456,6 +426,8 @@ impl Shard {
     fn release(&mut self, head: u32) {
         let header = self.blocks.header(head);
         self.blocks.free(head);
+        // One chunk stays, or a single key that comes and goes would map and unmap it each time.
+        self.blocks.trim_if_empty(self.promises.blocks().max(1));
         self.account(Some(&header), None);
     }
 

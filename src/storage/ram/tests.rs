@@ -1,7 +1,9 @@
 //! Tests of the engine in memory: limits, partitions, and what the files beside share.
 
 mod log;
+mod memory;
 mod model;
+mod paging;
 mod sets;
 mod tombstones;
 

@@ -3,13 +3,15 @@
 //! A cursor is a bucket number of the partition's index plus a stamp that changes with every rehash. A page therefore
 //! costs time in proportion to its own size, whatever the size of the partition.
 
-use super::{Partition, Shard};
+use super::{BLOCK_BYTES, Partition, Shard, entry_of};
 use crate::storage::digest::{ALL_LEAVES, leaf_of};
 use crate::storage::{Cursor, Meta, Scan, Visitor};
 use violet_client::Key;
 
 /// Index buckets visited before the shard's lock is released.
 const BUCKETS_PER_PAGE: usize = 2_048;
+/// Bytes of records that log compaction copies before the lock is released.
+const RENEWED_BYTES_PER_PAGE: usize = 64 << 10;
 
 impl Shard {
     /// Visits the records of some leaves.
@@ -37,6 +39,28 @@ impl Shard {
             }
             visit(&key, &header.meta(), &value)
         })
+    }
+
+    /// See [`Engine::renew`](crate::storage::Engine::renew).
+    pub(in super::super) fn renew(&mut self, slot: usize, epoch: u64, cursor: Cursor) -> Option<Cursor> {
+        let log = self.log.as_ref()?;
+        let (mut heads, mut page_bytes) = (Vec::new(), 0);
+        let next = self.walk(slot, cursor, |head| {
+            let header = self.blocks.header(head);
+            if header.is_of(epoch) {
+                heads.push(head);
+                page_bytes += header.blocks() * BLOCK_BYTES;
+            }
+            page_bytes < RENEWED_BYTES_PER_PAGE
+        });
+        let mut value = Vec::new();
+        for head in heads {
+            let header = self.blocks.header(head);
+            value.clear();
+            let entry = entry_of(&self.blocks.key(head), &self.record(head, &header, &mut value));
+            self.blocks.set_header(head, &header.in_epoch(log.append(&entry)));
+        }
+        next
     }
 
     /// Passes the first block of each record to `visit` until that returns `false` or the page ends.

@@ -21,7 +21,7 @@ fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer) {
         Entry::Record { key, version, value, is_set, request } => {
             let number = u32::from_le_bytes(*key.as_bytes().first_chunk().expect("as written"));
             let record = Record { version, value, is_set, request };
-            assert_ne!(engine.write(partition_of(number), &key, &record, true), Written::NoSpace);
+            assert!(engine.replay(partition_of(number), &key, &record));
         }
         Entry::Gone { key } => {
             let number = u32::from_le_bytes(*key.as_bytes().first_chunk().expect("as written"));
@@ -48,6 +48,13 @@ fn write_all(log: &Log, writer: &mut Writer, disk: &mut Disk, now: Instant) {
     }
 }
 
+/// Compacts a partition; returns the number of pages.
+fn renew(engine: &Ram, partition: u16, epoch: u64) -> usize {
+    std::iter::successors(Some(Cursor::default()), |cursor| engine.renew(partition, epoch, *cursor))
+        .take(1_000)
+        .count()
+}
+
 proptest! {
     #[test]
     fn what_is_read_back_is_what_stood(
@@ -60,7 +67,7 @@ proptest! {
             steps.iter().for_each(|step: &Step| apply(&engine, step));
             if *renews {
                 let epoch = log.append(&Entry::Forgotten { partitions_log2: 6, partition: 60 });
-                (0..PARTITIONS).for_each(|partition| while !engine.renew(partition, epoch) {});
+                (0..PARTITIONS).for_each(|partition| { renew(&engine, partition, epoch); });
             }
             let before: Vec<_> = (0..PARTITIONS).map(|partition| engine.digest(partition)).collect();
             write_all(&log, &mut writer, &mut disk, now);
@@ -69,5 +76,43 @@ proptest! {
             let after: Vec<_> = (0..PARTITIONS).map(|partition| engine.digest(partition)).collect();
             prop_assert_eq!(before, after);
         }
+    }
+}
+
+#[test]
+fn compaction_visits_each_record_once() {
+    let (engine, log, _) = restored(&mut Disk::default(), Instant::ZERO);
+    numbers_of(0, 20_000).for_each(|number| assert_ne!(put(&engine, number, 1, b"x"), Written::NoSpace));
+    let written = log.end();
+    // The records stay in the current epoch, so a rescan would append them again.
+    assert!((20..100).contains(&renew(&engine, 0, 1)));
+    assert_eq!(log.end(), 2 * written);
+}
+
+#[test]
+fn gc_waits_for_a_slow_disk() {
+    let (mut disk, now) = (Disk::default(), Instant::ZERO);
+    let (engine, log, mut writer) = restored(&mut disk, now);
+    agree_on_all(&engine, 1);
+    (0..12_000).for_each(|number| assert_ne!(remove(&engine, number, 1), Written::NoSpace));
+    engine.sweep(2);
+    assert_eq!((log.is_crowded(), engine.usage().tombstones), (true, 12_000));
+    write_all(&log, &mut writer, &mut disk, now);
+    (0..2).for_each(|_| engine.sweep(2));
+    assert_eq!(engine.usage().tombstones, 0);
+}
+
+#[test]
+fn on_a_full_disk_gc_yields_only_to_compaction() {
+    let (mut disk, now) = (Disk::with_slots(1), Instant::ZERO);
+    let (engine, log, mut writer) = restored(&mut disk, now);
+    agree_on_all(&engine, 1);
+    remove(&engine, 0, 1);
+    write_all(&log, &mut writer, &mut disk, now);
+    assert_eq!(put(&engine, 1, 2 * TOMBSTONE_NANOS_MIN, b"new"), Written::NoSpace);
+    for (is_compacting, tombstones) in [(true, 1), (false, 0)] {
+        log.note_compacting(is_compacting);
+        engine.sweep(2);
+        assert_eq!(engine.usage().tombstones, tombstones);
     }
 }

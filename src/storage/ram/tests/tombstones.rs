@@ -58,19 +58,19 @@ fn what_was_agreed_ends_with_the_partition_and_with_everything() {
 fn tombstones_that_must_stay_do_not_hold_up_others_and_a_sweep_ends() {
     let (engine, _) = engine(8 << 20);
     for partition in 0..3 {
-        numbers_of(partition, 1_000)
+        numbers_of(partition, 10_000)
             .for_each(|number| assert_ne!(remove(&engine, number, 1), Written::NoSpace));
     }
     engine.agree(1, 5);
     engine.agree(2, 5);
     engine.sweep(10);
-    assert_eq!(engine.usage().tombstones, 3_000 - SWEEP_MAX);
+    assert_eq!(engine.usage().tombstones, 30_000 - SWEEP_CALL_MAX);
     engine.sweep(10);
-    assert_eq!(engine.usage().tombstones, 3_000 - 2 * SWEEP_MAX);
+    assert_eq!(engine.usage().tombstones, 30_000 - 2 * SWEEP_CALL_MAX);
     let left = |partition: u16| scanned(&engine, partition, ALL_LEAVES).len();
-    assert!(left(1) < 1_000 && left(2) < 1_000, "each has its turn");
-    (0..2_000 / SWEEP_MAX + 1).for_each(|_| engine.sweep(10));
-    assert_eq!((left(0), left(1), left(2)), (1_000, 0, 0));
+    assert!(left(1) < 2_000 && left(2) < 2_000, "each has its turn");
+    engine.sweep(10);
+    assert_eq!((left(0), left(1), left(2)), (10_000, 0, 0));
 }
 
 #[test]
@@ -120,4 +120,18 @@ fn tombstones_take_no_memory_once_they_are_gone() {
         "{} beside the chunks",
         budget.used_bytes() - chunks_bytes
     );
+}
+
+#[test]
+fn gc_keeps_up_with_more_deletes_than_a_sweep_collects() {
+    const PER_TICK: u32 = 4 * SWEEP_CALL_MAX as u32;
+    let (engine, _) = engine(64 << 20);
+    agree_on_all(&engine, u64::MAX);
+    for tick in 1..=5 {
+        for number in tick * PER_TICK..(tick + 1) * PER_TICK {
+            assert_ne!(remove(&engine, number, tick.into()), Written::NoSpace);
+        }
+        assert_eq!(engine.usage().tombstones, PER_TICK as usize, "exactly those that are not due");
+        engine.sweep(u64::from(tick) + 1);
+    }
 }
