@@ -327,7 +327,13 @@ impl Control {
             self.membership.allow_for(farthest.unwrap_or_default());
         }
         let fence = self.node.fence();
-        let should = ejection::should_be_ejected(&view, now);
+        if let Some(skipped_at) = fence.skipped_at().filter(|_| !self.node.replica().is_behind()) {
+            fence.rejoin(now, skipped_at);
+        }
+        // A node with a stuck disk answers probes in time, but would delay writes again if it returned.
+        let awaits_disk =
+            fence.is_ejected() && fence.skipped_at().is_some() && view.alive_count() == view.members().len();
+        let should = awaits_disk || ejection::should_be_ejected(&view, now);
         if should && !fence.is_ejected() && fence.is_active() {
             fence.eject(now);
             outbox.count(Metric::Ejected);

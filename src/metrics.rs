@@ -104,6 +104,7 @@ metrics! {
         PeerUnexpected "peer_unexpected" "frames" "Acknowledgements of operations that are over."
         PeerIncomplete "peer_incomplete" "frames" "Frames in pieces of which too many were lost."
         PeerShed "peer_shed" "frames" "Refused because the job channel was full."
+        PeerShedDisk "peer_shed_disk" "frames" "Replica writes, hints and read repairs skipped because the disk is too slow, full or missing."
         GossipRejected "gossip_rejected" "frames" "Membership frames that could not be used."
     }
     Other {
@@ -118,6 +119,7 @@ metrics! {
         RepliesForeign "replies_foreign" "replies" "Replies of other members that this front end passed on to a client."
         RepliesEarly "replies_early" "replies" "PUTs that this front end answered as soon as every holder knew of them."
         RefusedSpace "refused_space" "requests" "PUTs refused because the memory limit is reached."
+        RefusedReadOnly "refused_read_only" "requests" "PUTs and REMOVEs refused because the log cannot be written; also counted in refused_space."
         WritesCoordinated "writes_coordinated" "requests" "PUTs and REMOVEs that this node coordinated."
         WritesApplied "writes_applied" "writes" "Replicated writes applied here for other coordinators."
         WritesUndone "writes_undone" "writes" "Writes taken back because a replica had no space."

@@ -6,6 +6,10 @@
 /// Bugs that can be planted in test builds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// Replicas append to the log buffer however far the disk is behind.
+    pub replicas_ignore_backpressure: bool,
+    /// A replica that skipped a write keeps serving the partition.
+    pub skipped_writes_are_not_fenced: bool,
     /// Repeats are executed again.
     pub no_dedup: bool,
     /// All requests of a batch are remembered as one.

@@ -7,6 +7,8 @@
 #[path = "../testclient/src/endure/held_back.rs"]
 mod held_back;
 mod ports;
+#[path = "reports/read_only.rs"]
+mod read_only;
 
 use held_back::HeldBack;
 use rustix::process::{Pid, Signal, kill_process};

@@ -270,6 +270,7 @@ impl Desk {
                 ("waiting_bytes", "Bytes of changes that are not written yet.", log.waiting_bytes),
                 ("unsafe_bytes", "Bytes of changes that a power cut would take.", log.unsafe_bytes),
                 ("full", "1 while the disk has no room for a longer log.", log.is_full.into()),
+                ("read_only", "1 while the log cannot be written at all.", log.is_read_only.into()),
             ]
         })
     }

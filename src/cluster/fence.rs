@@ -74,6 +74,8 @@ struct CatchUp {
     round: u64,
     since: Instant,
     asked_at: Instant,
+    /// When disk backpressure first made this node skip a write in this round.
+    skipped_at: Option<Instant>,
     /// A member remembers requests, or was not heard.
     missed: bool,
     /// A member has answered.
@@ -247,10 +249,24 @@ impl Fence {
     /// ([`Fence::round`]); does nothing when there was another gap since.
     pub fn end_filling(&self, round: u64, partition: u16) {
         let catch_up = self.catch_up.lock();
-        if catch_up.round == round {
+        if catch_up.round == round && catch_up.skipped_at.is_none() {
             let (word, bit) = Self::place(partition);
             self.filling[word].fetch_and(!bit, Ordering::AcqRel);
         }
+    }
+
+    /// This node skipped a write to a partition and stops serving it. A comparison in flight may predate the write, so no
+    /// partition ends filling before the next round.
+    pub fn note_skipped_write(&self, now: Instant, partition: u16) {
+        let mut catch_up = self.catch_up.lock();
+        catch_up.skipped_at.get_or_insert(now);
+        self.begin_filling(partition);
+    }
+
+    /// When this node first skipped a write, if no catch-up has started since.
+    #[must_use]
+    pub fn skipped_at(&self) -> Option<Instant> {
+        self.catch_up.lock().skipped_at
     }
 
     /// A partition is filled, but none of its former holders could be asked.

@@ -224,7 +224,7 @@ impl Control {
         };
         remind("shed", SHED, &|more| format!("has more to do than it can: {more} requests were put off"));
         remind("no-room", &[Metric::RefusedSpace], &|more| {
-            format!("memory is full: {more} PUTs were refused")
+            format!("out of memory or disk space: {more} PUTs were refused")
         });
         remind("flood", &[Metric::Floods], &|_| {
             "clients send more than this node can take: those that send most are kept apart".to_owned()

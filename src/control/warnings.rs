@@ -45,7 +45,14 @@ impl Control {
             true => format!("the leave cannot finish: {shortfall}, or run `violet-client leave --cancel`"),
             false => format!("if this node fails its data will not fit on the others: {shortfall}"),
         });
+        let read_only =
+            self.node.replica().log_state().filter(|log| log.is_read_only).map(|log| match log.is_detached {
+                true => "read-only: the data directory or a slot is missing or was replaced; put it back"
+                    .to_owned(),
+                false => "read-only: the filesystem has no space for any write; free some".to_owned(),
+            });
         let conditions = [
+            ("read-only", Duration::ZERO, read_only, "the log is writable again"),
             (
                 "under-replicated",
                 GRACE,

@@ -110,6 +110,8 @@ impl Node {
                 "waiting_bytes": log.waiting_bytes,
                 "unsafe_bytes": log.unsafe_bytes,
                 "full": log.is_full,
+                "read_only": log.is_read_only,
+                "detached": log.is_detached,
                 "waits_for_members": self.fence.waits(),
             })),
         });

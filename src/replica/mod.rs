@@ -242,7 +242,7 @@ impl Replica {
     /// Whether the log cannot grow.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.is_full())
+        self.log.as_ref().is_some_and(|log| log.is_full() || log.is_read_only())
     }
 
     /// Stands for everything that is held of a partition.

@@ -175,6 +175,9 @@ impl Holder {
         else {
             return;
         };
+        if self.sheds(turn, &write) {
+            return;
+        }
         let next = next.filter(|_| !self.shared.replica.planted().chains_end_early);
         let (outcome, existed) = self.take_write(turn, &write, None, replaces, false);
         let coordinated_by = turn.view.index_of(coordinator);

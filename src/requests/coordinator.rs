@@ -172,6 +172,11 @@ impl Coordinator {
 
     /// WIPEOUT: this node forgets what it holds, once per request.
     pub(super) fn wipe(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
+        if self.shared.replica.is_read_only() {
+            // The data would be back after a restart.
+            turn.outbox.count(Metric::RefusedReadOnly);
+            return self.shared.answer_status(turn, &arrival.client, Status::OutOfSpace);
+        }
         if self.admit(turn, arrival, self.writes.token()).is_err() {
             return;
         }

@@ -92,6 +92,9 @@ impl Holder {
     /// Another coordinator's write, at one of its holders.
     pub fn on_write(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
         let Message::Write { token, write, hint_for, replaces, only_if_present } = *message else { return };
+        if self.sheds(turn, &write) {
+            return;
+        }
         let (outcome, existed) = self.take_write(turn, &write, hint_for, replaces, only_if_present);
         self.shared.send(turn, from, &Message::Stored { token, outcome, existed });
     }
@@ -168,6 +171,9 @@ impl Holder {
 
     /// A write that was kept for this node while it was away.
     pub fn on_hint(&self, turn: &mut Turn<'_>, from: u16, write: &Write<'_>) {
+        if self.sheds(turn, write) {
+            return;
+        }
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let write = &Write { version: self.version_of(turn, write), ..*write };

@@ -12,6 +12,7 @@
 //! request is settled in the loss ledger exactly once: answered, passed on, or dropped under one reason.
 
 pub mod answer;
+mod backpressure;
 pub mod batch;
 pub mod chain;
 pub mod clients;

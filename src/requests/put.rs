@@ -30,7 +30,8 @@ impl Coordinator {
         if self.writes.is_full() {
             return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
         }
-        if self.shared.replica.is_behind() {
+        // A read-only node refuses in `run_write`, once it knows that the request is not a retry of an executed one.
+        if self.shared.replica.is_behind() && !self.shared.replica.is_read_only() {
             return self.shared.shed(turn, &arrival.client, Metric::ShedDisk);
         }
         let me = turn.view.me();
@@ -122,6 +123,10 @@ impl Coordinator {
         }
         if let Some(meta) = meta.filter(|meta| meta.removed && change.is_removal()) {
             return self.remove_removed(turn, token, op, meta.version, holders);
+        }
+        if self.shared.replica.is_read_only() {
+            turn.outbox.count(Metric::RefusedReadOnly);
+            return self.refuse_space(turn, op.partition, &op.client, op.request);
         }
         if let Some(meta) = meta {
             self.shared.clock.observe(meta.version.time);

@@ -45,12 +45,15 @@ impl Holder {
     fn become_witness(&self, turn: &Turn<'_>, coordinator: u16, write: &Write<'_>) -> bool {
         let value_bytes = write.value.map_or(0, |value| value.bytes.len());
         let partition = Shared::partition_of(turn, &write.key);
-        if !self.shared.replica.keep_room(
-            partition,
-            &write.key,
-            value_bytes,
-            self.shared.clock.latest(turn.now),
-        ) {
+        // A witness promises to store the write, which it cannot do while its disk is behind.
+        if self.shared.replica.is_behind()
+            || !self.shared.replica.keep_room(
+                partition,
+                &write.key,
+                value_bytes,
+                self.shared.clock.latest(turn.now),
+            )
+        {
             return false;
         }
         let coordinator = turn.view.member(coordinator);

@@ -38,6 +38,8 @@ mod apart_tests;
 #[cfg(test)]
 mod bad_node_tests;
 #[cfg(test)]
+mod disk_tests;
+#[cfg(test)]
 mod siblings_tests;
 #[cfg(test)]
 mod tests;

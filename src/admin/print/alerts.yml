@@ -90,3 +90,10 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is off by more than max-clock-offset-ms"
           description: "Correct the system time, then restart the node."
+      - alert: VioletReadOnly
+        expr: violet_disk_read_only == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log"
+          description: "Its filesystem is full, or its data directory was moved or replaced. The node's log says which."

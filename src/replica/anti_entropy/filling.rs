@@ -57,6 +57,9 @@ impl State {
                 let wiped_at =
                     wiped_at.filter(|at| local.fence.in_sync_until(&local.clock).as_nanos() <= *at);
                 if let Some(wiped_at) = wiped_at {
+                    if local.replica.wiped_at() < wiped_at && local.replica.is_behind() {
+                        continue;
+                    }
                     // All others were wiped while this node was away: so it would have been.
                     local.replica.forget_until(partition, wiped_at);
                 }
