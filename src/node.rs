@@ -10,6 +10,7 @@ pub mod disk;
 mod frames;
 mod gaps;
 pub mod health;
+mod import;
 pub mod operations;
 mod outdated;
 pub mod past;
@@ -30,12 +31,12 @@ use crate::metrics::{Metric, Metrics};
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::greeting::Accord;
 use crate::peer::pieces::Reassembly;
-use crate::peer::transfer::{REPLICAS, TIME, WATCH};
+use crate::peer::transfer::{REPLICAS, WATCH};
 use crate::peer::{FrameKey, Message, frames};
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::hint::Hints;
 use crate::replica::witness::Witnesses;
-use crate::replica::{Replica, import, listing};
+use crate::replica::{Replica, listing};
 use crate::requests::reply_cache::ReplyCache;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
 use crate::storage::Budget;
@@ -326,11 +327,6 @@ impl Node {
         if !self.may_ask(from) {
             return false;
         }
-        if request == TIME {
-            let latest = self.roles.shared.clock.last();
-            response.extend_from_slice(&latest.to_le_bytes());
-            return true;
-        }
         let operation = match *request {
             // Its callers take any response for success.
             [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),
@@ -348,7 +344,7 @@ impl Node {
             response.extend_from_slice(self.roles.shared.watch.ask(now, &question).to_string().as_bytes());
             return true;
         }
-        import::keep(&self.replica, request, response) || self.answer_listing(request, response)
+        self.answer_import(request, response) || self.answer_listing(request, response)
     }
 
     fn answer_listing(&self, request: &[u8], response: &mut Vec<u8>) -> bool {

@@ -1,22 +1,58 @@
-//! Applies the records that `violet-client load` sends.
+//! Applies one record that `violet-client load` sends, and reports what really happened to it.
 
 use super::Replica;
 use crate::ids::RequestKey;
-use crate::peer::transfer::{self, Copied, Kept};
+use crate::peer::transfer::Copied;
 use crate::peer::{Write, WriteOutcome};
+use crate::storage::siblings::Siblings;
+use violet_client::Value;
+use violet_client::members::import::Outcome;
+use violet_client::members::sibling_set::SiblingSet;
+use violet_client::wire::VALUE_BYTES_MAX;
 
-/// Keeps records that a program brings back, unless something newer is here; `false` when the question is another one.
-pub fn keep(replica: &Replica, question: &[u8], out: &mut Vec<u8>) -> bool {
-    let kept = transfer::stored(question, |copied| {
-        let Copied { partition, key, mut version, value, is_set } = *copied;
-        // Whoever brings back what was wiped means to.
-        version.time = version.time.max(replica.wiped_at() + 1);
-        if replica.meta(partition, &key).is_some_and(|meta| version < meta.version) {
-            return out.push(Kept::Newer.code());
+/// Stores a record unless the replica holds a newer one or its disk is behind.
+pub fn apply(replica: &Replica, record: &Copied<'_>) -> Outcome {
+    if replica.is_behind() {
+        return Outcome::Busy;
+    }
+    match record.value {
+        Some(value) if record.is_set => {
+            let Some(set) = SiblingSet::decode(value.bytes).filter(|set| !set.is_empty()) else {
+                return Outcome::Invalid;
+            };
+            // Older clients change only a set's outer version.
+            let reissued = (!set.matches(record.version)).then(|| set.reissue(record.version));
+            let bytes = reissued.as_deref().unwrap_or(value.bytes);
+            if Siblings::decode(bytes).is_none() {
+                return Outcome::Invalid;
+            }
+            store(replica, &Copied { value: Some(Value { bytes, ..value }), ..*record })
         }
-        let write = Write { key, version, value, is_set, request: RequestKey(0) };
-        let has_room = replica.apply(partition, &write, false, false).0 != WriteOutcome::NoSpace;
-        out.push(if has_room { Kept::Stored } else { Kept::Refused }.code());
-    });
-    kept.is_some()
+        Some(value) if VALUE_BYTES_MAX < value.bytes.len() => Outcome::Invalid,
+        _ => store(replica, record),
+    }
+}
+
+fn store(replica: &Replica, record: &Copied<'_>) -> Outcome {
+    let Copied { partition, key, version, value, is_set } = *record;
+    let before = replica.meta(partition, &key);
+    if let Some(held) = before.filter(|held| version <= held.version) {
+        if held.version.time == version.time && !is_set {
+            let is_equal = replica
+                .read_record(partition, &key, &mut Vec::new())
+                .is_some_and(|held| !held.is_set && held.value == value);
+            return if is_equal { Outcome::Unchanged } else { Outcome::Tie };
+        }
+        // Sets of equal version are merged.
+        if version < held.version {
+            return Outcome::Newer;
+        }
+    }
+    let write = Write { key, version, value, is_set, request: RequestKey(0) };
+    match replica.apply(partition, &write, false, false).0 {
+        WriteOutcome::Applied if is_set && replica.meta(partition, &key) == before => Outcome::Unchanged,
+        WriteOutcome::Applied => Outcome::Stored,
+        WriteOutcome::NoSpace => Outcome::NoSpace,
+        WriteOutcome::BelowWipe(_) => Outcome::Wiped,
+    }
 }

@@ -6,11 +6,13 @@
 
 pub mod conversation;
 pub mod fields;
+pub mod import;
 pub mod key;
 pub mod line;
 pub mod operations;
 pub mod paging;
 pub mod questions;
+pub mod sibling_set;
 pub mod whole;
 
 use std::fmt;

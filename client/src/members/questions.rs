@@ -20,7 +20,7 @@ const _: () = assert!(
 /// Sums per digest.
 pub const DIGEST_LEAVES: usize = 32;
 
-/// Asks for the latest time of any version that the member knows of; the answer is a number of eight bytes.
+/// Requests cluster time, as eight bytes. Nodes up to release `5895255` return the time of the last write they saw.
 pub const TIME: [u8; 1] = [4];
 const STORE: u8 = 5;
 /// Tells how many members are to hold each key from now on, in another byte. The answer is empty.
@@ -261,7 +261,7 @@ pub fn records(bytes: &[u8], each: impl FnMut(&Copied<'_>)) -> Option<usize> {
     Some(covered)
 }
 
-fn each_record(mut reader: Reader<'_>, mut each: impl FnMut(&Copied<'_>)) -> Option<()> {
+pub(super) fn each_record(mut reader: Reader<'_>, mut each: impl FnMut(&Copied<'_>)) -> Option<()> {
     while !reader.0.is_empty() {
         let partition = reader.u16()?;
         let version = reader.version()?;

@@ -4,7 +4,8 @@
 //! there all are asked, and the newest counts. A record that is brought back goes to all members that hold its key, and replaces
 //! nothing newer there. Members that are away get it from the others when they are back.
 //!
-//! Deliberately not here: threads, files, and what a record looks like in them.
+//! [`Members`] uses one fixed placement and does not check that a copy is complete, so it suits only a settled cluster with
+//! all nodes up. `violet-client dump` and `load` use [`super::paging`] and [`super::import`] instead.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,0 +1,127 @@
+//! The bulk requests behind `violet-client load`.
+//!
+//! The loader reads every node's [`NodeStatus`], chooses each record's version, and sends the same record to all its
+//! replicas. Nodes up to release `5895255` close the connection on these requests; use [`super::questions::store`]
+//! with them.
+
+use super::Version;
+use super::fields::{Reader, push_u64};
+use super::questions::{Copied, each_record};
+
+/// The request for a [`NodeStatus`].
+pub const STATUS: [u8; 1] = [12];
+const IMPORT: u8 = 13;
+
+/// How far a version may be ahead of a node's cluster time. It covers the tick interval and skew between nodes.
+pub const AHEAD_NANOS_MAX: u64 = 500_000_000;
+
+/// What a loader needs to know about a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// Cluster time: no version that the node has assigned or observed is later.
+    pub time: u64,
+    /// The time of the node's last wipeout, or 0. It accepts only later versions.
+    pub wiped_at: u64,
+    /// The end of the node's log; 0 without a data directory.
+    pub log_end: u64,
+    /// How much of the log would survive a crash of the process.
+    pub log_written: u64,
+    /// The node holds neither values nor tombstones.
+    pub is_empty: bool,
+}
+
+impl NodeStatus {
+    /// Appends the response to [`STATUS`].
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.time, self.wiped_at, self.log_end, self.log_written] {
+            push_u64(out, number);
+        }
+        out.push(u8::from(self.is_empty));
+    }
+
+    /// Decodes the response to [`STATUS`].
+    #[must_use]
+    pub fn decode(response: &[u8]) -> Option<Self> {
+        let mut reader = Reader(response);
+        Some(Self {
+            time: reader.u64()?,
+            wiped_at: reader.u64()?,
+            log_end: reader.u64()?,
+            log_written: reader.u64()?,
+            is_empty: reader.flag()?,
+        })
+    }
+}
+
+/// What a node did with one record. Where replicas differ, the greatest outcome describes the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Outcome {
+    /// The node is neither a current nor a previous replica of the key.
+    NotReplica,
+    /// The node already had this record.
+    Unchanged,
+    /// The record was applied.
+    Stored,
+    /// The node kept a different value with the same timestamp.
+    Tie,
+    /// The node kept a newer value or tombstone.
+    Newer,
+    /// The node's memory or disk is full.
+    NoSpace,
+    /// The value is too long, or the sibling set is corrupt.
+    Invalid,
+    /// The version is not later than the node's last wipeout.
+    Wiped,
+    /// Retry: the version is more than [`AHEAD_NANOS_MAX`] ahead of the node's cluster time.
+    Future,
+    /// Retry: the node's disk is behind.
+    Busy,
+    /// Retry with a new placement: the node has another layout, or has not joined yet.
+    WrongLayout,
+}
+
+impl Outcome {
+    const ALL: [Self; 11] = [
+        Self::NotReplica,
+        Self::Unchanged,
+        Self::Stored,
+        Self::Tie,
+        Self::Newer,
+        Self::NoSpace,
+        Self::Invalid,
+        Self::Wiped,
+        Self::Future,
+        Self::Busy,
+        Self::WrongLayout,
+    ];
+}
+
+/// Starts an import request for the placement with this version. Add records with [`super::questions::push_record`].
+pub fn begin_request(layout: u64, out: &mut Vec<u8>) {
+    out.push(IMPORT);
+    push_u64(out, layout);
+}
+
+/// Visits each record of an import request, with the request's layout. `None` for any other or an invalid request.
+#[must_use]
+pub fn decode_request(request: &[u8], mut visit: impl FnMut(u64, &Copied<'_>)) -> Option<()> {
+    let mut reader = Reader(request.strip_prefix(&[IMPORT])?);
+    let layout = reader.u64()?;
+    each_record(reader, |record| visit(layout, record))
+}
+
+/// Decodes a response: one byte per record, then a flag that is set while previous replicas still serve reads.
+#[must_use]
+pub fn decode_response(response: &[u8]) -> Option<(Vec<Outcome>, bool)> {
+    let (is_rebalancing, codes) = response.split_last()?;
+    let outcomes = codes.iter().map(|code| Outcome::ALL.get(usize::from(*code)).copied());
+    Some((outcomes.collect::<Option<_>>()?, *is_rebalancing != 0))
+}
+
+/// Moves a version from before a wipeout to just after it, below all later writes. The original time becomes the
+/// tie-breaker, so records from different dumps keep their order.
+#[must_use]
+pub fn after_wipeout(version: Version, wiped_at: u64) -> Version {
+    if wiped_at < version.time { version } else { Version { time: wiped_at + 1, writer: version.time } }
+}

@@ -1,0 +1,82 @@
+//! Answers the bulk requests of `violet-client load`: checks each record against the layout and the cluster's clock.
+
+use super::Node;
+use crate::peer::transfer::{self, Copied, Kept, TIME};
+use crate::replica::import::apply;
+use crate::time::Instant;
+use std::sync::atomic::Ordering;
+use violet_client::members::import::{self, AHEAD_NANOS_MAX, NodeStatus, Outcome, STATUS};
+
+impl Node {
+    /// Answers a loader's request. Returns `false` for any other or an invalid request.
+    pub(super) fn answer_import(&self, request: &[u8], response: &mut Vec<u8>) -> bool {
+        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
+        let clock = &self.roles.shared.clock;
+        let time = clock.latest(now).as_nanos().max(clock.last());
+        if request == TIME {
+            response.extend_from_slice(&time.to_le_bytes());
+            return true;
+        }
+        if request == STATUS {
+            let (log_end, log_written) = self.replica.changes_and_kept();
+            let (wiped_at, is_empty) = (self.replica.wiped_at(), self.replica.partitions_held().is_empty());
+            NodeStatus { time, wiped_at, log_end, log_written, is_empty }.encode(response);
+            return true;
+        }
+        let time_max = time.saturating_add(AHEAD_NANOS_MAX);
+        self.import(time_max, request, response) || self.import_legacy(now, time_max, request, response)
+    }
+
+    fn import(&self, time_max: u64, request: &[u8], response: &mut Vec<u8>) -> bool {
+        let view = self.view.load();
+        let decoded = import::decode_request(request, |layout, record| {
+            let outcome = if layout != view.layout() || !self.fence.has_joined() {
+                Outcome::WrongLayout
+            } else if record.partition != view.partition_of(record.key.as_bytes()) {
+                Outcome::Invalid
+            } else if !view.is_owner(record.partition, view.me()) {
+                Outcome::NotReplica
+            } else if time_max < record.version.time {
+                Outcome::Future
+            } else {
+                self.import_record(record)
+            };
+            response.push(outcome as u8);
+        });
+        if decoded.is_some() {
+            response.push(u8::from(!view.is_settled()));
+        }
+        decoded.is_some()
+    }
+
+    /// Serves clients up to release `5895255`. They never retry and know neither wipeouts nor cluster time, so the node
+    /// corrects their versions. `Refused` is the only answer that makes them report a failure.
+    fn import_legacy(&self, now: Instant, time_max: u64, request: &[u8], response: &mut Vec<u8>) -> bool {
+        let decoded = transfer::stored(request, |record| {
+            let version = if time_max < record.version.time {
+                self.roles.shared.clock.next(now)
+            } else {
+                import::after_wipeout(record.version, self.replica.wiped_at())
+            };
+            let kept = match self.import_record(&Copied { version, ..*record }) {
+                Outcome::Stored | Outcome::Unchanged => Kept::Stored,
+                Outcome::Tie | Outcome::Newer => Kept::Newer,
+                Outcome::NotReplica
+                | Outcome::NoSpace
+                | Outcome::Invalid
+                | Outcome::Wiped
+                | Outcome::Future
+                | Outcome::Busy
+                | Outcome::WrongLayout => Kept::Refused,
+            };
+            response.push(kept.code());
+        });
+        decoded.is_some()
+    }
+
+    fn import_record(&self, record: &Copied<'_>) -> Outcome {
+        // The next load or wipeout must get a later version, even within the same tick.
+        self.roles.shared.clock.observe(record.version.time);
+        apply(&self.replica, record)
+    }
+}
