@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 mod cluster;
+mod dump_and_load;
 
 use cluster::Cluster;
 use std::collections::BTreeMap;

@@ -173,13 +173,15 @@ pub enum Command {
     Replicas(ReplicasArguments),
     /// Write all keys to standard output, as lines of JSON (Violet only)
     ///
-    /// What is written meanwhile may be in the dump or not: it is no snapshot. The last line says how many keys there are, and
-    /// of how many partitions some could not be read. It reads everything, so it needs the cluster's key.
+    /// A dump is not a snapshot: it may or may not include concurrent writes. It follows layout changes and falls back to other
+    /// replicas. If any key may be missing, the last line counts the unread partitions and the exit code is 3. It needs the
+    /// cluster key.
     Dump(DumpArguments),
-    /// Bring the keys of a dump back (Violet only)
+    /// Restore the keys of a dump (Violet only)
     ///
-    /// What was written after the dump stays, unless --replace says otherwise. A line may also be made by hand:
-    /// {"key":"color","value":"red"}. Such a line replaces what is there.
+    /// Keys that were written or deleted after the dump are left alone; see --replace and --missing. A hand-written line such as
+    /// {"key":"color","value":"red"} overwrites its key, and the last such line wins. An empty, truncated or incomplete dump is
+    /// loaded as far as it goes, and the exit code is 2.
     Load(LoadArguments),
     /// Print completions for a shell, or the manual page; alone it lists them
     Print(Print),

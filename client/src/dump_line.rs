@@ -9,7 +9,10 @@
 //! What is no text has `_hex` at the end of its name. `written` says which write it was: when, and by which process. Without it the
 //! line counts as written now, so lines made by hand or by other programs can be loaded, too. Every later release reads this form.
 
-use serde_json::Value as Json;
+mod reader;
+
+pub use reader::{BadLine, Reader};
+use serde_json::{Map, Value as Json};
 use violet_client::members::Version;
 use violet_client::members::questions::Copied;
 use violet_client::wire::{Key, Value};
@@ -24,8 +27,8 @@ pub enum Line {
     Begin,
     /// What stands under a key.
     Record(Box<Record>),
-    /// The dump is whole.
-    End,
+    /// The trailer: how many records the dump has, and how many partitions may lack some.
+    End { keys: Option<u64>, unread_partitions: u64 },
 }
 
 /// What stands under a key.
@@ -112,12 +115,56 @@ pub fn parse(line: &[u8]) -> Result<Line, String> {
     let text = std::str::from_utf8(line).map_err(|error| {
         format!("byte {} is no UTF-8: the file was saved in another encoding", error.valid_up_to() + 1)
     })?;
+    parse_plain(text).map_or_else(|| parse_json(text), |record| Ok(Line::Record(Box::new(record))))
+}
+
+/// The fast path, because one thread parses a whole load: a valid record as [`push`] writes it, without escapes.
+fn parse_plain(text: &str) -> Option<Record> {
+    fn bytes<'a>(text: &'a str, name: &str) -> Option<(Vec<u8>, &'a str)> {
+        let text = text.strip_prefix(name)?;
+        if let Some(text) = text.strip_prefix("_hex\":\"") {
+            let (hex, rest) = text.split_once('"')?;
+            return Some((super::from_hex(hex.as_bytes())?, rest));
+        }
+        text.strip_prefix("\":\"")?.split_once('"').map(|(plain, rest)| (plain.into(), rest))
+    }
+    let text = text.trim_end_matches(['\r', '\n']);
+    if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'\\')) {
+        return None;
+    }
+    let (key, rest) = bytes(text, "{\"key")?;
+    let (value, rest) = bytes(rest, ",\"value")?;
+    let (version, rest) = match rest.strip_prefix(",\"version\":") {
+        Some(rest) => {
+            let (number, rest) = rest.split_at(rest.find([',', '}'])?);
+            (serde_json::from_str(number).ok()?, rest)
+        }
+        None => (0, rest),
+    };
+    let written = match rest {
+        "}" => None,
+        _ => Some(written_of(rest.strip_prefix(",\"written\":\"")?.strip_suffix("\"}")?)?),
+    };
+    let key = Key::parse(&key).ok()?;
+    (value.len() <= violet_client::wire::VALUE_BYTES_MAX).then_some(Record {
+        key,
+        written,
+        value,
+        version,
+        is_set: false,
+    })
+}
+
+fn parse_json(text: &str) -> Result<Line, String> {
     let json: Json = serde_json::from_str(text).map_err(|error| match error.classify() {
         serde_json::error::Category::Eof => "it ends in the middle".to_owned(),
         _ => format!("it is no JSON at character {}", error.column()),
     })?;
     let Json::Object(fields) = json else { return Err("it is no JSON object".into()) };
-    if let Some(form) = fields.get("violet_dump") {
+    let is_record = ["key", "key_hex", "value", "value_hex", "siblings_hex"]
+        .iter()
+        .any(|name| fields.contains_key(*name));
+    if !is_record && let Some(form) = fields.get("violet_dump") {
         let is_known = form.as_u64().is_some_and(|form| form <= FORM);
         return if is_known {
             Ok(Line::Begin)
@@ -125,13 +172,19 @@ pub fn parse(line: &[u8]) -> Result<Line, String> {
             Err("a later release of Violet has made this dump".into())
         };
     }
-    if fields.contains_key("end") {
-        return Ok(Line::End);
+    if !is_record && fields.contains_key("end") {
+        return trailer_of(&fields).ok_or_else(|| {
+            r#"invalid trailer; expected {"end":true,"keys":N,"unread_partitions":N}"#.into()
+        });
     }
     let (mut key, mut content, mut version, mut written) = (None, None, 0, None);
     for (name, field) in &fields {
         let bytes = || bytes_of(name, field);
         match name.as_str() {
+            "key" | "key_hex" if key.is_some() => return Err("it has more than one key field".into()),
+            "value" | "value_hex" | "siblings_hex" if content.is_some() => {
+                return Err("it has more than one value field".into());
+            }
             "key" | "key_hex" => key = Some(bytes()?),
             "value" | "value_hex" => content = Some((bytes()?, false)),
             "siblings_hex" => content = Some((bytes()?, true)),
@@ -140,8 +193,12 @@ pub fn parse(line: &[u8]) -> Result<Line, String> {
                 version = number.ok_or("version: allowed: a whole number of 32 bits")?;
             }
             "written" => {
-                written =
-                    Some(written_of(field).ok_or("written: allowed: \"TIME.WRITER\", as it was dumped")?)
+                written = Some(
+                    field
+                        .as_str()
+                        .and_then(written_of)
+                        .ok_or("written: allowed: \"TIME.WRITER\", as it was dumped")?,
+                )
             }
             _ => {
                 return Err(format!(
@@ -170,18 +227,24 @@ fn bytes_of(name: &str, field: &Json) -> Result<Vec<u8>, String> {
     super::from_hex(text.as_bytes()).ok_or_else(|| format!("{name}: it is no hex"))
 }
 
-fn written_of(field: &Json) -> Option<Version> {
-    let (time, writer) = field.as_str()?.split_once('.')?;
+fn trailer_of(fields: &Map<String, Json>) -> Option<Line> {
+    let optional = |name| fields.get(name).map_or(Some(None), |field| field.as_u64().map(Some));
+    let (keys, unread_partitions) = (optional("keys")?, optional("unread_partitions")?.unwrap_or(0));
+    (fields["end"] == true).then_some(Line::End { keys, unread_partitions })
+}
+
+fn written_of(text: &str) -> Option<Version> {
+    let (time, writer) = text.split_once('.')?;
     Some(Version { time: time.parse().ok()?, writer: u64::from_str_radix(writer, 16).ok()? })
 }
 
 impl Record {
-    /// As members take it; `now` is the version of what does not say when it was written.
-    pub fn copied(&self, partition: u16, now: Version) -> Copied<'_> {
+    /// The record as it is sent to a node.
+    pub fn copied(&self, partition: u16, version: Version) -> Copied<'_> {
         Copied {
             partition,
             key: self.key,
-            version: self.written.unwrap_or(now),
+            version,
             value: Some(Value { bytes: &self.value, version: self.version }),
             is_set: self.is_set,
         }
@@ -209,7 +272,7 @@ mod tests {
                 is_set,
             };
             let mut line = Vec::new();
-            push(&record.copied(3, Version::default()), false, &mut line);
+            push(&record.copied(3, written), false, &mut line);
             assert_eq!(line.iter().filter(|byte| **byte == b'\n').count(), 1);
             assert_eq!(parse(&line), Ok(Line::Record(Box::new(record))));
         }
@@ -218,7 +281,19 @@ mod tests {
         assert_eq!(parse(&line), Ok(Line::Begin));
         line.clear();
         end(1, 0, &mut line);
-        assert_eq!(parse(&line), Ok(Line::End));
+        assert_eq!(parse(&line), Ok(Line::End { keys: Some(1), unread_partitions: 0 }));
+    }
+
+    #[test]
+    fn the_fast_path_agrees_with_the_json_parser() {
+        let line = r#"{"key":"ab","value_hex":"00ff","version":-17,"written":"12.9f"}"#;
+        assert!(parse_plain(line).is_some());
+        for index in 0..line.len() {
+            for (byte, removed) in (0..128).flat_map(|byte| [(byte, 0), (byte, 1)]) {
+                let changed = format!("{}{}{}", &line[..index], char::from(byte), &line[index + removed..]);
+                assert_eq!(parse(changed.as_bytes()), parse_json(&changed), "{changed}");
+            }
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::dump_line::{self, Line, Record};
+use super::dump_line::{Reader, Record};
 use super::report::{Failure, Report};
 use violet_client::{Client, Error, Format};
 use violet_manners::text;
@@ -61,22 +61,20 @@ pub fn put(
 fn read(path: &Path, format: Format) -> Result<Vec<Record>, Failure> {
     let name = if text::is_input(path) { "standard input".into() } else { path.display().to_string() };
     let text = text::read(path, FILE_BYTES_MAX).map_err(Failure::Usage)?;
-    let mut records = Vec::new();
-    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-        let wrong = |why: &str| Failure::Usage(format!("{name} line {number}: {why}. Nothing was stored"));
-        match dump_line::parse(line.as_bytes()).map_err(|why| wrong(&why))? {
-            Line::Begin | Line::End => {}
-            Line::Record(record) if record.is_set => {
-                return Err(wrong("concurrent values come back by 'load' alone"));
-            }
-            Line::Record(record) if record.version != 0 && format == Format::Raw => {
-                return Err(wrong("the raw format has no versions"));
-            }
-            Line::Record(record) if format.value_bytes_max() < record.value.len() => {
-                return Err(wrong(&Error::ValueLength(record.value.len()).to_string()));
-            }
-            Line::Record(record) => records.push(*record),
+    let wrong =
+        |number: u64, why: &str| Failure::Usage(format!("{name} line {number}: {why}. Nothing was stored"));
+    let (mut reader, mut records) = (Reader::new(text.as_bytes()), Vec::new());
+    while let Some((number, record)) = reader.next_record().map_err(|bad| wrong(bad.number, &bad.reason))? {
+        if record.is_set {
+            return Err(wrong(number, "only 'load' restores siblings"));
         }
+        if record.version != 0 && format == Format::Raw {
+            return Err(wrong(number, "the raw format has no versions"));
+        }
+        if format.value_bytes_max() < record.value.len() {
+            return Err(wrong(number, &Error::ValueLength(record.value.len()).to_string()));
+        }
+        records.push(*record);
     }
     Ok(records)
 }

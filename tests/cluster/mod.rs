@@ -1,7 +1,7 @@
 //! A cluster of real processes.
 
 #[path = "../ports/mod.rs"]
-mod ports;
+pub mod ports;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

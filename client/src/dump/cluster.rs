@@ -1,0 +1,194 @@
+//! What the threads of a dump or load share: the current placement, a connection pool and the retry policy.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use super::connection::Connection;
+use super::progress::say;
+use super::{Options, not_reached};
+use crate::report::Failure;
+use violet_client::members::import::NodeStatus;
+use violet_client::{Client, Error, Placement};
+
+/// The placement is refetched at this age, so that nodes that fail, return or join are noticed.
+const PLACEMENT_AGE_MAX: Duration = Duration::from_millis(500);
+/// The bounds of the exponential backoff between retries.
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// After retrying for this long, the command says what it is waiting for.
+const NOTICE_AFTER: Duration = Duration::from_secs(2);
+/// After a failed connect, a node is skipped for this many times as long as the attempt took, up to `SKIP_MAX`.
+/// Otherwise a node that drops packets would cost every batch a timeout.
+const SKIP_FACTOR: u32 = 4;
+const SKIP_MAX: Duration = Duration::from_secs(15);
+
+/// A running cluster. Lock order: `placement`, then `client`.
+pub struct Cluster<'a> {
+    placement: Mutex<(Arc<Placement>, Instant)>,
+    client: Mutex<&'a mut Client>,
+    pools: Mutex<BTreeMap<SocketAddr, Pool>>,
+    cluster_key: [u8; 32],
+    wait: Duration,
+    has_announced_retry: AtomicBool,
+    has_timed_out: AtomicBool,
+}
+
+#[derive(Default)]
+struct Pool {
+    idle: Vec<Connection>,
+    skipped_until: Option<(Instant, io::ErrorKind)>,
+}
+
+/// One node's answer to [`Cluster::statuses`].
+pub struct Reading {
+    pub node: SocketAddr,
+    pub status: NodeStatus,
+    pub is_legacy: bool,
+}
+
+impl<'a> Cluster<'a> {
+    /// Fetches the placement from any listed server and checks that some node accepts the cluster key.
+    pub(super) fn connect(client: &'a mut Client, list: &str, options: &Options) -> Result<Self, Failure> {
+        let cluster_key = options.key.read(list)?;
+        let servers = client.servers().to_vec();
+        let placement = Arc::new(fetch_placement(client, servers)?);
+        let cluster = Self {
+            placement: Mutex::new((Arc::clone(&placement), Instant::now())),
+            client: Mutex::new(client),
+            pools: Mutex::default(),
+            cluster_key,
+            wait: Duration::from_secs(options.wait_seconds),
+            has_announced_retry: AtomicBool::new(false),
+            has_timed_out: AtomicBool::new(false),
+        };
+        let mut failure = io::Error::other("no node is up");
+        for node in live_nodes(&placement) {
+            match cluster.with(node, |_| Ok(())) {
+                Ok(()) => return Ok(cluster),
+                Err(error) => failure = error,
+            }
+        }
+        Err(not_reached(&failure, &cluster_key))
+    }
+
+    /// A recent placement, or the last known one if no node answers.
+    pub fn placement(&self) -> Arc<Placement> {
+        let mut cached = lock(&self.placement);
+        if PLACEMENT_AGE_MAX <= cached.1.elapsed() && !self.has_timed_out.load(Ordering::Relaxed) {
+            let mut nodes: Vec<_> = live_nodes(&cached.0).collect();
+            nodes.extend(self.client().servers());
+            nodes.sort_unstable();
+            nodes.dedup();
+            // A node with a working connection is the most likely to answer.
+            nodes.sort_by_cached_key(|node| {
+                lock(&self.pools).get(node).is_none_or(|pool| pool.idle.is_empty())
+            });
+            let fetched = fetch_placement(&mut self.client(), nodes).ok();
+            if let Some(placement) = fetched.filter(|new| new.partitions() == cached.0.partitions()) {
+                cached.0 = Arc::new(placement);
+            }
+            cached.1 = Instant::now();
+        }
+        Arc::clone(&cached.0)
+    }
+
+    /// The client for requests over UDP.
+    pub fn client(&self) -> MutexGuard<'_, &'a mut Client> {
+        lock(&self.client)
+    }
+
+    /// Runs requests on a pooled connection. An error names the node.
+    pub fn with<T>(
+        &self,
+        node: SocketAddr,
+        run: impl FnOnce(&mut Connection) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("{node}: {error}"));
+        let mut connection = self.take_connection(node).map_err(named)?;
+        let result = run(&mut connection);
+        self.pool(node, |pool| if result.is_ok() { pool.idle.push(connection) } else { pool.idle.clear() });
+        result.map_err(named)
+    }
+
+    fn take_connection(&self, node: SocketAddr) -> io::Result<Connection> {
+        let started = Instant::now();
+        match self.pool(node, |pool| (pool.idle.pop(), pool.skipped_until)) {
+            (Some(connection), _) => Ok(connection),
+            (None, Some((until, kind))) if started < until => Err(kind.into()),
+            (None, _) => Connection::open(node, &self.cluster_key).inspect_err(|error| {
+                let until = Instant::now() + SKIP_MAX.min(started.elapsed() * SKIP_FACTOR);
+                self.pool(node, |pool| pool.skipped_until = Some((until, error.kind())));
+            }),
+        }
+    }
+
+    fn pool<T>(&self, node: SocketAddr, access: impl FnOnce(&mut Pool) -> T) -> T {
+        access(lock(&self.pools).entry(node).or_default())
+    }
+
+    /// The status of every live node, read in parallel so that their clocks are comparable.
+    pub fn statuses(&self, placement: &Placement) -> io::Result<Vec<Reading>> {
+        let read = |node| {
+            self.with(node, |connection| {
+                Ok(Reading { node, status: connection.status()?, is_legacy: connection.is_legacy })
+            })
+        };
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = live_nodes(placement).map(|node| scope.spawn(move || read(node))).collect();
+            threads.into_iter().map(|thread| thread.join().expect("no thread panics")).collect()
+        })
+    }
+
+    /// Repeats `attempt` with the current placement until it succeeds, or has failed for `--wait-seconds` without setting
+    /// its progress flag. After one timeout no call waits again, which bounds the whole command.
+    pub fn retry<T>(&self, mut attempt: impl FnMut(&Placement, &mut bool) -> io::Result<T>) -> io::Result<T> {
+        let mut failing_since = None;
+        loop {
+            let mut has_progressed = false;
+            let error = match attempt(&self.placement(), &mut has_progressed) {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            if has_progressed {
+                failing_since = None;
+            }
+            let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
+            if self.wait <= waited || self.has_timed_out.load(Ordering::Relaxed) {
+                self.has_timed_out.store(true, Ordering::Relaxed);
+                return Err(error);
+            }
+            if NOTICE_AFTER <= waited && !self.has_announced_retry.swap(true, Ordering::Relaxed) {
+                say(&format!("{error}; retrying for up to {} s", self.wait.as_secs()));
+            }
+            std::thread::sleep((waited / 2).clamp(BACKOFF_MIN, BACKOFF_MAX));
+        }
+    }
+}
+
+fn fetch_placement(client: &mut Client, nodes: Vec<SocketAddr>) -> Result<Placement, Error> {
+    let mut result = Err(Error::NoServers);
+    for node in nodes {
+        result = result.or_else(|_| client.fetch_placement(node));
+    }
+    result
+}
+
+/// The members that are up.
+pub fn live_nodes(placement: &Placement) -> impl Iterator<Item = SocketAddr> {
+    placement.members().iter().filter(|member| member.is_alive).map(|member| member.address)
+}
+
+/// The replicas of a partition that are up.
+pub fn live_replicas(placement: &Placement, partition: u16) -> impl Iterator<Item = SocketAddr> {
+    let replicas = placement.replicas_of(partition.into()).iter();
+    let members = replicas.map(|index| &placement.members()[usize::from(*index)]);
+    members.filter(|member| member.is_alive).map(|member| member.address)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no thread panics")
+}

@@ -1,0 +1,222 @@
+//! `violet-client load`: writes the records of a file to their replicas, and accounts for every one.
+//!
+//! One thread parses the file and routes each record to a worker by partition, so a key's lines are applied in file order.
+//! A bad line stops the load after everything before it was applied. Repeating a load is safe.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use super::cluster::Cluster;
+use super::connection::Trust;
+use super::progress::{Progress, say};
+use super::tally::{Count, Tally};
+use super::versions::Versions;
+use super::{LoadArguments, THREADS, replicate};
+use crate::dump_line::{BadLine, Reader, Record};
+use crate::report::Failure;
+use violet_client::members::Version;
+use violet_client::members::import::Outcome;
+use violet_client::members::questions::Copied;
+use violet_client::members::sibling_set::SiblingSet;
+use violet_client::{Client, Key};
+
+/// A batch is sent at this many records or bytes of values.
+const BATCH_RECORDS_MAX: usize = 2_000;
+const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Loads a dump or a hand-written file.
+pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Result<(), Failure> {
+    let (name, input) = open(arguments.file.as_deref())?;
+    let cluster = Cluster::connect(client, list, &arguments.options)?;
+    let versions = Versions::read(&cluster).map_err(|error| {
+        Failure::NotReached(format!("cannot read the cluster's time: {error}. Nothing was loaded"))
+    })?;
+    let progress = Progress::new(arguments.options.rate);
+    let load = Load { cluster, versions, arguments, progress, tally: Tally::default() };
+    let (parsed, written) = load.run(Reader::new(input));
+    let tally = &load.tally;
+    if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster)) {
+        return Err(Failure::NotReached(format!(
+            "the load is incomplete: {error}. Confirmed so far: {tally}. Run the same command again"
+        )));
+    }
+    if let Err(BadLine { number, reason }) = parsed {
+        return Err(Failure::Usage(format!(
+            "{name} line {number}: {reason}. Records before that line: {tally}"
+        )));
+    }
+    if 0 < tally.count(Count::Invalid) {
+        return Err(Failure::Usage(format!("{name} is damaged: {tally}. Use another copy of the dump")));
+    }
+    if 0 < tally.count(Count::NoSpace) {
+        return Err(Failure::NoRoom(format!(
+            "the load is incomplete: {tally}. Add nodes, memory or disk space, and run the same command again"
+        )));
+    }
+    say(&format!("{}: {tally}", load.progress.summary()));
+    Ok(())
+}
+
+fn open(path: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
+    let Some(path) = path.filter(|path| *path != Path::new("-")) else {
+        return Ok(("standard input".into(), Box::new(io::stdin().lock())));
+    };
+    let file = File::open(path)
+        .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;
+    Ok((path.display().to_string(), Box::new(BufReader::new(file))))
+}
+
+struct Load<'a> {
+    cluster: Cluster<'a>,
+    versions: Versions,
+    arguments: &'a LoadArguments,
+    progress: Progress,
+    tally: Tally,
+}
+
+/// A record that is ready to be written.
+struct Entry {
+    line: u64,
+    partition: u16,
+    version: Version,
+    record: Box<Record>,
+}
+
+impl Entry {
+    fn place(&self) -> (u16, Key) {
+        (self.partition, self.record.key)
+    }
+
+    fn copied(&self) -> Copied<'_> {
+        self.record.copied(self.partition, self.version)
+    }
+}
+
+impl Load<'_> {
+    fn run(&self, reader: Reader<impl BufRead>) -> (Result<(), BadLine>, io::Result<()>) {
+        std::thread::scope(|scope| {
+            let spawn = |_| {
+                let (queue, batches) = sync_channel(1);
+                (queue, scope.spawn(move || batches.into_iter().try_for_each(|batch| self.apply(batch))))
+            };
+            let (queues, workers): (Vec<_>, Vec<_>) = (0..THREADS).map(spawn).unzip();
+            let parsed = self.distribute(reader, queues);
+            (parsed, workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics")))
+        })
+    }
+
+    /// Reads until the end, a bad line, or a closed queue. A worker closes its queue only by returning an error.
+    fn distribute(
+        &self,
+        mut reader: Reader<impl BufRead>,
+        queues: Vec<SyncSender<Vec<Entry>>>,
+    ) -> Result<(), BadLine> {
+        let placement = self.cluster.placement();
+        let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
+        let parsed = loop {
+            let (line, record) = match reader.next_record() {
+                Ok(Some(next)) => next,
+                end => break end.map(drop),
+            };
+            let partition = placement.partition_of(record.key.as_bytes());
+            let (batch, bytes) = &mut batches[partition % THREADS];
+            *bytes += record.value.len();
+            batch.extend(self.prepare(line, partition as u16, record));
+            if BATCH_RECORDS_MAX <= batch.len() || BATCH_BYTES_MAX <= *bytes {
+                *bytes = 0;
+                if queues[partition % THREADS].send(std::mem::take(batch)).is_err() {
+                    return Ok(());
+                }
+            }
+        };
+        for (queue, (batch, _)) in queues.into_iter().zip(batches) {
+            let _ = queue.send(batch);
+        }
+        parsed
+    }
+
+    fn prepare(&self, line: u64, partition: u16, mut record: Box<Record>) -> Option<Entry> {
+        if self.arguments.replace || self.arguments.missing {
+            record.written = None;
+        }
+        if record.written.is_some_and(|written| self.versions.time < written.time) {
+            self.tally.add(Count::Future, 1);
+        }
+        let version = self.versions.choose(record.written, line);
+        if record.is_set {
+            let set = SiblingSet::decode(&record.value).expect("the reader checks sibling sets");
+            if set.is_empty() {
+                self.tally.add(Count::EmptySet, 1);
+                return None;
+            }
+            if record.written != Some(version) || !set.matches(version) {
+                record.value = set.reissue(version);
+            }
+        }
+        Some(Entry { line, partition, version, record })
+    }
+
+    fn apply(&self, mut batch: Vec<Entry>) -> io::Result<()> {
+        let lines = batch.len();
+        batch.sort_unstable_by(|left, right| {
+            let by_place =
+                left.partition.cmp(&right.partition).then_with(|| left.record.key.cmp(&right.record.key));
+            by_place.then_with(|| (right.version, right.line).cmp(&(left.version, left.line)))
+        });
+        batch.dedup_by_key(|entry| entry.record.key);
+        self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
+        if self.arguments.missing {
+            self.skip_present(&mut batch)?;
+        } else if !self.versions.was_empty {
+            self.skip_outdated(&mut batch)?;
+        }
+        self.write(&batch)?;
+        self.progress.add(lines as u64);
+        Ok(())
+    }
+
+    /// Drops the keys that have a value, unless an earlier line of this load wrote it.
+    fn skip_present(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
+        let keys: Vec<_> = batch.iter().map(Entry::place).collect();
+        let held = replicate::read(&self.cluster, &keys, Trust::CompleteOnly)?;
+        let present = batch.extract_if(.., |entry| {
+            held.get(&entry.record.key)
+                .is_some_and(|held| held.has_value && held.version.writer != self.versions.writer)
+        });
+        self.tally.add(Count::Present, present.count() as u64);
+        Ok(())
+    }
+
+    /// If only some nodes were wiped, the others may hold newer records from before the wipeout. A version that was moved
+    /// past the wipeout would overwrite them.
+    fn skip_outdated(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
+        let is_wiped = |version: Version| version.time <= self.versions.wiped_at;
+        let moved = batch.iter().filter(|entry| entry.record.written.is_some_and(is_wiped));
+        let held = replicate::read(&self.cluster, &moved.map(Entry::place).collect::<Vec<_>>(), Trust::Any)?;
+        let outdated = batch.extract_if(.., |entry| {
+            held.get(&entry.record.key)
+                .is_some_and(|held| is_wiped(held.version) && entry.record.written < Some(held.version))
+        });
+        self.tally.add(Count::Newer, outdated.count() as u64);
+        Ok(())
+    }
+
+    fn write(&self, batch: &[Entry]) -> io::Result<()> {
+        let records: Vec<_> = batch.iter().map(Entry::copied).collect();
+        let mut written = replicate::write(&self.cluster, &records)?;
+        self.tally.add(Count::UnderReplicated, written.under_replicated);
+        // An edited line has the timestamp of the original but another value. It needs a version of its own, because digests
+        // cover only versions. Adding the line number lets the last such line win.
+        let mut ties = Vec::new();
+        for (entry, _) in batch.iter().zip(&written.outcomes).filter(|(_, outcome)| **outcome == Outcome::Tie)
+        {
+            let writer = entry.version.writer.saturating_add(entry.line);
+            ties.push(entry.record.copied(entry.partition, Version { writer, ..entry.version }));
+        }
+        written.outcomes.retain(|outcome| *outcome != Outcome::Tie);
+        self.tally.add_outcomes(&written.outcomes)?;
+        self.tally.add_outcomes(&replicate::write(&self.cluster, &ties)?.outcomes)
+    }
+}

@@ -1,0 +1,83 @@
+//! Dumps and loads with large partitions, layout changes and dead nodes.
+
+use super::{Nodes, feed, finish, lines};
+use std::collections::BTreeSet;
+use std::io::Read;
+use violet_client::members::line::Line;
+use violet_client::members::questions::{self, Copied};
+use violet_client::members::{Version, key};
+use violet_client::{Key, Value};
+
+#[track_caller]
+fn assert_complete(dump: &str, count: usize) {
+    let keys: Vec<_> =
+        dump.lines().filter_map(|line| line.strip_prefix("{\"key\":")?.split(',').next()).collect();
+    assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (count, count));
+    assert!(dump.ends_with(&format!("\"keys\":{count},\"unread_partitions\":0}}\n")));
+}
+
+#[test]
+fn a_partition_of_many_pages_is_dumped_in_full() {
+    let mut nodes = Nodes::start(1, 1);
+    let placement = nodes.placement();
+    let numbers = (0..).filter(|number| placement.partition_of(format!("k{number}").as_bytes()) == 0);
+    nodes.check("load", &lines(numbers.take(60_000), "v"), 0, "60,000 applied");
+    assert_complete(&nodes.dump(), 60_000);
+    assert_complete(&nodes.check("dump --prefix k", "", 0, ""), 60_000);
+}
+
+#[test]
+fn dump_and_load_follow_a_layout_change() {
+    let (mut nodes, value) = (Nodes::start(1, 1), "v".repeat(200));
+    // Both commands block on their pipes while the cluster grows.
+    let mut load = nodes.command("load");
+    feed(&mut load, &lines(0..10_000, &value));
+    nodes.grow(1);
+    finish(load, &lines(10_000..20_000, &value), 0, "20,000 applied");
+    let mut dump = nodes.command("dump");
+    dump.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    nodes.grow(1);
+    assert_complete(&finish(dump, "", 0, ""), 20_000);
+}
+
+#[test]
+fn other_replicas_cover_for_a_dead_node() {
+    let mut nodes = Nodes::start(3, 3);
+    nodes.check("load", &lines(0..500, "v"), 0, "");
+    nodes.kill(0);
+    assert_complete(&nodes.dump(), 500);
+    nodes.check("load", &lines(500..900, "v"), 0, "400 applied");
+    assert_complete(&nodes.dump(), 900);
+}
+
+#[test]
+fn a_dump_without_any_replica_of_a_partition_fails() {
+    let mut nodes = Nodes::start(2, 1);
+    nodes.check("load", &lines(0..500, "v"), 0, "");
+    nodes.kill(1);
+    let dump = nodes.check("dump --wait-seconds 1", "", 3, "the dump is incomplete");
+    assert!(
+        dump.contains("\"value\"")
+            && dump.contains("\"end\":true")
+            && !dump.contains("\"unread_partitions\":0")
+    );
+}
+
+#[test]
+fn a_dump_takes_the_newest_of_differing_replicas() {
+    let mut nodes = Nodes::start(2, 2);
+    nodes.check("load", &lines(0..100, "old").replace('}', ",\"written\":\"5.1\"}"), 0, "");
+    let (placement, mut request) = (nodes.placement(), Vec::new());
+    questions::store(&mut request);
+    for number in 0..100 {
+        let key = Key::parse(format!("k{number}").as_bytes()).unwrap();
+        let (partition, version) =
+            (placement.partition_of(key.as_bytes()) as u16, Version { time: 6, writer: 1 });
+        let value = Some(Value { bytes: b"new", version: 0 });
+        questions::push_record(&mut request, &Copied { partition, key, version, value, is_set: false });
+    }
+    Line::open(nodes.addresses[1], &key::development()).unwrap().ask(&request).unwrap();
+    let dump = nodes.dump();
+    assert_complete(&dump, 100);
+    assert_eq!(dump.matches("new").count(), 100);
+}

@@ -1,0 +1,137 @@
+//! `violet-client dump` and `load` against real nodes. The client is taken from beside the server's binary, so both
+//! packages must be built, as they are by a plain `cargo test`.
+
+mod failures;
+mod node;
+mod restores;
+
+use crate::cluster::ports;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use violet_client::{Client, Placement};
+
+/// A bound for conditions that must come true, however slow the machine is.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Nodes that can be added and killed one by one.
+struct Nodes {
+    processes: Vec<Child>,
+    addresses: Vec<SocketAddr>,
+    replicas: u8,
+    /// A client of the first node.
+    client: Client,
+}
+
+impl Nodes {
+    fn start(count: usize, replicas: u8) -> Self {
+        let addresses: Vec<_> = (0..count).map(|_| free_address()).collect();
+        let client = Client::new(vec![addresses[0]]).unwrap().patient();
+        let mut nodes = Self { processes: Vec::new(), addresses, replicas, client };
+        nodes.spawn();
+        nodes
+    }
+
+    fn grow(&mut self, count: usize) {
+        self.addresses.extend((0..count).map(|_| free_address()));
+        self.spawn();
+    }
+
+    /// Starts the nodes that have no process yet, and waits until the cluster has settled.
+    fn spawn(&mut self) {
+        for address in &self.addresses[self.processes.len()..] {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
+            command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
+            command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
+            self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        }
+        let is_settled = |client: &mut Client, node| {
+            let stats: serde_json::Value = serde_json::from_str(&client.stats(node).ok()?).ok()?;
+            let placement = client.fetch_placement(node).ok()?;
+            let is_placed =
+                |index| (0..64).any(|partition| placement.replicas_of(partition).contains(&(index as u16)));
+            Some(
+                (0..self.addresses.len()).all(is_placed)
+                    && stats["catching_up"] == false
+                    && stats["repair"]["unsettled"] == 0,
+            )
+        };
+        wait_until(|| self.addresses.iter().all(|node| is_settled(&mut self.client, *node) == Some(true)));
+    }
+
+    fn kill(&mut self, index: usize) {
+        self.processes[index].kill().unwrap();
+        self.processes[index].wait().unwrap();
+    }
+
+    fn list(&self) -> String {
+        self.addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    fn placement(&mut self) -> Placement {
+        self.client.fetch_placement(self.addresses[0]).unwrap()
+    }
+
+    fn command(&self, arguments: &str) -> Child {
+        let mut command =
+            Command::new(Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name("violet-client"));
+        command.args(["--servers", &self.list()]).args(arguments.split(' '));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().expect("violet-client is built: run 'cargo build'")
+    }
+
+    /// Runs a command; see [`finish`].
+    #[track_caller]
+    fn check(&self, arguments: &str, input: &str, code: i32, message: &str) -> String {
+        finish(self.command(arguments), input, code, message)
+    }
+
+    fn dump(&self) -> String {
+        self.check("dump", "", 0, "")
+    }
+
+    /// All values of a key, newest first.
+    fn values(&mut self, key: &str) -> Vec<String> {
+        let values = self.client.get_siblings(key.as_bytes()).unwrap().into_iter().flat_map(|set| set.values);
+        values.map(|value| String::from_utf8(value.bytes).unwrap()).collect()
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        (0..self.processes.len()).for_each(|index| self.kill(index));
+    }
+}
+
+fn feed(command: &mut Child, input: &str) {
+    // A command that fails early closes its input. Its exit code tells.
+    let _ = std::io::Write::write_all(command.stdin.as_mut().unwrap(), input.as_bytes());
+}
+
+/// Checks a command's exit code and a part of its standard error, and returns its standard output.
+#[track_caller]
+fn finish(mut command: Child, input: &str, code: i32, message: &str) -> String {
+    feed(&mut command, input);
+    let output = command.wait_with_output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(code) && stderr.contains(message), "{}: {stderr}", output.status);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn lines(numbers: impl IntoIterator<Item = usize>, value: &str) -> String {
+    numbers.into_iter().map(|number| format!("{{\"key\":\"k{number}\",\"value\":\"{value}\"}}\n")).collect()
+}
+
+fn free_address() -> SocketAddr {
+    ([127, 0, 0, 1], ports::free(1)).into()
+}
+
+#[track_caller]
+fn wait_until(mut condition: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < TIMEOUT, "timed out");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}

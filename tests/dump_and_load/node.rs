@@ -1,0 +1,86 @@
+//! A node's own checks of what a loader sends.
+
+use super::Nodes;
+use std::sync::Arc;
+use violet::config::Config;
+use violet::control::Control;
+use violet::log::{Log, Times, Writer};
+use violet::node::Boot;
+use violet::peer::greeting::Accord;
+use violet::time::{Duration, Instant};
+use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
+use violet_client::members::line::Line;
+use violet_client::members::questions::{self, Copied, Kept};
+use violet_client::members::{MemberId, Version, key};
+use violet_client::wire::VALUE_BYTES_MAX;
+use violet_client::{Key, Value};
+
+fn record(time: u64, bytes: &[u8]) -> Copied<'_> {
+    let (key, value) = (Key::parse(b"k").unwrap(), Some(Value { bytes, version: 0 }));
+    Copied { partition: 0, key, version: Version { time, writer: 1 }, value, is_set: false }
+}
+
+fn legacy_request(record: &Copied<'_>) -> Vec<u8> {
+    let mut request = Vec::new();
+    questions::store(&mut request);
+    questions::push_record(&mut request, record);
+    request
+}
+
+#[test]
+fn a_stalled_disk_bounds_what_a_load_can_buffer() {
+    let (config, log) = (Config::default(), Arc::new(Log::new(1 << 20, 11)));
+    let boot = Boot {
+        now: Instant::ZERO,
+        pid: 1,
+        seed: 1,
+        accord: Accord::new([7; 32], config.shared()),
+        members: vec![config.listen],
+        sites: std::collections::BTreeMap::new(),
+        log: Some(Arc::clone(&log)),
+        large_pages: false,
+    };
+    let node = Control::start(&config, &boot, Arc::default()).node;
+    // The writer opens the log and is never run.
+    let _writer = Writer::begin(
+        &log,
+        (1, 4),
+        boot.now,
+        Times { flush_after: Duration::ZERO, keep_for: Duration::ZERO },
+    );
+    let mut response = Vec::new();
+    for time in 1..200 {
+        assert!(node.answer_bulk(
+            MemberId::PROGRAM,
+            &legacy_request(&record(time, &[0; 10_000])),
+            &mut response
+        ));
+    }
+    assert_eq!(response[0], Kept::Stored.code());
+    assert!(response[60..].iter().all(|code| *code == Kept::Refused.code()), "{response:?}");
+}
+
+#[test]
+fn a_node_checks_layout_clock_and_size() {
+    let mut nodes = Nodes::start(1, 1);
+    let placement = nodes.placement();
+    let (layout, partition) = (placement.version(), placement.partition_of(b"k") as u16);
+    let mut line = Line::open(nodes.addresses[0], &key::development()).unwrap();
+    let future = Copied { partition, ..record(u64::MAX / 2, b"v") };
+    for (layout, record, expected) in [
+        (!layout, record(1, b"v"), Outcome::WrongLayout),
+        (layout, future, Outcome::Future),
+        (layout, record(1, &[0; VALUE_BYTES_MAX + 1]), Outcome::Invalid),
+        (layout, Copied { is_set: true, ..record(1, b"v") }, Outcome::Invalid),
+        (layout, record(1, b"v"), Outcome::Stored),
+        (layout, record(1, b"w"), Outcome::Tie),
+    ] {
+        let mut request = Vec::new();
+        import::begin_request(layout, &mut request);
+        questions::push_record(&mut request, &Copied { partition, ..record });
+        assert_eq!(import::decode_response(&line.ask(&request).unwrap()).unwrap().0, [expected]);
+    }
+    assert_eq!(line.ask(&legacy_request(&future)).unwrap(), [Kept::Stored.code()]);
+    nodes.client.put(b"k", b"later", 0).unwrap();
+    assert!(NodeStatus::decode(&line.ask(&STATUS).unwrap()).unwrap().time < future.version.time);
+}
