@@ -8,6 +8,13 @@ use std::sync::atomic::Ordering;
 use violet_client::members::import::{self, AHEAD_NANOS_MAX, NodeStatus, Outcome, STATUS};
 
 impl Node {
+    /// Whether this is a load by an older client that would be refused because the disk is behind. Such a client never
+    /// retries, so the caller should delay the request for a bounded time.
+    #[must_use]
+    pub fn should_delay_bulk(&self, request: &[u8]) -> bool {
+        self.replica.is_behind() && transfer::stored(request, |_| {}).is_some()
+    }
+
     /// Answers a loader's request. Returns `false` for any other or an invalid request.
     pub(super) fn answer_import(&self, request: &[u8], response: &mut Vec<u8>) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
@@ -38,6 +45,8 @@ impl Node {
                 Outcome::NotReplica
             } else if time_max < record.version.time {
                 Outcome::Future
+            } else if self.replica.is_behind() {
+                Outcome::Busy
             } else {
                 self.import_record(record)
             };
@@ -52,7 +61,12 @@ impl Node {
     /// Serves clients up to release `5895255`. They never retry and know neither wipeouts nor cluster time, so the node
     /// corrects their versions. `Refused` is the only answer that makes them report a failure.
     fn import_legacy(&self, now: Instant, time_max: u64, request: &[u8], response: &mut Vec<u8>) -> bool {
+        // Checked once, so that a request that waited for the disk is accepted whole.
+        let is_behind = self.replica.is_behind();
         let decoded = transfer::stored(request, |record| {
+            if is_behind {
+                return response.push(Kept::Refused.code());
+            }
             let version = if time_max < record.version.time {
                 self.roles.shared.clock.next(now)
             } else {

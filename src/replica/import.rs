@@ -10,11 +10,8 @@ use violet_client::members::import::Outcome;
 use violet_client::members::sibling_set::SiblingSet;
 use violet_client::wire::VALUE_BYTES_MAX;
 
-/// Stores a record unless the replica holds a newer one or its disk is behind.
+/// Stores a record unless the replica holds a newer one.
 pub fn apply(replica: &Replica, record: &Copied<'_>) -> Outcome {
-    if replica.is_behind() {
-        return Outcome::Busy;
-    }
     match record.value {
         Some(value) if record.is_set => {
             let Some(set) = SiblingSet::decode(value.bytes).filter(|set| !set.is_empty()) else {

@@ -56,6 +56,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
             &mut response
         ));
     }
+    assert!(node.should_delay_bulk(&legacy_request(&record(1, b"v"))) && !node.should_delay_bulk(&STATUS));
     assert_eq!(response[0], Kept::Stored.code());
     assert!(response[60..].iter().all(|code| *code == Kept::Refused.code()), "{response:?}");
 }
