@@ -156,6 +156,9 @@ fn parse_plain(text: &str) -> Option<Record> {
 }
 
 fn parse_json(text: &str) -> Result<Line, String> {
+    if text.trim_start().starts_with('[') {
+        return Err("it is a JSON array; write one object per line, for example with jq -c '.[]'".into());
+    }
     let json: Json = serde_json::from_str(text).map_err(|error| match error.classify() {
         serde_json::error::Category::Eof => "it ends in the middle".to_owned(),
         _ => format!("it is no JSON at character {}", error.column()),
@@ -165,11 +168,10 @@ fn parse_json(text: &str) -> Result<Line, String> {
         .iter()
         .any(|name| fields.contains_key(*name));
     if !is_record && let Some(form) = fields.get("violet_dump") {
-        let is_known = form.as_u64().is_some_and(|form| form <= FORM);
-        return if is_known {
-            Ok(Line::Begin)
-        } else {
-            Err("a later release of Violet has made this dump".into())
+        return match form.as_u64() {
+            Some(..=FORM) => Ok(Line::Begin),
+            Some(_) => Err("a later release of Violet has made this dump".into()),
+            None => Err(format!("violet_dump: expected the integer {FORM}")),
         };
     }
     if !is_record && fields.contains_key("end") {
@@ -310,7 +312,9 @@ mod tests {
             (br#"{"key":"a","value":5}"#, "value: allowed: a text in quotes"),
             (br#"{"key":"a","value_hex":"0"}"#, "value_hex: it is no hex"),
             (br#"{"key":"a","value":"b","written":"1"}"#, "written: allowed"),
-            (b"[]", "it is no JSON object"),
+            (b"5", "it is no JSON object"),
+            (b"[", "it is a JSON array"),
+            (br#"{"violet_dump":"1"}"#, "violet_dump: expected"),
         ] {
             let said = parse(line).expect_err("it is wrong");
             assert!(said.starts_with(wrong), "{said}");

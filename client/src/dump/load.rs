@@ -3,6 +3,7 @@
 //! One thread parses the file and routes each record to a worker by partition, so a key's lines are applied in file order.
 //! A bad line stops the load after everything before it was applied. Repeating a load is safe.
 
+use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
@@ -160,11 +161,11 @@ impl Load<'_> {
 
     fn apply(&self, mut batch: Vec<Entry>) -> io::Result<()> {
         let lines = batch.len();
-        batch.sort_unstable_by(|left, right| {
-            let by_place =
-                left.partition.cmp(&right.partition).then_with(|| left.record.key.cmp(&right.record.key));
-            by_place.then_with(|| (right.version, right.line).cmp(&(left.version, left.line)))
-        });
+        // Two steps, because comparing keys is slow and most partitions have few entries.
+        batch.sort_unstable_by_key(|entry| entry.partition);
+        for entries in batch.chunk_by_mut(|left, right| left.partition == right.partition) {
+            entries.sort_unstable_by_key(|entry| (entry.record.key, Reverse((entry.version, entry.line))));
+        }
         batch.dedup_by_key(|entry| entry.record.key);
         self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
         if self.arguments.missing {
