@@ -331,6 +331,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "hedge-after-ms",
             "fence-after-ms",
             "stale-after-ms",
+            "max-clock-offset-ms",
             "patience-ms",
             "gossip",
         ],

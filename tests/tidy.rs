@@ -73,6 +73,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "many_keys",
             "dump",
             "replicas",
+            "leave",
             "watch",
             "top",
             "args",

@@ -152,12 +152,10 @@ pub enum Command {
         #[arg(long)]
         all: bool,
     },
-    /// Make a server hand its data to the others and leave, and wait until it is gone (Violet only)
-    Leave {
-        /// Wait this many seconds for it to go
-        #[arg(long, default_value_t = 120, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
-        wait_seconds: u64,
-    },
+    /// Decommission a node: it hands its data to the others and exits (Violet only)
+    ///
+    /// The node refuses if the data would not fit on the other members.
+    Leave(super::leave::LeaveArguments),
     /// The keys that clients ask for most, over some seconds (Violet only)
     Hot(HotArguments),
     /// Requests that take long, as they come: until Ctrl-C (Violet only)

@@ -4,6 +4,7 @@
 mod args;
 mod dump;
 mod dump_line;
+mod leave;
 mod many_keys;
 mod replicas;
 mod report;
@@ -14,7 +15,7 @@ use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach};
 use clap::{CommandFactory, Parser};
@@ -23,13 +24,11 @@ use top::TopArguments;
 use violet_client::overview::Watcher;
 use violet_client::servers::{self, Found};
 use violet_client::wire::KEY_BYTES_MAX;
-use violet_client::{Client, Error, Format, Operation, Server, ServersError, Status};
+use violet_client::{Client, Error, Format, Operation, Server, ServersError};
 use violet_manners::{text, usage};
 
 /// A longer file is the wrong one. Other values that are too long are refused with their length.
 const VALUE_FILE_BYTES_MAX: usize = 1024 * 1024;
-/// How often to say that a server is still leaving.
-const PROGRESS_SECONDS: u64 = 5;
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
@@ -99,7 +98,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Stats(reach) => session.each(&reach, Operation::GetStats),
         Command::Wipeout(reach) => session.each(&reach, Operation::Wipeout),
         Command::Shutdown { all } => session.shutdown(all),
-        Command::Leave { wait_seconds } => session.leave(wait_seconds),
+        Command::Leave(arguments) => session.leave(list, &arguments),
         Command::Hot(how) => watch::hot(&mut session.client, list, arguments.json, &how),
         Command::Slow(how) => watch::slow(&mut session.client, list, arguments.json, &how),
         Command::Follow { key, how } => {
@@ -229,33 +228,14 @@ impl Session<'_> {
         self.each(&Reach { one: false }, Operation::Shutdown)
     }
 
-    /// Tells the one server to leave and waits for it. Now and then it reports progress.
-    fn leave(&mut self, wait_seconds: u64) -> Result<(), Failure> {
+    fn leave(&mut self, list: &str, arguments: &leave::LeaveArguments) -> Result<(), Failure> {
         let ([server], true) = (&self.servers[..], self.unknown.is_empty()) else {
             let count = self.listed();
             return Err(Failure::Usage(format!(
                 "the list has {count} servers; name the one that is to leave with --servers HOST:PORT"
             )));
         };
-        let (name, address) = (server.name.clone(), server.address);
-        self.client.leave(address).map_err(|error| match error {
-            // The one thing that a leave can fail by.
-            Error::Refused { status: Status::InternalFailure, .. } => Failure::LastMember(name.clone()),
-            error => error.into(),
-        })?;
-        let mut said_at = 0;
-        let on_answer = |waited: Duration| {
-            let seconds = waited.as_secs();
-            if said_at + PROGRESS_SECONDS <= seconds {
-                said_at = seconds;
-                self.report.still_leaving(&name, seconds);
-            }
-        };
-        let limit = Duration::from_secs(wait_seconds);
-        if !self.client.wait_until_gone(address, limit, on_answer)? {
-            return Err(Failure::StillThere(name, wait_seconds));
-        }
-        self.report.left(&name)
+        leave::run(&mut self.client, &self.report, list, server, arguments)
     }
 
     /// Asks the servers one thing, and says so when it takes long.

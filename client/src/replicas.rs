@@ -1,17 +1,21 @@
 //! `violet-client replicas`: changes how many members hold each key, while the cluster serves.
 
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::dump::{KeyFile, not_reached};
 use super::report::Failure;
 use violet_client::members::line::Line;
-use violet_client::members::questions::REPLICAS;
+use violet_client::members::operations::CHANGE_REPLICAS;
+use violet_client::members::questions::{REPLICAS, TIME};
 use violet_client::{Client, Operation, Reply};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// So many looks in a row have to find all data where it belongs: right after a change no member knows of it yet.
 const LOOKS: u32 = 3;
+/// A node retries refused records every ten seconds. One that stays incomplete for this long is out of space.
+const FULL_FOR_MAX: Duration = Duration::from_secs(30);
 
 /// How many, and for how long to wait.
 #[derive(Debug, clap::Args)]
@@ -34,10 +38,14 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
     let alive: Vec<_> =
         members.iter().filter(|member| member.is_alive).map(|member| member.address).collect();
     let told = alive.first().ok_or_else(|| Failure::NotReached("no member is alive".into()))?;
-    let told = Line::open(*told, &cluster_key).and_then(|mut line| line.ask(&[REPLICAS, arguments.count]));
-    told.map_err(|error| not_reached(&error, &cluster_key))?;
+    if !operate(*told, &cluster_key, &[CHANGE_REPLICAS, arguments.count])?
+        && !operate(*told, &cluster_key, &[REPLICAS, arguments.count])?
+    {
+        return Err(Failure::NotReached(format!("{told} closed the connection; check `top` and retry")));
+    }
     let wanted = usize::from(arguments.count).min(alive.len());
     let (begun, mut calm, mut said) = (Instant::now(), 0, usize::MAX);
+    let mut full_since: Option<Instant> = None;
     while calm < LOOKS {
         if Duration::from_secs(arguments.wait_seconds) <= begun.elapsed() {
             return Err(Failure::NotReached(format!(
@@ -47,7 +55,19 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
         }
         std::thread::sleep(LOOK_EVERY);
         let answers = client.ask_each(&alive, Operation::GetStats);
-        let settled = answers.iter().flatten().filter(|reply| is_settled(reply)).count();
+        let stats: Vec<_> = answers.iter().flatten().map(stats_of).collect();
+        let settled = stats.iter().filter(|stats| is_settled(stats)).count();
+        let full = stats
+            .iter()
+            .find(|stats| stats["repair"]["incomplete_partitions"].as_u64().is_some_and(|count| 0 < count));
+        full_since = full.and(full_since.or_else(|| Some(Instant::now())));
+        if let Some(stats) = full.filter(|_| full_since.is_some_and(|since| FULL_FOR_MAX <= since.elapsed()))
+        {
+            return Err(Failure::NoRoom(format!(
+                "the count is changed, but {} has no space for its copies; add nodes, delete keys or lower the count",
+                stats["address"].as_str().unwrap_or("a node")
+            )));
+        }
         let has_changed =
             client.fetch_placement(server).is_ok_and(|table| table.replicas_of(0).len() == wanted);
         calm = if has_changed && settled == alive.len() { calm + 1 } else { 0 };
@@ -61,9 +81,27 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
     Ok(())
 }
 
-/// Whether a member says that its data is where it belongs.
-fn is_settled(reply: &Reply) -> bool {
-    let stats: serde_json::Value =
-        reply.text().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
-    stats["repair"]["layout_settled"] == true && stats["repair"]["filling_partitions"] == 0
+/// Sends an operator command. Returns `false` if the node does not know it.
+pub fn operate(node: SocketAddr, cluster_key: &[u8; 32], request: &[u8]) -> Result<bool, Failure> {
+    // A wrong key and an unknown request both close the connection, so the key is tried first.
+    let line = Line::open(node, cluster_key).and_then(|mut line| line.ask(&TIME).map(|_| line));
+    match line.map_err(|error| not_reached(&error, cluster_key))?.ask(request) {
+        Ok(reason) if reason.is_empty() => Ok(true),
+        Ok(reason) => Err(Failure::Refused(format!("{node} refused: {}", String::from_utf8_lossy(&reason)))),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(false),
+        Err(error) => Err(not_reached(&error, cluster_key)),
+    }
+}
+
+/// The JSON of a STATS reply; null if it has none.
+pub fn stats_of(reply: &Reply) -> serde_json::Value {
+    reply.text().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// Whether a node reports that all copies are in place.
+fn is_settled(stats: &serde_json::Value) -> bool {
+    let repair = &stats["repair"];
+    repair["layout_settled"] == true
+        && repair["filling_partitions"] == 0
+        && repair["under_replicated_partitions"].as_u64().unwrap_or(0) == 0
 }

@@ -45,6 +45,8 @@ pub enum Failure {
     NotReached(String),
     /// Some values found no room.
     NoRoom(String),
+    /// A node refused an operator command, or the command was cancelled.
+    Refused(String),
     /// A server that was told to leave has no other member to hand its data to.
     LastMember(String),
 }
@@ -62,7 +64,7 @@ impl Failure {
             Self::NoSuchKey(_) => EXIT_NO_SUCH_KEY,
             Self::Server(error) => exit_code(error),
             Self::StillThere(..) | Self::NotReached(_) | Self::NoReply(_) => EXIT_TIMED_OUT,
-            Self::LastMember(_) | Self::NoRoom(_) | Self::NotReady => EXIT_REFUSED,
+            Self::LastMember(_) | Self::NoRoom(_) | Self::Refused(_) | Self::NotReady => EXIT_REFUSED,
         }
     }
 
@@ -77,7 +79,10 @@ impl Failure {
 
     fn message(&self) -> String {
         match self {
-            Self::Usage(message) | Self::NotReached(message) | Self::NoRoom(message) => message.clone(),
+            Self::Usage(message)
+            | Self::NotReached(message)
+            | Self::NoRoom(message)
+            | Self::Refused(message) => message.clone(),
             Self::NoSuchKey(_) => "no such key".into(),
             Self::Server(error @ Error::TimedOut { .. }) => format!("{error}; is it running?"),
             Self::Server(error) => error.to_string(),
@@ -85,7 +90,9 @@ impl Failure {
                 format!("no reply from {}; is one running?", servers.join(", nor from "))
             }
             Self::NotReady => "the servers are overloaded or not ready yet".into(),
-            Self::StillThere(server, seconds) => format!("{server} still answers after {seconds} s"),
+            Self::StillThere(server, seconds) => format!(
+                "{server} still answers after {seconds} s; its leave continues (see its log, or run `leave --cancel`)"
+            ),
             Self::LastMember(server) => {
                 format!(
                     "{server} is the last member: nobody is there to take its data ('shutdown' ends it all the same)"
@@ -225,6 +232,11 @@ impl Report {
     /// A server that was told to leave answers no more.
     pub fn left(&self, name: &str) -> Result<(), Failure> {
         self.line(&format!("{name} left"), || json!({ "outcome": "success", "server": name }))
+    }
+
+    /// A server's leave was cancelled.
+    pub fn stays(&self, name: &str) -> Result<(), Failure> {
+        self.line(&format!("{name} stays"), || json!({ "outcome": "success", "server": name }))
     }
 
     /// The member list that one server gave.

@@ -207,6 +207,7 @@ impl Node {
         let view = self.view.load();
         partition < view.partitions()
             && view.is_sure_owner(partition, view.me())
+            && view.is_written_here(partition)
             && self.fence.serves(partition)
             && !self.replica.completeness.is_lacking(partition)
             && !self.is_orphaned(partition)

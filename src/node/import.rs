@@ -12,7 +12,9 @@ impl Node {
     /// retries, so the caller should delay the request for a bounded time.
     #[must_use]
     pub fn should_delay_bulk(&self, request: &[u8]) -> bool {
-        self.replica.is_behind() && transfer::stored(request, |_| {}).is_some()
+        self.replica.is_behind()
+            && !self.replica.is_disk_full()
+            && transfer::stored(request, |_| {}).is_some()
     }
 
     /// Answers a loader's request. Returns `false` for any other or an invalid request.

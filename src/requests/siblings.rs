@@ -79,13 +79,17 @@ enum End {
 impl SiblingsRead {
     fn take(&mut self, member: MemberId, unknown: bool, record: &Record<'_>) {
         // A holder that is catching up may have what was removed since.
-        if let Some(siblings) = Siblings::of_record(record).filter(|_| !unknown) {
-            self.merged = self.merged.merge(&siblings);
+        let siblings = Siblings::of_record(record).filter(|_| !unknown);
+        if let Some(siblings) = &siblings {
+            self.merged = self.merged.merge(siblings);
         }
         let state = match record.value {
             _ if unknown => AskedState::Unknown,
-            Some(_) => AskedState::Hit(record.version),
-            None => AskedState::Missed(record.version),
+            // `load` of release 5895255 could leave an empty set.
+            Some(_) if !siblings.is_some_and(|siblings| siblings.is_empty()) => {
+                AskedState::Hit(record.version)
+            }
+            Some(_) | None => AskedState::Missed(record.version),
         };
         self.read.set(member, state);
     }

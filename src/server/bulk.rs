@@ -72,6 +72,11 @@ impl BulkPlane for Node {
         self.may_ask(id)
     }
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
+        const DELAYS_MAX: usize = 200;
+        for _ in (0..DELAYS_MAX).take_while(|_| self.should_delay_bulk(request)) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
         self.answer_bulk(from, request, response)
     }
 }

@@ -1,7 +1,8 @@
-//! `violet-client dump` and `load` against real nodes. The client is taken from beside the server's binary, so both
+//! `violet-client dump`, `load` and `leave` against real nodes. The client is taken from beside the server's binary, so both
 //! packages must be built, as they are by a plain `cargo test`.
 
 mod failures;
+mod leaves;
 mod node;
 mod restores;
 
@@ -20,15 +21,20 @@ struct Nodes {
     processes: Vec<Child>,
     addresses: Vec<SocketAddr>,
     replicas: u8,
+    memory_mib: u32,
     /// A client of the first node.
     client: Client,
 }
 
 impl Nodes {
     fn start(count: usize, replicas: u8) -> Self {
+        Self::with_memory(count, replicas, 160)
+    }
+
+    fn with_memory(count: usize, replicas: u8, memory_mib: u32) -> Self {
         let addresses: Vec<_> = (0..count).map(|_| free_address()).collect();
         let client = Client::new(vec![addresses[0]]).unwrap().patient();
-        let mut nodes = Self { processes: Vec::new(), addresses, replicas, client };
+        let mut nodes = Self { processes: Vec::new(), addresses, replicas, memory_mib, client };
         nodes.spawn();
         nodes
     }
@@ -44,6 +50,7 @@ impl Nodes {
             let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
             command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
             command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
+            command.args(["--memory-mib", &self.memory_mib.to_string()]);
             self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         }
         let is_settled = |client: &mut Client, node| {
@@ -74,9 +81,13 @@ impl Nodes {
     }
 
     fn command(&self, arguments: &str) -> Child {
+        Self::command_at(&self.list(), arguments)
+    }
+
+    fn command_at(servers: &str, arguments: &str) -> Child {
         let mut command =
             Command::new(Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name("violet-client"));
-        command.args(["--servers", &self.list()]).args(arguments.split(' '));
+        command.args(["--servers", servers]).args(arguments.split(' '));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().expect("violet-client is built: run 'cargo build'")
     }

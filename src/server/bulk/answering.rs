@@ -22,6 +22,8 @@ use std::sync::Arc;
 pub(super) const INBOUND_MAX: usize = 64;
 /// Proven connections of one member. It needs one; others may be left over from its last start.
 pub(super) const INBOUND_PER_MEMBER_MAX: usize = 4;
+/// Proven connections of all clients together: `dump` and `load` open several each.
+const INBOUND_OF_PROGRAMS_MAX: usize = 24;
 /// Connections with a request or a response in memory.
 const WORKING_MAX: usize = 16;
 
@@ -173,7 +175,8 @@ impl<P: BulkPlane> Answering<P> {
             return Err(End::Unknown);
         }
         let others = self.connections.values().filter(|other| other.from == Some(from)).count();
-        if INBOUND_PER_MEMBER_MAX <= others {
+        let most = if from == MemberId::PROGRAM { INBOUND_OF_PROGRAMS_MAX } else { INBOUND_PER_MEMBER_MAX };
+        if most <= others {
             return Err(End::Full);
         }
         inbound.from = Some(from);

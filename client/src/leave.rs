@@ -1,0 +1,114 @@
+//! `violet-client leave`: decommissions a node, or cancels that.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::dump::KeyFile;
+use super::replicas::{operate, stats_of};
+use super::report::{Failure, Report};
+use violet_client::members::operations::CANCEL_LEAVE;
+use violet_client::{Client, Error, Operation, Server, Status};
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// The other members notice within this time that a node is gone.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// The options of `leave`.
+#[derive(Debug, clap::Args)]
+pub struct LeaveArguments {
+    /// Wait this many seconds for the node to exit
+    #[arg(long, default_value_t = 120, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    wait_seconds: u64,
+    /// Cancel a leave in progress; needs the cluster key
+    #[arg(long, conflicts_with = "wait_seconds")]
+    cancel: bool,
+    #[command(flatten)]
+    key: KeyFile,
+}
+
+/// Runs the command.
+pub fn run(
+    client: &mut Client,
+    report: &Report,
+    list: &str,
+    server: &Server,
+    arguments: &LeaveArguments,
+) -> Result<(), Failure> {
+    let (name, address) = (&server.name, server.address);
+    // Members know a node, and it accepts bulk connections, under its advertised address.
+    let advertised = stats_of(&client.ask(address, Operation::GetStats)?)["address"]
+        .as_str()
+        .and_then(|text| text.parse().ok());
+    if arguments.cancel {
+        if !operate(advertised.unwrap_or(address), &arguments.key.read(list)?, &[CANCEL_LEAVE])? {
+            return Err(Failure::Refused(format!(
+                "{name} runs a release that cannot cancel a leave; restart it instead"
+            )));
+        }
+        return report.stays(name);
+    }
+    let placement = advertised.and_then(|_| client.fetch_placement(address).ok());
+    let members = placement.iter().flat_map(|placement| placement.members());
+    let others: Vec<SocketAddr> = members
+        .filter(|member| member.is_alive && Some(member.address) != advertised)
+        .map(|member| member.address)
+        .collect();
+    begin(client, server)?;
+    let (begun, limit) = (Instant::now(), Duration::from_secs(arguments.wait_seconds));
+    while !client.wait_until_gone(
+        address,
+        PROGRESS_EVERY.min(limit.saturating_sub(begun.elapsed())),
+        |_| {},
+    )? {
+        if limit <= begun.elapsed() {
+            return Err(Failure::StillThere(name.clone(), arguments.wait_seconds));
+        }
+        report.still_leaving(name, begun.elapsed().as_secs());
+        if client.ask(address, Operation::GetStats).is_ok_and(|reply| stats_of(&reply)["leaving"] == false) {
+            return Err(Failure::Refused(format!(
+                "{name} did not leave: its leave was cancelled, or it restarted"
+            )));
+        }
+    }
+    if advertised.is_some_and(|advertised| has_failed(client, advertised, &others)) {
+        return Err(Failure::NotReached(format!(
+            "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
+        )));
+    }
+    report.left(name)
+}
+
+fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
+    let reply = client.ask(server.address, Operation::Leave)?;
+    match reply.status {
+        Status::Success => Ok(()),
+        Status::InternalFailure => Err(Failure::LastMember(server.name.clone())),
+        Status::OutOfSpace => {
+            let reason =
+                reply.text().unwrap_or_else(|| "the data would not fit; its log has the figures".into());
+            Err(Failure::Refused(format!("{} cannot leave: {reason}", server.name)))
+        }
+        status => Err(Error::Refused { server: server.address, status }.into()),
+    }
+}
+
+/// Whether the other members saw a crash rather than a completed leave. Older releases do not report the difference.
+fn has_failed(client: &mut Client, node: SocketAddr, others: &[SocketAddr]) -> bool {
+    let (begun, node) = (Instant::now(), node.to_string());
+    while begun.elapsed() < CONFIRMED_WITHIN {
+        let stats: Vec<_> =
+            client.ask_each(others, Operation::GetStats).iter().flatten().map(stats_of).collect();
+        let down = stats.iter().filter_map(|stats| stats["down"].as_array()).flatten();
+        let verdicts: Vec<_> =
+            down.filter(|member| member["address"] == node).map(|member| &member["left"]).collect();
+        if stats.is_empty() || verdicts.iter().any(|left| **left != false) {
+            return false;
+        }
+        if verdicts.len() == stats.len() {
+            break;
+        }
+        std::thread::sleep(POLL_EVERY);
+    }
+    true
+}
