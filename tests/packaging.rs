@@ -165,7 +165,7 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     let packages = names.iter().filter(|name| name.ends_with(".deb")).collect::<Vec<_>>();
     let package = format!("violet_{version}_");
     assert!(packages.iter().all(|name| name.starts_with(&package)), "{packages:?}");
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/INSTALL.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/install.md");
     let page = fs::read_to_string(page).expect("readable");
     assert!(page.contains(&format!("apt install ./{package}amd64.deb")), "the manual names another version");
 }

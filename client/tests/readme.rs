@@ -1,4 +1,4 @@
-//! The examples in `README.md` are datagrams of this package, byte for byte: people write clients from them.
+//! Checks the example datagrams in `docs/reference/protocol.md` byte for byte: people write clients from them.
 
 use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Response, Status, Value};
 
@@ -28,6 +28,7 @@ fn the_examples_are_what_is_sent() {
         let is_example = ["PUT greeting hello", "GET greeting", "success"].contains(&name);
         is_example.then(|| format!("{name}: {}", bytes.replace(' ', "")))
     };
-    let shown: Vec<String> = include_str!("../README.md").lines().filter_map(example).collect();
+    let shown: Vec<String> =
+        include_str!("../../docs/reference/protocol.md").lines().filter_map(example).collect();
     assert_eq!(shown, expected);
 }

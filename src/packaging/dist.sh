@@ -76,7 +76,7 @@ tree() {
   done
   "$programs/violet" print systemd >"$1/lib/systemd/system/violet.service"
   "$programs/violet" print sysctl >"$1/lib/sysctl.d/10-violet.conf"
-  cp "$here/../INSTALL.md" "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
+  cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
 }
 
 archive() {
