@@ -1,0 +1,97 @@
+//! Tests the manual: relative links resolve, and the `sh` blocks of the user pages work.
+//!
+//! An HTML comment on the line before a block selects how it is tested:
+//!
+//! | Comment | Test |
+//! |---|---|
+//! | none | A page's blocks run in order, as one Bash script in an empty directory |
+//! | `<!-- slow -->` | The block runs by itself in the repository root, if `VIOLET_DOCS=slow` |
+//! | `<!-- not run: REASON -->` | Only the static checks that all blocks get: syntax, flags and make targets |
+//!
+//! A line that ends in `# prints: TEXT` must print exactly that. Examples use ports 4410-4419 and 9410-9419, which are
+//! mapped to free ones. `violet-client` is taken from beside the server binary, so both must be built.
+#![cfg(target_os = "linux")]
+
+#[path = "docs/links.rs"]
+mod links;
+#[path = "docs/lint.rs"]
+mod lint;
+#[path = "docs/markdown.rs"]
+mod markdown;
+mod ports;
+#[path = "docs/shell.rs"]
+mod shell;
+
+use markdown::{Block, Mode};
+use std::path::Path;
+use std::process::Command;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn binaries() -> &'static Path {
+    let directory = Path::new(env!("CARGO_BIN_EXE_violet")).parent().expect("a file has a parent");
+    assert!(directory.join("violet-client").is_file(), "violet-client is not built; run 'cargo build'");
+    directory
+}
+
+fn blocks(page: &str) -> Vec<Block> {
+    let text = std::fs::read_to_string(root().join(page)).expect("the page exists");
+    markdown::shell_blocks(&text).unwrap_or_else(|error| panic!("{page}: {error}"))
+}
+
+fn check_page(page: &str) {
+    let mut blocks = blocks(page);
+    for block in &blocks {
+        lint::check(block).unwrap_or_else(|error| panic!("{page}:{}: {error}", block.line));
+    }
+    blocks.retain(|block| block.mode == Mode::Run);
+    assert!(!blocks.is_empty(), "{page} has no example that runs");
+    let needs_curl = blocks.iter().any(|block| block.code.contains("curl "));
+    if needs_curl && Command::new("curl").arg("--version").output().is_err() {
+        return eprintln!("skipped: the examples of {page} need curl");
+    }
+    shell::run(&blocks, shell::TIMEOUT).unwrap_or_else(|error| panic!("{page}: {error}"));
+}
+
+/// Declares one test per page, so that they run in parallel.
+macro_rules! pages {
+    ($($name:ident: $page:literal,)*) => {
+        const PAGES: &[&str] = &[$($page),*];
+        $(#[test]
+        fn $name() {
+            check_page($page);
+        })*
+    };
+}
+
+pages! {
+    examples_in_readme: "README.md",
+    examples_in_install: "docs/install.md",
+    examples_in_operations: "docs/operations.md",
+    examples_in_backup: "docs/backup.md",
+    examples_in_upgrades: "docs/upgrades.md",
+    examples_in_security: "docs/security.md",
+    examples_in_monitoring: "docs/monitoring.md",
+    examples_in_clients: "docs/clients.md",
+}
+
+#[test]
+fn slow_examples() {
+    let Some(selection) = std::env::var_os("VIOLET_DOCS") else {
+        return eprintln!("skipped: needs VIOLET_DOCS=slow");
+    };
+    assert_eq!(selection, "slow", "VIOLET_DOCS must be 'slow' or unset");
+    for page in PAGES {
+        for block in blocks(page).into_iter().filter(|block| block.mode == Mode::Slow) {
+            shell::run(&[block], shell::SLOW_TIMEOUT).unwrap_or_else(|error| panic!("{page}: {error}"));
+        }
+    }
+}
+
+#[test]
+fn relative_links_resolve() {
+    let broken = links::broken(root());
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
