@@ -61,7 +61,7 @@ run: build ## Build, start NODES nodes, run conformance check and the S/R grid (
 	  $(TEST) grid --seconds $(SECONDS) --cells $(CELLS) --json $(DIR)/grid.json && exit $$checked'
 
 # Two lanes go side by side: checks that live in real time, which wait for most of it, and checks that only compute, which
-# get the processors when nobody else wants them. tests/README.md has the stages and what they take.
+# get the processors when nobody else wants them. docs/internals/testing.md lists the stages.
 test: ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	$(call stage,format,$(CARGO) fmt --all --check)
 	@mkdir -p $(DIR)/test

@@ -1,9 +1,8 @@
 //! Cluster time and the hybrid logical clock (Kulkarni et al. 2014) that assigns versions from it.
 //!
 //! Cluster time is the process's own clock plus an offset. It is the one time base of versions, tombstone GC, hint expiry
-//! and everything persisted. It follows the fastest member clock that is within `max-clock-offset-ms` of the reference:
-//! the median of all member clocks, or the time that the cluster has already reached. Other clocks are ignored, this
-//! node's own included.
+//! and everything persisted. It follows the fastest member clock that is within `max-clock-offset-ms` of the median
+//! of all member clocks. Other clocks are ignored, this node's own included.
 //!
 //! Invariant: once a node has joined, its cluster time never moves back and never lags a stored version for long. So a
 //! cluster whose data carries versions from the future continues from there at the normal rate.
@@ -123,7 +122,7 @@ impl HybridClock {
         let median = offsets[(offsets.len() - 1) / 2];
         let reached = if has_joined { &self.offset } else { &self.floor };
         let reference = median.max(reached.load(Ordering::Relaxed));
-        let ceiling = reference.saturating_add(self.offset_max);
+        let ceiling = median.saturating_add(self.offset_max);
         let offset = offsets.into_iter().filter(|offset| *offset <= ceiling).fold(reference, i64::max);
         self.median.store(median, Ordering::Relaxed);
         self.ceiling.store(ceiling, Ordering::Relaxed);

@@ -249,7 +249,7 @@ impl Control {
         self.note_isolation(now, outbox);
         self.follow_awaited(now, outbox);
         self.catch_up(now, outbox);
-        self.check_directory(outbox);
+        self.check_directory(now, outbox);
         self.keep_time(now);
         self.give_way(now, outbox);
         let verdict = self.repair(now, outbox);

@@ -3,7 +3,7 @@
 //! Counts are kept on one [`Sheet`] per thread, written without contention and summed when read
 //! ([`Metrics::total`]). The *loss ledger* is the part of them that must add up: every request that
 //! enters (a client's datagram or a forwarded one) is answered, passed on, still in progress, or
-//! counted under exactly one reason. See "The loss ledger" in ARCHITECTURE.md.
+//! counted under exactly one reason. See "Request accounting" in docs/internals/architecture.md.
 
 pub mod times;
 

@@ -57,7 +57,7 @@ use violet_client::Status;
 use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS};
 
 /// What a process takes beside values, hints and records: code, stacks, tables, receive batches.
-/// Measured; see "The budget" in storage/README.md.
+/// Measured; see "Memory budget" in docs/internals/storage.md.
 const PROCESS_BYTES: usize = 9 * 1024 * 1024;
 /// One part in this many of the memory is never given to values: a full node must still be able to
 /// recognise repeats and keep hints.
@@ -344,12 +344,11 @@ impl Node {
             response.extend_from_slice(self.roles.shared.watch.ask(now, &question).to_string().as_bytes());
             return true;
         }
-        self.answer_import(request, response) || self.answer_listing(request, response)
+        self.answer_import(request, response) || self.answer_listing(from, request, response)
     }
 
-    fn answer_listing(&self, request: &[u8], response: &mut Vec<u8>) -> bool {
-        // Unchecked data must not reach other members or a dump.
-        !self.fence.is_dubious()
+    fn answer_listing(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        self.may_share(from)
             && listing::answer(&self.replica, &|partition| self.is_complete(partition), request, response)
     }
 

@@ -235,7 +235,7 @@ impl Session<'_> {
                 "the list has {count} servers; name the one that is to leave with --servers HOST:PORT"
             )));
         };
-        leave::run(&mut self.client, &self.report, list, server, arguments)
+        leave::run(&mut self.client, self.report, list, server, arguments)
     }
 
     /// Asks the servers one thing, and says so when it takes long.

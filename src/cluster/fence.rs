@@ -5,7 +5,7 @@
 //! every tick. Any thread that notices that the last beat is too long ago raises the fence. Then everything received
 //! before that moment is dropped, and the node counts as *catching up* until every member that is alive has said that
 //! it keeps no hint for it. Meanwhile the node takes writes and passes requests on, but its own misses and values mean
-//! nothing. A start is a gap like any other. See "Away and back" in README.md.
+//! nothing. A start is a gap like any other. See "Self-fencing" in docs/internals/membership.md.
 //!
 //! Beside that, each partition has a mark of its own. It is *filling* from a gap, or from the moment at
 //! which this node became one of its owners, until it was compared with all other owners
@@ -300,6 +300,12 @@ impl Fence {
     #[must_use]
     pub fn is_dubious(&self) -> bool {
         self.is_dubious.load(Ordering::Relaxed)
+    }
+
+    /// This node's data turned out to be outdated: it stops serving and sharing it.
+    pub fn begin_doubt(&self, now: Instant) {
+        self.is_dubious.store(true, Ordering::Relaxed);
+        self.rejoin(now, now);
     }
 
     /// What this node holds is as good as what others hold.

@@ -5,8 +5,8 @@
 //! is one that returns. All answer questions meanwhile, so none waits for one that waits for it.
 
 use super::Control;
-use crate::cluster::MemberState;
 use crate::cluster::layout::{Layout, replicas_in};
+use crate::cluster::{MemberState, Turn};
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
@@ -85,6 +85,7 @@ impl Control {
             self.awaited.members.clear();
             if !missing.is_empty() {
                 self.note_orphans(now, &missing);
+                self.node.defer_directory_check(&missing);
                 outbox.count(Metric::StartedWithout);
                 let names = self.names_of(&missing);
                 let text = format!("data: goes on without {names}; what only they have comes when they do");
@@ -130,8 +131,11 @@ impl Control {
     }
 
     /// Advances the check of the data directory against the members' GC histories.
-    pub(super) fn check_directory(&self, outbox: &mut Outbox) {
-        if let Some(records @ 1..) = self.node.check_directory() {
+    pub(super) fn check_directory(&self, now: Instant, outbox: &mut Outbox) {
+        let (view, suspect_after) = (self.node.view(), self.node.suspect_after(now));
+        if let Some(records @ 1..) =
+            self.node.check_directory(&mut Turn { now, view: &view, suspect_after, outbox })
+        {
             let text = format!(
                 "data: the directory is older than deletes whose tombstones are gone; discarded {records} records \
                  and copying the current ones from other replicas"

@@ -204,7 +204,16 @@ impl Node {
                 self.hold_horizon(turn.now);
                 let history = self.gc_history(cluster, MemberId(member), Instant::from_nanos(synced_until));
                 self.send_notice(turn, from, &Notice::GcHistory(history));
-                self.on_catch_up(turn, from, round);
+                if let Some(round) = round {
+                    self.on_catch_up(turn, from, round);
+                }
+            }
+            Some(Notice::HintRefused(key, time, writer)) => {
+                if Key::parse(&key)
+                    .is_ok_and(|key| self.replica.hints.on_stored(sender.id, &key, Version { time, writer }))
+                {
+                    turn.outbox.count(Metric::HintsDropped);
+                }
             }
             Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),
             None => turn.outbox.count(Metric::PeerMalformed),

@@ -17,6 +17,8 @@ const REPORT_EVERY: Duration = Duration::from_millis(500);
 const REPORT_EVERY_PER_MEMBER: Duration = Duration::from_millis(20);
 /// A change of the live bytes is reported when it exceeds the capacity divided by this.
 const FILL_STEPS: u64 = 200;
+/// The same without waiting for the interval, so that a capacity check right after a bulk load sees it.
+const URGENT_FILL_STEPS: u64 = 50;
 
 /// The reports of all members.
 #[derive(Debug, Default)]
@@ -76,7 +78,15 @@ impl Node {
     /// Sends this node's report to the members that do not have it.
     pub(crate) fn send_reports(&self, turn: &mut Turn<'_>) {
         let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.members().len() as u32);
-        if !self.fence.has_joined() || turn.now.since(self.reports.lock().sent_at) < every {
+        let (sent_at, reported_bytes) = {
+            let reports = self.reports.lock();
+            (reports.sent_at, reports.own.live_bytes)
+        };
+        let is_urgent = || {
+            self.replica.capacity_bytes() as u64 / URGENT_FILL_STEPS
+                < reported_bytes.abs_diff(self.replica.usage().live_bytes as u64)
+        };
+        if !self.fence.has_joined() || (turn.now.since(sent_at) < every && !is_urgent()) {
             return;
         }
         self.review_orphans(turn);

@@ -2,7 +2,8 @@
 //!
 //! A node that starts with data shares none of it until every reachable member has sent its [`GcHistory`]. If tombstones
 //! were collected that are newer than the directory, a key that only the directory has may be a deleted one. The node then
-//! discards its old records and copies the partition again.
+//! discards its old records and copies the partition again. If the node had to start without some members, it repeats the
+//! check with each of them when it appears.
 //!
 //! Invariant: a record is discarded only if another member vouches for its partition and was in contact with the
 //! directory's writer after the record was written. So a lone node and a wholly restored cluster keep everything.
@@ -13,14 +14,18 @@ use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::peer::notice::{GcHistory, Notice};
 use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::replica::completeness::group_by_origin;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 /// A replica that counts as in sync may still lack a delete for this long, until anti-entropy repairs it.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
+
+/// After a late discard, other outdated nodes get this long to start theirs before this node copies from them.
+const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);
 
 /// The progress of the check.
 #[derive(Debug, Default)]
@@ -30,6 +35,11 @@ pub(super) struct DirectoryCheck {
     to_discard: Option<Vec<(u16, u64)>>,
     cursor: Cursor,
     discarded: u64,
+    /// Partitions that were chosen for a discard.
+    chosen: PartitionSet,
+    /// Members that were absent at startup and whose history is not evaluated yet.
+    unchecked: BTreeSet<MemberId>,
+    paused_until: Instant,
 }
 
 impl Node {
@@ -54,26 +64,79 @@ impl Node {
             );
             return true;
         }
-        let past = self.past();
-        let synced_until = past.synced_until().unwrap_or(past.until).as_nanos();
-        self.send_notice(
-            turn,
-            from,
-            &Notice::CheckDirectory { round, cluster: past.cluster, member: past.me.0, synced_until },
-        );
+        self.request_history(turn, from, Some(round));
         false
     }
 
+    fn request_history(&self, turn: &mut Turn<'_>, from: u16, round: Option<u64>) {
+        let past = self.past();
+        let synced_until = past.synced_until().unwrap_or(past.until).as_nanos();
+        let member = past.me.0;
+        self.send_notice(
+            turn,
+            from,
+            &Notice::CheckDirectory { round, cluster: past.cluster, member, synced_until },
+        );
+    }
+
     pub(super) fn on_gc_history(&self, from: MemberId, history: GcHistory) {
-        if self.fence.is_dubious() {
-            self.directory_check.lock().histories.entry(from).or_insert(history);
+        let mut check = self.directory_check.lock();
+        if self.fence.is_dubious() || check.unchecked.contains(&from) {
+            check.histories.entry(from).or_insert(history);
         }
+    }
+
+    /// The node starts without these members of its previous cluster.
+    pub(crate) fn defer_directory_check(&self, absent: &BTreeSet<MemberId>) {
+        if self.fence.is_dubious() {
+            self.directory_check.lock().unchecked.clone_from(absent);
+        }
+    }
+
+    /// Whether this node's data has been checked against all members, and has been in sync.
+    pub(super) fn is_current(&self) -> bool {
+        self.has_been_in_sync()
+            && !self.fence.is_dubious()
+            && self.directory_check.lock().unchecked.is_empty()
+    }
+
+    /// Whether this node's records may be copied by another member or by a client.
+    pub(super) fn may_share(&self, reader: MemberId) -> bool {
+        !self.directory_check.lock().unchecked.contains(&reader) && !self.fence.is_dubious()
+    }
+
+    /// Repeats the check with members that appear late. Serving stops only if something must be discarded.
+    fn check_with_late_members(&self, turn: &mut Turn<'_>) {
+        let mut check = self.directory_check.lock();
+        if self.comes_back_within() < turn.now.since(self.fence.started_at()) {
+            check.unchecked.clear();
+        }
+        let (mut to_ask, mut has_news) = (Vec::new(), false);
+        let DirectoryCheck { unchecked, histories, .. } = &mut *check;
+        unchecked.retain(|id| {
+            let Some(index) = turn.view.index_of(*id) else { return true };
+            let peer = &turn.view.member(index).peer;
+            let is_heard = Instant::ZERO < peer.heard_at();
+            let is_done = histories.contains_key(id) || (is_heard && !self.link.speaks(peer, NOTICES_SINCE));
+            has_news |= is_done;
+            to_ask.extend((is_heard && !is_done && turn.is_usable(index)).then_some(index));
+            !is_done
+        });
+        if has_news {
+            check.to_discard = Some(self.decide(&mut check)).filter(|partitions| !partitions.is_empty());
+            if check.to_discard.is_some() {
+                check.paused_until = turn.now + LATE_DISCARD_PAUSE;
+                self.fence.begin_doubt(turn.now);
+            }
+        }
+        drop(check);
+        to_ask.into_iter().for_each(|index| self.request_history(turn, index, None));
     }
 
     /// This node's answer about a directory that `member` of `cluster` wrote.
     pub(super) fn gc_history(&self, cluster: u64, member: MemberId, synced_until: Instant) -> GcHistory {
         let past = self.past();
-        let (is_live, own_until) = (self.has_been_in_sync(), past.synced_until().unwrap_or_default());
+        let (is_live, own_until) = (self.is_current(), past.synced_until().unwrap_or_default());
         let extension = past.extension.unwrap_or_default();
         // Clusters that merge take the lower ID, so the current one may come from that very directory.
         let had_this_id =
@@ -120,16 +183,20 @@ impl Node {
     }
 
     /// Advances the check by a bounded amount of work. When it ends, returns the number of discarded records.
-    pub(crate) fn check_directory(&self) -> Option<u64> {
+    pub(crate) fn check_directory(&self, turn: &mut Turn<'_>) -> Option<u64> {
         if !self.fence.is_dubious() {
+            self.check_with_late_members(turn);
             return None;
         }
         let mut check = self.directory_check.lock();
-        let DirectoryCheck { histories, to_discard, cursor, discarded } = &mut *check;
-        if to_discard.is_none() && !self.fence.waits_only_for(|member| histories.contains_key(member)) {
-            return None;
+        if check.to_discard.is_none()
+            && self.fence.waits_only_for(|member| check.histories.contains_key(member))
+        {
+            check.to_discard = Some(self.decide(&mut check));
         }
-        let to_discard = to_discard.get_or_insert_with(|| self.decide(histories));
+        let DirectoryCheck { to_discard: Some(to_discard), cursor, discarded, .. } = &mut *check else {
+            return None;
+        };
         let mut budget = self.replica.limits().discards_per_tick;
         while let Some(&(partition, until)) = to_discard.last() {
             if budget == 0 || self.replica.is_behind() {
@@ -147,12 +214,16 @@ impl Node {
             *cursor = next.unwrap_or_default();
             to_discard.pop_if(|_| next.is_none());
         }
+        if turn.now < check.paused_until {
+            return None;
+        }
         self.fence.end_doubt();
-        Some(std::mem::take(&mut *check).discarded)
+        check.to_discard = None;
+        Some(std::mem::take(&mut check.discarded))
     }
 
     /// Chooses what to discard, and stops vouching for those partitions.
-    fn decide(&self, histories: &BTreeMap<MemberId, GcHistory>) -> Vec<(u16, u64)> {
+    fn decide(&self, DirectoryCheck { histories, chosen, .. }: &mut DirectoryCheck) -> Vec<(u16, u64)> {
         let mut past = self.past.lock();
         let synced_until = past.synced_until().unwrap_or(past.until);
         let mut cutoffs: BTreeMap<u16, u64> = BTreeMap::new();
@@ -167,7 +238,7 @@ impl Node {
             let ran_alone =
                 seen_at + DEPARTURE_MARGIN < past.until && !self.replica.planted().who_lived_on_is_outlived;
             let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { past.until };
-            for partition in history.vouched.iter() {
+            for partition in history.vouched.iter().filter(|partition| !chosen.contains(*partition)) {
                 let cutoff = cutoffs.entry(partition).or_default();
                 *cutoff = until.as_nanos().max(*cutoff);
             }
@@ -175,8 +246,9 @@ impl Node {
         if !cutoffs.is_empty() {
             self.replica.completeness.retain_origins(|partition| !cutoffs.contains_key(&partition));
             past.incomplete.extend(cutoffs.keys().copied());
-            let complete = &mut past.extension.get_or_insert_default().complete;
-            *complete = complete.iter().filter(|partition| !cutoffs.contains_key(partition)).collect();
+            chosen.extend(cutoffs.keys().copied());
+            past.extension.get_or_insert_default().complete =
+                group_by_origin(self.replica.completeness.origins());
             self.persist(&past);
         }
         cutoffs.into_iter().collect()

@@ -6,12 +6,15 @@ use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
 use crate::log::Entry;
 use crate::peer::{MemberLists, PartitionSet};
-use crate::replica::completeness::Orphans;
+use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
+
+/// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
+const DEPARTED_MAX: usize = 4_096;
 
 /// The persisted state; the default for a new log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,9 +52,8 @@ pub struct Extension {
     pub(super) synced_until: Option<u64>,
     /// The newest tombstone known to have been collected in the cluster.
     pub(super) purged_until: u64,
-    /// The complete copies, and the latest of their origins.
-    pub(super) complete: PartitionSet,
-    origin: u64,
+    /// The complete copies, grouped by origin.
+    pub(super) complete: Vec<(u64, PartitionSet)>,
     /// The number of partitions that `complete` and `orphans` refer to.
     partitions: u16,
     orphans: Orphans,
@@ -110,6 +112,14 @@ impl Past {
         self.addresses.lines().filter_map(|line| line.parse().ok())
     }
 
+    fn limit_departed(&mut self) {
+        if DEPARTED_MAX < self.departed.len() {
+            let mut all: Vec<_> = std::mem::take(&mut self.departed).into_iter().collect();
+            all.sort_by_key(|(_, seen_at)| *seen_at);
+            self.departed = all.into_iter().rev().take(DEPARTED_MAX).collect();
+        }
+    }
+
     /// When the data was last in sync, if it comes from the log and has not been in sync since.
     pub(super) fn synced_until(&self) -> Option<Instant> {
         self.extension.as_ref()?.synced_until.map(Instant::from_nanos)
@@ -142,7 +152,7 @@ impl Node {
     /// Updates the state, and persists it if it has changed.
     pub(crate) fn note_cluster(&self, now: Instant, cluster: u64, founding_count: usize, addresses: String) {
         let (view, time) = (self.view.load(), self.clock().latest(now).as_nanos());
-        let origins = self.replica.completeness.origins();
+        let (origins, is_current) = (self.replica.completeness.origins(), self.is_current());
         let mut persisted = self.past.lock();
         let mut past = persisted.clone();
         let extension = past.extension.get_or_insert_default();
@@ -150,11 +160,10 @@ impl Node {
             (extension.former_cluster, extension.merged_at) = (past.cluster, time);
         }
         (extension.replicas_change, extension.founding_count) = (self.replicas_change(), founding_count);
-        if self.has_been_in_sync() {
+        if is_current {
             (extension.synced_until, extension.purged_until) = (None, self.purged_until());
         }
-        extension.complete = origins.iter().map(|(partition, _)| *partition).collect();
-        extension.origin = origins.iter().map(|(_, origin)| *origin).max().unwrap_or(0);
+        extension.complete = group_by_origin(origins);
         extension.partitions = view.partitions();
         extension.orphans = self.replica.completeness.orphans();
         (past.cluster, past.addresses) = (cluster, addresses);
@@ -164,6 +173,7 @@ impl Node {
             past.me = self.me;
         }
         self.note_departures(&view, &mut past);
+        past.limit_departed();
         let is_in_sync = |partition: &u16| self.fence.serves(*partition) && !self.fence.is_orphan(*partition);
         past.incomplete = (0..view.partitions()).filter(|partition| !is_in_sync(partition)).collect();
         let has_changed = past != *persisted;
@@ -214,23 +224,36 @@ impl Node {
         let mut extension = past.extension.take().unwrap_or_else(|| Extension {
             purged_until: past.swept,
             partitions,
-            complete: held.into_iter().filter(|partition| !past.incomplete.contains(*partition)).collect(),
+            complete: vec![(
+                0,
+                held.into_iter().filter(|partition| !past.incomplete.contains(*partition)).collect(),
+            )],
             ..Extension::default()
         });
         // Writes that arrive from now on advance the log's time, but do not make the rest of it current.
         extension.synced_until.get_or_insert(past.until.as_nanos());
         self.purged_elsewhere.store(extension.purged_until, Ordering::Relaxed);
         if extension.partitions == partitions {
-            self.replica.completeness.restore(
-                &extension.complete,
-                extension.origin,
-                extension.orphans.clone(),
-            );
+            self.replica.completeness.restore(&extension.complete, extension.orphans.clone());
         }
         past.extension = Some(extension);
         self.persist(&past);
         let (lists, settled) = (past.layouts(), Vec::new());
         let heard = HeardLayouts { peer: None, lists, settled, after_gap: None, only_placed: false };
         self.heard_layouts.lock().push(heard);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_departures_are_kept() {
+        let departed =
+            (0..DEPARTED_MAX as u64 + 5).map(|number| (MemberId(number), Instant::from_nanos(number)));
+        let mut past = Past { departed: departed.collect(), ..Past::default() };
+        past.limit_departed();
+        assert_eq!((past.departed.len(), past.departed.keys().next()), (DEPARTED_MAX, Some(&MemberId(5))));
     }
 }

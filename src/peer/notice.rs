@@ -12,10 +12,10 @@ pub enum Notice {
     Report(u64, Report),
     /// The report with this serial number has arrived.
     ReportReceived(u64),
-    /// Asks whether the sender's data directory has missed deletes. It also acts as a `CatchUp`.
+    /// Asks whether the sender's data directory has missed deletes.
     CheckDirectory {
-        /// The sender's catch-up round.
-        round: u64,
+        /// The sender's catch-up round, if this is also a `CatchUp`.
+        round: Option<u64>,
         /// The cluster that the directory belongs to.
         cluster: u64,
         /// The member that wrote the directory.
@@ -25,6 +25,8 @@ pub enum Notice {
     },
     /// The answer to [`Notice::CheckDirectory`].
     GcHistory(GcHistory),
+    /// The hint with this key, version time and writer did not fit. The receiver drops the hint and keeps its record.
+    HintRefused(Vec<u8>, u64, u64),
 }
 
 /// A node's fill level and the state of its copies.

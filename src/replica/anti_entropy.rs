@@ -22,6 +22,7 @@ mod pulling;
 
 use super::Replica;
 use super::claims::Claim;
+use super::completeness::group_by_origin;
 use crate::clock::HybridClock;
 use crate::cluster::fence::Fence;
 use crate::cluster::link::Link;
@@ -303,20 +304,8 @@ impl AntiEntropy {
             }
         }
         drop(state);
-        let (wiped_at, tombstones_from) = (local.replica.wiped_at(), local.replica.tombstones_from());
-        for (serves, answer) in
-            [false, true].into_iter().zip(&answers).filter(|(_, answer)| !answer.is_empty())
-        {
-            let roots = Roots::over(answer);
-            let origins = roots.iter().map(|(partition, _)| local.replica.completeness.origin(partition));
-            // A partition that is served and has no origin is not owned here, and the comparison does not count for it.
-            let origin = origins
-                .filter_map(|origin| origin.or((!serves).then_some(u64::MAX)))
-                .max()
-                .unwrap_or(u64::MAX);
-            let origin = local.link.speaks(&member.peer, NOTICES_SINCE).then_some(origin);
-            let message = Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots };
-            local.send(turn, from, &message);
+        for (serves, answer) in [false, true].into_iter().zip(&answers) {
+            local.answer_compare(turn, from, asked_at, serves, Roots::over(answer));
         }
         local.claim(turn, from, covered);
     }
@@ -446,6 +435,31 @@ impl Local {
         }
         if let Some(claim) = self.replica.claim(turn.view.member(to).id, Claim::Partitions(covered)) {
             self.send(turn, to, &claim.message());
+        }
+    }
+
+    /// Sends one answer per group of origins.
+    fn answer_compare(&self, turn: &mut Turn<'_>, to: u16, asked_at: u64, serves: bool, roots: Roots<'_>) {
+        let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
+        let (completeness, has_origins) =
+            (&self.replica.completeness, self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));
+        // The returning replicas of an orphaned partition keep their own origin.
+        let origin_of = |partition| {
+            completeness.origin(partition).filter(|_| has_origins && !completeness.is_orphaned(partition))
+        };
+        let origins =
+            roots.iter().map(|(partition, _)| (partition, origin_of(partition).unwrap_or(u64::MAX)));
+        for (origin, partitions) in group_by_origin(origins.collect()) {
+            let mut group = Vec::new();
+            for (partition, root) in roots.iter().filter(|(partition, _)| partitions.contains(*partition)) {
+                Roots::push(&mut group, partition, root);
+            }
+            let (origin, roots) = (has_origins.then_some(origin), Roots::over(&group));
+            self.send(
+                turn,
+                to,
+                &Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots },
+            );
         }
     }
 

@@ -9,12 +9,21 @@ use crate::ids::MemberId;
 use crate::peer::PartitionSet;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Origins this close, in nanoseconds, are sent and persisted as the latest of them. A later origin is always safe.
+const ORIGIN_PRECISION: u64 = 5_000_000_000;
+/// With more groups of origins than this, the oldest are merged.
+const ORIGIN_GROUPS_MAX: usize = 16;
 
 /// The gaps of one node. All locks are leaf locks.
 #[derive(Debug, Default)]
 pub struct Completeness {
-    lacking: Mutex<PartitionSet>,
+    /// Lacking copies, each with a member that has more.
+    lacking: Mutex<BTreeSet<(u16, MemberId)>>,
+    /// Spares reads the lock.
+    lacks_any: AtomicBool,
     orphans: Mutex<Orphans>,
     origins: Mutex<BTreeMap<u16, Origin>>,
 }
@@ -43,17 +52,26 @@ impl Completeness {
     /// The lacking copies.
     #[must_use]
     pub fn lacking(&self) -> PartitionSet {
-        self.lacking.lock().clone()
+        self.lacking.lock().iter().map(|(partition, _)| *partition).collect()
     }
 
     /// Whether this copy is lacking.
     #[must_use]
     pub fn is_lacking(&self, partition: u16) -> bool {
-        self.lacking.lock().contains(partition)
+        self.lacks_from(partition, |_| true)
     }
 
-    pub(super) fn set_lacking(&self, partitions: PartitionSet) {
-        *self.lacking.lock() = partitions;
+    /// Whether this copy lacks records of a member that satisfies the predicate.
+    #[inline]
+    pub fn lacks_from(&self, partition: u16, predicate: impl Fn(MemberId) -> bool) -> bool {
+        let sources = (partition, MemberId(0))..=(partition, MemberId(u64::MAX));
+        self.lacks_any.load(Ordering::Acquire)
+            && self.lacking.lock().range(sources).any(|(_, source)| predicate(*source))
+    }
+
+    pub(super) fn set_lacking(&self, lacking: BTreeSet<(u16, MemberId)>) {
+        self.lacks_any.store(!lacking.is_empty(), Ordering::Release);
+        *self.lacking.lock() = lacking;
     }
 
     /// The orphaned partitions.
@@ -126,9 +144,55 @@ impl Completeness {
     }
 
     /// Restores what the previous process persisted.
-    pub fn restore(&self, complete: &PartitionSet, time: u64, orphans: Orphans) {
-        *self.origins.lock() =
-            complete.iter().map(|partition| (partition, Origin { time, is_restored: true })).collect();
+    pub fn restore(&self, complete: &[(u64, PartitionSet)], orphans: Orphans) {
+        let mut origins = self.origins.lock();
+        for (time, partitions) in complete {
+            origins.extend(
+                partitions.iter().map(|partition| (partition, Origin { time: *time, is_restored: true })),
+            );
+        }
+        drop(origins);
         *self.orphans.lock() = orphans;
+    }
+}
+
+/// Groups partitions by origin, the latest first. No partition gets an earlier origin than it has.
+#[must_use]
+pub fn group_by_origin(mut origins: Vec<(u16, u64)>) -> Vec<(u64, PartitionSet)> {
+    origins.sort_unstable_by_key(|(_, origin)| std::cmp::Reverse(*origin));
+    let mut groups: Vec<(u64, PartitionSet)> = Vec::new();
+    for (partition, origin) in origins {
+        let is_full = groups.len() == ORIGIN_GROUPS_MAX;
+        match groups.last_mut().filter(|(latest, _)| is_full || latest - origin <= ORIGIN_PRECISION) {
+            Some((_, partitions)) => partitions.extend([partition]),
+            None => groups.push((origin, [partition].into_iter().collect())),
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_origins_are_rounded_up() {
+        let origins: Vec<_> =
+            (0..100).map(|partition| (partition, u64::from(partition) * ORIGIN_PRECISION)).collect();
+        let groups = group_by_origin(origins.clone());
+        assert_eq!(groups.len(), ORIGIN_GROUPS_MAX);
+        for (partition, origin) in origins {
+            assert!(origin <= groups.iter().find(|(_, set)| set.contains(partition)).unwrap().0);
+        }
+    }
+
+    #[test]
+    fn orphans_end_when_a_replica_returns_or_they_expire() {
+        let completeness = Completeness::default();
+        for (returned, expired_before, remains) in [(3, 10, true), (1, 10, false), (3, 11, false)] {
+            completeness.add_orphan(7, &[MemberId(1), MemberId(2)], 10);
+            completeness.review_orphans(&[MemberId(returned)], expired_before);
+            assert_eq!(completeness.is_orphaned(7), remains);
+        }
     }
 }

@@ -102,7 +102,9 @@ impl Replica {
     /// forgets what it has: nothing is better than something old.
     pub fn replace(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
         let (outcome, _) = self.apply(partition, write, true, false);
-        if outcome == WriteOutcome::NoSpace {
+        // A set may hold siblings that no other replica has.
+        let is_merge = || write.is_set && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
+        if outcome == WriteOutcome::NoSpace && !is_merge() {
             self.forget_record(partition, &write.key, write.version);
         }
         outcome

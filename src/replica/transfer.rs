@@ -239,7 +239,8 @@ impl Pull {
                 WriteOutcome::Applied => self.copied += 1,
                 WriteOutcome::NoSpace => {
                     self.is_full = true;
-                    self.degrade(partition, Outcome::Refused);
+                    let is_stale = replica.meta(partition, &key).is_some();
+                    self.degrade(partition, if is_stale { Outcome::Unverified } else { Outcome::Refused });
                 }
                 WriteOutcome::BelowWipe(_) => {}
             }

@@ -6,7 +6,8 @@ use super::{Shared, Turn};
 use crate::ids::{MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::Lane;
-use crate::peer::{Message, ReadRole, Write, WriteOutcome};
+use crate::peer::notice::Notice;
+use crate::peer::{Message, NOTICES_SINCE, ReadRole, Write, WriteOutcome};
 use crate::replica::claims::Claim;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
@@ -41,7 +42,20 @@ impl Holder {
 
     /// The same of one key: no write of it may be on its way that was promised already, nor on the disks of owners only.
     pub(super) fn serves_key(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
-        self.serves(turn, partition) && self.knows(key) && !self.is_left_over(turn, partition, key)
+        self.serves(turn, partition)
+            && self.knows(key)
+            && !self.is_left_over(turn, partition, key)
+            && !self.may_be_uncopied(turn, partition, key)
+    }
+
+    /// Whether a key that is absent here may be among the records that did not fit, on a member that reads do not reach.
+    fn may_be_uncopied(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        let is_read = |index: u16| turn.view.is_owner(partition, index) && turn.is_usable(index);
+        self.shared
+            .replica
+            .completeness
+            .lacks_from(partition, |source| !turn.view.index_of(source).is_some_and(is_read))
+            && self.shared.replica.meta(partition, key).is_none()
     }
 
     /// Whether what is here under a key is from an earlier time when this node stood in for others, and they have all gone
@@ -178,8 +192,17 @@ impl Holder {
         self.shared.clock.observe(write.version.time);
         let write = &Write { version: self.version_of(turn, write), ..*write };
         if self.shared.replica.replace(partition, write) == WriteOutcome::NoSpace {
-            // This node says all the same that it has the write: a node that is full must not catch up for ever.
             turn.outbox.count(Metric::RefusedSpace);
+            // The hint must end either way, or a full node would never finish its catch-up.
+            if self.shared.link.speaks(&turn.view.member(from).peer, NOTICES_SINCE) {
+                self.shared.replica.witnesses.release(&write.key, write.request);
+                let refusal = Notice::HintRefused(
+                    write.key.as_bytes().to_vec(),
+                    write.version.time,
+                    write.version.writer,
+                );
+                return self.shared.send(turn, from, &Message::Notice(&refusal.encode()));
+            }
         }
         if write.request != RequestKey(0) {
             self.shared.reply_cache.record(turn.now, write.request, Progress::Replicated);

@@ -3,7 +3,7 @@
 //! It polls the lanes, receives a batch at a time into pooled memory, and hands each batch to the workers. What
 //! members had sent when a batch of clients was received comes before it. So work that was begun is ended before more
 //! is taken on, and no read is answered with what this node holds while a newer write waits here (see "Overload" in
-//! README.md). A small batch it works off itself while the workers are idle, because waking one costs more than the
+//! docs/internals/networking.md). A small batch it works off itself while the workers are idle, because waking one costs more than the
 //! work. And while the job channel is half full, or a quarter with what flooders send, it works, too: one batch for
 //! each that it receives. All hands are needed then, and the kernel's buffers, which are far larger than the channel
 //! and cost us no memory, are the better place to queue. What waits there is stamped, so requests that have become

@@ -9,7 +9,7 @@
 //! verdicts wait twice as long.
 //!
 //! A gap in the loop's time is worse than slowness, because the control plane drops what arrived
-//! meanwhile (see "Away and back" in README.md): answers were sent and are lost. So a probe whose
+//! meanwhile (see "Self-fencing" in docs/internals/membership.md): answers were sent and are lost. So a probe whose
 //! answer was to arrive in a gap blames no member; foca is told that it was answered. And no verdict falls in a late
 //! round, nor until the others have had some time to be heard. The price: a node whose every round is late judges no
 //! member, and a cluster of only such nodes finds its dead members when the load is gone.

@@ -136,7 +136,8 @@ fn samples_3() -> Vec<Message<'static>> {
     let notices = [
         Notice::Report(1, report),
         Notice::ReportReceived(1),
-        Notice::CheckDirectory { round: 1, cluster: 2, member: 3, synced_until: 4 },
+        Notice::HintRefused(b"a key".to_vec(), 7, 9),
+        Notice::CheckDirectory { round: Some(1), cluster: 2, member: 3, synced_until: 4 },
         Notice::GcHistory(GcHistory {
             is_live: true,
             horizon: 2,

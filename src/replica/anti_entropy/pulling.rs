@@ -144,8 +144,11 @@ impl State {
     /// Makes the lacking copies visible outside anti-entropy.
     pub(super) fn publish_lacking(&self, local: &Local) {
         if !local.replica.planted().refused_records_are_ignored {
-            let lacking = self.partners.values().flat_map(|partner| &partner.uncopied);
-            local.replica.completeness.set_lacking(lacking.copied().collect());
+            let lacking = self
+                .partners
+                .iter()
+                .flat_map(|(member, partner)| partner.uncopied.iter().map(|partition| (*partition, *member)));
+            local.replica.completeness.set_lacking(lacking.collect());
         }
     }
 }

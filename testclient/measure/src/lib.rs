@@ -3,7 +3,7 @@
 //!
 //! The generator shares the machine with the servers that it measures, so its own speed is part of every figure. All
 //! code for which that holds is in this package, which is always optimised; the commands around it are not, and are
-//! built in a fraction of the time. See "Where building takes its time" in `tests/README.md`.
+//! built in a fraction of the time. See "Build time" in `docs/internals/testing.md`.
 
 #[macro_use]
 extern crate violet_manners;
