@@ -32,19 +32,19 @@ const UPLOAD_DEADLINE: Duration = Duration::from_secs(180);
 #[must_use]
 pub fn command() -> Command {
     Command::new("deploy")
-        .about("Brings the programs to all hosts that do not have them yet")
+        .about("Upload the binaries to every host that does not have them yet")
         .args(args())
         .arg(
             Arg::new("binaries")
                 .long("binaries")
                 .value_name("directory")
-                .help("Where the programs are [default: where --build puts them]")
+                .help("Directory of the binaries [default: the output directory of --build]")
                 .value_parser(value_parser!(PathBuf)),
         )
         .arg(
             Arg::new("build")
                 .long("build")
-                .help("Build static programs first, by cargo, in the source's directory or below it.")
+                .help("Build static binaries with cargo first. Run this inside the source tree.")
                 .conflicts_with("binaries")
                 .action(ArgAction::SetTrue),
         )
@@ -54,10 +54,7 @@ pub fn command() -> Command {
 /// The flag that takes a host's lock over.
 #[must_use]
 pub fn force() -> Arg {
-    Arg::new("force")
-        .long("force")
-        .help("Take over hosts that somebody else has locked.")
-        .action(ArgAction::SetTrue)
+    Arg::new("force").long("force").help("Override another user's lock on a host.").action(ArgAction::SetTrue)
 }
 
 /// Runs the sub-command.
@@ -79,7 +76,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let count = |wanted| results.iter().filter(|(_, result)| result.as_ref().ok() == Some(&wanted)).count();
     let packed = release.packed.get().and_then(|packed| packed.as_ref().ok());
     let packed =
-        packed.map(|packed| format!(", {:.1} MB packed", mega(packed.len() as u64))).unwrap_or_default();
+        packed.map(|packed| format!(", {:.1} MB compressed", mega(packed.len() as u64))).unwrap_or_default();
     println!(
         "release {} ({:.1} MB{packed}): uploaded to {}, switched on {}, unchanged on {}, failed on {} of {} hosts; {:.1} s",
         release.hash,
@@ -132,11 +129,9 @@ impl Release {
             let program = directory.join(name);
             if !program.is_file() {
                 if PROGRAMS_NEEDED.contains(&name) {
-                    return Err(format!(
-                        "{}: there is no such program; --build builds it",
-                        program.display()
-                    )
-                    .into());
+                    return Err(
+                        format!("{}: binary not found; build it with --build", program.display()).into()
+                    );
                 }
                 continue;
             }
@@ -145,11 +140,12 @@ impl Release {
             let contents =
                 std::fs::read(&staged).map_err(|error| format!("{}: {error}", program.display()))?;
             let elf = Elf::read(&contents).ok_or_else(|| {
-                format!("{}: is no 64-bit Linux program; --build builds one", program.display())
+                format!("{}: not a 64-bit Linux binary; build one with --build", program.display())
             })?;
             if !elf.is_static {
                 eprintln!(
-                    "{}: not static: it runs only where the same libraries are; --build builds a static one",
+                    "{}: not static, so the hosts need the same shared libraries; use --build for a \
+                     static binary",
                     program.display()
                 );
             }
@@ -259,7 +255,7 @@ fn build() -> Result<(), Failure> {
     if status.success() {
         Ok(())
     } else {
-        Err("--build: cargo failed; run it in the source's directory or below it".into())
+        Err("--build: cargo failed; check its output, and run this inside the source tree".into())
     }
 }
 
@@ -269,12 +265,12 @@ fn deploy(fleet: &Fleet, host: &Host, release: &Release, is_forced: bool) -> Res
     let (state, system) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     if system != format!("Linux {}", release.machine) {
         return Err(HostError::Here(format!(
-            "it is {system}, and the programs are for Linux {}",
+            "the host runs {system}, but the binaries are for Linux {}",
             release.machine
         )));
     }
     if state != "current" {
-        lines.for_each(|run| eprintln!("{}: {run} is going on there", host.name));
+        lines.for_each(|run| eprintln!("{}: {run} is in progress", host.name));
     }
     let script = |unpack: &str| {
         locked(host, "deploy", is_forced, &format!("{REMOVE_HALF}{unpack}{}", switch_script(release)))
@@ -315,13 +311,13 @@ fn unpack_script(release: &Release) -> String {
         release.hash,
         r#"new="$D/releases/.new-$H-$$"
 trap 'rm -rf "$new"; unlock 2>/dev/null' EXIT
-mkdir -p "$new" || give_up "$D/releases: cannot be made"
+mkdir -p "$new" || give_up "$D/releases: cannot be created"
 if said=$(tar -xzof - -C "$new" 2>&1); then :; else
   case $said in *'No space left'*) ;; *) ! is_full || said="$said: No space left on device" ;; esac
   echo "$said" >&2
   exit 1
 fi
-mv "$new" "$D/releases/$H" || give_up "$D/releases/$H: cannot be made"
+mv "$new" "$D/releases/$H" || give_up "$D/releases/$H: cannot be created"
 "#
     )
 }
@@ -369,9 +365,9 @@ mod tests {
         assert_ne!(before, hash(two.path()));
         std::fs::write(one.path().join("violet"), "#!/bin/sh\n").unwrap();
         let error = Release::of(one.path()).err().unwrap().to_string();
-        assert!(error.ends_with("violet: is no 64-bit Linux program; --build builds one"), "{error}");
+        assert!(error.ends_with("violet: not a 64-bit Linux binary; build one with --build"), "{error}");
         std::fs::remove_file(one.path().join("violet")).unwrap();
         let error = Release::of(one.path()).err().unwrap().to_string();
-        assert!(error.ends_with("violet: there is no such program; --build builds it"), "{error}");
+        assert!(error.ends_with("violet: binary not found; build it with --build"), "{error}");
     }
 }

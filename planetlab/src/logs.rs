@@ -22,24 +22,24 @@ const PULL_DEADLINE: Duration = Duration::from_secs(120);
 #[must_use]
 pub fn command() -> Command {
     Command::new("logs")
-        .about("Pulls the logs of all nodes into one file, in order of corrected time")
+        .about("Merge all node logs into one file, sorted by time and corrected for clock offset")
         .args(args())
         .arg(
             Arg::new("node")
                 .long("node")
                 .value_name("host,…")
-                .help("Only lines of these hosts' nodes.")
+                .help("Include only the logs of these hosts.")
                 .value_delimiter(','),
         )
         .arg(Arg::new("text").long("text").value_name("text").help(
-            "Only lines with this text in them, such as a request's id; case does not matter. Nodes write down requests \
-             when they were started with --set log-requests=on.",
+            "Include only lines that contain this text (case-insensitive), such as a request ID. \
+             Nodes log requests if started with --set log-requests=on.",
         ))
         .arg(
             Arg::new("megabytes")
                 .long("megabytes")
                 .value_name("MB")
-                .help("Most that is taken of the end of each log.")
+                .help("Maximum amount to read from the end of each log.")
                 .default_value("64")
                 .value_parser(value_parser!(u16).range(1..=1_000)),
         )
@@ -48,7 +48,7 @@ pub fn command() -> Command {
                 .long("output")
                 .short('o')
                 .value_name("file")
-                .help("Where it goes; '-' is standard output [default: DIR/logs/all.log]")
+                .help("Output file; '-' is standard output [default: DIR/logs/all.log]")
                 .value_parser(value_parser!(PathBuf)),
         )
 }
@@ -63,7 +63,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         let names: Vec<&String> = names.collect();
         if let Some(name) = names.iter().find(|name| inventory.host(name).is_none()) {
             return Err(format!(
-                "--node: there is no host '{name}' among those of {}",
+                "--node: host '{name}' is not among the hosts selected from {}",
                 inventory.path.display()
             )
             .into());
@@ -105,7 +105,7 @@ struct Pulled {
 
 fn pull(fleet: &Fleet, host: &Host, bytes: u64) -> Result<Pulled, HostError> {
     let script = format!(
-        "D={}\n[ -e \"$D/node/node.log\" ] || {{ echo 'no node was ever started there' >&2; exit 1; }}\ntail -c {bytes} \"$D/node/node.log\"",
+        "D={}\n[ -e \"$D/node/node.log\" ] || {{ echo 'no node log found; start the node first' >&2; exit 1; }}\ntail -c {bytes} \"$D/node/node.log\"",
         quoted(&host.dir)
     );
     // The log comes first: it makes the connection, over which the clock is measured without the cost of making one.

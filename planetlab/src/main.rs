@@ -66,7 +66,7 @@ fn commands() -> Vec<(clap::Command, Run)> {
 /// The command line with these sub-commands.
 fn program() -> clap::Command {
     clap::Command::new("violet-testbed")
-        .about("Wide-area runs of violet: emulated on one machine, or on hosts reached by ssh")
+        .about("Run Violet on a WAN: emulated on one machine, or on real hosts over SSH")
         .max_term_width(80)
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
@@ -76,7 +76,7 @@ fn program() -> clap::Command {
 
 fn print_command() -> clap::Command {
     Print::augment_args(clap::Command::new("print"))
-        .about("Prints completions for a shell, or the manual page; alone it lists them")
+        .about("Print shell completions or the man page; with no argument, list the choices")
 }
 
 fn print(matches: &clap::ArgMatches) -> Result<ExitCode, Failure> {

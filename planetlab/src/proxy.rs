@@ -57,7 +57,7 @@ Clients use DIR/servers.txt. `violet-testbed control --dir DIR …` changes link
 pub fn command() -> Command {
     let command = Command::new("proxy")
         .about(
-            "Emulate a wide-area network for UDP on loopback; needs no root, knows no TCP and no fragments",
+            "Emulate a WAN for UDP on loopback; needs no root, but does not support TCP or IP fragmentation",
         )
         .after_help(AFTER_HELP)
         .arg(
@@ -66,7 +66,7 @@ pub fn command() -> Command {
                 .value_name("PORT")
                 .value_parser(value_parser!(u16).range(1..))
                 .default_value("4410")
-                .help("The port of all nodes and aliases"),
+                .help("Port for all nodes and their aliases"),
         );
     LinkArguments::add_to(command)
 }

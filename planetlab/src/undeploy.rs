@@ -14,8 +14,8 @@ use std::process::ExitCode;
 /// Follows the script that prints the runs that are going on. The directory itself goes when nothing else is in it.
 const REMOVE: &str = r#"
 busy=$(runs "$D")
-[ -z "$busy" ] || { echo "$busy is going on there" >&2; exit 1; }
-[ ! -e "$D/node/node.pid" ] || { echo "its node was not stopped; 'violet-testbed stop' does that" >&2; exit 1; }
+[ -z "$busy" ] || { echo "$busy is in progress" >&2; exit 1; }
+[ ! -e "$D/node/node.pid" ] || { echo "the node was not stopped; run 'violet-testbed stop' first" >&2; exit 1; }
 trap 'unlock 2>/dev/null; rmdir "$D" 2>/dev/null' EXIT
 rm -rf "$D/current" "$D/releases" "$D/node" "$D/runs"
 "#;
@@ -24,7 +24,7 @@ rm -rf "$D/current" "$D/releases" "$D/node" "$D/runs"
 #[must_use]
 pub fn command() -> Command {
     Command::new("undeploy")
-        .about("Removes programs, cluster key, logs and results from all hosts, whose nodes must be stopped")
+        .about("Remove binaries, cluster key, logs and results from all hosts; stop the nodes first")
         .args(args())
         .arg(force())
 }
@@ -69,7 +69,7 @@ mod tests {
         fs::write(at.join("node/node.pid"), "{}").unwrap();
         fs::write(at.join("mine"), "").unwrap();
         let (status, said) = run();
-        assert!(status == Some(1) && said.starts_with("its node was not stopped"), "{said}");
+        assert!(status == Some(1) && said.starts_with("the node was not stopped"), "{said}");
         fs::remove_file(at.join("node/node.pid")).unwrap();
         assert_eq!(run(), (Some(0), String::new()));
         let left: Vec<_> = fs::read_dir(&at).unwrap().map(|entry| entry.unwrap().file_name()).collect();

@@ -77,7 +77,7 @@ fn what_a_killed_run_leaves_is_removed_by_its_record_and_a_second_run_is_refused
 
     let second = testbed(&["emulate", "--", "true"], directory.path());
     assert_eq!(second.status.code(), Some(2));
-    assert!(error(&second).contains(&format!("run {run} is there")), "{}", error(&second));
+    assert!(error(&second).contains(&format!("run {run} is active")), "{}", error(&second));
     let early = testbed(&["clean"], directory.path());
     assert_eq!(early.status.code(), Some(2));
     assert!(names.iter().all(|name| name.exists()), "clean touched a run that lives");

@@ -337,7 +337,7 @@ fn locking(world: &World, programs: &str) {
         &[
             "uploaded to 2",
             "failed on 1 of 3",
-            "good2: locked by ann@box since then (deploy); --force takes it over",
+            "good2: locked by ann@box since then (deploy); override with --force",
         ],
     );
     assert!(lock.exists());
@@ -346,7 +346,7 @@ fn locking(world: &World, programs: &str) {
 }
 
 fn running(world: &World) {
-    has(&world.good(&["start", "--gossip", "lan", "--set", "replicas=2"]), &["3 nodes started, 0 not"]);
+    has(&world.good(&["start", "--gossip", "lan", "--set", "replicas=2"]), &["3 nodes started, 0 failed"]);
     for file in ["hosts/good1/node/cluster.key", "local/cluster.key"] {
         assert_eq!(fs::metadata(world.at(file)).unwrap().permissions().mode() & 0o777, 0o600, "{file}");
     }
@@ -414,10 +414,10 @@ fn restarting(world: &World) {
     let mut cut_off = Command::new(world.at("hosts/good1/current/violet-testbed"));
     cut_off.args(["on-host", "restart"]).arg(world.at("hosts/good1")).stdin(Stdio::null());
     let said = String::from_utf8(cut_off.output().unwrap().stderr).unwrap();
-    has(&said, &["the request did not arrive whole, so nothing was done"]);
+    has(&said, &["incomplete request, so nothing was done"]);
     assert_eq!(pids(), before);
     let said = world.good(&["restart", "--rolling"]);
-    has(&said, &["good1: restarted, settled after", "good3: restarted, settled after"]);
+    has(&said, &["good1: restarted, in sync after", "good3: restarted, in sync after"]);
     let after = pids();
     assert!(before.iter().all(|pid| !after.contains(pid)), "{before:?} {after:?}");
 }
@@ -432,7 +432,7 @@ fn measuring(world: &World) {
     let only = ["--only", "good1,good2", "--program", client];
     let (status, said) = world.run(&[&["run", "waits", "--limit", "1"], &only[..]].concat());
     assert_eq!(status, 1);
-    has(&said, &["good1: was ended: not done after 1 s, see --limit", "result.json is no result"]);
+    has(&said, &["good1: was ended: timed out after 1 s, see --limit", "result.json is no result"]);
     let (status, said) = world.run(&["fetch"]);
     assert_eq!(status, 0);
     has(&said, &["Nothing to fetch"]);
@@ -452,10 +452,10 @@ fn measuring(world: &World) {
         };
         let (status, said) = world.run_beside(&[&["run", "second", "--from", "good2"], &only[..]].concat());
         assert_eq!(status, 1);
-        has(&said, &["good2: not begun: run ", &id, " is going on on good1"]);
+        has(&said, &["good2: not started: run ", &id, " is in progress on good1"]);
         let (status, said) = world.run_beside(&["fetch", "--end", &id, "--only", "good1,good2"]);
         assert_eq!(status, 1, "{said}");
-        has(&said, &["was ended\n", "good1: was ended: by "]);
+        has(&said, &["was stopped\n", "good1: was ended: by "]);
         first.join().unwrap()
     });
     has(&first.1, &["good1: was ended: by "]);
@@ -463,7 +463,7 @@ fn measuring(world: &World) {
     fs::write(client, "#!/bin/sh\necho no such plan >&2\nexit 2\n").unwrap();
     let (status, said) = world.run(&[&["run", "third"], &only[..]].concat());
     assert_eq!(status, 1);
-    has(&said, &["good1: the test client ended with status 2: no such plan; see "]);
+    has(&said, &["good1: the test client exited with status 2: no such plan; see "]);
 }
 
 fn stopping_on_a_full_disk(world: &World) {

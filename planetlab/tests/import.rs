@@ -20,11 +20,11 @@ fn what_is_left_out_is_said_and_the_rest_is_written() {
         (status, inventory.as_str()),
         (Some(0), "[[host]]\nname = \"a\"\nhost = \"h\"\nuser = \"you\"\n")
     );
-    assert_eq!(said, "file: line 1: column 'rack' is left out: an inventory has no such key\n");
+    assert_eq!(said, "file: line 1: ignored column 'rack': not an inventory key\n");
     let (status, inventory, said) = import("kubectl", r#"{"kind":"Pod","metadata":{"name":"p"}}"#, &[]);
     assert_eq!((status, inventory.as_str()), (Some(2), ""));
     assert!(
-        said.starts_with("file: left out: what is of kind Pod") && said.contains("file: no hosts found"),
+        said.starts_with("file: skipped items of kind Pod") && said.contains("file: no hosts found"),
         "{said}"
     );
 }
@@ -37,5 +37,5 @@ fn the_login_is_that_of_the_user() {
     assert!(import("cloudlab", manifest, &["--user", "chief"]).1.contains("user = \"chief\"\n"));
     let (status, inventory, said) = import("cloudlab", manifest, &["--user", "you"]);
     assert_eq!((status, inventory.contains("user")), (Some(0), false));
-    assert_eq!(said, "file: n: user is left out: there are logins of chief, me; say which by --user\n");
+    assert_eq!(said, "file: n: user not set: found logins for chief, me; choose one with --user\n");
 }

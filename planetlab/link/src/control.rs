@@ -80,10 +80,12 @@ impl Control {
             "resume" => some(Self::Resume),
             "crash" => some(Self::Crash),
             "start" => some(Self::Start),
-            "heal" | "reset" if !rest.is_empty() => Err(format!("'{rest}' is too much; nothing follows")),
+            "heal" | "reset" if !rest.is_empty() => {
+                Err(format!("unexpected '{rest}'; this command takes no arguments"))
+            }
             "heal" => Ok(Self::Heal),
             "reset" => Ok(Self::Reset),
-            _ => return Err(format!("there is no '{command}'; allowed: {COMMANDS}")),
+            _ => return Err(format!("unknown command '{command}'; allowed: {COMMANDS}")),
         };
         read.map_err(|why| format!("{command}: {why}"))
     }
@@ -163,11 +165,11 @@ fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(En
     let (left, right) = text
         .split_once(sign)
         .or_else(|| text.split_once(&format!(" {word} ")))
-        .ok_or_else(|| format!("'{text}' has no '{word}'; allowed: A {word} B, A{sign}B"))?;
+        .ok_or_else(|| format!("'{text}' is missing '{word}'; allowed: A {word} B, A{sign}B"))?;
     let (left, right) = (roster.resolve(left)?, roster.resolve(right)?);
     let (left, right) = match (left == Ends::all(), right == Ends::all()) {
         (true, true) => {
-            return Err(format!("'{text}' names nobody; '*' is everybody who is not on the other side"));
+            return Err(format!("'{text}' has '*' on both sides; name the endpoints of at least one side"));
         }
         (true, false) => (right.others(), right),
         (false, true) => (left.clone(), left.others()),
@@ -175,7 +177,7 @@ fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(En
     };
     let both = roster.members(&left).into_iter().find(|end| right.contains(*end));
     match both {
-        Some(end) => Err(format!("{end} is on both sides; each may be on one")),
+        Some(end) => Err(format!("{end} is on both sides; remove it from one")),
         None => Ok((left, right)),
     }
 }
@@ -183,7 +185,7 @@ fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(En
 fn isolate(text: &str, roster: &Roster) -> Result<Control, String> {
     let ends = roster.resolve(text)?;
     if ends == Ends::all() {
-        return Err("'*' leaves nobody to be cut off from; allowed: some of them".into());
+        return Err("cannot isolate '*'; name a subset of the endpoints".into());
     }
     Ok(Control::Isolate(ends))
 }
@@ -192,7 +194,7 @@ fn set(text: &str, roster: &Roster) -> Result<Control, String> {
     let mut words = text.splitn(3, char::is_whitespace);
     let (from, to, change) = (words.next(), words.next(), words.next().unwrap_or_default());
     let (from, to) =
-        from.zip(to).ok_or_else(|| format!("'{text}' is too little; allowed: set FROM TO key=value …"))?;
+        from.zip(to).ok_or_else(|| format!("'{text}' is incomplete; allowed: set FROM TO key=value …"))?;
     Ok(Control::Set(roster.resolve(from)?, roster.resolve(to)?, Settings::parse_change(change)?))
 }
 
@@ -211,7 +213,7 @@ fn limit(text: &str, roster: &Roster) -> Result<Control, String> {
     };
     let rates = rates.split_whitespace().map(rate).collect::<Result<Vec<_>, String>>()?;
     if rates.is_empty() {
-        return Err("what is the limit? Allowed: up=RATE, down=RATE".into());
+        return Err("missing limit; allowed: up=RATE, down=RATE".into());
     }
     Ok(Control::Limit(ends, rates))
 }
@@ -224,7 +226,7 @@ fn scale(text: &str) -> Result<Control, String> {
     let number = factor.parse().ok().filter(|number| ALLOWED.contains(number));
     number
         .map(Control::ScaleRtt)
-        .ok_or_else(|| format!("'{factor}' is no factor; allowed: 0 to 1000, like 2 or 0.5"))
+        .ok_or_else(|| format!("'{factor}' is not a valid factor; allowed: 0 to 1000, like 2 or 0.5"))
 }
 
 #[cfg(test)]
@@ -282,27 +284,30 @@ mod tests {
     fn a_wrong_word_is_named_with_what_is_allowed() {
         let small = Roster::of_nodes(3);
         let error = |text| Control::parse(text, &small).expect_err("it is wrong");
-        assert_eq!(error("split n1|n2"), format!("there is no 'split'; allowed: {COMMANDS}"));
-        assert_eq!(error("isolate n9"), "isolate: 'n9' is nobody; allowed: *, n1 to n3, n1-n3");
-        assert_eq!(error("isolate @eu"), "isolate: '@eu' is nobody; allowed: *, n1 to n3, n1-n3");
-        assert_eq!(error("pause n1-n9"), "pause: 'n1-n9': there is no n9; allowed: *, n1 to n3, n1-n3");
-        assert_eq!(error("partition n1 n2"), "partition: 'n1 n2' has no 'with'; allowed: A with B, A|B");
-        assert_eq!(error("partition n1-n2|n2"), "partition: n2 is on both sides; each may be on one");
-        assert_eq!(error("isolate"), "isolate: who? Allowed: *, n1 to n3, n1-n3");
-        assert_eq!(
-            error("isolate *"),
-            "isolate: '*' leaves nobody to be cut off from; allowed: some of them"
-        );
-        assert_eq!(error("heal n1"), "heal: 'n1' is too much; nothing follows");
+        assert_eq!(error("split n1|n2"), format!("unknown command 'split'; allowed: {COMMANDS}"));
+        assert_eq!(error("isolate n9"), "isolate: unknown target 'n9'; allowed: *, n1 to n3, n1-n3");
+        assert_eq!(error("isolate @eu"), "isolate: unknown target '@eu'; allowed: *, n1 to n3, n1-n3");
+        assert_eq!(error("pause n1-n9"), "pause: 'n1-n9': n9 does not exist; allowed: *, n1 to n3, n1-n3");
+        assert_eq!(error("partition n1 n2"), "partition: 'n1 n2' is missing 'with'; allowed: A with B, A|B");
+        assert_eq!(error("partition n1-n2|n2"), "partition: n2 is on both sides; remove it from one");
+        assert_eq!(error("isolate"), "isolate: missing target; allowed: *, n1 to n3, n1-n3");
+        assert_eq!(error("isolate *"), "isolate: cannot isolate '*'; name a subset of the endpoints");
+        assert_eq!(error("heal n1"), "heal: unexpected 'n1'; this command takes no arguments");
         assert_eq!(error("scale loss 2"), "scale: 'loss 2' cannot be scaled; allowed: scale rtt FACTOR");
-        assert_eq!(error("scale rtt two"), "scale: 'two' is no factor; allowed: 0 to 1000, like 2 or 0.5");
-        assert_eq!(error("scale rtt NaN"), "scale: 'NaN' is no factor; allowed: 0 to 1000, like 2 or 0.5");
-        assert!(error("set n1 n2").starts_with("set: what is to change? Allowed: key=value"));
-        assert!(error("set n1").starts_with("set: 'n1' is too little"));
-        assert!(error("bad n1 lag=1ms").starts_with("bad: there is no 'lag'"));
+        assert_eq!(
+            error("scale rtt two"),
+            "scale: 'two' is not a valid factor; allowed: 0 to 1000, like 2 or 0.5"
+        );
+        assert_eq!(
+            error("scale rtt NaN"),
+            "scale: 'NaN' is not a valid factor; allowed: 0 to 1000, like 2 or 0.5"
+        );
+        assert!(error("set n1 n2").starts_with("set: missing setting; expected key=value"));
+        assert!(error("set n1").starts_with("set: 'n1' is incomplete"));
+        assert!(error("bad n1 lag=1ms").starts_with("bad: unknown key 'lag'"));
         assert!(error("limit n1 sideways=1Mbit").starts_with("limit: 'sideways=1Mbit' is not allowed"));
-        assert_eq!(error("limit n1"), "limit: what is the limit? Allowed: up=RATE, down=RATE");
-        assert!(error("").starts_with("there is no ''"));
+        assert_eq!(error("limit n1"), "limit: missing limit; allowed: up=RATE, down=RATE");
+        assert!(error("").starts_with("unknown command ''"));
     }
 
     proptest! {

@@ -49,7 +49,7 @@ impl Preset {
     pub fn parse(name: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|preset| preset.name() == name);
         found.ok_or_else(|| {
-            format!("there is no preset '{name}'; allowed: {}", Self::ALL.map(Self::name).join(", "))
+            format!("unknown preset '{name}'; allowed: {}", Self::ALL.map(Self::name).join(", "))
         })
     }
 
@@ -57,17 +57,19 @@ impl Preset {
     #[must_use]
     pub fn about(self) -> &'static str {
         match self {
-            Self::Lan => "one room: 0.1 ms, and up to as much again (assumed)",
+            Self::Lan => "LAN: 0.1 ms delay, up to 0.1 ms of jitter (assumed)",
             Self::Us => {
                 "5 sites in the United States, measured round-trip times (Azure, 2026-07-30); no loss"
             }
             Self::Global25 => "25 sites, measured round-trip times (Azure, 2026-07-30); no loss",
             Self::PlanetlabLike => {
-                "25 sites, measured round-trip times (Azure, 2026-07-30) and their spread as a slow offset; ASSUMED: \
-                 lognormal jitter of 2 ms (median), 0.55 % loss, most of it in bursts of 5 packets on average"
+                "25 sites, measured round-trip times (Azure, 2026-07-30) with their spread modeled as \
+                 slow drift; ASSUMED: lognormal jitter of 2 ms (median), 0.55 % loss, most of it in \
+                 bursts of 5 packets on average"
             }
             Self::Flaky => {
-                "one room; ASSUMED: 5 % loss, 2 % doubled, 5 % overtaken, 0.1 % damaged, up to 5 ms of jitter"
+                "LAN; ASSUMED: 5 % loss, 2 % duplicated, 5 % reordered, 0.1 % corrupted, up to 5 ms \
+                 of jitter"
             }
         }
     }
@@ -140,7 +142,7 @@ mod tests {
             assert!(!preset.about().is_empty());
         }
         let error = Preset::parse("mars").expect_err("there is none");
-        assert_eq!(error, "there is no preset 'mars'; allowed: lan, us, global25, planetlab-like, flaky");
+        assert_eq!(error, "unknown preset 'mars'; allowed: lan, us, global25, planetlab-like, flaky");
         assert_eq!((Preset::Us.sites().len(), Preset::Global25.sites().len()), (5, 25));
     }
 

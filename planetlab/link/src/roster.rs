@@ -149,7 +149,7 @@ impl Roster {
             ends.extend(self.meant_by(word)?);
         }
         if ends.is_empty() {
-            return Err(format!("who? Allowed: {}", self.allowed()));
+            return Err(format!("missing target; allowed: {}", self.allowed()));
         }
         Ok(Ends::Only(ends))
     }
@@ -173,14 +173,14 @@ impl Roster {
         {
             let missing = [first, last].into_iter().find(|end| self.entry(*end).is_none());
             if let Some(end) = missing {
-                return Err(format!("'{word}': there is no {end}; allowed: {}", self.allowed()));
+                return Err(format!("'{word}': {end} does not exist; allowed: {}", self.allowed()));
             }
             of(&|entry| first <= entry.end && entry.end <= last)
         } else {
             of(&|entry| entry.site == word)
         };
         if ends.is_empty() {
-            return Err(format!("'{word}' is nobody; allowed: {}", self.allowed()));
+            return Err(format!("unknown target '{word}'; allowed: {}", self.allowed()));
         }
         Ok(ends)
     }

@@ -86,7 +86,7 @@ impl Rules {
         self.revision += 1;
         if CHANGES_MAX <= self.changes.len() {
             return Err(format!(
-                "{CHANGES_MAX} changes are in force, which is the most; 'reset' undoes them"
+                "reached the limit of {CHANGES_MAX} active changes; clear them with 'reset'"
             ));
         }
         self.changes.push(Rule { from: from.clone(), to: to.clone(), change: change.clone() });

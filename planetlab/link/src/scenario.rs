@@ -262,8 +262,8 @@ fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, String> {
     let find = |key: &str, id: &String| {
         let site = offered.iter().find(|site| site.id == *id);
         let allowed = offered.iter().map(|site| site.id.as_str()).collect::<Vec<_>>().join(", ");
-        let allowed = if allowed.is_empty() { "none, as this network has no places" } else { &allowed };
-        site.copied().ok_or_else(|| format!("{key}: there is no '{id}'; allowed: {allowed}"))
+        let allowed = if allowed.is_empty() { "none (this network has no sites)" } else { &allowed };
+        site.copied().ok_or_else(|| format!("{key}: unknown site '{id}'; allowed: {allowed}"))
     };
     let chosen = file.sites.iter().map(|id| find("sites", id)).collect::<Result<Vec<&Site>, String>>()?;
     let mut entries: Vec<Entry> = Vec::new();
@@ -359,15 +359,15 @@ mod tests {
         assert!(unknown.starts_with("line 2: unknown field `speed`, expected one of"), "{unknown}");
         assert_eq!(
             error("nodes = 3\nsites = [\"uksouth\"]"),
-            "sites: there is no 'uksouth'; allowed: none, as this network has no places"
+            "sites: unknown site 'uksouth'; allowed: none (this network has no sites)"
         );
         assert_eq!(
             error("nodes = 3\ntimeline = [\"1s heal\", \"2s isolate n4\"]"),
-            "timeline, entry 2: isolate: 'n4' is nobody; allowed: *, n1 to n3, n1-n3, c1"
+            "timeline, entry 2: isolate: unknown target 'n4'; allowed: *, n1 to n3, n1-n3, c1"
         );
         assert_eq!(
             error("nodes = 3\ntimeline = [\"soon heal\"]"),
-            "timeline, entry 1: 'soon' is no time; allowed: like 20ms, 1.5s or 100us, up to 86400s"
+            "timeline, entry 1: 'soon' is not a valid duration; allowed: up to 86400s, such as 20ms, 1.5s or 100us"
         );
         assert_eq!(
             error("nodes = 3\nseconds = 5\ntimeline = [\"6s heal\"]"),
@@ -375,11 +375,11 @@ mod tests {
         );
         assert_eq!(
             error("nodes = 3\nlinks = [\"n1 n5 loss=1%\"]"),
-            "links, entry 1: 'n5' is nobody; allowed: *, n1 to n3, n1-n3, c1"
+            "links, entry 1: unknown target 'n5'; allowed: *, n1 to n3, n1-n3, c1"
         );
         let london = error("nodes = 3\npreset = \"us\"\nclients = [\"london\"]");
-        assert!(london.starts_with("clients: there is no 'london'; allowed: "), "{london}");
-        assert!(error("nodes = 3\npreset = \"moon\"").starts_with("there is no preset 'moon'"));
+        assert!(london.starts_with("clients: unknown site 'london'; allowed: "), "{london}");
+        assert!(error("nodes = 3\npreset = \"moon\"").starts_with("unknown preset 'moon'"));
         assert!(!error("nodes = \"\n").contains('\n'));
     }
 

@@ -150,7 +150,7 @@ impl Settings {
         let words: Result<Vec<Word>, String> = text.split_whitespace().map(Word::parse).collect();
         let words = words?;
         if words.is_empty() {
-            return Err(format!("what is to change? Allowed: key=value, with the keys {KEYS}"));
+            return Err(format!("missing setting; expected key=value with one of the keys {KEYS}"));
         }
         Ok(Change(words))
     }
@@ -231,7 +231,7 @@ impl Word {
             "rate" => units::rate(value).map(Self::Rate),
             "queue" => units::size(value).map(Self::Queue),
             "mtu" => mtu(value).map(Self::Mtu),
-            _ => return Err(format!("there is no '{key}'; the keys are {KEYS}")),
+            _ => return Err(format!("unknown key '{key}'; the keys are {KEYS}")),
         };
         read.map_err(|why| format!("{key}: {why}"))
     }
@@ -279,7 +279,9 @@ fn loss(text: &str) -> Result<Loss, String> {
         [worsens, mends] => Ok(Loss::Gilbert { worsens, mends, bad: crate::dice::MILLION, good: 0 }),
         [worsens, mends, bad] => Ok(Loss::Gilbert { worsens, mends, bad, good: 0 }),
         [worsens, mends, bad, good] => Ok(Loss::Gilbert { worsens, mends, bad, good }),
-        _ => Err(format!("'{text}' has not two to four chances; allowed: gilbert:WORSENS/MENDS/BAD/GOOD")),
+        _ => Err(format!(
+            "'{text}' needs two to four probabilities; allowed: gilbert:TO_BAD/TO_GOOD[/BAD_LOSS[/GOOD_LOSS]]"
+        )),
     }
 }
 
@@ -320,11 +322,11 @@ mod tests {
     #[test]
     fn a_wrong_word_is_named_with_what_is_allowed() {
         let error = |text| Settings::parse_change(text).expect_err("it is wrong");
-        assert_eq!(error("delay=1ms los=1%"), format!("there is no 'los'; the keys are {KEYS}"));
+        assert_eq!(error("delay=1ms los=1%"), format!("unknown key 'los'; the keys are {KEYS}"));
         assert_eq!(error("fast"), format!("'fast' is not key=value; the keys are {KEYS}"));
         assert_eq!(
             error("loss=101%"),
-            "loss: '101%' is no chance; allowed: 0% to 100% in steps of 0.0001%, or like 300ppm"
+            "loss: '101%' is not a valid probability; allowed: 0% to 100% in steps of 0.0001%, or ppm, such as 300ppm"
         );
         assert_eq!(error("mtu=100"), "mtu: '100' is not allowed: 576 to 65535 bytes");
         for wrong in [

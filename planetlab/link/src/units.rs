@@ -45,9 +45,9 @@ fn show(number: u64, units: Units) -> String {
 pub(crate) fn time(text: &str) -> Result<Duration, String> {
     let nanos = if text == "0" { Some(0) } else { parse(text, TIMES) };
     let nanos = nanos.filter(|nanos| *nanos <= 86_400_000_000_000);
-    nanos
-        .map(Duration::from_nanos)
-        .ok_or_else(|| format!("'{text}' is no time; allowed: like 20ms, 1.5s or 100us, up to 86400s"))
+    nanos.map(Duration::from_nanos).ok_or_else(|| {
+        format!("'{text}' is not a valid duration; allowed: up to 86400s, such as 20ms, 1.5s or 100us")
+    })
 }
 
 pub(crate) fn show_time(time: Duration) -> String {
@@ -64,7 +64,10 @@ pub(crate) fn chance(text: &str) -> Result<u32, String> {
     };
     let parts = parts.and_then(|parts| u32::try_from(parts).ok()).filter(|parts| *parts <= MILLION);
     parts.ok_or_else(|| {
-        format!("'{text}' is no chance; allowed: 0% to 100% in steps of 0.0001%, or like 300ppm")
+        format!(
+            "'{text}' is not a valid probability; allowed: 0% to 100% in steps of 0.0001%, or ppm, such \
+         as 300ppm"
+        )
     })
 }
 
@@ -83,7 +86,7 @@ pub(crate) fn rate(text: &str) -> Result<Option<u64>, String> {
     }
     let bits = parse(text, RATES).filter(|bits| (1_000..=1_000_000_000_000).contains(bits));
     bits.map(Some).ok_or_else(|| {
-        format!("'{text}' is no rate; allowed: none, or like 64kbit, 10Mbit or 1Gbit, from 1kbit to 1000Gbit")
+        format!("'{text}' is not a valid rate; allowed: none, or 1kbit to 1000Gbit, such as 64kbit or 10Mbit")
     })
 }
 
@@ -94,7 +97,9 @@ pub(crate) fn show_rate(rate: Option<u64>) -> String {
 /// `64KiB`, `1MiB`, `1500B` or `1500`.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     let bytes = parse(text, SIZES).or_else(|| decimal(text, 1)).filter(|bytes| *bytes <= 1 << 40);
-    bytes.ok_or_else(|| format!("'{text}' is no size; allowed: like 1500, 64KiB or 1MiB"))
+    bytes.ok_or_else(|| {
+        format!("'{text}' is not a valid size; allowed: bytes, KiB or MiB, such as 1500 or 64KiB")
+    })
 }
 
 pub(crate) fn show_size(bytes: u64) -> String {

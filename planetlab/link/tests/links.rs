@@ -329,7 +329,7 @@ fn the_same_change_again_and_again_takes_no_room() {
     }
     let change = Settings::parse_change("delay=1ms").expect("it is allowed");
     let full = network.change(&Ends::one(B), &Ends::one(A), &change).expect_err("that is too many");
-    assert_eq!(full, "10000 changes are in force, which is the most; 'reset' undoes them");
+    assert_eq!(full, "reached the limit of 10000 active changes; clear them with 'reset'");
 }
 
 #[test]

@@ -26,7 +26,7 @@ const PROGRAM_DEFAULT: &str = "current/violet-testclient";
 /// Describes `run`.
 pub fn command() -> Command {
     Command::new("run")
-        .about("Run a plan of the test client on hosts, against the nodes of the inventory, and bring its result home")
+        .about("Run a test plan from remote hosts against the inventory's nodes, and download the results")
         .args(args())
 }
 
@@ -36,35 +36,35 @@ pub fn args() -> Vec<Arg> {
         Arg::new("plan")
             .value_name("PLAN")
             .required(true)
-            .help("A shipped plan of the test client, or a TOML file here (a name with a dot or a slash)."),
+            .help("A built-in test client plan, or a local TOML file (any name with a dot or a slash)."),
     ];
     args.extend(inventory::args());
     args.extend([
         Arg::new("from")
             .long("from")
             .value_name("host,…")
-            .help("The hosts that make the load, one after the other [default: the first].")
+            .help("Hosts that generate load, one at a time [default: the first].")
             .value_delimiter(','),
         Arg::new("from-regions")
             .long("from-regions")
             .action(ArgAction::SetTrue)
             .conflicts_with("from")
-            .help("One host of each region makes load, the first of it, one after the other."),
+            .help("Generate load from the first host of each region, one at a time."),
         Arg::new("set")
             .long("set")
             .value_name("name=value")
             .action(ArgAction::Append)
-            .help("Changes a word of the plan, as the test client's own --set."),
+            .help("Override a plan setting, like the test client's --set."),
         Arg::new("limit")
             .long("limit")
             .value_name("seconds")
-            .help("A run that takes longer is ended.")
+            .help("Stop the run if it takes longer than this.")
             .default_value("3600")
             .value_parser(value_parser!(u64).range(1..=86_400)),
         Arg::new("program")
             .long("program")
             .value_name("file")
-            .help("violet-testclient on the hosts, below their dir or absolute.")
+            .help("Path of violet-testclient on the hosts, absolute or relative to their dir.")
             .default_value(PROGRAM_DEFAULT),
     ]);
     args
@@ -122,15 +122,15 @@ impl Campaign {
         let mut run = self.record(started, &hosts)?;
         run.save(&self.directory)?;
         let order = self.order(&run.id);
-        eprintln!("run {}; should this be interrupted: violet-testbed fetch {}", run.id, run.id);
+        eprintln!("run {}; if interrupted, get the results with: violet-testbed fetch {}", run.id, run.id);
         let mut going_on = self.going_on(fleet);
         for (from, host) in run.from.iter_mut().zip(&hosts) {
             from.ending = match &going_on {
-                Some(other) => Ending::Failed(format!("not begun: {other}")),
+                Some(other) => Ending::Failed(format!("not started: {other}")),
                 None => self.perform_from(fleet, host, &order)?,
             };
             if from.ending == Ending::Open {
-                going_on = Some(format!("the run from {} may still be going on", host.name));
+                going_on = Some(format!("the run from {} may still be in progress", host.name));
             }
         }
         run.save(&self.directory)?;
@@ -145,7 +145,10 @@ impl Campaign {
         all.iter().find_map(|(host, runs)| {
             let run = runs.as_ref().ok()?.first()?;
             let id = run.split(' ').nth(1).unwrap_or_default();
-            Some(format!("{run} is going on on {}; 'violet-testbed fetch --end {id}' ends it", host.name))
+            Some(format!(
+                "{run} is in progress on {}; stop it with 'violet-testbed fetch --end {id}'",
+                host.name
+            ))
         })
     }
 
@@ -162,7 +165,7 @@ impl Campaign {
             on_host::wait(fleet, host, &order.id, tell).and_then(|()| on_host::fetch(fleet, host, &order.id));
         match brought {
             Ok(Some(brought)) => Ok(keep(&self.directory, &order.id, &host.name, &brought)?),
-            Ok(None) => Ok(Ending::Failed("its folder is gone from the host".to_owned())),
+            Ok(None) => Ok(Ending::Failed("the run's directory no longer exists on the host".to_owned())),
             Err(error) => Ok(lost(host, &error)),
         }
     }
@@ -228,7 +231,10 @@ pub fn tell(directory: &Path, run: &Run) {
         match &from.ending {
             Ending::Failed(reason) => eprintln!("{}: {reason}", from.name),
             Ending::Open => {
-                eprintln!("{}: may still be going on; 'violet-testbed fetch {}' asks", from.name, run.id);
+                eprintln!(
+                    "{}: may still be in progress; check with 'violet-testbed fetch {}'",
+                    from.name, run.id
+                );
             }
             Ending::Ended(0) => {}
             Ending::Ended(status) => {
@@ -238,7 +244,7 @@ pub fn tell(directory: &Path, run: &Run) {
                 let why = said.as_ref().and_then(|said| said.lines().last()).unwrap_or_default();
                 let colon = if why.is_empty() { "" } else { ": " };
                 eprintln!(
-                    "{}: the test client ended with status {status}{colon}{why}; see {}",
+                    "{}: the test client exited with status {status}{colon}{why}; see {}",
                     from.name,
                     out.display()
                 );
@@ -248,7 +254,7 @@ pub fn tell(directory: &Path, run: &Run) {
     let (measured, faults) = results::load(directory, std::slice::from_ref(run));
     faults.iter().for_each(|fault| eprintln!("{fault}"));
     print!("{}", overview::text(&measured));
-    println!("Kept in {}", run.folder(directory).display());
+    println!("Saved to {}", run.folder(directory).display());
 }
 
 /// Whether every host ended well.
@@ -278,7 +284,7 @@ fn lost(host: &Host, error: &HostError) -> Ending {
 /// The hosts that make load.
 fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>, Failure> {
     if inventory.hosts.is_empty() {
-        return Err("the inventory has no host".into());
+        return Err("the inventory has no hosts".into());
     }
     if matches.get_flag("from-regions") {
         let is_first = |at: &usize| {
@@ -291,7 +297,7 @@ fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>, Failu
     let place = |name: &String| {
         let known: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
         let place = known.iter().position(|host| host == name);
-        place.ok_or_else(|| format!("--from: there is no host '{name}'; hosts: {}", known.join(", ")).into())
+        place.ok_or_else(|| format!("--from: unknown host '{name}'; hosts: {}", known.join(", ")).into())
     };
     let mut places: Vec<usize> = names.map(place).collect::<Result<_, Failure>>()?;
     places.sort_unstable();
@@ -314,7 +320,9 @@ fn servers(inventory: &Inventory) -> Result<Vec<Server>, Failure> {
         }
     }
     if servers.is_empty() {
-        return Err("no node of the inventory has an address that is known".into());
+        return Err(
+            "no node in the inventory has a known address; run 'violet-testbed inventory check'".into()
+        );
     }
     Ok(servers)
 }
@@ -329,9 +337,7 @@ fn plan_name(plan: &str) -> Result<String, Failure> {
         if is_file(plan) { Path::new(plan).file_stem().and_then(|stem| stem.to_str()) } else { Some(plan) };
     match stem.filter(|stem| on_host::is_id(stem) && stem.len() <= 50) {
         Some(stem) => Ok(stem.to_owned()),
-        None => {
-            Err(format!("plan {plan}: a name of up to 50 letters, digits, '-' and '_' would be right").into())
-        }
+        None => Err(format!("plan {plan}: invalid name; use up to 50 letters, digits, '-' and '_'").into()),
     }
 }
 

@@ -19,19 +19,19 @@ use crate::remote::{Fleet, owner, tell_failures};
 /// Describes `fetch`.
 pub fn command() -> Command {
     Command::new("fetch")
-        .about("Bring home what hosts have of runs that were interrupted here")
+        .about("Download the results of interrupted runs from the hosts")
         .arg(
             Arg::new("run")
                 .value_name("RUN")
                 .num_args(0..)
-                .help("Names of runs [default: all whose end is not known]."),
+                .help("Run names [default: all runs with an unknown outcome]."),
         )
         .arg(
             Arg::new("end")
                 .long("end")
                 .action(ArgAction::SetTrue)
                 .requires("run")
-                .help("End these runs first if they are going on, whoever began them."),
+                .help("Stop these runs first if they are in progress, even if another user started them."),
         )
         .args(inventory::args())
 }
@@ -45,7 +45,10 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let directory = inventory::local_dir(matches);
     let mut names: Vec<&String> = matches.get_many::<String>("run").into_iter().flatten().collect();
     if let Some(name) = names.iter().find(|name| !on_host::is_id(name)) {
-        return Err(format!("'{name}' is no run's name; 'violet-testbed run' prints it").into());
+        return Err(format!(
+            "'{name}' is not a valid run name; use the name printed by 'violet-testbed run'"
+        )
+        .into());
     }
     let is_named = !names.is_empty();
     let fleet = Fleet::new()?;
@@ -60,7 +63,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         false => Run::load_all(&directory)?.into_iter().filter(is_open).collect(),
     };
     if !is_named && runs.is_empty() {
-        println!("Nothing to fetch: the end of every run in {} is known.", directory.display());
+        println!("Nothing to fetch: every run in {} has a known outcome.", directory.display());
     }
     for mut run in runs {
         fetch(&fleet, &inventory, &directory, &mut run)?;
@@ -81,7 +84,7 @@ fn end(fleet: &Fleet, inventory: &Inventory, names: &[&String]) -> bool {
     let ended = fleet.on_all(&hosts, hosts.len(), |host| {
         for name in names {
             if on_host::end(fleet, host, name, &why)? {
-                println!("{}: run {name} was ended", host.name);
+                println!("{}: run {name} was stopped", host.name);
             }
         }
         Ok(())
@@ -105,7 +108,7 @@ fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) 
             run.from.iter_mut().find(|from| from.name == host.name).expect("hosts come from this list");
         match brought {
             Ok(Some(brought)) => from.ending = keep(directory, &run.id, &host.name, &brought)?,
-            Ok(None) => learn(&mut from.ending, "has nothing of this run"),
+            Ok(None) => learn(&mut from.ending, "has no data for this run"),
             Err(_) => {}
         }
     }

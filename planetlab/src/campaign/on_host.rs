@@ -87,7 +87,7 @@ fn start_script(host: &Host, order: &Order) -> String {
     // the end it also ends the process that watches the time limit.
     let inner = format!(
         "cd runs/{id} || exit 1\necho \"$$ $(sed 's/.*) //' /proc/$$/stat | cut -d' ' -f20)\" {owner} >process\ntrap : TERM\n\
-         {{ trap '' TERM; sleep {limit}; echo 'not done after {limit} s, see --limit' >why; kill -TERM 0; sleep {END_SECONDS}; \
+         {{ trap '' TERM; sleep {limit}; echo 'timed out after {limit} s, see --limit' >why; kill -TERM 0; sleep {END_SECONDS}; \
          kill -KILL 0; }} &\n(cd ../.. && exec {program} {words})\necho $? >half && mv half status\nkill -KILL 0",
         owner = quoted(&owner()),
         limit = order.limit.as_secs(),
@@ -96,13 +96,13 @@ fn start_script(host: &Host, order: &Order) -> String {
     );
     format!(
         "{FUNCTIONS}cd {dir} || exit 1\n[ -x {program} ] || {{ echo {missing} >&2; exit 127; }}\n\
-         other=$(runs .)\n[ -z \"$other\" ] || {{ echo \"$other is going on there\" >&2; exit 1; }}\n\
+         other=$(runs .)\n[ -z \"$other\" ] || {{ echo \"$other is in progress\" >&2; exit 1; }}\n\
          mkdir -p runs || exit 1\nmkdir runs/{id} || exit 1\ncat >runs/{id}/plan.toml || exit 1\n\
          setsid sh -c {inner} >runs/{id}/out 2>&1 </dev/null &\n\
          n=0\nwhile [ ! -s runs/{id}/process ] && [ $n -lt 100 ]; do sleep 0.1 || sleep 1; n=$((n+1)); done\n",
         dir = quoted(&host.dir),
         program = quoted(&program),
-        missing = quoted(&format!("{} is not there: 'violet-testbed deploy' brings it", order.program)),
+        missing = quoted(&format!("{} not found; run 'violet-testbed deploy'", order.program)),
         inner = quoted(&inner),
     )
 }
@@ -200,7 +200,7 @@ pub fn fetch(fleet: &Fleet, host: &Host, id: &str) -> Result<Option<Brought>, Ho
     }
     let output = fleet.run(host, &fetch_script(host, id), &[], FETCH_MAX)?;
     let brought = parse(&output.stdout);
-    brought.map(Some).ok_or_else(|| HostError::Here(format!("what it has of run {id} cannot be read")))
+    brought.map(Some).ok_or_else(|| HostError::Here(format!("cannot parse the host's data for run {id}")))
 }
 
 fn parse(bytes: &[u8]) -> Option<Brought> {
@@ -210,7 +210,7 @@ fn parse(bytes: &[u8]) -> Option<Brought> {
     let ending = match state.as_str() {
         "running" => Ending::Open,
         "gone" => {
-            Ending::Failed("the test client is gone without a status; has the host restarted?".to_owned())
+            Ending::Failed("the test client left no exit status; check whether the host rebooted".to_owned())
         }
         state if state.starts_with("ended: ") => Ending::Failed(format!("was {state}")),
         status => Ending::Ended(status.parse().ok()?),
@@ -318,7 +318,7 @@ mod tests {
         assert!(is_there());
         assert_eq!(soon(watch_script(&host, &order.id)), (0, Vec::new()));
         let gone = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap().ending;
-        assert!(matches!(&gone, Ending::Failed(why) if why.contains("gone without a status")), "{gone:?}");
+        assert!(matches!(&gone, Ending::Failed(why) if why.contains("left no exit status")), "{gone:?}");
         std::fs::write(&process, &record).unwrap();
         await_output(directory.path());
         assert_eq!(soon(watch_script(&host, &order.id)), (0, b"running\nbegun\n".to_vec()));
@@ -327,7 +327,7 @@ mod tests {
         // Another one is refused while it goes on.
         let second = Order { id: "2".to_owned(), ..order.clone() };
         let refused = sh(&format!("exec 2>&1; {}", start_script(&host, &second)), b"");
-        let expected = format!("run 1-it_s of {} is going on there\n", owner());
+        let expected = format!("run 1-it_s of {} is in progress\n", owner());
         assert_eq!((refused.0, String::from_utf8(refused.1).unwrap()), (1, expected));
         assert_eq!(sh(&end_script(&host, &order.id, "by me"), b""), (0, b"ended\n".to_vec()));
         assert!(!is_there());
@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(sh(&start_script(&host, &order), &order.plan_text).0, 0);
         assert_eq!(sh(&watch_script(&host, &order.id), b""), (0, Vec::new()));
         let brought = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
-        let expected = "was ended: not done after 1 s, see --limit";
+        let expected = "was ended: timed out after 1 s, see --limit";
         assert_eq!(brought.ending, Ending::Failed(expected.to_owned()));
     }
 

@@ -96,13 +96,15 @@ impl Run {
         let file = folder(directory, id).join("run.json");
         let text =
             fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-        let run: Self =
-            serde_json::from_str(&text).map_err(|error| format!("{} is no run: {error}", file.display()))?;
+        let run: Self = serde_json::from_str(&text)
+            .map_err(|error| format!("{} is not a valid run record: {error}", file.display()))?;
         match run.layout == LAYOUT {
             true => Ok(run),
-            false => {
-                Err(format!("{} has layout {}, this program reads {LAYOUT}", file.display(), run.layout))
-            }
+            false => Err(format!(
+                "{} has format version {}; this program reads version {LAYOUT}",
+                file.display(),
+                run.layout
+            )),
         }
     }
 
@@ -160,6 +162,6 @@ mod tests {
         fs::create_dir(directory.path().join("runs/other")).unwrap();
         assert_eq!(Run::load_all(directory.path()), Ok(vec![run("1-smoke"), run("2-smoke")]));
         fs::write(directory.path().join("runs/2-smoke/run.json"), "{}").unwrap();
-        assert!(Run::load_all(directory.path()).unwrap_err().contains("run.json is no run"));
+        assert!(Run::load_all(directory.path()).unwrap_err().contains("run.json is not a valid run record"));
     }
 }

@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// Describes `schedule`.
 pub fn command() -> Command {
     Command::new("schedule")
-        .about("Run a plan at hours of the day, of UTC or of each site, until --hours are over")
+        .about("Run a plan at given times of day, in UTC or each site's time zone, for --hours")
         .args(args())
         .arg(
             Arg::new("at")
@@ -39,7 +39,7 @@ pub fn command() -> Command {
             Arg::new("every")
                 .long("every")
                 .value_name("minutes")
-                .help("Every so many minutes instead: a sweep through the day.")
+                .help("Run at this interval in minutes instead of at fixed times.")
                 .conflicts_with("at")
                 .value_parser(value_parser!(u32).range(1..=1_440)),
         )
@@ -47,17 +47,22 @@ pub fn command() -> Command {
             Arg::new("local")
                 .long("local")
                 .action(ArgAction::SetTrue)
-                .help("--at is the time of each host's own place, by its label tz=…; else UTC."),
+                .help("Interpret --at in each host's time zone (label tz=…) instead of UTC."),
         )
         .arg(
             Arg::new("hours")
                 .long("hours")
                 .value_name("hours")
-                .help("How far the schedule reaches.")
+                .help("Length of the schedule, in hours.")
                 .default_value("24")
                 .value_parser(value_parser!(u16).range(1..=i64::from(HOURS_MAX))),
         )
-        .arg(Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue).help("Print the table and end."))
+        .arg(
+            Arg::new("dry-run")
+                .long("dry-run")
+                .action(ArgAction::SetTrue)
+                .help("Print the schedule and exit."),
+        )
 }
 
 /// Does `schedule`.
@@ -74,7 +79,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let reach = *matches.get_one::<u16>("hours").expect("it has a default");
     let entries = timetable::entries(Timestamp::now(), reach, &when, &zones)?;
     if entries.is_empty() {
-        return Err(format!("none of these times comes within --hours {reach}").into());
+        return Err(format!("none of these times falls within --hours {reach}").into());
     }
     let names: Vec<&str> =
         campaign.from.iter().map(|at| campaign.inventory.hosts[*at].name.as_str()).collect();
@@ -99,7 +104,7 @@ fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool, Failure> {
         thread::sleep(left.unsigned_abs().min(LOOK_EVERY));
     }
     if LATE_MAX < Timestamp::now().duration_since(entry.at).unsigned_abs() {
-        eprintln!("{}: left out, its time passed meanwhile", entry.at);
+        eprintln!("{}: skipped, its start time has passed", entry.at);
         return Ok(false);
     }
     // A connection does not outlive the hours between two runs, so each has its own.
@@ -127,7 +132,7 @@ fn zones(campaign: &Campaign, is_local: bool) -> Result<Vec<Option<TimeZone>>, F
             None if is_local => {
                 let label = zone::LABEL;
                 Err(format!(
-                    "{}: --local needs its time zone; a label '{label}Europe/Berlin' would be right",
+                    "{}: --local needs the host's time zone; add a label such as '{label}Europe/Berlin'",
                     host.name
                 )
                 .into())

@@ -43,7 +43,7 @@ impl Hours {
                 .split_once(':')
                 .and_then(|(hour, minute)| Some((hour.parse().ok()?, minute.parse().ok()?)));
             let time = parsed.and_then(|(hour, minute)| Time::new(hour, minute, 0, 0).ok());
-            time.ok_or_else(|| format!("--at {word}: a time of day such as 02:00 would be right"))
+            time.ok_or_else(|| format!("--at {word}: expected a time of day such as 02:00"))
         });
         times.collect::<Result<Vec<Time>, String>>().map(Self::At)
     }
@@ -66,7 +66,7 @@ pub fn entries(now: Timestamp, hours: u16, when: &Hours, zones: &[TimeZone]) -> 
         );
         if RUNS_MAX < all.len() {
             return Err(format!(
-                "that is more than {RUNS_MAX} runs: fewer hours, hosts or times would be right"
+                "the schedule has more than {RUNS_MAX} runs; use fewer hours, hosts or times"
             ));
         }
     }

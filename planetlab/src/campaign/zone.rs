@@ -17,7 +17,7 @@ pub fn of(host: &Host) -> Result<Option<TimeZone>, String> {
     let Some(name) = host.labels.iter().find_map(|label| label.strip_prefix(LABEL)) else { return Ok(None) };
     TimeZone::get(name).map(Some).map_err(|_| {
         format!(
-            "{}: label '{LABEL}{name}': there is no such time zone; '{LABEL}Europe/Berlin' would be right",
+            "{}: label '{LABEL}{name}': unknown time zone; use a name such as '{LABEL}Europe/Berlin'",
             host.name
         )
     })

@@ -45,27 +45,27 @@ pub fn command() -> Command {
         Arg::new(name).long(name).value_name("N").default_value(default).help(help)
     };
     Command::new("accuracy")
-        .about("Measure the emulator itself: delay error and loss against what was set; needs root on Linux")
+        .about("Measure the emulator's delay and loss against the configured values; needs root on Linux")
         .arg(number("nodes", "16", "Nodes").value_parser(value_parser!(u32).range(2..=250)))
         .arg(
-            number("rate", "60000", "Datagrams a second, of all")
+            number("rate", "60000", "Total datagrams per second")
                 .value_parser(value_parser!(u32).range(1..=1_000_000)),
         )
         .arg(number("seconds", "5", "How long to send").value_parser(value_parser!(u32).range(1..=600)))
         .arg(
-            number("bytes", "100", "Bytes of a datagram; above 1,472 in fragments")
+            number("bytes", "100", "Datagram size in bytes; sizes above 1,472 are fragmented")
                 .value_parser(value_parser!(u32).range(12..=60_000)),
         )
         .arg(
             number("delay-ms", "20", "One-way delay of every link")
                 .value_parser(value_parser!(u32).range(0..=10_000)),
         )
-        .arg(number("loss-percent", "0", "Packets lost, in percent").value_parser(value_parser!(f64)))
+        .arg(number("loss-percent", "0", "Packet loss, in percent").value_parser(value_parser!(f64)))
         .arg(
             Arg::new("cut")
                 .long("cut")
                 .num_args(0)
-                .help("Cut the nodes into halves for the second half of the time"),
+                .help("Partition the network into two halves for the second half of the run"),
         )
         .arg(directory_argument())
 }
@@ -136,7 +136,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let mut faults = measured.tell(&plan);
     print!("{report}");
     if report.emulator_limited {
-        faults.push("the router was late".into());
+        faults.push("the router fell behind".into());
     }
     faults.extend(removal.failed);
     faults.iter().for_each(|fault| println!("NOT REACHED: {fault}"));
@@ -194,7 +194,7 @@ fn measure(session: &Session, plan: &Plan) -> Result<Measured, String> {
         measured.odd = received.odd;
         (measured.seen, measured.stamped) = (received.seen, received.stamped);
         if plan.is_cut && cut_at.load(Ordering::Relaxed) == u64::MAX {
-            return Err("the cut was refused".into());
+            return Err("the emulator rejected the network partition".into());
         }
         Ok(measured)
     })
@@ -310,23 +310,23 @@ impl Measured {
             plan.rate,
             self.refused
         );
-        println!("delivered {} = {:.2} %, as set {:.2} %", self.delivered, arrived * 100.0, wanted * 100.0);
-        println!("delay error by the kernel's stamp: {}", self.stamped.summary());
-        println!("delay error as the program saw it: {}", self.seen.summary());
+        println!("delivered {} = {:.2} %, expected {:.2} %", self.delivered, arrived * 100.0, wanted * 100.0);
+        println!("delay error by kernel timestamp: {}", self.stamped.summary());
+        println!("delay error in user space: {}", self.seen.summary());
         let mut faults = Vec::new();
         if SHARE_ERROR_MAX < (arrived - wanted).abs() {
-            faults.push("the delivered share is more than 2 points from what was set".into());
+            faults.push("the delivery rate is more than 2 percentage points from the expected rate".into());
         }
         if plan.error_max() < self.stamped.at(0.99) {
             faults.push(format!("the p99 delay error is above {} ms", plan.error_max().as_millis()));
         }
         if self.sent < (0.98 * f64::from(plan.rate) * self.seconds) as u64 {
             faults.push(
-                "the sender was slower than asked; the figures hold for the rate that it reached".into(),
+                "the sender did not reach the requested rate; the figures apply to the achieved rate".into(),
             );
         }
         if 0 < self.odd {
-            faults.push(format!("{} datagrams were not as sent", self.odd));
+            faults.push(format!("{} datagrams arrived corrupted", self.odd));
         }
         faults
     }

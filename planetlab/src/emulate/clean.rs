@@ -15,7 +15,7 @@ pub const DIRECTORY: &str = ".violet/testbed";
 /// Describes `clean`.
 pub fn command() -> Command {
     Command::new("clean")
-        .about("Remove the namespaces, devices and processes that a killed `emulate` left, by its own record")
+        .about("Remove the namespaces, devices and processes left by a killed `emulate` run")
         .arg(directory_argument())
 }
 
@@ -26,7 +26,7 @@ pub fn directory_argument() -> Arg {
         .value_name("DIR")
         .value_parser(value_parser!(PathBuf))
         .default_value(DIRECTORY)
-        .help("Where the run keeps its record, its description and its control socket")
+        .help("Directory for the run's state, network description and control socket")
 }
 
 /// Does `clean`.
@@ -38,7 +38,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if let Some(made) = here.as_ref().filter(|made| made.emulator.is_alive()) {
         let (run, pid) = (&made.run, made.emulator.pid);
         return Err(format!(
-            "run {run} is still there, process {pid}; end it first, and it tidies up itself"
+            "run {run} is still active, process {pid}; stop it and it will clean up on exit"
         )
         .into());
     }
@@ -66,10 +66,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     }
     for made in elsewhere {
         let place = made.directory.display();
-        println!(
-            "run {} was killed, too: `violet-testbed clean --dir {place}` removes what it left",
-            made.run
-        );
+        println!("run {} was also killed; clean up with `violet-testbed clean --dir {place}`", made.run);
     }
     Ok(code)
 }

@@ -12,7 +12,10 @@ use crate::emulate::clean::directory_argument;
 /// Describes `control`.
 pub fn command() -> Command {
     Command::new("control")
-        .about("Change a running emulated world, or ask it: partition, isolate, heal, set, pause, stats, show, pcap")
+        .about(
+            "Change or inspect a running emulated network: partition, isolate, heal, set, pause, stats, \
+         show, pcap",
+        )
         .arg(directory_argument())
         .arg(control_argument())
         .arg(
@@ -22,7 +25,10 @@ pub fn command() -> Command {
                 .num_args(1..)
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
-                .help("As in `isolate n3`, `partition n1-n5 with n6-n15`, `set n1 n2 delay=80ms loss=1%`, `show`, `pcap n3 FILE`"),
+                .help(
+                    "For example `isolate n3`, `partition n1-n5 with n6-n15`, `set n1 n2 delay=80ms \
+                 loss=1%`, `show`, `pcap n3 FILE`",
+                ),
         )
 }
 

@@ -46,16 +46,17 @@ impl LinkArguments {
                     .conflicts_with("scenario")
                     .help("lan, us, global25, planetlab-like or flaky [default: lan]"),
             )
-            .arg(nodes.help("Nodes [default: the scenario's, or 5]"))
-            .arg(text("sites", "A,B,…").value_delimiter(',').help("The nodes' sites, in turn"))
-            .arg(number("seed").help("Seed of all draws [default: the scenario's, or 1]"))
+            .arg(nodes.help("Number of nodes [default: the scenario's, or 5]"))
             .arg(
-                number("seconds").help("End after so long, if there is no COMMAND [default: the scenario's]"),
+                text("sites", "A,B,…").value_delimiter(',').help("Sites to assign to the nodes, round-robin"),
             )
+            .arg(number("seed").help("Random seed [default: the scenario's, or 1]"))
+            .arg(number("seconds").help("Run duration when no COMMAND is given [default: the scenario's]"))
             .arg(directory_argument())
             .arg(control_argument())
             .arg(Arg::new("command").value_name("COMMAND").last(true).num_args(1..).help(
-                "Runs as the client c1; without one the network is there until Ctrl-C or the scenario's end",
+                "Command to run as client c1; without one, the network stays up until Ctrl-C or the \
+                 end of the scenario",
             ))
     }
 
@@ -85,19 +86,19 @@ impl LinkArguments {
 }
 
 const AFTER_HELP: &str = "\
-Node n1 is 198.18.0.1, its namespace violet-RUN-n1
+Node n1 is 198.18.0.1 in namespace violet-RUN-n1
 (`ip netns exec violet-RUN-n1 …`); the command runs at 198.19.0.1, the client
-c1. DIR/emulator.json lists all.
+c1. DIR/emulator.json lists all endpoints.
 
-Exit status: the command's, 128 + N if signal N came first; 1 if the router was
-late.";
+Exit status: the command's, 128 + N if signal N came first; 1 if the router
+fell behind.";
 
 /// Describes `emulate`.
 pub fn command() -> Command {
     let command = Command::new("emulate")
         .about("Emulate a wide-area network on this machine and run a command in it; needs root on Linux")
         .after_help(AFTER_HELP)
-        .arg(Arg::new("run").long("run").value_name("NAME").help("The run's name [default: made up]"));
+        .arg(Arg::new("run").long("run").value_name("NAME").help("Run name [default: generated]"));
     LinkArguments::add_to(command)
 }
 
@@ -144,7 +145,7 @@ fn live(
         session.record_command(process)?;
     }
     client::wait(&mut client, end, signals, || match session.router().has_ended() {
-        true => Err("the router panicked; its last words are above".into()),
+        true => Err("the router panicked; see the message above".into()),
         false => Ok(()),
     })
 }

@@ -11,26 +11,26 @@ use violet_manners::text;
 const IMPORT_BYTES_MAX: usize = 64 << 20;
 
 /// What an inventory looks like; `import` makes one that can be mended.
-const EXAMPLE: &str = r#"An inventory is a TOML file. Only name and host are needed; [defaults] may hold
-the rest for all hosts:
+const EXAMPLE: &str = r#"An inventory is a TOML file. Only name and host are required; [defaults] sets
+other keys for all hosts:
 
   [defaults]
   user = "me"                       # also identity = "FILE", ssh_port = 22;
-                                    # else ssh's own configuration has a say
+                                    # if unset, your ssh configuration applies
   dir = "violet"                    # on the host: relative to the home
                                     # directory, or absolute
   node_port = 4410                  # UDP and TCP
   ssh_options = ["StrictHostKeyChecking=accept-new"]
 
-  [node]                            # what all nodes are started with
+  [node]                            # settings for all nodes
   gossip = "wan"                    # or "lan"
   settings = { replicas = 3 }
 
   [[host]]
   name = "fra1"
-  host = "fra1.example.org"         # as for ssh
-  node_address = "203.0.113.7"      # at which the others reach its node, if
-                                    # that is not where 'host' is
+  host = "fra1.example.org"         # as passed to ssh
+  node_address = "203.0.113.7"      # address that other nodes connect to, if
+                                    # different from 'host'
   site = "frankfurt"                # also region, provider, labels = ["x"],
                                     # cores, memory_mib"#;
 
@@ -41,19 +41,19 @@ pub fn command() -> Command {
         Arg::new("file").value_name("file").help(help).required(true).value_parser(value_parser!(PathBuf))
     };
     Command::new("inventory")
-        .about("Shows, checks, imports and exports the list of hosts")
+        .about("Show, check, import or export the host inventory")
         .after_help(EXAMPLE)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommand(Command::new("show").about("Prints the hosts as a table").args(args()))
+        .subcommand(Command::new("show").about("Print the hosts as a table").args(args()))
         .subcommand(
             Command::new("check")
-                .about("Reads the file, looks up every host's address, and names what is wrong")
+                .about("Validate the inventory and resolve every host's address")
                 .args(args()),
         )
         .subcommand(
             Command::new("import")
-                .about("Makes an inventory from what another tool knows, on standard output or with --output")
+                .about("Convert another tool's output to an inventory, on standard output or in --output")
                 .arg(
                     Arg::new("from")
                         .long("from")
@@ -67,24 +67,22 @@ pub fn command() -> Command {
                         .long("output")
                         .short('o')
                         .value_name("file")
-                        .help("Where to write it; a file that exists is not overwritten.")
+                        .help("Output file; an existing file is not overwritten.")
                         .value_parser(value_parser!(PathBuf)),
                 )
-                .arg(
-                    Arg::new("user")
-                        .long("user")
-                        .value_name("name")
-                        .help("Who logs in where the file names nobody, or several as CloudLab does (there else $USER)."),
-                )
-                .arg(file("What to read; '-' is standard input.")),
+                .arg(Arg::new("user").long("user").value_name("name").help(
+                    "SSH user for hosts that have none. For CloudLab, selects one of several \
+                     logins (default: $USER).",
+                ))
+                .arg(file("Input file; '-' is standard input.")),
         )
         .subcommand(
             Command::new("export")
-                .about("Prints the hosts for another tool")
+                .about("Print the hosts in another tool's format")
                 .arg(
                     Arg::new("ansible")
                         .long("ansible")
-                        .help("As an inventory of Ansible (INI).")
+                        .help("Print an Ansible inventory (INI).")
                         .required(true)
                         .action(clap::ArgAction::SetTrue),
                 )
@@ -119,7 +117,7 @@ fn import(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         eprintln!("{}", fail(note.clone()));
     }
     for name in &imported.unreachable {
-        eprintln!("{}: left out: it has no address at which it could be reached", text::shown(name));
+        eprintln!("{}: skipped: no usable address", text::shown(name));
     }
     let mut hosts = imported.hosts;
     if hosts.is_empty() {
@@ -136,7 +134,7 @@ fn import(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let is_good = match super::read::parse(matches.get_one::<PathBuf>("output").unwrap_or(file), &written) {
         Ok(_) => true,
         Err(error) => {
-            eprintln!("violet-testbed inventory: to be mended by hand: {error}");
+            eprintln!("violet-testbed inventory: needs a manual fix: {error}");
             false
         }
     };

@@ -133,11 +133,11 @@ impl Host {
         }
         let advice = "; give the host a node_address in the inventory";
         let mut found = (self.host.as_str(), self.node_port).to_socket_addrs().map_err(|error| {
-            format!("cannot look up '{}', where host {} is: {error}{advice}", self.host, self.name)
+            format!("cannot resolve '{}' for host {}: {error}{advice}", self.host, self.name)
         })?;
         found
             .next()
-            .ok_or_else(|| format!("'{}', where host {} is, has no address{advice}", self.host, self.name))
+            .ok_or_else(|| format!("'{}' (host {}) resolves to no address{advice}", self.host, self.name))
     }
 
     /// Where its node listens.
@@ -159,7 +159,7 @@ impl Inventory {
     /// One line that names file, host and key, and what would be right.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let text = text::read(path, BYTES_MAX).map_err(|why| {
-            format!("{why}; it must be the list of hosts: 'violet-testbed inventory --help' shows one")
+            format!("{why}; expected an inventory file, see 'violet-testbed inventory --help'")
         })?;
         Ok(read::parse(path, &text)?)
     }
@@ -175,7 +175,7 @@ impl Inventory {
             let names: Vec<&String> = names.collect();
             if let Some(name) = names.iter().find(|name| inventory.host(name).is_none()) {
                 let known: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
-                return Err(format!("--only: there is no host '{name}'; hosts: {}", known.join(", ")).into());
+                return Err(format!("--only: unknown host '{name}'; hosts: {}", known.join(", ")).into());
             }
             inventory.hosts.retain(|host| names.iter().any(|name| **name == host.name));
         }
@@ -224,25 +224,25 @@ pub fn args() -> Vec<clap::Arg> {
             .long("inventory")
             .short('i')
             .value_name("file")
-            .help("Which hosts there are.")
+            .help("Inventory file that lists the hosts.")
             .env("VIOLET_INVENTORY")
             .default_value(FILE_DEFAULT)
             .value_parser(value_parser!(PathBuf)),
         Arg::new("only")
             .long("only")
             .value_name("host,…")
-            .help("Only these hosts of the inventory.")
+            .help("Use only these hosts from the inventory.")
             .value_delimiter(','),
         Arg::new("at-once")
             .long("at-once")
             .value_name("hosts")
-            .help("Most hosts that are worked on at once.")
+            .help("Maximum number of hosts to work on in parallel.")
             .default_value("64")
             .value_parser(value_parser!(u16).range(1..)),
         Arg::new("dir")
             .long("dir")
             .value_name("directory")
-            .help("Where keys, results and logs are kept on this machine.")
+            .help("Local directory for keys, results and logs.")
             .default_value(".violet/testbed")
             .value_parser(value_parser!(PathBuf)),
     ]

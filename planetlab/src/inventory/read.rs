@@ -29,7 +29,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Inventory, String> {
         let place = format!("{file}: [defaults]");
         for (key, value) in table_of(&place, value)? {
             if OWN_KEYS.contains(&key.as_str()) {
-                return Err(format!("{place}: {key}: belongs into each [[host]]"));
+                return Err(format!("{place}: {key}: must be set in each [[host]]"));
             }
             set(&mut defaults, &place, key, value)?;
         }
@@ -38,9 +38,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Inventory, String> {
     let hosts = match table.get("host") {
         Some(Value::Array(hosts)) if !hosts.is_empty() => hosts,
         _ => {
-            return Err(format!(
-                "{file}: there is no host in it; each is a section [[host]] with name and host"
-            ));
+            return Err(format!("{file}: no hosts defined; add a [[host]] section with name and host"));
         }
     };
     if HOSTS_MAX < hosts.len() {
@@ -66,7 +64,7 @@ fn host(file: &str, index: usize, value: &Value, defaults: &Host) -> Result<Host
     }
     for (key, is_missing) in [("name", host.name.is_empty()), ("host", host.host.is_empty())] {
         if is_missing {
-            return Err(format!("{place}: {key}: is missing; a text, such as {key} = \"fra1\""));
+            return Err(format!("{place}: {key}: is missing; expected a string, such as {key} = \"fra1\""));
         }
     }
     Ok(host)
@@ -89,7 +87,8 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
         for (name, value) in table_of(&place, value)? {
             if NODE_OWN_SETTINGS.contains(&name.as_str()) {
                 return Err(format!(
-                    "{place}: {name}: is set for each node, from the hosts and [node] gossip"
+                    "{place}: {name}: cannot be set here; the testbed derives it from the hosts and \
+                     [node] gossip"
                 ));
             }
             let value = match value {
@@ -97,7 +96,7 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
                 Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => value.to_string(),
                 Value::Array(_) | Value::Table(_) | Value::Datetime(_) => {
                     return Err(format!(
-                        "{place}: {name}: a text or a number, as 'violet serve --help' allows"
+                        "{place}: {name}: expected a string or a number; see 'violet serve --help'"
                     ));
                 }
             };
@@ -109,7 +108,7 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
 
 /// Sets one key of a host.
 fn set(host: &mut Host, place: &str, key: &str, value: &Value) -> Result<(), String> {
-    let wrong = |right: &str| format!("{place}: {key}: {value} is not allowed; {right}");
+    let wrong = |right: &str| format!("{place}: {key}: {value} is not allowed; expected {right}");
     let port = || {
         let port = value.as_integer().and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
         port.ok_or_else(|| wrong("a port, 1 to 65535"))
@@ -145,8 +144,9 @@ fn set(host: &mut Host, place: &str, key: &str, value: &Value) -> Result<(), Str
         }
         _ => {
             return Err(format!(
-                "{place}: {key}: there is no such key; keys: name, host, user, ssh_port, identity, ssh_options, dir, \
-                 node_address, node_listen, node_port, site, region, provider, labels, cores, memory_mib"
+                "{place}: {key}: unknown key; keys: name, host, user, ssh_port, identity, \
+                 ssh_options, dir, node_address, node_listen, node_port, site, region, provider, \
+                 labels, cores, memory_mib"
             ));
         }
     }
@@ -155,7 +155,7 @@ fn set(host: &mut Host, place: &str, key: &str, value: &Value) -> Result<(), Str
 
 fn known_keys(place: &str, table: &Table, known: &[&str]) -> Result<(), String> {
     match table.keys().find(|key| !known.contains(&key.as_str())) {
-        Some(key) => Err(format!("{place}: {key}: there is no such key; keys: {}", known.join(", "))),
+        Some(key) => Err(format!("{place}: {key}: unknown key; keys: {}", known.join(", "))),
         None => Ok(()),
     }
 }
@@ -163,20 +163,22 @@ fn known_keys(place: &str, table: &Table, known: &[&str]) -> Result<(), String> 
 fn table_of<'a>(place: &str, value: &'a Value) -> Result<&'a Table, String> {
     value
         .as_table()
-        .ok_or_else(|| format!("{place}: {value} is not allowed; a section of NAME = VALUE lines"))
+        .ok_or_else(|| format!("{place}: {value} is not allowed; expected a section of NAME = VALUE lines"))
 }
 
 fn text(place: &str, key: &str, value: &Value) -> Result<String, String> {
     let text = value.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control));
     text.map(str::to_owned)
-        .ok_or_else(|| format!("{place}: {key}: {value} is not allowed; a text in quotes, or no such line"))
+        .ok_or_else(|| format!("{place}: {key}: {value} is not allowed; use a quoted string or omit the key"))
 }
 
 /// A text that ssh takes as one argument and not for a flag.
 fn word(place: &str, key: &str, value: &Value) -> Result<String, String> {
     let word = text(place, key, value)?;
     if word.starts_with('-') || word.contains(char::is_whitespace) {
-        return Err(format!("{place}: {key}: '{word}' is not allowed; no blanks and no '-' at the start"));
+        return Err(format!(
+            "{place}: {key}: '{word}' is not allowed; it must not contain spaces or start with '-'"
+        ));
     }
     Ok(word)
 }
@@ -186,7 +188,8 @@ fn name(place: &str, value: &Value) -> Result<String, String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if NAME_BYTES_MAX < name.len() || !name.chars().all(is_plain) || name.starts_with('.') {
         return Err(format!(
-            "{place}: name: '{name}' is not allowed; up to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-', no '.' first"
+            "{place}: name: '{name}' is not allowed; use up to {NAME_BYTES_MAX} letters, digits, '.', \
+             '_' and '-', with no leading '.'"
         ));
     }
     Ok(name)
@@ -197,7 +200,8 @@ fn site(place: &str, value: &Value) -> Result<String, String> {
     let site = text(place, "site", value)?;
     if site != super::site_of(&site) {
         return Err(format!(
-            "{place}: site: '{site}' is not allowed; up to {} bytes without blanks, ':' and '#', such as \"new-york\"",
+            "{place}: site: '{site}' is not allowed; use up to {} bytes without spaces, ':' or '#', \
+             such as \"new-york\"",
             super::SITE_BYTES_MAX
         ));
     }
@@ -211,8 +215,8 @@ fn directory(place: &str, value: &Value) -> Result<String, String> {
     let climbs = dir.split('/').any(|part| part == "..");
     if !dir.chars().all(is_plain) || climbs || dir.chars().all(|c| matches!(c, '/' | '.')) {
         return Err(format!(
-            "{place}: dir: '{dir}' is not allowed; a path of letters, digits, '.', '_', '-' and '/', relative to the home \
-             directory or absolute, such as \"violet\""
+            "{place}: dir: '{dir}' is not allowed; expected a path of letters, digits, '.', '_', '-' \
+             and '/', relative to the home directory or absolute, such as \"violet\""
         ));
     }
     Ok(dir.trim_end_matches('/').to_owned())
@@ -220,7 +224,9 @@ fn directory(place: &str, value: &Value) -> Result<String, String> {
 
 fn texts(place: &str, key: &str, value: &Value) -> Result<Vec<String>, String> {
     let list = value.as_array().ok_or_else(|| {
-        format!("{place}: {key}: {value} is not allowed; a list of texts, such as [\"one\", \"two\"]")
+        format!(
+            "{place}: {key}: {value} is not allowed; expected a list of strings, such as [\"one\", \"two\"]"
+        )
     })?;
     list.iter().map(|value| text(place, key, value)).collect()
 }
@@ -234,17 +240,18 @@ fn options(place: &str, key: &str, value: &Value) -> Result<Vec<String>, String>
             .filter(|name| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()));
         let Some(name) = name else {
             return Err(format!(
-                "{place}: {key}: '{option}' is not allowed; Name=value as in ssh_config, such as \"ProxyJump=gate\""
+                "{place}: {key}: '{option}' is not allowed; expected Name=value as in ssh_config, \
+                 such as \"ProxyJump=gate\""
             ));
         };
         if ["ControlMaster", "BatchMode"].iter().any(|own| name.eq_ignore_ascii_case(own)) {
-            return Err(format!("{place}: {key}: {name}: is set by the testbed itself"));
+            return Err(format!("{place}: {key}: {name}: is set by the testbed and cannot be overridden"));
         }
         // With one socket for all, the first host would be given the commands of all.
         if name.eq_ignore_ascii_case("ControlPath") && !option.contains("%C") {
             return Err(format!(
-                "{place}: {key}: '{option}' is not allowed; with %C in it, so that each host has its own, such as \
-                 \"ControlPath=~/.ssh/%C\""
+                "{place}: {key}: '{option}' is not allowed; include %C so that each host has its own \
+                 socket, such as \"ControlPath=~/.ssh/%C\""
             ));
         }
     }
@@ -259,21 +266,20 @@ fn check_distinct(file: &str, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
         let name = host.name.as_str();
         if names.insert(name, ()).is_some() {
-            return Err(format!(
-                "{file}: host '{name}': name: is there twice; every host has a name of its own"
-            ));
+            return Err(format!("{file}: host '{name}': name: duplicate; host names must be unique"));
         }
         let address = host.node_address.map_or_else(|| host.host.clone(), |address| address.to_string());
         if let Some(other) = nodes.insert((address.clone(), host.node_port), name) {
             return Err(format!(
-                "{file}: host '{name}': node_port: {address}:{} is that of host '{other}', too; give one another node_port or \
-                 node_address",
+                "{file}: host '{name}': node_port: {address}:{} is also used by host '{other}'; \
+                 change node_port or node_address",
                 host.node_port
             ));
         }
         if let Some(other) = dirs.insert((&host.host, host.ssh_port, &host.user, &host.dir), name) {
             return Err(format!(
-                "{file}: host '{name}': dir: '{}' is that of host '{other}' on the same machine; give one another dir",
+                "{file}: host '{name}': dir: '{}' is also used by host '{other}' on the same machine; \
+                 choose another dir",
                 host.dir
             ));
         }
@@ -378,57 +384,66 @@ mod tests {
         let host = |line: &str| error(&format!("[[host]]\nname = \"a\"\nhost = \"h\"\n{line}\n"));
         assert_eq!(
             host("ssh_port = 70000"),
-            "i.toml: host 'a': ssh_port: 70000 is not allowed; a port, 1 to 65535"
+            "i.toml: host 'a': ssh_port: 70000 is not allowed; expected a port, 1 to 65535"
         );
         assert!(
-            host("usr = \"me\"")
-                .starts_with("i.toml: host 'a': usr: there is no such key; keys: name, host, user")
+            host("usr = \"me\"").starts_with("i.toml: host 'a': usr: unknown key; keys: name, host, user")
         );
         assert!(
             host("host = \"x\"").starts_with("i.toml: line 4: duplicate key"),
             "{}",
             host("host = \"x\"")
         );
-        assert!(host("dir = \"a b\"").starts_with("i.toml: host 'a': dir: 'a b' is not allowed; no blanks"));
         assert!(
-            host("dir = \"a/../b\"").starts_with("i.toml: host 'a': dir: 'a/../b' is not allowed; a path of")
+            host("dir = \"a b\"")
+                .starts_with("i.toml: host 'a': dir: 'a b' is not allowed; it must not contain spaces")
         );
-        assert!(host("user = \"-oProxyCommand=x\"").contains("no '-' at the start"));
-        assert!(host("ssh_options = [\"-v\"]").contains("'-v' is not allowed; Name=value as in ssh_config"));
-        assert!(host("ssh_options = [\"controlmaster=no\"]").contains("is set by the testbed itself"));
         assert!(
-            host("ssh_options = [\"controlpath=x\"]")
-                .contains("'controlpath=x' is not allowed; with %C in it")
+            host("dir = \"a/../b\"")
+                .starts_with("i.toml: host 'a': dir: 'a/../b' is not allowed; expected a path of")
+        );
+        assert!(host("user = \"-oProxyCommand=x\"").contains("must not contain spaces or start with '-'"));
+        assert!(
+            host("ssh_options = [\"-v\"]")
+                .contains("'-v' is not allowed; expected Name=value as in ssh_config")
+        );
+        assert!(
+            host("ssh_options = [\"controlmaster=no\"]")
+                .contains("is set by the testbed and cannot be overridden")
+        );
+        assert!(
+            host("ssh_options = [\"controlpath=x\"]").contains("'controlpath=x' is not allowed; include %C")
         );
         assert!(host("node_address = \"10.0.0.1:5\"").contains("an IP address in quotes"));
         assert!(host("cores = 0").contains("at least 1"));
         for site in ["New York", "a:b", "a#b", "a-name-of-more-than-thirty-two-bytes"] {
             let said = host(&format!("site = \"{site}\""));
             assert!(
-                said.contains(&format!("site: '{site}' is not allowed; up to 32 bytes without blanks")),
+                said.contains(&format!("site: '{site}' is not allowed; use up to 32 bytes without spaces")),
                 "{said}"
             );
         }
         assert_eq!(
             error("[[host]]\nhost = \"h\""),
-            "i.toml: host number 1: name: is missing; a text, such as name = \"fra1\""
+            "i.toml: host number 1: name: is missing; expected a string, such as name = \"fra1\""
         );
-        assert!(error("").contains("there is no host in it"));
-        assert!(error("[defaults]\nname = \"a\"").contains("[defaults]: name: belongs into each [[host]]"));
+        assert!(error("").contains("no hosts defined"));
+        assert!(error("[defaults]\nname = \"a\"").contains("[defaults]: name: must be set in each [[host]]"));
         assert!(error("[node]\ngossip = \"man\"").contains("'man' is not allowed; allowed: lan, wan"));
         for own in ["listen", "site"] {
             let said = error(&format!("[node]\nsettings = {{ {own} = \"x\" }}"));
-            assert!(said.contains(&format!("{own}: is set for each node")), "{said}");
+            assert!(said.contains(&format!("{own}: cannot be set here")), "{said}");
         }
         let twice = "[[host]]\nname = \"a\"\nhost = \"h\"\n";
-        assert!(error(&twice.repeat(2)).contains("host 'a': name: is there twice"));
+        assert!(error(&twice.repeat(2)).contains("host 'a': name: duplicate; host names must be unique"));
         let other = twice.replace("\"a\"", "\"b\"");
         assert!(
             error(&format!("{twice}{other}"))
-                .contains("host 'b': node_port: h:4410 is that of host 'a', too")
+                .contains("host 'b': node_port: h:4410 is also used by host 'a'")
         );
         assert!(
-            error(&format!("{twice}{other}node_port = 1\n")).contains("dir: 'violet' is that of host 'a'")
+            error(&format!("{twice}{other}node_port = 1\n"))
+                .contains("dir: 'violet' is also used by host 'a'")
         );
     }
 }

@@ -230,7 +230,7 @@ fn ending(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
-        (None, None) => "of unknown cause".into(),
+        (None, None) => "unknown cause".into(),
     }
 }
 

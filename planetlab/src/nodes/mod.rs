@@ -35,7 +35,7 @@ const GIVEN_FILE: &str = "settings.json";
 #[must_use]
 pub fn start_command() -> Command {
     Command::new("start")
-        .about("Starts a node on every host and waits until each is ready")
+        .about("Start a node on every host and wait until each is ready")
         .args(args())
         .args(node_args())
         .arg(force())
@@ -44,35 +44,39 @@ pub fn start_command() -> Command {
 /// Describes `stop`.
 #[must_use]
 pub fn stop_command() -> Command {
-    Command::new("stop").about("Ends the node of every host").args(args()).arg(force())
+    Command::new("stop").about("Stop the node on every host").args(args()).arg(force())
 }
 
 /// Describes `status`.
 #[must_use]
 pub fn status_command() -> Command {
-    let json = Arg::new("json").long("json").help("One object a host.").action(ArgAction::SetTrue);
-    Command::new("status").about("Prints how every node is").args(args()).arg(json)
+    let json =
+        Arg::new("json").long("json").help("Print JSON, one object per host.").action(ArgAction::SetTrue);
+    Command::new("status").about("Show the status of every node").args(args()).arg(json)
 }
 
 /// Describes `restart`.
 #[must_use]
 pub fn restart_command() -> Command {
     Command::new("restart")
-        .about("Ends the node of every host and starts it again")
+        .about("Restart the node on every host")
         .args(args())
         .args(node_args())
         .arg(force())
         .arg(
             Arg::new("rolling")
                 .long("rolling")
-                .help("One host after the other, each only when the one before counts all members and holds its share.")
+                .help(
+                    "Restart one host at a time, waiting until each node sees all members and has \
+                 finished syncing.",
+                )
                 .action(ArgAction::SetTrue),
         )
         .arg(
             Arg::new("settle-seconds")
                 .long("settle-seconds")
                 .value_name("s")
-                .help("With --rolling: how long a node may take to be a settled member again.")
+                .help("With --rolling: how long to wait for a node to rejoin and finish syncing.")
                 .default_value("120")
                 .value_parser(clap::value_parser!(u64).range(1..)),
         )
@@ -83,12 +87,15 @@ fn node_args() -> [Arg; 2] {
         Arg::new("set")
             .long("set")
             .value_name("name=value")
-            .help("A setting for every node, over that of the inventory; see 'violet serve --help'. Restarts keep it.")
+            .help(
+                "Set a node setting on every host, overriding the inventory; see 'violet serve --help'. \
+             Persists across restarts.",
+            )
             .action(ArgAction::Append),
         Arg::new("gossip")
             .long("gossip")
             .value_name("preset")
-            .help("Time-outs of the failure detector, over that of the inventory.")
+            .help("Timeout preset for the failure detector; overrides the inventory.")
             .value_parser(["lan", "wan"]),
     ]
 }
@@ -107,7 +114,7 @@ pub fn start(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if failed < results.len() {
         plan.given.keep(&local_dir(matches))?;
     }
-    println!("{} nodes started, {failed} not; servers: {}", results.len() - failed, list.display());
+    println!("{} nodes started, {failed} failed; servers: {}", results.len() - failed, list.display());
     Ok(ExitCode::from(u8::from(!tell_failures(&results))))
 }
 
@@ -145,7 +152,7 @@ pub fn restart(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if failed < results.len() {
         plan.given.keep(&local_dir(matches))?;
     }
-    println!("{} nodes restarted, {failed} not", results.len() - failed);
+    println!("{} nodes restarted, {failed} failed", results.len() - failed);
     Ok(ExitCode::from(u8::from(!tell_failures(&results))))
 }
 
@@ -200,7 +207,7 @@ fn on_host_script(host: &Host, name: &str) -> String {
     format!(
         "D={}\n[ -x \"$D/current/violet-testbed\" ] || {{ echo \"nothing is deployed; run 'violet-testbed deploy'\" >&2; exit 1; }}\n\
          \"$D/current/violet-testbed\" on-host {name} \"$D\" || {{\n\
-         [ $? != 2 ] || echo \"its release is of another version; run 'violet-testbed deploy'\" >&2\nexit 1\n}}",
+         [ $? != 2 ] || echo \"a different version is deployed; run 'violet-testbed deploy'\" >&2\nexit 1\n}}",
         quoted(&host.dir)
     )
 }
@@ -214,14 +221,16 @@ fn changing_script(host: &Host, name: &str) -> String {
 fn answer<T: serde::de::DeserializeOwned>(host: &Host, output: &Output) -> Result<T, HostError> {
     let text = output.text();
     let (runs, answer) = text.rsplit_once('\n').unwrap_or(("", &text));
-    runs.lines().for_each(|run| eprintln!("{}: {run} is going on there", host.name));
+    runs.lines().for_each(|run| eprintln!("{}: {run} is in progress", host.name));
     read(answer.as_bytes())
 }
 
 fn read<T: serde::de::DeserializeOwned>(stdout: &[u8]) -> Result<T, HostError> {
     serde_json::from_slice(stdout).map_err(|error| HostError::Failed {
         status: Some(0),
-        last_line: format!("its answer is not understood ({error}); deploy this version there"),
+        last_line: format!(
+            "cannot parse the host's response ({error}); run 'violet-testbed deploy' to install this version"
+        ),
     })
 }
 
@@ -317,7 +326,10 @@ impl Given {
                 .filter(|(name, _)| !name.is_empty())
                 .ok_or_else(|| format!("--set: '{text}' is not allowed; allowed: name=value"))?;
             if OWN_SETTINGS.contains(&name) {
-                return Err(format!("--set {name}: is set for each node, from the inventory").into());
+                return Err(format!(
+                    "--set {name}: cannot be set here; the testbed derives it from the inventory"
+                )
+                .into());
             }
             given.settings.insert(name.into(), value.into());
         }
@@ -470,7 +482,8 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].starts_with("one   running  -        -        2.0 h"), "{text}");
         assert!(
-            lines[2].starts_with("two   ?") && lines[2].ends_with("disk full: there is no room in its dir"),
+            lines[2].starts_with("two   ?")
+                && lines[2].ends_with("disk full: free up space in the host's dir"),
             "{text}"
         );
     }

@@ -91,15 +91,15 @@ pub struct Status {
 }
 
 /// What is known of a node that ended in order, or with its keeper, though no `stop` ended it.
-const TOLD_TO_END: &str = "told to end, and not by 'stop'; with KillUserProcesses=yes in the host's logind.conf the end \
-                           of the login that started it does that";
+const TOLD_TO_END: &str = "terminated, but not by 'stop'; check the host's logind.conf for KillUserProcesses=yes, which kills \
+ nodes at logout";
 
 /// Describes the sub-command, which people have no use for.
 #[must_use]
 pub fn command() -> Command {
     let dir = || Arg::new("dir").required(true).value_parser(value_parser!(PathBuf));
     Command::new("on-host")
-        .about("What the testbed calls on a host")
+        .about("Internal commands that the testbed runs on a host")
         .hide(true)
         .subcommand_required(true)
         .subcommand(Command::new("start").arg(dir()))
@@ -151,7 +151,7 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started, Failure> {
     let mut text = Vec::new();
     std::io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut text)?;
     let request: StartRequest = serde_json::from_slice(&text)
-        .map_err(|error| format!("the request did not arrive whole, so nothing was done: {error}"))?;
+        .map_err(|error| format!("incomplete request, so nothing was done: {error}"))?;
     let paths = Paths::of(dir);
     if !is_restart && let Some(file) = PidFile::read(&paths)?.filter(|file| !file.alive().is_empty()) {
         return Err(format!(
@@ -184,7 +184,7 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started, Failure> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .map_err(|error| format!("keeper: {error}"))?;
+        .map_err(|error| format!("supervisor: {error}"))?;
     let port = request.listen.port();
     let notice = violet_manners::ports::notice(&(port..=port));
     await_ready(&paths, before.len(), &mut keeper).map(|started| Started { notice, ..started })
@@ -218,12 +218,17 @@ fn await_ready(paths: &Paths, log_bytes: u64, keeper: &mut std::process::Child) 
         }
         if has_ended {
             let why = lines.clone().rfind(|line| line.source == "err").or_else(|| lines.next_back());
-            return Err(why.map_or("the keeper ended without a word", |line| line.text).to_owned().into());
+            return Err(why
+                .map_or("the supervisor exited with no output", |line| line.text)
+                .to_owned()
+                .into());
         }
         if READY_TIME_MAX < begun.elapsed() {
-            return Err(
-                format!("the node is not ready after {} s; it goes on", READY_TIME_MAX.as_secs()).into()
-            );
+            return Err(format!(
+                "the node is not ready after {} s; it was left running",
+                READY_TIME_MAX.as_secs()
+            )
+            .into());
         }
         std::thread::sleep(WATCH_INTERVAL);
     }
@@ -273,7 +278,7 @@ fn stop(dir: &Path) -> Result<bool, Failure> {
         await_end(&file, patience);
     }
     if let Some(Process { pid, .. }) = file.alive().first() {
-        return Err(format!("process {pid} does not end").into());
+        return Err(format!("process {pid} did not exit").into());
     }
     std::fs::remove_file(paths.pid_file())
         .map_err(|error| format!("{}: {error}", paths.pid_file().display()))?;

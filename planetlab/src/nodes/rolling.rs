@@ -20,7 +20,7 @@ pub fn restart(plan: &Plan, fleet: &Fleet, settle_time_max: Duration, at_once: u
     let before = statuses(fleet, &plan.inventory.all(), at_once);
     if !tell_failures(&before) {
         eprintln!(
-            "nothing was restarted: a host that is not reached could not be told from one that is gone"
+            "nothing was restarted: a rolling restart needs the status of every host; fix the errors above"
         );
         return ExitCode::from(1);
     }
@@ -33,11 +33,11 @@ pub fn restart(plan: &Plan, fleet: &Fleet, settle_time_max: Duration, at_once: u
             plan.restart(fleet, host).and_then(|_| await_settled(fleet, host, members, settle_time_max));
         match settled {
             Ok(()) => {
-                println!("{}: restarted, settled after {:.1} s", host.name, begun.elapsed().as_secs_f64())
+                println!("{}: restarted, in sync after {:.1} s", host.name, begun.elapsed().as_secs_f64())
             }
             Err(error) => {
                 eprintln!("{}: {error}", host.name);
-                eprintln!("the hosts after {} were left as they are", host.name);
+                eprintln!("the hosts after {} were not restarted", host.name);
                 return ExitCode::from(1);
             }
         }
@@ -58,7 +58,7 @@ fn await_settled(fleet: &Fleet, host: &Host, members: usize, time_max: Duration)
         }
         if status.state != "running" || time_max < begun.elapsed() {
             let last_line = format!(
-                "not settled after {:.0} s: {}, {alive} of {members} members, {}",
+                "not in sync after {:.0} s: {}, {alive} of {members} members, {}",
                 begun.elapsed().as_secs_f64(),
                 status.state,
                 status.last_error.unwrap_or_else(|| "no error".into())

@@ -82,7 +82,7 @@ pub fn measure(plan: &AgentPlan) -> Result<AgentReport, AgentError> {
 pub fn check(plan: &AgentPlan) -> Result<(), AgentError> {
     let in_range = |name: &str, value: f64, max: f64| match 0.0 <= value && value <= max {
         true => Ok(()),
-        false => Err(AgentError(format!("the plan's {name} is {value}, not 0 to {max}"))),
+        false => Err(AgentError(format!("the plan's {name} is {value}; allowed: 0 to {max}"))),
     };
     in_range("gather_seconds", plan.gather_seconds, SECONDS_MAX)?;
     in_range("seconds", plan.seconds, SECONDS_MAX)?;
@@ -107,10 +107,11 @@ fn open(listen: SocketAddr) -> Result<(UdpSocket, usize), AgentError> {
         AgentError(match error.kind() {
             ErrorKind::AddrInUse => {
                 format!(
-                    "UDP port {listen} is in use, by a node perhaps: stop it, or probe another with --port"
+                    "UDP port {listen} is in use, possibly by a node; stop it, or choose another port \
+                     with --port"
                 )
             }
-            ErrorKind::AddrNotAvailable => format!("{listen} is no address of this host"),
+            ErrorKind::AddrNotAvailable => format!("{listen} is not an address of this host"),
             _ => format!("cannot listen on {listen}: {error}"),
         })
     })

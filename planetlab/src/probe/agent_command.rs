@@ -22,7 +22,7 @@ const STUCK: i32 = 3;
 /// Describes `probe-agent`.
 pub fn command() -> clap::Command {
     clap::Command::new("probe-agent")
-        .about("What `probe` runs on each host: reads a plan as JSON, measures, prints JSON")
+        .about("Agent that `probe` runs on each host: reads a JSON plan and prints JSON results")
         .hide(true)
 }
 
@@ -35,7 +35,10 @@ pub fn run(_matches: &clap::ArgMatches) -> Result<ExitCode, Failure> {
     let limit = agent::time_limit(&plan);
     thread::spawn(move || {
         thread::sleep(limit + SLACK);
-        eprintln!("violet-testbed probe-agent: ended by its limit of {:.0} s", (limit + SLACK).as_secs_f64());
+        eprintln!(
+            "violet-testbed probe-agent: stopped at its time limit of {:.0} s",
+            (limit + SLACK).as_secs_f64()
+        );
         process::exit(STUCK);
     });
     let report = agent::measure(&plan)?;
@@ -56,9 +59,9 @@ fn read_plan() -> Result<AgentPlan, Failure> {
     });
     let text = receiver
         .recv_timeout(PLAN_WAIT)
-        .map_err(|_| format!("no plan came within {} s", PLAN_WAIT.as_secs()))??;
-    let plan: AgentPlan =
-        serde_json::from_str(&text).map_err(|error| format!("standard input is no plan: {error}"))?;
+        .map_err(|_| format!("no plan received within {} s", PLAN_WAIT.as_secs()))??;
+    let plan: AgentPlan = serde_json::from_str(&text)
+        .map_err(|error| format!("standard input is not a valid plan: {error}"))?;
     agent::check(&plan)?;
     Ok(plan)
 }

@@ -23,13 +23,13 @@ const HOSTS_MAX: usize = 200;
 /// Describes `probe`.
 pub fn command() -> clap::Command {
     clap::Command::new("probe")
-        .about("Measure all hosts against each other: round trips, loss, jitter, clocks, and what the machines are like")
+        .about("Measure RTT, loss, jitter and clock offset between all hosts, and record host resources")
         .args(inventory::args())
         .arg(
             Arg::new("seconds")
                 .long("seconds")
                 .value_name("seconds")
-                .help("How long every pair is measured.")
+                .help("How long to measure each pair.")
                 .default_value("10")
                 .value_parser(value_parser!(f64)),
         )
@@ -37,7 +37,7 @@ pub fn command() -> clap::Command {
             Arg::new("gather")
                 .long("gather")
                 .value_name("seconds")
-                .help("How long agents wait for others that start later.")
+                .help("How long each agent waits for the others to start.")
                 .default_value("10")
                 .value_parser(value_parser!(f64)),
         )
@@ -45,14 +45,14 @@ pub fn command() -> clap::Command {
             Arg::new("port")
                 .long("port")
                 .value_name("port")
-                .help("UDP port to probe, instead of the nodes'.")
+                .help("UDP port to probe instead of the node port.")
                 .value_parser(value_parser!(u16).range(1..)),
         )
         .arg(
             Arg::new("agent")
                 .long("agent")
                 .value_name("file")
-                .help("violet-testbed on the hosts, below their dir or absolute.")
+                .help("Path of violet-testbed on the hosts, absolute or relative to their dir.")
                 .default_value(AGENT_DEFAULT),
         )
 }
@@ -73,7 +73,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let (hosts, targets, unknown) = targets(&inventory, matches.get_one::<u16>("port").copied());
     if HOSTS_MAX < hosts.len() {
         return Err(format!(
-            "{} hosts, a probe takes at most {HOSTS_MAX}: choose some with --only",
+            "cannot probe {} hosts, the limit is {HOSTS_MAX}; choose a subset with --only",
             hosts.len()
         )
         .into());
@@ -89,9 +89,9 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let probe = mesh::join(&targets, reports, started, pace.seconds);
     println!("{}", table::text(&probe));
     if store::is_worth_keeping(&probe) {
-        println!("Kept in {}", store::save(&inventory::local_dir(matches), &probe)?.display());
+        println!("Saved to {}", store::save(&inventory::local_dir(matches), &probe)?.display());
     } else {
-        println!("Not kept: no host reported.");
+        println!("Not saved: no host reported.");
     }
     let is_whole = (0..probe.hosts.len()).all(|at| mesh::complaints(&probe, at).is_empty());
     Ok(ExitCode::from(u8::from(!(is_whole && unknown.is_empty()))))
@@ -102,7 +102,7 @@ fn pace(matches: &ArgMatches) -> Result<Pace, Failure> {
         let value = *matches.get_one::<f64>(name).expect("the flag has a default");
         match 0.0 < value && value <= 3_600.0 {
             true => Ok(value),
-            false => Err(format!("--{name} {value}: more than 0 and at most 3600 seconds are possible")),
+            false => Err(format!("--{name} {value}: must be more than 0 and at most 3600 seconds")),
         }
     };
     Ok(Pace {
@@ -167,13 +167,15 @@ fn ask_all(
         let plan = serde_json::to_vec(&plans[at]).expect("a plan has only numbers, addresses and lists");
         let output = fleet.run(host, &script, &plan, agent::time_limit(&plans[at]) + START_MAX)?;
         serde_json::from_slice::<AgentReport>(&output.stdout).map_err(|error| {
-            HostError::Here(format!("its agent printed no report ({error}); is it of another version?"))
+            HostError::Here(format!(
+                "the probe agent printed no valid report ({error}); check that this version is deployed"
+            ))
         })
     });
     let sentences = reports.into_iter().map(|(_, report)| {
         report.map_err(|error| match error {
             HostError::Failed { status: Some(126 | 127), last_line } => {
-                format!("{last_line}: 'violet-testbed deploy' brings the program there")
+                format!("{last_line}; run 'violet-testbed deploy' to install the binary")
             }
             other => other.to_string(),
         })

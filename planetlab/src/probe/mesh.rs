@@ -101,14 +101,14 @@ pub fn complaints(probe: &Probe, at: usize) -> Vec<String> {
     let mut all = Vec::new();
     let unheard: Vec<usize> = others.iter().copied().filter(|other| !probe.is_open(*other, at)).collect();
     if !unheard.is_empty() {
-        all.push(format!("no UDP arrives from {}", names(unheard)));
+        all.push(format!("no UDP received from {}", names(unheard)));
     }
     let unreached: Vec<usize> = others.iter().copied().filter(|other| !probe.is_open(at, *other)).collect();
     if !unreached.is_empty() {
-        all.push(format!("its UDP does not arrive at {}", names(unreached)));
+        all.push(format!("outbound UDP does not reach {}", names(unreached)));
     }
     if let Some((error, times)) = report.send_errors.iter().max_by_key(|(_, times)| **times) {
-        all.push(format!("{times} packets could not leave to {error}"));
+        all.push(format!("{times} packets could not be sent to {error}"));
     }
     all
 }
@@ -122,8 +122,8 @@ mod tests {
     fn a_host_without_udp_is_named_on_both_sides() {
         let mut probe = probe(&[&[0.0, 1.0, 1.0], &[1.0, 0.0, 1.0], &[1.0, 1.0, 0.0]]);
         probe.hosts[2].report.as_mut().unwrap().links.iter_mut().for_each(|link| link.is_heard = false);
-        assert_eq!(complaints(&probe, 2), ["no UDP arrives from any other host"]);
-        assert_eq!(complaints(&probe, 0), ["its UDP does not arrive at h2"]);
+        assert_eq!(complaints(&probe, 2), ["no UDP received from any other host"]);
+        assert_eq!(complaints(&probe, 0), ["outbound UDP does not reach h2"]);
         probe.hosts[1].failure = Some("no ssh".to_owned());
         probe.hosts[1].report = None;
         assert_eq!(complaints(&probe, 1), ["no ssh"]);

@@ -15,7 +15,7 @@ const PROBES_READ_MAX: usize = 336;
 /// The file that could not be written.
 pub fn save(directory: &Path, probe: &Probe) -> Result<PathBuf, String> {
     let folder = directory.join("probes");
-    fs::create_dir_all(&folder).map_err(|error| format!("cannot make {}: {error}", folder.display()))?;
+    fs::create_dir_all(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let file = folder.join(format!("{}.json", when::in_name(probe.started_unix_seconds)));
     // Under another name first: a reader never finds half a file.
     let half = file.with_extension("half");
@@ -52,11 +52,15 @@ pub fn load_all(directory: &Path) -> Result<Vec<Probe>, String> {
 fn load(file: &Path) -> Result<Probe, String> {
     let text =
         fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    let probe: Probe =
-        serde_json::from_str(&text).map_err(|error| format!("{} is no probe: {error}", file.display()))?;
+    let probe: Probe = serde_json::from_str(&text)
+        .map_err(|error| format!("{} is not a valid probe record: {error}", file.display()))?;
     match probe.layout == LAYOUT {
         true => Ok(probe),
-        false => Err(format!("{} has layout {}, this program reads {LAYOUT}", file.display(), probe.layout)),
+        false => Err(format!(
+            "{} has format version {}; this program reads version {LAYOUT}",
+            file.display(),
+            probe.layout
+        )),
     }
 }
 
@@ -84,6 +88,10 @@ mod tests {
         assert_eq!(load_all(directory.path()).unwrap().len(), 2);
         let bad = directory.path().join("probes/19990101-000000.json");
         fs::write(&bad, "{}").unwrap();
-        assert!(load_all(directory.path()).unwrap_err().contains("19990101-000000.json is no probe"));
+        assert!(
+            load_all(directory.path())
+                .unwrap_err()
+                .contains("19990101-000000.json is not a valid probe record")
+        );
     }
 }

@@ -13,7 +13,7 @@ const WORST_PAIRS: usize = 5;
 pub fn text(probe: &Probe) -> String {
     let width = probe.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0).max(4);
     let started = when::for_people(probe.started_unix_seconds);
-    let mut text = format!("Probe of {started}, {:.0} s a pair\n\n", probe.seconds);
+    let mut text = format!("Probe at {started}, {:.0} s per pair\n\n", probe.seconds);
     let _ = writeln!(
         text,
         "{:width$}  {:>9}  {:>9}  {:>7}  {:>7}  {:>8}  {:>5}  {:>5}  {:>8}  {:>8}  {:>9}",
@@ -88,7 +88,7 @@ fn worst_pairs(probe: &Probe) -> String {
         };
         let _ = writeln!(
             text,
-            "  {} - {}: {:.1} ms (median {:.1}, jitter {:.1}); lost of 64 B / 10 KB there {}, back {}",
+            "  {} - {}: {:.1} ms (median {:.1}, jitter {:.1}); loss at 64 B / 10 KB: forward {}, reverse {}",
             probe.hosts[*one].name,
             probe.hosts[*other].name,
             trip.p95_ms,
@@ -112,10 +112,10 @@ mod tests {
         probe.hosts[1].report = None;
         probe.hosts[1].failure = Some("timed out: not done after 40.0 s".to_owned());
         let text = text(&probe);
-        assert!(text.starts_with("Probe of 1970-01-12 13:46 UTC, 10 s a pair\n"), "{text}");
+        assert!(text.starts_with("Probe at 1970-01-12 13:46 UTC, 10 s per pair\n"), "{text}");
         assert!(text.contains("h1    no report\n      - timed out: not done after 40.0 s\n"), "{text}");
         assert!(text.contains(
-            "  h0 - h2: 30.0 ms (median 30.0, jitter 0.1); lost of 64 B / 10 KB there 0.0 / 0.0 %"
+            "  h0 - h2: 30.0 ms (median 30.0, jitter 0.1); loss at 64 B / 10 KB: forward 0.0 / 0.0 %"
         ));
         assert_eq!(median([3.0, 1.0, 2.0].into_iter()), Some(2.0));
     }

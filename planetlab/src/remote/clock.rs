@@ -56,9 +56,10 @@ impl Fleet {
         }
         Err(match measured {
             Err(Trouble::TimedOut) => HostError::TimedOut(deadline),
-            Err(Trouble::NoTime(line)) => {
-                HostError::Failed { status, last_line: format!("'date' answered '{line}', which is no time") }
-            }
+            Err(Trouble::NoTime(line)) => HostError::Failed {
+                status,
+                last_line: format!("'date' printed '{line}', which is not a timestamp"),
+            },
             Ok(_) | Err(Trouble::Ended) => failure(status, &output),
         })
     }

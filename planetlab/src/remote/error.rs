@@ -47,7 +47,7 @@ impl HostError {
             return Self::Broken;
         }
         let last_line = last_line(&said).or_else(|| last_line(&String::from_utf8_lossy(&output.stdout)));
-        let last_line = last_line.unwrap_or_else(|| "it said nothing".into());
+        let last_line = last_line.unwrap_or_else(|| "no output".into());
         if said.contains("No space left on device") || said.contains("Disk quota exceeded") {
             return Self::DiskFull;
         }
@@ -61,7 +61,7 @@ impl HostError {
     fn of_ssh(said: &str, last_line: String) -> Self {
         if let Some(line) = said.lines().find(|line| is_about_options(line)) {
             return Self::Here(format!(
-                "ssh does not begin: {}; see ssh_options in the inventory",
+                "ssh failed to start: {}; see ssh_options in the inventory",
                 line.trim()
             ));
         }
@@ -82,24 +82,28 @@ impl fmt::Display for HostError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Dead(said) => write!(f, "dead host: {said}"),
-            Self::Broken => f.write_str("the connection broke; what was begun there may go on"),
+            Self::Broken => f.write_str("connection lost; the remote command may still be running"),
             Self::WrongKey => {
-                f.write_str("wrong key: it does not let this user in; see user and identity in the inventory")
+                f.write_str("wrong key: SSH authentication failed; check user and identity in the inventory")
             }
             Self::UnknownHostKey => f.write_str(
-                "unknown host key: log in once by hand, or give it ssh_options = [\"StrictHostKeyChecking=accept-new\"]",
+                "unknown host key: log in once manually, or set ssh_options = \
+                 [\"StrictHostKeyChecking=accept-new\"]",
             ),
             Self::ChangedHostKey => f.write_str(
-                "changed host key: it is not the host that known_hosts knows; if that is right, 'ssh-keygen -R' forgets the old one",
+                "changed host key: it does not match known_hosts; if this is expected, remove the old \
+                 key with 'ssh-keygen -R'",
             ),
             Self::TimedOut(after) => write!(f, "timed out: not done after {:.1} s", after.as_secs_f64()),
-            Self::DiskFull => f.write_str("disk full: there is no room in its dir"),
-            Self::Locked(holder) => write!(f, "locked by {holder}; --force takes it over"),
+            Self::DiskFull => f.write_str("disk full: free up space in the host's dir"),
+            Self::Locked(holder) => write!(f, "locked by {holder}; override with --force"),
             Self::Failed { status: Some(127), last_line } => {
                 write!(f, "command not found: {last_line}")
             }
-            Self::Failed { status: Some(status), last_line } => write!(f, "command failed ({status}): {last_line}"),
-            Self::Failed { status: None, last_line } => write!(f, "command ended by a signal: {last_line}"),
+            Self::Failed { status: Some(status), last_line } => {
+                write!(f, "command failed ({status}): {last_line}")
+            }
+            Self::Failed { status: None, last_line } => write!(f, "command killed by a signal: {last_line}"),
             Self::Here(text) => f.write_str(text),
         }
     }
@@ -156,12 +160,12 @@ mod tests {
         );
         is(
             "command-line: line 0: Bad configuration option: x\r\n",
-            "ssh does not begin: command-line: line 0: Bad configuration option: x; see ssh_options",
+            "ssh failed to start: command-line: line 0: Bad configuration option: x; see ssh_options",
         );
-        is("ControlPath too long ('/long' >= 108 bytes)\n", "ssh does not begin: ControlPath too long");
-        is("", "the connection broke");
-        is("client_loop: send disconnect: Broken pipe\r\n", "the connection broke");
-        is("Connection to h closed by remote host.\r\n", "the connection broke");
+        is("ControlPath too long ('/long' >= 108 bytes)\n", "ssh failed to start: ControlPath too long");
+        is("", "connection lost");
+        is("client_loop: send disconnect: Broken pipe\r\n", "connection lost");
+        is("Connection to h closed by remote host.\r\n", "connection lost");
         is("Connection closed by 10.0.0.1 port 22\r\n", "dead host: Connection closed");
         is("tar: x: Cannot write: No space left on device\n", "disk full");
     }
@@ -170,14 +174,14 @@ mod tests {
     fn a_script_is_quoted_with_its_last_line() {
         assert_eq!(check(Some(2), "one\ntwo\u{7}\n\n"), "command failed (2): two");
         assert_eq!(check(Some(1), ""), "command failed (1): out");
-        assert_eq!(check(None, "x"), "command ended by a signal: x");
+        assert_eq!(check(None, "x"), "command killed by a signal: x");
         assert_eq!(
             check(Some(LOCKED_STATUS), "me since 4 (deploy)"),
-            "locked by me since 4 (deploy); --force takes it over"
+            "locked by me since 4 (deploy); override with --force"
         );
         assert_eq!(
             check(Some(1), "sh: cannot create x: Disk quota exceeded"),
-            "disk full: there is no room in its dir"
+            "disk full: free up space in the host's dir"
         );
     }
 }

@@ -29,7 +29,7 @@ start_of() {
   shift 19
   echo "$1"
 }
-mkdir -p "$D" || give_up "$D: cannot be made"
+mkdir -p "$D" || give_up "$D: cannot be created"
 mine="$D/.lock.$$"
 echo "$$ $(start_of $$) $OWNER since $(date -u '+%Y-%m-%d %H:%M:%SZ') ($PURPOSE)" 2>/dev/null > "$mine" || unlocked
 if [ -z "$mine" ] || ! ln "$mine" "$D/lock" 2>/dev/null; then

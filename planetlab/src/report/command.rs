@@ -16,15 +16,21 @@ pub fn command() -> Command {
         Arg::new(name).long(name).value_name("file").help(help).value_parser(value_parser!(PathBuf))
     };
     Command::new("report")
-        .about("Write all kept probes and runs down as one page that needs no network")
+        .about("Write a self-contained HTML report of all saved probes and runs")
         .arg(
-            file("dir", "Where probes and runs are kept.")
+            file("dir", "Directory of saved probes and runs.")
                 .value_name("directory")
                 .default_value(".violet/testbed"),
         )
-        .arg(file("html", "The page [default: report.html in the directory]."))
-        .arg(file("markdown", "The same as Markdown."))
-        .arg(Arg::new("run").long("run").value_name("run,…").help("Only these runs.").value_delimiter(','))
+        .arg(file("html", "HTML output file [default: report.html in the directory]."))
+        .arg(file("markdown", "Also write the report as Markdown."))
+        .arg(
+            Arg::new("run")
+                .long("run")
+                .value_name("run,…")
+                .help("Include only these runs.")
+                .value_delimiter(','),
+        )
 }
 
 /// Does `report`.
@@ -37,7 +43,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let runs = chosen(directory, matches)?;
     if probes.is_empty() && runs.is_empty() {
         return Err(format!(
-            "{} has neither probes nor runs; 'violet-testbed probe' and 'violet-testbed run PLAN' make them",
+            "{} has no probes or runs; run 'violet-testbed probe' or 'violet-testbed run PLAN' first",
             directory.display()
         )
         .into());

@@ -25,7 +25,7 @@ pub fn page(report: &Report) -> String {
     list(&mut html, &report.findings);
     report.tables.iter().for_each(|table| section(&mut html, table));
     if !report.faults.is_empty() {
-        html += "<h2>What could not be read, and what did not hold</h2>\n";
+        html += "<h2>Errors and failed checks</h2>\n";
         list(&mut html, &report.faults);
     }
     let shades = (1..=SHADES).map(|shade| format!(".v{shade} {{ --v: {}%; }}\n", 100 * shade / SHADES));

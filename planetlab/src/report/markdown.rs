@@ -14,7 +14,7 @@ pub fn text(report: &Report) -> String {
     list(&mut text, &report.findings);
     report.tables.iter().for_each(|table| section(&mut text, table));
     if !report.faults.is_empty() {
-        text += "\n## What could not be read, and what did not hold\n";
+        text += "\n## Errors and failed checks\n";
         list(&mut text, &report.faults);
     }
     text

@@ -58,7 +58,7 @@ impl Report {
         let reason = reason.or_else(|| faults.first().cloned()).unwrap_or_default();
         let (has_failed, verdict) = verdict(latest, runs, results, &reason);
         Self {
-            title: "Violet on several sites".to_owned(),
+            title: "Violet multi-site report".to_owned(),
             verdict,
             has_failed,
             about: about(probes, runs, results),
@@ -84,13 +84,13 @@ fn verdict(latest: Option<&Probe>, runs: &[Run], results: &[Measured], reason: &
     let silent = hosts.iter().filter(|host| host.report.is_none()).count();
     let of_runs = match (runs.len(), failed) {
         (0, _) => String::new(),
-        (_, 0) => " Every run ended well, and every check held.".to_owned(),
-        (all, _) => format!(" {failed} of {all} runs had faults, such as: {}.", reason.trim_end_matches('.')),
+        (_, 0) => " All runs completed and all checks passed.".to_owned(),
+        (all, _) => format!(" {failed} of {all} runs failed, for example: {}.", reason.trim_end_matches('.')),
     };
     let of_hosts = match (hosts.len(), silent) {
         (0, _) => String::new(),
         (_, 0) => " Every host reported in the latest probe.".to_owned(),
-        (all, _) => format!(" {silent} of {all} hosts gave no report in the latest probe."),
+        (all, _) => format!(" {silent} of {all} hosts did not report in the latest probe."),
     };
     let has_failed = 0 < failed + silent;
     let word = if has_failed { "Failed." } else { "Good." };
@@ -120,8 +120,8 @@ fn broken(runs: &[Run]) -> Vec<String> {
     let told = hosts.filter_map(|(run, from)| {
         let how = match &from.ending {
             Ending::Ended(0) => return None,
-            Ending::Ended(status) => format!("the test client ended with status {status}"),
-            Ending::Open => "its end is not known; 'violet-testbed fetch' asks".to_owned(),
+            Ending::Ended(status) => format!("the test client exited with status {status}"),
+            Ending::Open => "outcome unknown; run 'violet-testbed fetch'".to_owned(),
             Ending::Failed(reason) => reason.clone(),
         };
         Some(format!("{} from {}: {how}", run.id, from.name))
@@ -131,7 +131,7 @@ fn broken(runs: &[Run]) -> Vec<String> {
 
 fn unheld(results: &[Measured]) -> Vec<String> {
     let told = results.iter().flat_map(|result| {
-        let checks = result.failed_checks.iter().map(|check| format!("did not hold: {check}"));
+        let checks = result.failed_checks.iter().map(|check| format!("check failed: {check}"));
         let incomplete = result.incomplete.iter().map(|reason| format!("incomplete: {reason}"));
         checks.chain(incomplete).map(|what| format!("{} from {}: {what}", result.run, result.from.name))
     });
@@ -171,7 +171,7 @@ mod tests {
         );
         let titles: Vec<&str> = report.tables.iter().map(|table| table.title.as_str()).collect();
         let expected = [
-            "Round trips between hosts, in milliseconds",
+            "RTT between hosts, in milliseconds",
             "Nodes",
             "Without one node",
             "grid, R16: by region and hour",
@@ -179,20 +179,20 @@ mod tests {
         assert_eq!(titles, expected);
         assert_eq!(
             report.findings,
-            ["Without h2: p99 20.0 ms instead of 20.0 ms, worst round trip 10.0 ms instead of 90.0 ms."]
+            ["Without h2: p99 20.0 ms instead of 20.0 ms, worst RTT 10.0 ms instead of 90.0 ms."]
         );
         assert_eq!(
             (report.has_failed, report.verdict.as_str()),
             (
                 true,
-                "Failed. 1 of 1 runs had faults, such as: run-1 from fra: did not hold: p99 < 1 ms: 20 ms. \
+                "Failed. 1 of 1 runs failed, for example: run-1 from fra: check failed: p99 < 1 ms: 20 ms. \
                  Every host reported in the latest probe."
             )
         );
         let faults = [
             "x is no result",
             "run-1 from fra: dead host",
-            "run-1 from fra: did not hold: p99 < 1 ms: 20 ms",
+            "run-1 from fra: check failed: p99 < 1 ms: 20 ms",
         ];
         assert_eq!(report.faults, faults);
         assert_eq!(Report::new(&[], &[], &[], Vec::new()).about, "0 probes, 0 runs with 0 results.");
@@ -211,15 +211,15 @@ mod tests {
         let results = [result];
         assert_eq!(
             verdict(&probe, &well, &results),
-            "Good. Every run ended well, and every check held. Every host reported in the latest probe."
+            "Good. All runs completed and all checks passed. Every host reported in the latest probe."
         );
         assert!(
-            verdict(&probe, &well, &[]).starts_with("Failed. 1 of 1 runs had faults, such as: x. Every host")
+            verdict(&probe, &well, &[]).starts_with("Failed. 1 of 1 runs failed, for example: x. Every host")
         );
         assert!(verdict(&probe, &badly, &results).starts_with("Failed. 1 of 1 runs"));
         probe.hosts[1].report = None;
         assert!(
-            verdict(&probe, &well, &results).ends_with("1 of 2 hosts gave no report in the latest probe.")
+            verdict(&probe, &well, &results).ends_with("1 of 2 hosts did not report in the latest probe.")
         );
     }
 }

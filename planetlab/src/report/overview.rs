@@ -43,7 +43,7 @@ impl Sum {
         let mut words = Vec::new();
         let reached = self.counts.good as f64 / self.counts.offered.max(1) as f64;
         if reached < 0.99 {
-            words.push(format!("only {} of what was offered was answered well", words::percent(reached)));
+            words.push(format!("only {} of offered requests succeeded", words::percent(reached)));
         }
         if self.is_limited {
             words.push("limited by the generator".to_owned());
@@ -71,7 +71,7 @@ pub fn text(all: &[Measured]) -> String {
                 if caveat.is_empty() { "" } else { "; " },
             );
         }
-        measured.failed_checks.iter().for_each(|check| text += &format!("  not held: {check}\n"));
+        measured.failed_checks.iter().for_each(|check| text += &format!("  check failed: {check}\n"));
         if let Some(reason) = &measured.incomplete {
             let _ = writeln!(text, "  incomplete: {reason}");
         }
@@ -89,9 +89,6 @@ mod tests {
         let good = text(&[sample("eu", 0, 20.0, 0)]);
         assert_eq!(good, "fra (eu):\n  R16: 20.0 /s, p50 10.0 ms, p99 20.0 ms, 0 % failed\n");
         let lossy = text(&[sample("eu", 0, 20.0, 50)]);
-        assert!(
-            lossy.contains("25.0 % failed; only 75.0 % of what was offered was answered well"),
-            "{lossy}"
-        );
+        assert!(lossy.contains("25.0 % failed; only 75.0 % of offered requests succeeded"), "{lossy}");
     }
 }

@@ -58,7 +58,7 @@ pub fn load(directory: &Path, runs: &[Run]) -> (Vec<Measured>, Vec<String>) {
             if !file.exists() {
                 // A plan that is refused leaves no result; its status says so already.
                 if from.ending == Ending::Ended(0) {
-                    faults.push(format!("{}: {} is not there", run.id, file.display()));
+                    faults.push(format!("{}: {} is missing", run.id, file.display()));
                 }
                 continue;
             }

@@ -84,12 +84,9 @@ pub fn round_trips(probe: &Probe) -> Table {
         let names = format!("{} – {}", probe.hosts[one].name, probe.hosts[other].name);
         match trips(one, other) {
             _ if one == other => Cell::text("·"),
-            None => Cell {
-                text: "none".to_owned(),
-                more: format!("{names}: no answer"),
-                is_bad: true,
-                heat: None,
-            },
+            None => {
+                Cell { text: "none".to_owned(), more: format!("{names}: no reply"), is_bad: true, heat: None }
+            }
             Some(trip) => Cell {
                 text: if trip.p50_ms < 9.95 {
                     format!("{:.1}", trip.p50_ms)
@@ -113,9 +110,10 @@ pub fn round_trips(probe: &Probe) -> Table {
         std::iter::once(name).chain(order.iter().map(|other| cell(*one, *other))).collect()
     });
     Table {
-        title: "Round trips between hosts, in milliseconds".to_owned(),
+        title: "RTT between hosts, in milliseconds".to_owned(),
         about: format!(
-            "Median of 64-byte packets in the probe of {}, the worse account of the two ends; hosts by region and site.",
+            "Median for 64-byte packets in the probe at {}, using the worse of the two directions. \
+             Hosts are sorted by region and site.",
             when::for_people(probe.started_unix_seconds)
         ),
         head: std::iter::once("ms".to_owned())
@@ -130,7 +128,7 @@ fn loss_words(probe: &Probe, one: usize, other: usize) -> String {
     match probe.loss(one, other) {
         None => String::new(),
         Some((small, large)) => {
-            format!("; lost {} of 64 B, {} of 10 KB", words::percent(small), words::percent(large))
+            format!("; loss {} at 64 B, {} at 10 KB", words::percent(small), words::percent(large))
         }
     }
 }
@@ -155,7 +153,7 @@ fn silent(probe: &Probe) -> String {
         .filter(|at| probe.hosts[*at].report.is_none())
         .map(|at| format!("{} ({})", probe.hosts[at].name, mesh::complaints(probe, at).join("; ")))
         .collect();
-    if silent.is_empty() { String::new() } else { format!("Without a report: {}.", silent.join(", ")) }
+    if silent.is_empty() { String::new() } else { format!("No report from: {}.", silent.join(", ")) }
 }
 
 /// Sums by region and hour of the day.
@@ -171,8 +169,8 @@ pub fn by_hour(all: &[Measured]) -> Vec<Table> {
         }
     }
     let zone = match all.iter().all(|measured| measured.from.local_minutes.is_some()) {
-        true => "Hours are those of the day at the host that asked.",
-        false => "Hours are UTC for hosts whose time zone the inventory does not say.",
+        true => "Hours are in the client host's local time.",
+        false => "Hours are UTC for hosts with no time zone in the inventory.",
     };
     settings
         .into_iter()
@@ -217,7 +215,9 @@ fn hours(plan: &str, group: &str, cells: &ByHour, zone: &str) -> Table {
         starred.map(|((region, hour), sum)| format!("{region} at {hour:02}:00: {}", sum.caveat())).collect();
     Table {
         title: format!("{plan}, {group}: by region and hour"),
-        about: format!("Good answers a second of one host that asks, and p99 of all its requests. {zone}"),
+        about: format!(
+            "Successful replies per second per client host, and p99 latency of all its requests. {zone}"
+        ),
         head: std::iter::once("from".to_owned())
             .chain(hours.iter().map(|hour| format!("{hour:02}:00")))
             .collect(),
@@ -275,11 +275,15 @@ pub fn outliers(nodes: &[Node]) -> Vec<(usize, String)> {
         let (usual, usual_failed) = (middle(&p99, *at), middle(&failed, *at));
         let mut reasons = Vec::new();
         if SLOW_TIMES * usual <= p99(*at) && usual + SLOW_MS <= p99(*at) {
-            reasons.push(format!("p99 {} against {}", words::latency(p99(*at)), words::latency(usual)));
+            reasons.push(format!(
+                "p99 {} vs. a median of {}",
+                words::latency(p99(*at)),
+                words::latency(usual)
+            ));
         }
         if usual_failed + FAILED_MORE <= failed(*at) {
             reasons.push(format!(
-                "{} failed against {}",
+                "{} failed vs. a median of {}",
                 words::percent(failed(*at)),
                 words::percent(usual_failed)
             ));
@@ -320,8 +324,9 @@ pub fn per_node(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     let told: Vec<String> = told.collect();
     Table {
         title: "Nodes".to_owned(),
-        about: "Requests by the node that was asked first, over all settings and hosts; round trips and loss are medians \
-                over the other hosts in the latest probe, clocks against the median clock, load for each core."
+        about: "Requests are grouped by entry node, across all settings and client hosts. RTT and loss are \
+         medians over the other hosts in the latest probe. Clock offset is relative to the median \
+         clock, and load is per core."
             .to_owned(),
         head: head.map(str::to_owned).to_vec(),
         rows: nodes.iter().enumerate().map(row).collect(),
@@ -381,15 +386,15 @@ pub fn without(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     let gain = best.map(|at| (at, all.key() - parts[at].key())).filter(|(_, gain)| SLOW_MS <= *gain);
     Table {
         title: "Without one node".to_owned(),
-        about: "An estimate: requests that asked the node first are left out, and its row and column of the round trips. \
-                Requests that other nodes passed on to it still count, so the true gain may be larger."
+        about: "An estimate that excludes requests sent directly to the node, and RTTs to and from it. \
+         Requests forwarded to it still count, so the actual gain may be larger."
             .to_owned(),
         head: ["", "p99", "failed", "worst RTT", "mean RTT"].map(str::to_owned).to_vec(),
         rows,
         finding: gain.map_or(String::new(), |(at, _)| {
             let part = &parts[at];
             let p99 = format!("p99 {} instead of {}", time(part.p99), time(all.p99));
-            let worst = format!("worst round trip {} instead of {}", time(part.worst_ms), time(all.worst_ms));
+            let worst = format!("worst RTT {} instead of {}", time(part.worst_ms), time(all.worst_ms));
             let told = match (part.p99.is_some(), part.worst_ms.is_some()) {
                 (true, true) => format!("{p99}, {worst}"),
                 (true, false) => p99,
@@ -483,7 +488,7 @@ mod tests {
         // The third is in no list of servers, so its address is its name; it sorts first.
         assert_eq!(
             table.finding,
-            "Outlier: 10.0.0.3:4410 (p99 300 ms against 12.0 ms, 10.0 % failed against 0 %)."
+            "Outlier: 10.0.0.3:4410 (p99 300 ms vs. a median of 12.0 ms, 10.0 % failed vs. a median of 0 %)."
         );
         assert!(table.rows[0][0].is_bad && !table.rows[1][0].is_bad);
         let table = without(None, &nodes);
@@ -511,11 +516,11 @@ mod tests {
         assert_eq!(table.rows[0][2].heat, Some(1.0));
         assert_eq!(
             table.rows[0][2].more,
-            "h0 – h2: median 80.0 ms, p95 80.0 ms, jitter 100 µs; lost 0 % of 64 B, 0 % of 10 KB"
+            "h0 – h2: median 80.0 ms, p95 80.0 ms, jitter 100 µs; loss 0 % at 64 B, 0 % at 10 KB"
         );
         probe.hosts[1].report = None;
         probe.hosts[1].failure = Some("dead host".to_owned());
-        assert_eq!(round_trips(&probe).finding, "Without a report: h1 (dead host).");
+        assert_eq!(round_trips(&probe).finding, "No report from: h1 (dead host).");
     }
 
     #[test]
@@ -523,7 +528,7 @@ mod tests {
         let probe = probe(&[&[0.0, 10.0, 80.0], &[10.0, 0.0, 90.0], &[80.0, 90.0, 0.0]]);
         let nodes = nodes(Some(&probe), &[]);
         let table = without(Some(&probe), &nodes);
-        assert_eq!(table.finding, "Without h2: worst round trip 10.0 ms instead of 90.0 ms.");
+        assert_eq!(table.finding, "Without h2: worst RTT 10.0 ms instead of 90.0 ms.");
         assert_eq!(table.rows[3][4].text, "10.0 ms (-83 %)");
     }
 
@@ -539,6 +544,6 @@ mod tests {
             tables[0].rows.iter().map(|row| row.iter().map(|cell| cell.text.as_str()).collect()).collect();
         assert_eq!(texts, [["eu", "20.0 /s · p99 20.0 ms", "–"], ["na", "–", "20.0 /s · p99 30.0 ms"]]);
         assert_eq!(tables[1].rows[0][1].text, "15.0 /s · p99 50.0 ms *");
-        assert_eq!(tables[1].finding, "* na at 10:00: only 75.0 % of what was offered was answered well.");
+        assert_eq!(tables[1].finding, "* na at 10:00: only 75.0 % of offered requests succeeded.");
     }
 }

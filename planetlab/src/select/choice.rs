@@ -33,7 +33,7 @@ pub fn choose(field: &Field, limits: &Limits, wish: &Wish) -> Result<Choice, (St
     let faults = filter(field, limits);
     let able: Vec<usize> = (0..faults.len()).filter(|at| faults[*at].is_none()).collect();
     let Some(taken) = search(field, wish, &able) else {
-        let reasons = faults.into_iter().map(|fault| fault.unwrap_or_else(|| "could be taken".to_owned()));
+        let reasons = faults.into_iter().map(|fault| fault.unwrap_or_else(|| "eligible".to_owned()));
         return Err((why_not(field, wish, &able), reasons.collect()));
     };
     let score = Score::of(field, &taken);
@@ -64,13 +64,14 @@ fn why_not(field: &Field, wish: &Wish, able: &[usize]) -> String {
     let short = wish.mix.iter().find(|(region, wanted)| in_region(region) < **wanted);
     match short {
         Some((region, wanted)) => {
-            format!("{} hosts of region {region} can be taken, {wanted} are wanted", in_region(region))
+            format!("{} hosts in region {region} are eligible, {wanted} requested", in_region(region))
         }
         None if able.len() < wish.count => {
-            format!("{} hosts can be taken, {} are wanted", able.len(), wish.count)
+            format!("{} hosts are eligible, {} requested", able.len(), wish.count)
         }
         None => format!(
-            "{} hosts can be taken, but not {} of them together by sites and mix (--share-sites lets sites have several)",
+            "{} hosts are eligible, but no {} of them satisfy the site and mix constraints \
+             (--share-sites allows several per site)",
             able.len(),
             wish.count
         ),
@@ -89,11 +90,11 @@ fn why_taken(field: &Field, taken: &[usize], at: usize) -> String {
     let worst = others.max_by(|a, b| field.cost_ms(at, *a).total_cmp(&field.cost_ms(at, *b)));
     let pair = worst.and_then(|other| Some((other, field.pair(at, other)?)));
     let mut text = match pair {
-        None => "the only one".to_owned(),
+        None => "the only selected host".to_owned(),
         Some((other, pair)) => {
             let loss = 100.0 * pair.loss_large;
             format!(
-                "at worst {:.1} ms p95, {loss:.1} % loss of 10 KB, with {}",
+                "at worst {:.1} ms p95, {loss:.1} % loss at 10 KB, with {}",
                 pair.p95_ms, field.hosts[other].name
             )
         }
@@ -127,20 +128,20 @@ fn why_left(field: &Field, wish: &Wish, taken: &[usize], score: Score, at: usize
     let Some((other, place)) = best else { return rule.unwrap_or_else(|| "not needed".to_owned()) };
     let name = &field.hosts[place].name;
     match () {
-        () if other.pair_ms.is_infinite() => "no UDP both ways with all that were taken".to_owned(),
+        () if other.pair_ms.is_infinite() => "lacks two-way UDP with some selected hosts".to_owned(),
         () if score.pair_ms + 0.05 < other.pair_ms => {
             format!(
-                "instead of {name} the worst pair would cost {:.1} ms, not {:.1}",
+                "if it replaced {name}, the worst pair would cost {:.1} ms, not {:.1}",
                 other.pair_ms, score.pair_ms
             )
         }
         () if score.node_ms + 0.05 < other.node_ms => {
             format!(
-                "instead of {name} the worst node would cost {:.1} ms, not {:.1}",
+                "if it replaced {name}, the worst node would cost {:.1} ms, not {:.1}",
                 other.node_ms, score.node_ms
             )
         }
-        () => format!("as good as {name}, which was taken"),
+        () => format!("as good as {name}, which was selected"),
     }
 }
 
@@ -177,8 +178,8 @@ mod tests {
     fn a_planted_bad_node_is_left_out_and_named() {
         let choice = choose(&planted(), &Limits::default(), &wish(5)).unwrap();
         assert_eq!(choice.taken, [0, 1, 2, 3, 5]);
-        assert_eq!(choice.reasons[4], "instead of h0 the worst pair would cost 80.0 ms, not 10.0");
-        assert_eq!(choice.reasons[0], "at worst 10.0 ms p95, 0.0 % loss of 10 KB, with h5");
+        assert_eq!(choice.reasons[4], "if it replaced h0, the worst pair would cost 80.0 ms, not 10.0");
+        assert_eq!(choice.reasons[0], "at worst 10.0 ms p95, 0.0 % loss at 10 KB, with h5");
         assert_eq!(choice.gossip, "lan");
     }
 
@@ -194,11 +195,11 @@ mod tests {
     fn what_cannot_be_had_says_what_is_missing() {
         let field = planted();
         let (short, reasons) = choose(&field, &Limits::default(), &wish(7)).unwrap_err();
-        assert_eq!(short, "6 hosts can be taken, 7 are wanted");
+        assert_eq!(short, "6 hosts are eligible, 7 requested");
         assert_eq!(reasons.len(), 6);
         let mix = [("eu".to_owned(), 4)].into();
         let (short, _) = choose(&field, &Limits::default(), &Wish { mix, ..wish(4) }).unwrap_err();
-        assert_eq!(short, "3 hosts of region eu can be taken, 4 are wanted");
+        assert_eq!(short, "3 hosts in region eu are eligible, 4 requested");
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::{Failure, when};
 /// Describes `rank`.
 pub fn rank_command() -> Command {
     Command::new("rank")
-        .about("Order the probed hosts, the best first, and say why some cannot be taken")
+        .about("Rank the probed hosts, best first, and explain why any are ineligible")
         .args(inventory::args())
         .args(limit_args())
 }
@@ -34,7 +34,7 @@ pub fn command() -> Command {
             Arg::new("count")
                 .value_name("N")
                 .required(true)
-                .help("Hosts of the cluster.")
+                .help("Number of hosts in the cluster.")
                 .value_parser(value_parser!(u16).range(1..)),
         )
         .args(inventory::args())
@@ -43,20 +43,23 @@ pub fn command() -> Command {
             Arg::new("mix")
                 .long("mix")
                 .value_name("region=hosts,…")
-                .help("So many hosts of each region, such as eu=5,na=5; the rest comes from other regions.")
+                .help("Hosts per region, such as eu=5,na=5; the rest come from other regions.")
                 .value_delimiter(','),
         )
         .arg(
             Arg::new("share-sites")
                 .long("share-sites")
                 .action(ArgAction::SetTrue)
-                .help("Let several hosts of one site be taken."),
+                .help("Allow several hosts from the same site."),
         )
         .arg(
             Arg::new("write")
                 .long("write")
                 .value_name("file")
-                .help("Write an inventory of the chosen hosts, with the gossip preset that fits; a file that exists is not overwritten.")
+                .help(
+                    "Write an inventory of the selected hosts with a suitable gossip preset; an existing \
+                 file is not overwritten.",
+                )
                 .value_parser(value_parser!(PathBuf)),
         )
 }
@@ -72,15 +75,19 @@ fn limit_args() -> Vec<Arg> {
             .value_parser(value_parser!(f64))
     };
     vec![
-        number("cores-min", limits.cores_min.to_string(), "Fewest processors."),
-        number("load-max", limits.load_per_core_max.to_string(), "Highest load average for each processor."),
-        number("memory-min", limits.memory_free_mib_min.to_string(), "Least free memory, in MiB."),
-        number("disk-min", limits.disk_free_mib_min.to_string(), "Least free disk, in MiB."),
-        number("loss-max", (100.0 * limits.loss_max).to_string(), "Most lost round trips, in per cent."),
+        number("cores-min", limits.cores_min.to_string(), "Minimum number of CPU cores."),
+        number("load-max", limits.load_per_core_max.to_string(), "Maximum load average per core."),
+        number("memory-min", limits.memory_free_mib_min.to_string(), "Minimum free memory, in MiB."),
+        number("disk-min", limits.disk_free_mib_min.to_string(), "Minimum free disk space, in MiB."),
+        number(
+            "loss-max",
+            (100.0 * limits.loss_max).to_string(),
+            "Maximum round-trip packet loss, in percent.",
+        ),
         number(
             "absent-max",
             (100.0 * limits.absent_max).to_string(),
-            "Most earlier probes without it, in per cent.",
+            "Maximum share of earlier probes that a host missed, in percent.",
         ),
     ]
 }
@@ -90,7 +97,7 @@ fn limits(matches: &ArgMatches) -> Result<Limits, Failure> {
         let value = *matches.get_one::<f64>(name).expect("the flag has a default");
         match (0.0..=1e12).contains(&value) {
             true => Ok(value),
-            false => Err(format!("--{name} {value}: a number that is not negative would be right")),
+            false => Err(format!("--{name} {value}: expected a non-negative number")),
         }
     };
     Ok(Limits {
@@ -144,7 +151,7 @@ fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory), Failure> {
     let directory = inventory::local_dir(matches);
     let probes = store::load_all(&directory)?;
     let Some(latest) = probes.last() else {
-        return Err(format!("{} has no probe: 'violet-testbed probe' makes one", directory.display()).into());
+        return Err(format!("{} has no probe; run 'violet-testbed probe' first", directory.display()).into());
     };
     let unprobed =
         inventory.hosts.iter().filter(|host| latest.hosts.iter().all(|known| known.name != host.name));
@@ -155,7 +162,7 @@ fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory), Failure> {
         // there.
         for host in latest.hosts.iter_mut().filter(|host| inventory.host(&host.name).is_none()) {
             host.report = None;
-            host.failure = Some("is not in the inventory, or not among --only".to_owned());
+            host.failure = Some("is not in the inventory, or is excluded by --only".to_owned());
         }
     }
     Ok((probes, inventory))
@@ -168,13 +175,13 @@ fn wish(matches: &ArgMatches, field: &Field) -> Result<Wish, Failure> {
         let parsed =
             text.split_once('=').and_then(|(region, hosts)| Some((region, hosts.parse::<usize>().ok()?)));
         let (region, hosts) =
-            parsed.ok_or_else(|| format!("--mix {text}: region=hosts, such as eu=5, would be right"))?;
+            parsed.ok_or_else(|| format!("--mix {text}: expected region=hosts, such as eu=5"))?;
         if field.hosts.iter().all(|host| host.region != region) {
             let mut known: Vec<&str> = field.hosts.iter().map(|host| host.region.as_str()).collect();
             known.sort_unstable();
             known.dedup();
             return Err(format!(
-                "--mix {text}: no host is of region {region}; regions: {}",
+                "--mix {text}: no host is in region {region}; regions: {}",
                 known.join(", ")
             )
             .into());
@@ -183,14 +190,17 @@ fn wish(matches: &ArgMatches, field: &Field) -> Result<Wish, Failure> {
     }
     let sum: usize = mix.values().sum();
     if count < sum {
-        return Err(format!("--mix wants {sum} hosts, more than the {count} of the cluster").into());
+        return Err(format!("--mix requests {sum} hosts, but the cluster has only {count}").into());
     }
     Ok(Wish { count, mix, shares_sites: matches.get_flag("share-sites") })
 }
 
 fn head(probes: &[Probe]) -> String {
     let latest = probes.last().map(|probe| when::for_people(probe.started_unix_seconds)).unwrap_or_default();
-    format!("By the probe of {latest} and {} before it, older ones weighing less.\n\n", probes.len() - 1)
+    format!(
+        "Based on the probe at {latest} and {} before it; older probes have less weight.\n\n",
+        probes.len() - 1
+    )
 }
 
 /// Hosts in the order of their mean cost to the others that can be taken.
@@ -207,7 +217,7 @@ fn ranking(field: &Field, faults: &[Option<String>]) -> String {
         let worst = able.iter().filter(|other| *other != at).map(|other| field.cost_ms(*at, *other));
         let _ = writeln!(
             text,
-            "{:>3}. {} ({}, {}): {:.1} ms to the middle one of the others, {:.1} ms to the worst",
+            "{:>3}. {} ({}, {}): {:.1} ms to the median peer, {:.1} ms to the worst",
             place + 1,
             host.name,
             host.site,
@@ -244,11 +254,12 @@ fn choice_text(field: &Field, choice: &Choice) -> String {
         let (one, other) = (&field.hosts[one].name, &field.hosts[other].name);
         let _ = writeln!(
             text,
-            "\nA request between the worst pair ({one}, {other}) costs {pair_ms:.1} ms, to and from the worst node \
-             {node_ms:.1} ms on average, {mean_ms:.1} ms over all (p95, waits for repeats after loss included)."
+            "\nEstimated request latency: {pair_ms:.1} ms for the worst pair ({one}, {other}), \
+             {node_ms:.1} ms on average for the worst node, {mean_ms:.1} ms overall (p95, including \
+             retry timeouts after loss)."
         );
     }
-    let _ = writeln!(text, "Gossip preset that fits: {}\n--only {}", choice.gossip, names.join(","));
+    let _ = writeln!(text, "Recommended gossip preset: {}\n--only {}", choice.gossip, names.join(","));
     text
 }
 
@@ -294,18 +305,18 @@ mod tests {
         let field = Field::new(&[probe.clone()]);
         let choice = choose(&field, &Limits::default(), &Wish { count: 2, ..Wish::default() }).unwrap();
         let text = choice_text(&field, &choice);
-        let expected = "taken h0: at worst 10.0 ms p95, 0.0 % loss of 10 KB, with h1\n\
-             taken h1: at worst 10.0 ms p95, 0.0 % loss of 10 KB, with h0\n\
-             left  h2: instead of h0 the worst pair would cost 20.0 ms, not 10.0\n\n\
-             A request between the worst pair (h0, h1) costs 10.0 ms, to and from the worst node 10.0 ms on average, \
-             10.0 ms over all (p95, waits for repeats after loss included).\n\
-             Gossip preset that fits: lan\n--only h0,h1\n";
+        let expected = "taken h0: at worst 10.0 ms p95, 0.0 % loss at 10 KB, with h1\n\
+             taken h1: at worst 10.0 ms p95, 0.0 % loss at 10 KB, with h0\n\
+             left  h2: if it replaced h0, the worst pair would cost 20.0 ms, not 10.0\n\n\
+             Estimated request latency: 10.0 ms for the worst pair (h0, h1), 10.0 ms on average for the worst node, \
+             10.0 ms overall (p95, including retry timeouts after loss).\n\
+             Recommended gossip preset: lan\n--only h0,h1\n";
         assert_eq!(text, expected);
         probe.hosts[0].report = None;
         probe.hosts[0].failure = Some("dead host".to_owned());
         let field = Field::new(&[probe]);
         let text = ranking(&field, &filter(&field, &Limits::default()));
-        assert!(text.starts_with("  1. h1 (s1, na): 20.0 ms to the middle one of the others"), "{text}");
+        assert!(text.starts_with("  1. h1 (s1, na): 20.0 ms to the median peer"), "{text}");
         assert!(text.ends_with("  -  h0: dead host\n"), "{text}");
     }
 }

@@ -69,7 +69,7 @@ fn fault_of_one(host: &Candidate, limits: &Limits) -> Option<String> {
         return Some(format!("{} cores (--cores-min {})", facts.cores, limits.cores_min));
     }
     if limits.load_per_core_max < load {
-        return Some(format!("load {load:.2} a core (--load-max {})", limits.load_per_core_max));
+        return Some(format!("load {load:.2} per core (--load-max {})", limits.load_per_core_max));
     }
     if memory < limits.memory_free_mib_min {
         return Some(format!("{memory} MiB of memory free (--memory-min {})", limits.memory_free_mib_min));
@@ -80,7 +80,7 @@ fn fault_of_one(host: &Candidate, limits: &Limits) -> Option<String> {
     (PROBES_MIN <= probes && limits.absent_max < absent).then(|| {
         let most = 100.0 * limits.absent_max;
         let share = 100.0 * absent;
-        format!("was not there in {share:.0} % of {probes} earlier probes, weighted by age (--absent-max {most:.0})")
+        format!("missed {share:.0} % of {probes} earlier probes, weighted by age (--absent-max {most:.0})")
     })
 }
 
@@ -102,8 +102,8 @@ fn leave_out_unreachable(field: &Field, faults: &mut [Option<String>]) {
             .take(3)
             .collect();
         faults[worst] = Some(match closed(worst) {
-            all if all == others => "no UDP both ways with any other host".to_owned(),
-            some => format!("no UDP both ways with {some} of {others} other hosts ({}…)", names.join(", ")),
+            all if all == others => "no two-way UDP with any other host".to_owned(),
+            some => format!("no two-way UDP with {some} of {others} other hosts ({}…)", names.join(", ")),
         });
     }
 }
@@ -141,7 +141,7 @@ mod tests {
         };
         assert_eq!(check(|_| ()), ["", "", "", ""]);
         assert_eq!(facts(|facts| facts.cores = 0), ["", "", "0 cores (--cores-min 1)", ""]);
-        assert_eq!(facts(|facts| facts.load = Some(9.0)), ["", "", "load 2.25 a core (--load-max 1)", ""]);
+        assert_eq!(facts(|facts| facts.load = Some(9.0)), ["", "", "load 2.25 per core (--load-max 1)", ""]);
         let memory = facts(|facts| facts.memory_free_bytes = Some(1 << 20));
         assert_eq!(memory, ["", "", "1 MiB of memory free (--memory-min 256)", ""]);
         let disk = facts(|facts| facts.disk_free_bytes = Some(0));
@@ -165,7 +165,7 @@ mod tests {
             filter(&Field::new(&probes), &Limits::default())[1].clone()
         };
         assert_eq!(check(&[&without, &without]), None);
-        let reason = "was not there in 67 % of 3 earlier probes, weighted by age (--absent-max 34)";
+        let reason = "missed 67 % of 3 earlier probes, weighted by age (--absent-max 34)";
         assert_eq!(check(&[&without, &healthy, &without]).as_deref(), Some(reason));
         // A probe in which most were silent says nothing about one of them.
         assert_eq!(check(&[&broken, &broken, &broken]), None);
@@ -176,7 +176,7 @@ mod tests {
         let deaf = check(|probe| {
             probe.hosts[3].report.as_mut().unwrap().links.iter_mut().for_each(|link| link.is_heard = false);
         });
-        assert_eq!(deaf, ["", "", "", "no UDP both ways with any other host"]);
+        assert_eq!(deaf, ["", "", "", "no two-way UDP with any other host"]);
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub fn may_join(field: &Field, wish: &Wish, chosen: &[usize], host: usize) -> Re
     let taken = |region: &str| chosen.iter().filter(|other| field.hosts[**other].region == region).count();
     match wish.mix.get(&it.region) {
         Some(wanted) if *wanted <= taken(&it.region) => {
-            Err(format!("{wanted} of region {} are enough", it.region))
+            Err(format!("the quota of {wanted} for region {} is filled", it.region))
         }
         Some(_) => Ok(()),
         None => {
@@ -90,7 +90,7 @@ pub fn may_join(field: &Field, wish: &Wish, chosen: &[usize], host: usize) -> Re
                 chosen.iter().filter(|other| !wish.mix.contains_key(&field.hosts[**other].region)).count();
             match others < free {
                 true => Ok(()),
-                false => Err(format!("the mix has no place left for region {}", it.region)),
+                false => Err(format!("the mix has no slot left for region {}", it.region)),
             }
         }
     }

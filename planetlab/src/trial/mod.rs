@@ -32,17 +32,17 @@ pub fn command() -> Command {
         Arg::new(name).long(name).value_name("count").help(help).default_value(default).value_parser(parser)
     };
     Command::new("trial")
-        .about("The whole testbed on this machine: emulated hosts with sshd, deploy, load, faults, logs, report; needs root")
+        .about("Run an end-to-end trial on emulated hosts with sshd: deploy, load, faults, logs, report; needs root")
         .arg(path("binaries", "Directory with violet, violet-testclient and violet-testbed.").required(true))
-        .arg(path("dir", "Where everything goes.").default_value(".violet/testbed"))
-        .arg(Arg::new("preset").long("preset").value_name("name").help("The world.").default_value("global25"))
-        .arg(path("scenario", "The world as a scenario file.").conflicts_with("preset"))
-        .arg(number("nodes", NODES_DEFAULT, "Emulated hosts."))
-        .arg(number("seconds", "3", "Seconds of each cell of the grid."))
+        .arg(path("dir", "Output directory.").default_value(".violet/testbed"))
+        .arg(Arg::new("preset").long("preset").value_name("name").help("Network preset.").default_value("global25"))
+        .arg(path("scenario", "Scenario file that defines the network.").conflicts_with("preset"))
+        .arg(number("nodes", NODES_DEFAULT, "Number of emulated hosts."))
+        .arg(number("seconds", "3", "Duration of each grid cell, in seconds."))
         .arg(Arg::new("inside").long("inside").hide(true).action(ArgAction::SetTrue))
         .arg(Arg::new("command").value_name("COMMAND").last(true).num_args(1..).help(
-            "Runs among the hosts instead of the trial's steps; VIOLET_INVENTORY names their inventory, so that deploy, start \
-             and the others find them",
+            "Command to run in the emulated network instead of the trial's steps; VIOLET_INVENTORY \
+             points to the inventory of the emulated hosts",
         ))
 }
 
@@ -72,7 +72,8 @@ impl Trial {
         let binaries: PathBuf = file("binaries")?;
         if !binaries.join("violet-testclient").is_file() {
             return Err(format!(
-                "--binaries {}: there is no violet-testclient; 'make testbed-build' puts all programs into target/release",
+                "--binaries {}: violet-testclient not found; 'make testbed-build' builds all binaries \
+                 in target/release",
                 binaries.display()
             )
             .into());

@@ -92,10 +92,12 @@ impl Servers {
             let address = format!("{}:22", node.address).parse()?;
             while TcpStream::connect_timeout(&address, Duration::from_secs(2)).is_err() {
                 if let Some(status) = child.try_wait()? {
-                    return Err(format!("sshd of {} ended: {status}; see its log in sshd/", node.name).into());
+                    return Err(
+                        format!("sshd on {} exited: {status}; see its log in sshd/", node.name).into()
+                    );
                 }
                 if until <= Instant::now() {
-                    return Err(format!("sshd of {} does not listen after {START_MAX:?}", node.name).into());
+                    return Err(format!("sshd on {} is not listening after {START_MAX:?}", node.name).into());
                 }
                 thread::sleep(Duration::from_millis(100));
             }

@@ -28,7 +28,7 @@ const STAGES: &str =
 /// there, and half of what they send would be repeats; so they wait like TCP before a first repeat.
 const GRID_PLAN: &str = r#"
 name = "grid"
-description = "The cells that graders look at."
+description = "The grid cells used for course grading."
 
 [[step]]
 do = "grid"
@@ -41,7 +41,7 @@ seconds = SECONDS
 /// A load of which every answer is judged, and afterwards a look at every key: what was acknowledged must be there.
 const CUT_PLAN: &str = r#"
 name = "region-cut"
-description = "Writes and reads at a fixed rate through a cut, then every key once, in order."
+description = "Fixed-rate reads and writes during a network partition, then a sequential read of all keys."
 thresholds = ["wrong = 0"]
 
 [defaults]
@@ -71,7 +71,7 @@ key-order = "sequential"
 
 const BAD_PLAN: &str = r#"
 name = "bad-node"
-description = "Reads and writes at a fixed rate while one node's links are bad."
+description = "Reads and writes at a fixed rate while one node's links are degraded."
 thresholds = ["wrong = 0"]
 
 [defaults]
@@ -119,7 +119,7 @@ pub fn run(trial: &Trial) -> Result<ExitCode, Failure> {
     steps.all();
     drop(servers);
     if steps.failed.is_empty() {
-        println!("✓ every step went well");
+        println!("✓ all steps passed");
         Ok(ExitCode::SUCCESS)
     } else {
         println!("✗ failed: {}", steps.failed.join(", "));
@@ -199,7 +199,10 @@ impl Steps<'_> {
     /// Writes go on while a region is away and comes back: nothing that was acknowledged may be lost or wrong.
     fn cut_a_region(&mut self) {
         let Some(area) = area_to_cut(&self.world.nodes) else {
-            println!("– region cut: skipped, because no area can be cut off that leaves most nodes together");
+            println!(
+                "– region cut: skipped, because no area can be isolated while leaving a majority of nodes \
+             connected"
+            );
             return;
         };
         let name = format!("region {area} cut and healed");
@@ -214,7 +217,7 @@ impl Steps<'_> {
             let ran = this.run_plan("region-cut", CUT_PLAN, |node| node.area != area);
             (ran, control.join())
         });
-        let control = control.unwrap_or_else(|_| Err("the thread that cuts panicked".into()));
+        let control = control.unwrap_or_else(|_| Err("the fault injection thread panicked".into()));
         self.tell(&name, ran.and_then(|said| control.map(|()| said)));
     }
 

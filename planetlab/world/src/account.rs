@@ -158,7 +158,7 @@ impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         writeln!(
             f,
-            "{} packets in {:.1} s ({:.0}/s), {} delivered, {} damaged",
+            "{} packets in {:.1} s ({:.0}/s), {} delivered, {} corrupted",
             self.packets,
             self.seconds,
             self.packets as f64 / self.seconds.max(1e-9),
@@ -169,14 +169,14 @@ impl std::fmt::Display for Report {
             writeln!(f, "  dropped: {count} {cause}")?;
         }
         if 0 < self.device_drops {
-            writeln!(f, "  dropped by devices, unseen by the router: {}", self.device_drops)?;
+            writeln!(f, "  dropped by devices before reaching the router: {}", self.device_drops)?;
         }
-        writeln!(f, "packets under way: {}, at most {}", self.queued, self.queued_max)?;
-        writeln!(f, "release lateness: {}", self.release_late_ms)?;
-        writeln!(f, "read lateness, at most: {}", self.read_late_ms)?;
-        write!(f, "router: {:.2} s of a processor", self.router_processor_seconds)?;
+        writeln!(f, "packets in flight: {}, peak {}", self.queued, self.queued_max)?;
+        writeln!(f, "release lag: {}", self.release_late_ms)?;
+        writeln!(f, "read lag (upper bound): {}", self.read_late_ms)?;
+        write!(f, "router: {:.2} s of CPU time", self.router_processor_seconds)?;
         if 0 < self.packets {
-            write!(f, ", {:.1} µs a packet", self.router_processor_seconds * 1e6 / self.packets as f64)?;
+            write!(f, ", {:.1} µs per packet", self.router_processor_seconds * 1e6 / self.packets as f64)?;
         }
         writeln!(f, "; steal time {:.2} s", self.steal_seconds)?;
         if let Some(why) = &self.real_time {
@@ -186,7 +186,8 @@ impl std::fmt::Display for Report {
             let bound = LATE_MAX.as_secs_f64() * 1e3;
             writeln!(
                 f,
-                "EMULATOR-LIMITED: a 99th percentile of lateness is above {bound:.0} ms; blame no node for this run"
+                "EMULATOR-LIMITED: the router's p99 lag is above {bound:.0} ms; this run does not \
+                 reflect node performance"
             )?;
         }
         Ok(())

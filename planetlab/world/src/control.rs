@@ -59,11 +59,11 @@ pub fn check(path: &Path) -> Result<bool, String> {
     }
     let Ok(there) = fs::symlink_metadata(path) else { return Ok(false) };
     if !there.file_type().is_socket() {
-        return Err(format!("{place} is there already and is no socket; --control must be a new path"));
+        return Err(format!("{place} already exists and is not a socket; --control must be a new path"));
     }
     match UnixStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(true),
-        Ok(_) | Err(_) => Err(format!("{place}: somebody else answers there; --control must be a new path")),
+        Ok(_) | Err(_) => Err(format!("{place}: in use by another process; --control must be a new path")),
     }
 }
 
@@ -121,7 +121,7 @@ fn answer(line: &str, doer: &Doer) -> Value {
     let parsed: Result<Value, _> = serde_json::from_str(line);
     let command = parsed.ok().and_then(|value| value.get("command")?.as_str().map(str::to_owned));
     let Some(command) = command else {
-        return json!({"ok": false, "error": "not understood; a line must be like {\"command\": \"stats\"}"});
+        return json!({"ok": false, "error": "invalid request; each line must be JSON such as {\"command\": \"stats\"}"});
     };
     match doer(command.trim()) {
         Ok(mut value) => {
@@ -188,7 +188,7 @@ mod tests {
         let lines: Vec<String> =
             BufReader::new(connection).lines().take(3).map(|line| line.expect("a line")).collect();
         assert!(
-            lines[0].contains("true") && lines[1].contains("not understood") && lines[2].contains('7'),
+            lines[0].contains("true") && lines[1].contains("invalid request") && lines[2].contains('7'),
             "{lines:?}"
         );
     }
@@ -201,8 +201,11 @@ mod tests {
         assert!(taken.contains("--control") && ask(&path, "stats").is_ok(), "{taken}");
         let notes = directory.path().join("notes.txt");
         fs::write(&notes, "mine").expect("written");
-        let error = listen(&notes, Arc::clone(&doer)).expect_err("no socket");
-        assert!(error.contains("no socket") && fs::read(&notes).is_ok_and(|text| text == b"mine"), "{error}");
+        let error = listen(&notes, Arc::clone(&doer)).expect_err("not a socket");
+        assert!(
+            error.contains("not a socket") && fs::read(&notes).is_ok_and(|text| text == b"mine"),
+            "{error}"
+        );
         let left = directory.path().join("left");
         drop(UnixListener::bind(&left).expect("bound"));
         let socket = listen(&left, doer).expect("it is replaced");

@@ -155,10 +155,12 @@ impl Links {
     pub fn place_named(&self, name: &str) -> Result<usize, String> {
         let ends = self.roster.members(&self.roster.resolve(name)?);
         match ends[..] {
-            [end] => {
-                self.ends.iter().position(|known| *known == end).ok_or_else(|| format!("'{name}' is nowhere"))
-            }
-            _ => Err(format!("'{name}' is {} of them; must be one, like n1", ends.len())),
+            [end] => self
+                .ends
+                .iter()
+                .position(|known| *known == end)
+                .ok_or_else(|| format!("'{name}' is not in this network")),
+            _ => Err(format!("'{name}' matches {} endpoints; must be exactly one, such as n1", ends.len())),
         }
     }
 }
@@ -186,7 +188,7 @@ mod tests {
         assert!(links.entries().iter().all(|entry| !entry.site.is_empty()));
         assert_eq!(links.length(), None);
         assert_eq!(links.place_named("c1"), Ok(3));
-        assert!(links.place_named("*").expect_err("all").contains("must be one"));
+        assert!(links.place_named("*").expect_err("all").contains("must be exactly one"));
     }
 
     #[test]

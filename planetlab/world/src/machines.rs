@@ -50,15 +50,15 @@ impl Machines {
             _ => {
                 let name = self.0.first().map_or("…", |(_, namespace)| &namespace.name);
                 return Err(format!(
-                    "{control}: the emulator does not know what ran there; start it yourself, as in \
-                     `ip netns exec {name} COMMAND`, or by ssh (`resume` ends a pause)"
+                    "{control}: the emulator cannot restart processes; start them with `ip netns exec \
+                     {name} COMMAND` or over SSH (use `resume` after a pause)"
                 ));
             }
         };
         let nodes = self.0.iter().filter(|(end, _)| ends.contains(end)).map(|(_, namespace)| namespace);
         let inodes: BTreeSet<u64> = nodes.filter_map(Namespace::inode_now).collect();
         if inodes.is_empty() {
-            return Err(format!("{control}: must name nodes; clients run on"));
+            return Err(format!("{control}: must name nodes; clients cannot be paused or crashed"));
         }
         Ok(json!({"done": control.to_string(), "processes": signal_all(&inodes, signal)}))
     }

@@ -131,7 +131,7 @@ impl Made {
         if self.boot == boot() {
             let [ended, left] = process::end_all(|| self.processes());
             removal.removed.extend(ended.iter().map(|process| format!("process {}", process.pid)));
-            removal.failed.extend(left.iter().map(|process| format!("process {} does not end", process.pid)));
+            removal.failed.extend(left.iter().map(|process| format!("process {} did not exit", process.pid)));
             for namespace in &self.namespaces {
                 self.remove_namespace(namespace, &mut removal);
             }
@@ -192,7 +192,7 @@ impl Made {
         if !self.owns(namespace) {
             // A run that never had the names has left nothing there.
             if self.names_taken {
-                let left = format!("namespace {}: somebody else's by now, left alone", namespace.name);
+                let left = format!("namespace {}: no longer owned by this run, skipped", namespace.name);
                 removal.failed.push(left);
             }
             return;

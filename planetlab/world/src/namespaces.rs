@@ -45,7 +45,8 @@ pub fn build(made: &mut Made, places: Places, mtus: Vec<u32>) -> Result<Vec<File
         };
         others.iter().map(enter).collect()
     });
-    let mut devices = built.join().map_err(|_| "the thread that makes namespaces panicked".to_owned())??;
+    let mut devices =
+        built.join().map_err(|_| "the thread that creates namespaces panicked".to_owned())??;
     devices.insert(home, own);
     for namespace in &mut made.namespaces {
         namespace.inode = namespace.inode_now();

@@ -128,7 +128,7 @@ impl Router {
     /// Stops routing; the devices vanish. Returns the last report.
     pub fn stop(self) -> Result<Report, String> {
         let _answered_or_gone = self.remote().give(Order::Stop);
-        self.thread.join().map_err(|_| "the router panicked; its last words are above".to_owned())
+        self.thread.join().map_err(|_| "the router panicked; see the message above".to_owned())
     }
 }
 
@@ -154,7 +154,7 @@ impl Remote {
     }
 
     fn give(&self, order: Order) -> Answer {
-        let gone = || "the router has ended".to_owned();
+        let gone = || "the router has stopped".to_owned();
         let (answer, answered) = sync_channel(1);
         self.orders.send((order, answer)).map_err(|_| gone())?;
         self.bell.write(1).map_err(|error| error.to_string())?;

@@ -44,7 +44,9 @@ impl Place {
         let run = run.cloned().unwrap_or_else(any_name);
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         if run.is_empty() || RUN_NAME_BYTES_MAX < run.len() || !run.bytes().all(plain) {
-            return Err(format!("--run {run}: must be 1 to {RUN_NAME_BYTES_MAX} small letters and digits"));
+            return Err(format!(
+                "--run {run}: must be 1 to {RUN_NAME_BYTES_MAX} lowercase letters and digits"
+            ));
         }
         fs::create_dir_all(directory).map_err(|error| format!("--dir {}: {error}", directory.display()))?;
         let directory =
@@ -63,7 +65,7 @@ impl Place {
             |node: &str| Namespace { name: name(node), inode: None, device: namespaces::DEVICE.into() };
         let namespaces: Vec<_> = names.iter().map(|node| namespace(node)).collect();
         if let Some(taken) = namespaces.iter().find(|namespace| namespace.path().exists()) {
-            return Err(format!("namespace {} is there already; --run must be another name", taken.name));
+            return Err(format!("namespace {} already exists; --run must be another name", taken.name));
         }
         Ok(Made {
             run: self.run.clone(),
@@ -91,14 +93,16 @@ impl Place {
         match (locked, Made::read(&self.directory)?) {
             (true, None) => Ok(lock),
             (true, Some(left)) => Err(format!(
-                "{place}: run {} ended without tidying up; `violet-testbed clean --dir {place}` removes what it left",
+                "{place}: run {} exited without cleaning up; run `violet-testbed clean --dir {place}`",
                 left.run
             )),
             (false, Some(other)) => Err(format!(
-                "{place}: run {} is there, process {}; end it first or take another --dir",
+                "{place}: run {} is active, process {}; stop it first or use another --dir",
                 other.run, other.emulator.pid
             )),
-            (false, None) => Err(format!("{place}: another run begins or ends there; take another --dir")),
+            (false, None) => {
+                Err(format!("{place}: another run is starting or stopping there; use another --dir"))
+            }
         }
     }
 }
@@ -148,7 +152,7 @@ impl Session {
                 let left = if failed.is_empty() {
                     String::new()
                 } else {
-                    format!("; still there: {}", failed.join("; "))
+                    format!("; not removed: {}", failed.join("; "))
                 };
                 Err(error + &left)
             }
@@ -243,10 +247,10 @@ impl Drop for Session {
 /// Says in one line what is missing to make a world here.
 pub fn needs_root() -> Result<(), String> {
     if !nix::unistd::geteuid().is_root() {
-        return Err("needs root: it makes network namespaces and TUN devices".into());
+        return Err("needs root: it creates network namespaces and TUN devices".into());
     }
     if !Path::new("/dev/net/tun").exists() {
-        return Err("needs /dev/net/tun: load the kernel's module `tun` or make the device node".into());
+        return Err("needs /dev/net/tun: load the `tun` kernel module or create the device node".into());
     }
     // In a container root may be refused both; a thread of its own tries, so that nothing here changes.
     let tried = std::thread::spawn(|| {
@@ -256,8 +260,8 @@ pub fn needs_root() -> Result<(), String> {
     });
     match tried.join() {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(format!("needs root with the right to make network namespaces: {error}")),
-        Err(_) => Err("needs root: the thread that tried a network namespace panicked".into()),
+        Ok(Err(error)) => Err(format!("needs root with permission to create network namespaces: {error}")),
+        Err(_) => Err("needs root: the thread that checks namespace support panicked".into()),
     }
 }
 
@@ -355,7 +359,7 @@ mod tests {
         let held = place.lock().expect("free");
         place.record(&["n1".into(), "c1".into()]).expect("a record").write().expect("written");
         let second = Place::new(directory.path(), None, Some(&"second".to_owned())).expect("a place");
-        assert!(second.lock().expect_err("held").contains("run first is there"));
+        assert!(second.lock().expect_err("held").contains("run first is active"));
         drop(held);
         assert!(second.lock().expect_err("left").contains("violet-testbed clean"));
         assert!(Made::read(directory.path()).expect("a record").expect("there").remove().failed.is_empty());

@@ -11,7 +11,7 @@ type Attributes = BTreeMap<String, String>;
 /// The hosts of a manifest, with the login of `user` where there are several; `notes` gets where it has none.
 pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Result<Vec<Machine>, String> {
     if !text.contains("<rspec") && !text.contains(":rspec") {
-        return Err("no manifest: there is no <rspec> in it".into());
+        return Err("not a manifest: no <rspec> element found".into());
     }
     let mut nodes: Vec<(Attributes, Vec<Attributes>)> = Vec::new();
     // What follows a comment's end is not part of it.
@@ -36,7 +36,7 @@ pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Resu
     let machines =
         nodes.iter().filter_map(|(node, logins)| machine(node, logins, user, &mut unclear)).collect();
     notes.extend(unclear.into_iter().map(|(users, names)| {
-        format!("{}: user is left out: there are logins of {users}; say which by --user", names.join(", "))
+        format!("{}: user not set: found logins for {users}; choose one with --user", names.join(", "))
     }));
     Ok(machines)
 }

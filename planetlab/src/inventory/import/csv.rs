@@ -33,16 +33,16 @@ pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>, Str
     let header = &rows[at];
     // By 'sep=;' a file tells a spreadsheet what its separator is.
     if rows[..at].iter().any(|row| !row.cells[0].starts_with("sep=")) {
-        notes.push(format!("line {}: what stands above this header is left out", header.line));
+        notes.push(format!("line {}: ignored the lines above this header", header.line));
     }
     let keys: Vec<String> = header.cells.iter().map(|cell| key_of(cell)).collect();
     let rows = &rows[at + 1..];
     for (column, key) in keys.iter().enumerate() {
         if !is_key(key) && rows.iter().any(|row| row.cells.get(column).is_some_and(|cell| !cell.is_empty())) {
             let (line, name) = (header.line, &header.cells[column]);
-            notes.push(format!("line {line}: column '{name}' is left out: an inventory has no such key"));
+            notes.push(format!("line {line}: ignored column '{name}': not an inventory key"));
         } else if is_key(key) && keys[..column].contains(key) {
-            return Err(format!("line {}: there are two columns '{key}'; one of each", header.line));
+            return Err(format!("line {}: duplicate column '{key}'; remove one", header.line));
         }
     }
     // Some spreadsheets do not write the last cells when they are empty.
@@ -50,7 +50,7 @@ pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>, Str
     let short: Vec<String> = short.map(|row| row.line.to_string()).collect();
     if !short.is_empty() {
         notes.push(format!(
-            "line {}: fewer cells than the header: the last are taken as empty",
+            "line {}: fewer cells than the header; treating the missing cells as empty",
             short.join(", ")
         ));
     }
@@ -74,7 +74,7 @@ fn without_header(text: &str) -> Result<Vec<Machine>, String> {
     }
     nearest.map_or(Ok(Vec::new()), |(line, missing)| {
         Err(format!(
-            "line {line}: there is no column '{missing}'; a header such as name,host,user,site,region"
+            "line {line}: missing column '{missing}'; expected a header such as name,host,user,site,region"
         ))
     })
 }
@@ -116,9 +116,7 @@ fn rows(text: &str, separator: char) -> Result<Vec<Row>, String> {
         line += usize::from(c == '\n');
     }
     match quoted_since {
-        Some(line) => Err(format!(
-            "line {line}: the quote that opens here is not closed; \"…\", and \"\" for a quote within"
-        )),
+        Some(line) => Err(format!("line {line}: unclosed quote; use \"…\", and \"\" for a literal quote")),
         None => Ok(rows),
     }
 }
@@ -155,7 +153,7 @@ fn plain_number(cell: &str) -> String {
 
 /// Sets a key; `false` if an inventory has none of that name.
 fn set(host: &mut Host, key: &str, cell: &str) -> Result<bool, String> {
-    let wrong = |right: &str| format!("'{cell}' is not allowed; {right}");
+    let wrong = |right: &str| format!("'{cell}' is not allowed; expected {right}");
     let number = plain_number(cell);
     let port = || number.parse::<u16>().map_err(|_| wrong("a port, 1 to 65535"));
     let address = || cell.parse::<IpAddr>().map_err(|_| wrong("an IP address"));

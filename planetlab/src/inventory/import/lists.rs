@@ -14,7 +14,7 @@ pub fn kubectl(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
         items.iter().partition(|item| kind_of(item) == "Node" || item.pointer("/status/addresses").is_some());
     let kinds: BTreeSet<&str> = others.iter().map(|item| kind_of(item)).collect();
     notes.extend(kinds.iter().map(|kind| {
-        format!("left out: what is of kind {kind}; ssh reaches nodes, as 'kubectl get nodes -o json' prints")
+        format!("skipped items of kind {kind}; only nodes are imported, from 'kubectl get nodes -o json'")
     }));
     nodes.into_iter().filter_map(kubectl_host).collect()
 }

@@ -48,7 +48,7 @@ pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported, St
         "cloudlab" => cloudlab::machines(text, user, &mut notes)?,
         _ => {
             let value = serde_json::from_str(text)
-                .map_err(|error| format!("no JSON: {error}; right is what {}", source(kind)))?;
+                .map_err(|error| format!("invalid JSON: {error}; expected {}", source(kind)))?;
             match kind {
                 "terraform" => terraform::machines(&value, &mut notes),
                 "kubectl" => lists::kubectl(&value, &mut notes),
@@ -92,17 +92,17 @@ pub fn wanted(kind: &str) -> String {
         "fablib" => "no node with a 'Management IP'",
         _ => "no node with name and address",
     };
-    format!("{what}, as {}", source(kind))
+    format!("{what}; expected {}", source(kind))
 }
 
 /// Where such a file comes from.
 fn source(kind: &str) -> &'static str {
     match kind {
-        "cloudlab" => "in the manifest of an experiment that is ready",
-        "terraform" => "'terraform show -json' prints",
-        "kubectl" => "'kubectl get nodes -o json' prints",
-        "fablib" => "list_nodes(output=\"json\") prints",
-        _ => "'violet-testbed emulate' writes",
+        "cloudlab" => "the manifest of an experiment that is ready",
+        "terraform" => "the output of 'terraform show -json'",
+        "kubectl" => "the output of 'kubectl get nodes -o json'",
+        "fablib" => "the output of list_nodes(output=\"json\")",
+        _ => "emulator.json from 'violet-testbed emulate'",
     }
 }
 
@@ -113,7 +113,7 @@ fn fitted(host: &Host, notes: &mut Vec<String>) -> Host {
     let sites = (host.site.as_deref().unwrap_or_default(), site.as_deref().unwrap_or_default());
     for (key, (was, is)) in [("name", (host.name.as_str(), name.as_str())), ("site", sites)] {
         if was != is {
-            notes.push(format!("{key} '{was}' is written '{is}'"));
+            notes.push(format!("{key} '{was}' was changed to '{is}'"));
         }
     }
     Host { name, site, ..host.clone() }

@@ -36,7 +36,7 @@ fn csv_columns_are_the_keys() {
     assert_eq!(check("csv", text).unwrap(), "a-b me@h1 - - Frankfurt,-Main - - 4 0\nc -@h2 - - - - - 0 0");
     assert_eq!(
         check("csv", "name\na").unwrap_err(),
-        "line 1: there is no column 'host'; a header such as name,host,user,site,region"
+        "line 1: missing column 'host'; expected a header such as name,host,user,site,region"
     );
     assert_eq!(check("csv", "name,host\na").unwrap_err(), "line 2: 1 cells; the header has 2");
     // As spreadsheets write numbers.
@@ -46,7 +46,7 @@ fn csv_columns_are_the_keys() {
     );
     assert_eq!(
         check("csv", "name,host,cores\na,b,x").unwrap_err(),
-        "line 2: cores: 'x' is not allowed; a whole number"
+        "line 2: cores: 'x' is not allowed; expected a whole number"
     );
     assert_eq!(check("csv", "name,host").unwrap_err(), "no hosts found: no line below the header");
     assert_eq!(check("csv", "\u{feff}name,host\r\na,b\r\n").unwrap(), "a -@b - - - - - 0 0");
@@ -74,7 +74,7 @@ fn terraform_in_both_of_its_forms() {
     assert!(
         check("terraform", "{}").unwrap_err().starts_with("no hosts found: no resource with a public_ip")
     );
-    assert!(check("terraform", "{").unwrap_err().starts_with("no JSON: "));
+    assert!(check("terraform", "{").unwrap_err().starts_with("invalid JSON: "));
 }
 
 #[test]
@@ -126,9 +126,9 @@ fn a_table_is_read_as_spreadsheets_write_it() {
     assert_eq!(check("csv", text).unwrap(), right.replace(" 4 ", " 0 "));
     assert_eq!(
         notes("csv", text),
-        "line 3: what stands above this header is left out\n\
-         line 3: column 'bought by' is left out: an inventory has no such key\n\
-         line 6: fewer cells than the header: the last are taken as empty"
+        "line 3: ignored the lines above this header\n\
+         line 3: ignored column 'bought by': not an inventory key\n\
+         line 6: fewer cells than the header; treating the missing cells as empty"
     );
     assert_eq!(
         check("csv", "name,host\n,h1\nb,").unwrap(),
@@ -137,8 +137,8 @@ fn a_table_is_read_as_spreadsheets_write_it() {
     let logins = "name,host,user\na,me@h1,\nb,me@h2,you\n";
     assert_eq!(check("csv", logins).unwrap(), "a me@h1 - - - - - 0 0\nb you@h2 - - - - - 0 0");
     let error = |text: &str| check("csv", text).unwrap_err();
-    assert!(error("name,host\n\"a,h\n").starts_with("line 2: the quote that opens here is not closed"));
-    assert_eq!(error("name,host,host\na,b,c"), "line 1: there are two columns 'host'; one of each");
+    assert!(error("name,host\n\"a,h\n").starts_with("line 2: unclosed quote"));
+    assert_eq!(error("name,host,host\na,b,c"), "line 1: duplicate column 'host'; remove one");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_name_in_other_letters_gives_way_to_the_address() {
     let names = ["a.example.org", "b.example.org", "K-ln"];
     let imported = import("csv", text, None).unwrap();
     assert_eq!(imported.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>(), names);
-    assert_eq!(imported.notes[0], "name 'Москва 1' is written 'a.example.org'");
+    assert_eq!(imported.notes[0], "name 'Москва 1' was changed to 'a.example.org'");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn of_several_logins_only_the_users_own_is_taken() {
     assert_eq!(check("cloudlab", &others).unwrap(), right.replace("me", "-"));
     assert_eq!(
         notes("cloudlab", &others),
-        "n1: user is left out: there are logins of chief, you; say which by --user"
+        "n1: user not set: found logins for chief, you; choose one with --user"
     );
 }
 
@@ -226,9 +226,9 @@ fn only_machines_that_terraform_made_become_hosts() {
     assert_eq!(check("terraform", &text).unwrap(), "a -@1.2.3.4 1.2.3.4 10.0.0.4 - - aws 0 0");
     assert_eq!(
         notes("terraform", &text),
-        "b: left out: 1.2.3.4 is the address of a, too\n\
-         left out, as Terraform only looked them up: aws_instance.gate\n\
-         left out, as they are of no type that is known as a machine: google_sql_database_instance.orders"
+        "b: skipped: 1.2.3.4 is also the address of a\n\
+         skipped because they are Terraform data sources: aws_instance.gate\n\
+         skipped because they are not of a known machine type: google_sql_database_instance.orders"
     );
 }
 
@@ -266,7 +266,7 @@ fn machines_are_reached_from_outside() {
     );
     assert_eq!(
         notes("terraform", &text),
-        "only private addresses are known, reached from their own network: e"
+        "only private addresses found, reachable only from their own network: e"
     );
 }
 
@@ -277,10 +277,9 @@ fn outputs_of_terraform_are_addresses() {
     };
     let all = r#"{"inside":{"value":["10.0.0.4"]},"ips":{"value":["1.2.3.4","1.2.3.5"]},"net":{"value":"1.2.0.0/16"}}"#;
     assert_eq!(check("terraform", all).unwrap(), two("ips-0", "ips-1"));
-    assert!(
-        notes("terraform", all)
-            .starts_with("left out, as private addresses beside others: 10.0.0.4\neach address")
-    );
+    assert!(notes("terraform", all).starts_with(
+        "skipped private addresses because others are available: 10.0.0.4\ntreating each address"
+    ));
     assert_eq!(check("terraform", r#"{"fra":"1.2.3.4","nyc":"1.2.3.5"}"#).unwrap(), two("fra", "nyc"));
     let objects = r#"[{"name":"fra","ip":"1.2.3.4"},{"name":"nyc","public_ip":"1.2.3.5"}]"#;
     assert_eq!(check("terraform", objects).unwrap(), two("fra", "nyc"));
@@ -290,5 +289,5 @@ fn outputs_of_terraform_are_addresses() {
 fn pods_are_no_hosts() {
     let pods = r#"{"items":[{"kind":"Pod","metadata":{"name":"p"},"status":{"podIP":"10.0.0.1"}}]}"#;
     assert!(check("kubectl", pods).unwrap_err().starts_with("no hosts found: no item of kind Node"));
-    assert!(notes("kubectl", pods).starts_with("left out: what is of kind Pod; ssh reaches nodes"));
+    assert!(notes("kubectl", pods).starts_with("skipped items of kind Pod; only nodes are imported"));
 }

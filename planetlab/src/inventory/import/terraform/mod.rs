@@ -108,11 +108,11 @@ pub fn machines(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
     let others = others.into_iter().filter(|other| other.is_made);
     let looked_up = looked_up.into_iter();
     for (labels, why) in [
-        (labels(looked_up.filter(may_be_missed)), "Terraform only looked them up"),
-        (labels(others.filter(may_be_missed)), "they are of no type that is known as a machine"),
+        (labels(looked_up.filter(may_be_missed)), "they are Terraform data sources"),
+        (labels(others.filter(may_be_missed)), "they are not of a known machine type"),
     ] {
         if !labels.is_empty() {
-            notes.push(format!("left out, as {why}: {labels}"));
+            notes.push(format!("skipped because {why}: {labels}"));
         }
     }
     machines
@@ -181,7 +181,7 @@ fn distinct(machines: Vec<Machine>, notes: &mut Vec<String>) -> Vec<Machine> {
         let Ok(host) = machine else { return true };
         let other = names.insert(host.host.clone(), host.name.clone());
         if let Some(other) = &other {
-            notes.push(format!("{}: left out: {} is the address of {other}, too", host.name, host.host));
+            notes.push(format!("{}: skipped: {} is also the address of {other}", host.name, host.host));
         }
         other.is_none()
     };
@@ -190,7 +190,7 @@ fn distinct(machines: Vec<Machine>, notes: &mut Vec<String>) -> Vec<Machine> {
     let private: Vec<&str> = private.map(|host| host.name.as_str()).collect();
     if !private.is_empty() {
         notes.push(format!(
-            "only private addresses are known, reached from their own network: {}",
+            "only private addresses found, reachable only from their own network: {}",
             private.join(", ")
         ));
     }

@@ -23,11 +23,16 @@ pub fn machines(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
         let inside = found.extract_if(.., |machine| machine.is_ok() && !is_outside(machine));
         let inside: Vec<String> = inside.flatten().map(|host| host.host).collect();
         if !inside.is_empty() {
-            notes.push(format!("left out, as private addresses beside others: {}", inside.join(", ")));
+            notes.push(format!(
+                "skipped private addresses because others are available: {}",
+                inside.join(", ")
+            ));
         }
     }
     if !found.is_empty() {
-        notes.push("each address is taken for a machine; 'terraform show -json' says what they are".into());
+        notes.push(
+            "treating each address as a host; use 'terraform show -json' for exact resource types".into(),
+        );
     }
     found
 }
