@@ -127,7 +127,7 @@ impl CellResult {
         let mut remarks = Vec::new();
         if 0 < tally.unreadable_by_proto2 {
             let count = tally.unreadable_by_proto2;
-            remarks.push(format!("{count} replies leave errCode out when it is 0: clients before 2021 fail"));
+            remarks.push(format!("{count} replies omitted errCode 0, which breaks clients from before 2021"));
         }
         if RETRY_SHARE_NOTABLE < tally.retry_share() {
             let share = 100.0 * tally.retry_share();
@@ -140,19 +140,16 @@ impl CellResult {
             remarks.push(format!("{count} answers with code {code} ({meaning})"));
         }
         let odd = [
-            (counts.foreign, "replies carried an id that was never asked with"),
-            (tally.elsewhere, "replies came from an address not on the list, which is allowed"),
-            (tally.without_version, "answers had the right value without its version"),
+            (counts.foreign, "replies carried an unknown request ID"),
+            (tally.elsewhere, "replies came from an unlisted address, which is allowed"),
+            (tally.without_version, "replies had the correct value but a missing or wrong version"),
             (
                 counts.duplicates,
-                "surplus replies to requests sent once: sent twice, or with another request's id",
+                "surplus replies to requests sent once: duplicated, or with another request's ID",
             ),
-            (counts.undecodable, "datagrams were no reply of this format"),
-            (
-                self.left as u64,
-                "keys of this cell may still be there, because their removal was not answered",
-            ),
-            (tally.send_failures, "datagrams were refused by the own kernel"),
+            (counts.undecodable, "datagrams could not be decoded in this wire format"),
+            (self.left as u64, "keys of this cell may remain on the servers because their REMOVE timed out"),
+            (tally.send_failures, "datagrams were rejected by the local kernel"),
         ];
         remarks.extend(
             odd.iter().filter(|(count, _)| 0 < *count).map(|(count, what)| format!("{count} {what}")),

@@ -117,7 +117,7 @@ impl ResumeWatch {
         let shell = Command::new("sh").args(["-c", &script]).stdin(Stdio::piped()).spawn();
         shell
             .map(|shell| Self { shell })
-            .map_err(|error| format!("cannot watch over stopped processes: {error}"))
+            .map_err(|error| format!("cannot start the watchdog that resumes paused processes: {error}"))
     }
 }
 

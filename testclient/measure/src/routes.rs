@@ -28,7 +28,7 @@ impl Routes {
     pub fn learn(servers: &[SocketAddr], format: Format) -> Result<Self, String> {
         let client = Client::new(servers.to_vec()).map_err(|error| error.to_string())?;
         let mut client = client.with_format(format);
-        let mut refused = String::from("there is none");
+        let mut refused = String::from("the server list is empty");
         for &server in servers {
             match client.fetch_placement(server) {
                 Ok(placement) => {
@@ -40,7 +40,8 @@ impl Routes {
             }
         }
         Err(format!(
-            "no server tells who holds which key, as Z cells need it (command 0x28); the last: {refused}"
+            "no server returned the routing table (command 0x28) that zero-hop (Z) cells need; last \
+             error: {refused}"
         ))
     }
 

@@ -153,7 +153,8 @@ impl Search<'_> {
         let mut rate = self.plan.from_rate;
         while self.too_much.is_empty() && self.found.unfinished.is_none() {
             if self.plan.to_rate < rate {
-                self.found.unfinished = Some(format!("{:.0}/s is as far as it goes", self.plan.to_rate));
+                self.found.unfinished =
+                    Some(format!("the search reached its limit of {:.0}/s", self.plan.to_rate));
                 break;
             }
             if let Some(why) = self.step(rate)? {
@@ -173,7 +174,7 @@ impl Search<'_> {
             }
             let (phase, is_stopped) = (self.make)(&self.plan.at(rate))?;
             if is_stopped {
-                self.found.unfinished = Some("it was stopped".to_owned());
+                self.found.unfinished = Some("the search was stopped".to_owned());
                 self.found.phases.push(phase);
                 return Ok(None);
             }
@@ -202,7 +203,8 @@ impl Search<'_> {
         let share = |count: u64, of: u64| count as f64 / of.max(1) as f64;
         if phase.is_spoiled() {
             return Judgement::Spoiled(format!(
-                "the generator was the limit: it sent {:.0} requests/s, 1 of 100 late by {:.0} ms or more",
+                "the generator was the bottleneck: it sent {:.0} requests/s with a 99th percentile \
+                 send delay of {:.0} ms",
                 phase.per_second(counts.sent),
                 generator.lateness_p99_ms
             ));
@@ -214,7 +216,8 @@ impl Search<'_> {
         let skipped = share(counts.skipped, counts.offered);
         if SKIPPED_SHARE_MAX < skipped {
             return Judgement::Spoiled(format!(
-                "the generator was the limit: {:.1} % of the slots were skipped, too many requests being under way",
+                "the generator was the bottleneck: {:.1} % of the slots were skipped because too many \
+                 requests were in flight",
                 100.0 * skipped
             ));
         }
@@ -257,12 +260,13 @@ impl SearchPlan {
     pub fn check(&self) -> Result<(), String> {
         let place = &self.step.name;
         if !(1.01..=10.0).contains(&self.factor) {
-            return Err(format!("{place}: factor {} is not 1.01 to 10", self.factor));
+            return Err(format!("{place}: factor {} must be 1.01 to 10", self.factor));
         }
         if !(0.0 < self.from_rate && self.from_rate <= self.to_rate && self.to_rate <= 1e7) {
             let (from, to) = (self.from_rate, self.to_rate);
             return Err(format!(
-                "{place}: from-rate {from} and to-rate {to} are not in order, above 0, up to 10000000"
+                "{place}: from-rate {from} and to-rate {to} must be in ascending order, above 0 and \
+                 at most 10000000"
             ));
         }
         self.at(self.from_rate).check()
@@ -322,7 +326,7 @@ mod tests {
         let found = search_on(|rate| (rate as u64, 0));
         assert_eq!(
             (found.overwhelmed, found.unfinished.unwrap()),
-            (None, "10000/s is as far as it goes".to_owned())
+            (None, "the search reached its limit of 10000/s".to_owned())
         );
     }
 
@@ -373,7 +377,10 @@ mod tests {
         });
         assert_eq!(found.overwhelmed, None);
         let why = found.unfinished.unwrap();
-        assert!(why.starts_with("at 600/s the generator was the limit: it sent 600 requests/s"), "{why}");
+        assert!(
+            why.starts_with("at 600/s the generator was the bottleneck: it sent 600 requests/s"),
+            "{why}"
+        );
     }
 
     #[test]

@@ -74,10 +74,10 @@ impl Wiping {
     /// Why they are not, for the person.
     pub fn refusal(self) -> Option<String> {
         let Self::Forbidden { keys } = self else { return None };
-        let why = keys.map_or("no server says whether it holds keys".to_owned(), |keys| {
-            format!("the servers hold keys that this command did not write ({keys} on one)")
+        let why = keys.map_or("no server reports whether it holds keys".to_owned(), |keys| {
+            format!("the servers hold keys that this command did not write ({keys} on one server)")
         });
-        Some(format!("{why}, so they are not wiped; --wipe does it"))
+        Some(format!("{why}, so they are not wiped; use --wipe to wipe them anyway"))
     }
 }
 

@@ -42,7 +42,11 @@ impl Cell {
     /// # Errors
     /// One sentence.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let wrong = || format!("{name:?} is no cell: S, R or Z and 1 to {CLIENTS_MAX} clients, as in R64");
+        let wrong = || {
+            format!(
+                "invalid cell {name:?}: expected S, R or Z followed by 1 to {CLIENTS_MAX} clients, such as R64"
+            )
+        };
         let asked = match name.chars().next() {
             Some('S' | 's') => Asked::First,
             Some('R' | 'r') => Asked::Random,
@@ -84,7 +88,7 @@ mod tests {
         assert_eq!(Cell::parse("S16").unwrap().original(), Some(3020));
         assert_eq!(Cell::parse("R256").unwrap().original(), None);
         for name in ["", "S", "S0", "T4", "R1x", "R-1", "é4", "R65537"] {
-            assert!(Cell::parse(name).unwrap_err().contains("is no cell"), "{name}");
+            assert!(Cell::parse(name).unwrap_err().contains("invalid cell"), "{name}");
         }
     }
 }

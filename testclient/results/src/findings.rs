@@ -27,37 +27,37 @@ pub fn of(phases: &[&Phase]) -> Vec<String> {
         skipped_late += phase.generator.skipped_late;
     }
     let mut lines = Vec::new();
-    let (mut again, mut why) = ("datagrams were sent again", "lost or late");
+    let (mut again, mut why) = ("datagrams were retransmitted", "lost or late");
     if 1 < batch {
         let each = counts.datagrams as f64 / datagrams_sent.max(1) as f64;
         let sent = words::several(datagrams_sent, "datagram was sent", "datagrams were sent");
         lines.push(format!("{sent} with up to {batch} requests in each, {each:.1} on average"));
-        (again, why) = ("requests were sent again", "lost, late or left out");
+        (again, why) = ("requests were retried", "lost, late or omitted");
     }
     lines.extend(refusals(phases, odd.overload_wait_ms_max));
     let retries = counts.datagrams.saturating_sub(counts.sent);
     let lost = words::percent(retries as f64 / counts.datagrams.max(1) as f64);
     let stranger = odd.stranger.as_ref().map_or(String::new(), |from| format!(" (one from {from})"));
     for (count, what) in [
-        (counts.timed_out, "requests were never answered"),
-        (retries, &format!("{again}, {lost} of all: requests or replies were {why}")),
+        (counts.timed_out, "requests timed out"),
+        (retries, &format!("{again} ({lost} of the total): requests or replies were {why}")),
         (
             counts.skipped.saturating_sub(skipped_late),
-            "slots were skipped, because too many requests were under way",
+            "slots were skipped because too many requests were in flight",
         ),
-        (skipped_late, "slots were skipped, because the generator itself was too late"),
-        (odd.surplus, "surplus replies to requests that were sent again, as is usual"),
-        (counts.late, "answers came after their request was given up"),
+        (skipped_late, "slots were skipped because the generator fell behind schedule"),
+        (odd.surplus, "surplus replies to retried requests, which is normal"),
+        (counts.late, "replies arrived after the request timed out"),
         (
             counts.duplicates,
-            "surplus replies to requests sent once: sent twice, or with another request's id",
+            "surplus replies to requests sent once: duplicated, or with another request's ID",
         ),
-        (counts.foreign, "replies carried an id that was never asked with"),
-        (odd.elsewhere, &format!("replies came from an address not on the list{stranger}, which is allowed")),
-        (counts.undecodable, "datagrams were no reply of this format"),
-        (odd.without_code, "replies leave errCode out when it is 0: clients before 2021 fail"),
-        (odd.without_version, "answers had the right value, and its version was missing or wrong"),
-        (odd.send_failures, "datagrams were refused by the own kernel"),
+        (counts.foreign, "replies carried an unknown request ID"),
+        (odd.elsewhere, &format!("replies came from an unlisted address{stranger}, which is allowed")),
+        (counts.undecodable, "datagrams could not be decoded in this wire format"),
+        (odd.without_code, "replies omitted errCode 0, which breaks clients from before 2021"),
+        (odd.without_version, "replies had the correct value but a missing or wrong version"),
+        (odd.send_failures, "datagrams were rejected by the local kernel"),
     ] {
         if 0 < count {
             lines.push(format!(
@@ -82,11 +82,7 @@ fn singular(what: &str) -> String {
         .strip_suffix("ies")
         .map_or_else(|| noun.trim_end_matches('s').to_owned(), |stem| format!("{stem}y"));
     let (verb, rest) = rest.split_once(' ').unwrap_or((rest, ""));
-    let verb = match verb {
-        "were" => "was",
-        "leave" => "leaves",
-        other => other,
-    };
+    let verb = if verb == "were" { "was" } else { verb };
     format!("{first}{noun} {verb} {rest}")
 }
 
@@ -102,7 +98,7 @@ fn refusals(phases: &[&Phase], wait_ms: i32) -> Vec<String> {
     let line = |(status, count): (Status, u64)| {
         let wait = match status {
             Status::Success | Status::NoSuchKey => return None,
-            Status::Overload if 0 < wait_ms => format!(", asks to wait up to {wait_ms} ms"),
+            Status::Overload if 0 < wait_ms => format!(", requested backoff up to {wait_ms} ms"),
             _ => String::new(),
         };
         Some(format!("{}: {status}{wait}", words::several(count, "answer", "answers")))
@@ -135,7 +131,7 @@ fn blame(phases: &[&Phase]) -> Option<String> {
     }
     (2 * names.len() <= count).then(|| {
         format!(
-            "{} of {} unanswered requests were asked of {}, which answered {} of {}",
+            "{} of {} unanswered requests were sent to {}, which answered {} of {}",
             words::count(blamed.timed_out),
             words::count(lost),
             names.join(", "),
@@ -172,11 +168,11 @@ mod tests {
         };
         check(
             &[("a:1", 50, 50), ("b:2", 50, 5), ("c:3", 2, 0)],
-            Some("45 of 47 unanswered requests were asked of b:2, which answered 5 of 50"),
+            Some("45 of 47 unanswered requests were sent to b:2, which answered 5 of 50"),
         );
         check(
             &[("a:1", 50, 50), ("b:2", 50, 0), ("c:3", 50, 50), ("d:4", 50, 10)],
-            Some("90 of 90 unanswered requests were asked of b:2, d:4, which answered 10 of 100"),
+            Some("90 of 90 unanswered requests were sent to b:2, d:4, which answered 10 of 100"),
         );
         check(&[("a:1", 50, 40), ("b:2", 50, 38)], None);
         check(&[("a:1", 50, 45)], None);
@@ -190,7 +186,7 @@ mod tests {
             of(&[&phase]),
             [
                 "10 datagrams were sent with up to 16 requests in each, 9.2 on average",
-                "2 requests were sent again, 2.17 % of all: requests or replies were lost, late or left out",
+                "2 requests were retried (2.17 % of the total): requests or replies were lost, late or omitted",
             ]
         );
     }
@@ -216,17 +212,17 @@ mod tests {
         assert_eq!(
             of(&[&phase]),
             [
-                "9 answers: overloaded, asks to wait up to 40 ms",
-                "20 datagrams were sent again, 20.0 % of all: requests or replies were lost or late",
-                "4 slots were skipped, because too many requests were under way",
-                "3 slots were skipped, because the generator itself was too late",
-                "6 surplus replies to requests that were sent again, as is usual",
-                "2 surplus replies to requests sent once: sent twice, or with another request's id",
-                "1 reply carried an id that was never asked with",
-                "7 replies came from an address not on the list (one from x:1), which is allowed",
-                "4 replies leave errCode out when it is 0: clients before 2021 fail",
-                "5 answers had the right value, and its version was missing or wrong",
-                "8 datagrams were refused by the own kernel",
+                "9 answers: overloaded, requested backoff up to 40 ms",
+                "20 datagrams were retransmitted (20.0 % of the total): requests or replies were lost or late",
+                "4 slots were skipped because too many requests were in flight",
+                "3 slots were skipped because the generator fell behind schedule",
+                "6 surplus replies to retried requests, which is normal",
+                "2 surplus replies to requests sent once: duplicated, or with another request's ID",
+                "1 reply carried an unknown request ID",
+                "7 replies came from an unlisted address (one from x:1), which is allowed",
+                "4 replies omitted errCode 0, which breaks clients from before 2021",
+                "5 replies had the correct value but a missing or wrong version",
+                "8 datagrams were rejected by the local kernel",
             ]
         );
     }

@@ -34,7 +34,7 @@ impl Packed {
     /// # Errors
     /// What is wrong with the text.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let bytes = STANDARD.decode(text).map_err(|error| format!("no base64: {error}"))?;
+        let bytes = STANDARD.decode(text).map_err(|error| format!("invalid base64: {error}"))?;
         Latency::of_bytes(&bytes)?;
         Ok(Self(bytes.into()))
     }

@@ -371,14 +371,14 @@ impl Latency {
     pub fn of_bytes(mut bytes: &[u8]) -> Result<Self, String> {
         let read: Histogram<u64> = Deserializer::new()
             .deserialize(&mut bytes)
-            .map_err(|error| format!("no histogram: {error:?}"))?;
+            .map_err(|error| format!("invalid histogram: {error:?}"))?;
         // Files of other programs may have other bounds; all of ours must add up.
         let mut latency = Self::new();
         if (read.low(), read.high(), read.sigfig()) == (latency.0.low(), latency.0.high(), latency.0.sigfig())
         {
             return Ok(Self(read));
         }
-        latency.0.add(&read).map_err(|error| format!("beyond the scale: {error}"))?;
+        latency.0.add(&read).map_err(|error| format!("histogram value out of range: {error}"))?;
         Ok(latency)
     }
 }

@@ -35,7 +35,8 @@ pub fn read(path: &Path) -> Result<RunResult, String> {
         }
         None => {
             return Err(format!(
-                "{} is no result: it has no \"layout\"; files of load and run --json would be right",
+                "{} is not a result file: it has no \"layout\" field; use a file written by load \
+                 --json or run --json",
                 path.display()
             ));
         }
@@ -44,7 +45,7 @@ pub fn read(path: &Path) -> Result<RunResult, String> {
     match result.phases.iter().find(|phase| !(phase.window_seconds.is_finite() && 0.0 < phase.window_seconds))
     {
         Some(phase) => Err(format!(
-            "{}: phase {:?} lasts {} s; results have phases longer than nothing",
+            "{}: phase {:?} lasts {} s; the duration must be positive",
             path.display(),
             phase.name,
             phase.window_seconds

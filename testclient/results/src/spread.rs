@@ -77,9 +77,9 @@ impl Spread {
         let names: Vec<&str> = names.map(|(_, name)| *name).collect();
         match names.as_slice() {
             [] => None,
-            [one] => Some(format!("{one} is mostly the generator's own lateness")),
+            [one] => Some(format!("{one} is mostly the generator's own send delay")),
             [first @ .., last] => {
-                Some(format!("{} and {last} are mostly the generator's own lateness", first.join(", ")))
+                Some(format!("{} and {last} are mostly the generator's own send delay", first.join(", ")))
             }
         }
     }
@@ -116,7 +116,7 @@ mod tests {
         raw.add(&latency(1_000, 10), &Latency::new());
         assert_eq!(
             corrected.own_lateness(&raw).unwrap(),
-            "p99.9 and max are mostly the generator's own lateness"
+            "p99.9 and max are mostly the generator's own send delay"
         );
         assert_eq!(raw.own_lateness(&raw), None);
     }

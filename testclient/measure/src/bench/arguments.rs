@@ -12,66 +12,66 @@ use violet_results::result_file::write_json;
 /// Options of `bench`.
 #[derive(Clone, Debug, Args)]
 pub struct BenchArguments {
-    /// Prints the groups and ends.
+    /// Lists the benchmark groups and exits.
     #[arg(long)]
     pub list: bool,
-    /// Measures clusters instead: fifteen nodes beside a bare relay, Redis Cluster and etcd.
+    /// Benchmarks clusters instead: fifteen Violet nodes against a bare relay, Redis Cluster and etcd.
     #[arg(long, conflicts_with_all = ["list", "only", "value_bytes", "window", "server_cpus", "client_cpus"])]
     pub cluster: bool,
-    /// Measures one node instead, by its number of workers and that of its clients.
+    /// Benchmarks one node instead, varying the number of workers and clients.
     #[arg(long, conflicts_with_all = ["cluster", "list", "only", "value_bytes", "window", "server_cpus", "client_cpus"])]
     pub cores: bool,
-    /// Only these groups, comma separated; see --list.
+    /// Runs only these groups, comma separated; see --list.
     #[arg(long, value_delimiter = ',', value_name = "GROUPS")]
     pub only: Vec<String>,
-    /// Only these value sizes.
+    /// Runs only these value sizes, in bytes.
     #[arg(long, value_delimiter = ',', value_name = "8,100,1000,10000")]
     pub value_bytes: Vec<usize>,
-    /// How often every cell is measured; 9 if not given, 7 with --cores, 3 with --quick.
+    /// Samples per cell. Default: 9, or 7 with --cores, or 3 with --quick.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: Option<u32>,
-    /// A short run: fewer rounds of shorter samples. Too few for a verdict on anything close.
+    /// Runs fewer rounds with shorter samples; not enough to resolve small differences.
     #[arg(long)]
     pub quick: bool,
-    /// How long a sample is measured, in milliseconds; 850 if not given, 300 with --quick; a little longer with
+    /// Sample duration in milliseconds. Default: 850, or 300 with --quick; slightly longer with
     /// --cluster and --cores.
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(50..=60_000))]
     pub sample_ms: Option<u64>,
-    /// Requests under way in closed loops, instead of what fits each value size. Servers with a small
-    /// receive buffer may then lose some.
+    /// Requests in flight in closed loops. The default depends on the value size. Servers with a small
+    /// receive buffer may drop requests if this is too high.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub window: Option<u32>,
-    /// The violet binary; the one beside this program when not given.
+    /// Path to the violet binary. Default: next to this program.
     #[arg(long, value_name = "FILE")]
     pub violet: Option<PathBuf>,
     /// A setting for every Violet node, NAME=VALUE; see `violet serve --help`.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
     pub settings: Vec<String>,
-    /// Where the servers' logs go.
+    /// Directory for server logs.
     #[arg(long, default_value = ".violet/bench", value_name = "DIR")]
     pub dir: PathBuf,
-    /// Port of the first server; seven others follow, with --cluster 130 and some 10,000 above them.
+    /// First server port. The next seven are also used; --cluster uses 130, plus some at an offset of 10,000.
     #[arg(long, default_value_t = 28_410, value_parser = clap::value_parser!(u16).range(1..=65_530))]
     pub port: u16,
-    /// Processors of the measured server, comma separated; chosen and printed when not given.
+    /// CPUs for the server under test, comma separated. Default: chosen automatically and printed.
     #[arg(long, value_delimiter = ',', value_name = "CPUS")]
     pub server_cpus: Vec<usize>,
-    /// Processors of the generator, comma separated.
+    /// CPUs for the load generator, comma separated.
     #[arg(long, value_delimiter = ',', value_name = "CPUS")]
     pub client_cpus: Vec<usize>,
-    /// Repeats a run: the same keys and draws, not the timing. Drawn and printed when not given.
+    /// Random seed; reproduces keys and random choices, but not timing. Default: random, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Writes every sample, the verdicts and the setting to this file.
+    /// Writes all samples, the verdicts and the configuration to this file.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Writes the tables to this file; they are printed anyway.
+    /// Also writes the printed tables to this file.
     #[arg(long, value_name = "FILE")]
     pub markdown: Option<PathBuf>,
 }
 
 fn parse_setting(text: &str) -> Result<String, &'static str> {
-    if text.contains('=') { Ok(text.to_owned()) } else { Err("it has no '='") }
+    if text.contains('=') { Ok(text.to_owned()) } else { Err("expected NAME=VALUE") }
 }
 
 impl BenchArguments {
@@ -83,12 +83,13 @@ impl BenchArguments {
         let program = match &self.violet {
             Some(path) => path.clone(),
             None => {
-                let own = std::env::current_exe().map_err(|error| format!("own program: {error}"))?;
+                let own = std::env::current_exe()
+                    .map_err(|error| format!("cannot locate this executable: {error}"))?;
                 own.with_file_name("violet")
             }
         };
         if !program.is_file() {
-            return Err(format!("{} is not there; build it, or name it with --violet", program.display()));
+            return Err(format!("{} not found; build it or pass its path with --violet", program.display()));
         }
         path::absolute(&program).map_err(|error| format!("{}: {error}", program.display()))
     }
@@ -136,6 +137,6 @@ impl BenchArguments {
 /// Options of the echo server.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct EchoArguments {
-    /// The port on loopback.
+    /// Loopback port to listen on.
     pub port: u16,
 }

@@ -171,15 +171,15 @@ impl Clients {
     pub fn fill(&mut self) -> Result<(), String> {
         let since = Instant::now();
         loop {
-            self.turn().map_err(|error| format!("while filling: {error}"))?;
+            self.turn().map_err(|error| format!("preload failed: {error}"))?;
             if 0 < self.counts.wrong {
-                return Err("a PUT was not answered with success while filling".to_owned());
+                return Err("preload failed: a PUT did not succeed".to_owned());
             }
             if self.under_way.iter().all(Option::is_none) {
                 return Ok(());
             }
             if FILL_MAX < since.elapsed() {
-                return Err(format!("not filled within {} s", FILL_MAX.as_secs()));
+                return Err(format!("preload timed out after {} s", FILL_MAX.as_secs()));
             }
         }
     }

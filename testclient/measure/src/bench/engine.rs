@@ -38,16 +38,16 @@ const START_LIMIT: Duration = Duration::from_secs(10);
 /// Options of `generator`.
 #[derive(Clone, Debug, Args)]
 pub struct GeneratorArguments {
-    /// How often each is measured.
+    /// Samples per generator.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: u32,
-    /// How long each time, in milliseconds.
+    /// Sample duration in milliseconds.
     #[arg(long, default_value_t = 850, value_name = "MS", value_parser = clap::value_parser!(u64).range(50..=600_000))]
     pub sample_ms: u64,
-    /// Requests under way; logical clients of the engine.
+    /// Requests in flight (logical clients of the load engine).
     #[arg(long, default_value_t = 256, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub clients: u32,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(8..=10_000))]
     pub value_bytes: u32,
     /// Port of the store.
@@ -90,7 +90,7 @@ pub fn run(arguments: &GeneratorArguments) -> Result<bool, String> {
         ..PhasePlan::default()
     };
     say(&format!(
-        "store on processors {:?}, generators on {:?}; {} under way, {} B, raw, half GETs",
+        "store on CPUs {:?}, generators on {:?}; {} requests in flight, {} B, raw format, 50 % GET",
         processors.server, processors.client, arguments.clients, arguments.value_bytes
     ));
     say(
@@ -137,7 +137,7 @@ fn bare(
         batch: 1,
         seed: 1,
     };
-    let failed = |error: io::Error| format!("the bare generator: {error}");
+    let failed = |error: io::Error| format!("the bare generator failed: {error}");
     let mut generator = Generator::new(codec, mix, load).map_err(failed)?;
     let Some(duration) = duration else {
         generator.fill()?;
@@ -153,7 +153,7 @@ fn bare(
     generator.drain().map_err(failed)?;
     match generator.tally().wrong {
         0 => Ok(sample),
-        wrong => Err(format!("{wrong} wrong answers to the bare generator")),
+        wrong => Err(format!("the bare generator received {wrong} wrong replies")),
     }
 }
 
@@ -161,7 +161,10 @@ fn bare(
 fn engine(plan: &PhasePlan, keys: &mut Keys) -> Result<Sample, String> {
     let (phase, tally) = run_phase_counted(plan, keys, &mut |_| ControlFlow::Continue(()))?;
     if 0 < phase.counts.wrong {
-        return Err(format!("wrong answers to the engine: {}", keys.take_faults().sentences().join("; ")));
+        return Err(format!(
+            "the load engine received wrong replies: {}",
+            keys.take_faults().sentences().join("; ")
+        ));
     }
     let answers = tally.answers_in_window.max(1) as f64;
     let seconds = phase.window_seconds.max(f64::MIN_POSITIVE);
@@ -175,7 +178,8 @@ struct StoreProcess {
 
 impl StoreProcess {
     fn start(port: u16) -> Result<Self, String> {
-        let own = std::env::current_exe().map_err(|error| format!("own program: {error}"))?;
+        let own =
+            std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
         let mut command = Command::new(own);
         command.args(["bench-store", &port.to_string()]).stdin(Stdio::null());
         command

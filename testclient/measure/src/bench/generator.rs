@@ -212,7 +212,7 @@ impl<'a> Generator<'a> {
     pub fn fill(&mut self) -> Result<(), String> {
         loop {
             let now_nanos = self.now_nanos();
-            self.turn(now_nanos).map_err(|error| format!("while filling: {error}"))?;
+            self.turn(now_nanos).map_err(|error| format!("preload failed: {error}"))?;
             let Mix::Fill { keys, next, again, losses } = &self.mix else {
                 unreachable!("the caller fills with a filling mix")
             };
@@ -220,11 +220,11 @@ impl<'a> Generator<'a> {
             if *next == *keys && again.is_empty() && !is_open {
                 return match self.tally.wrong {
                     0 => Ok(()),
-                    wrong => Err(format!("{wrong} PUTs were not answered with success")),
+                    wrong => Err(format!("{wrong} PUTs failed")),
                 };
             }
             if FILL_RETRIES_MAX < *losses {
-                return Err(format!("{losses} PUTs were not answered"));
+                return Err(format!("{losses} PUTs timed out"));
             }
         }
     }

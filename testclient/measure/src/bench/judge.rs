@@ -199,7 +199,7 @@ fn notes(samples: &[Sample], goal: &Goal, is_quiet: bool) -> Vec<String> {
         // No ratio can be taken of these.
         let silent = of_cell().filter(|sample| sample.answered_per_second == 0.0).count();
         if 0 < silent {
-            notes.push(format!("nothing answered: {place}, {silent} of {}", of_cell().count()));
+            notes.push(format!("no replies: {place}, {silent} of {}", of_cell().count()));
         }
         let lost: u64 = of_cell().map(|sample| sample.lost).sum();
         if 0 < lost && !cell.starts_with(Group::Overload.name()) {
@@ -218,8 +218,10 @@ pub fn fastest(samples: &[Sample], cells: &[Cell]) -> Option<String> {
     let [(first, best), (second, next), ..] = rated.as_slice() else { return None };
     let (first, second) = (first.target.name(), second.target.name());
     Some(match best.is_sure() && next.is_sure() && !best.overlaps(next) {
-        true => format!("{first} answers most: its interval lies above that of {second}, the next"),
-        false if !best.is_sure() || !next.is_sure() => "no winner: too few rounds to name one".to_owned(),
+        true => format!(
+            "{first} has the highest throughput: its confidence interval is above that of the runner-up, {second}"
+        ),
+        false if !best.is_sure() || !next.is_sure() => "no winner: too few rounds".to_owned(),
         false => format!("no winner: the intervals of {first} and {second} overlap"),
     })
 }
@@ -376,7 +378,7 @@ mod tests {
         let judged = judge(&all, &goal(1.5));
         assert_eq!(
             judged.notes,
-            ["7 lost: first", "generator-limited: second, 1 of 9", "nothing answered: second, 1 of 9"]
+            ["7 lost: first", "generator-limited: second, 1 of 9", "no replies: second, 1 of 9"]
         );
         assert_eq!(judged.ratio.unwrap().count, 8);
     }
@@ -406,8 +408,8 @@ mod tests {
         let overlapping = slow.map(|rate| rate + 0.5);
         let fast = slow.map(|rate| rate + 0.7);
         check(&slow, &overlapping, "no winner: the intervals of violet raw and echo overlap");
-        check(&slow, &fast, "violet raw answers most");
-        check(&fast, &slow, "echo answers most");
+        check(&slow, &fast, "violet raw has the highest throughput");
+        check(&fast, &slow, "echo has the highest throughput");
         check(&slow[..5], &[9.0; 5], "no winner: too few rounds");
         assert_eq!(fastest(&samples(&echo, &slow), &cells), None, "nobody to compare with");
     }

@@ -182,9 +182,12 @@ impl Bench {
         processors::pin_this_thread(self.processors.of_client(cell.pinning)).map_err(named)?;
         self.loads += 1;
         let offered = match cell.shape {
-            Shape::Open { share } => {
-                Some(share * rate.ok_or_else(|| named("its rate is not known".to_owned()))?)
-            }
+            Shape::Open { share } => Some(
+                share
+                    * rate.ok_or_else(|| {
+                        named("cannot set the offered load: the saturation rate was not measured".to_owned())
+                    })?,
+            ),
             Shape::Closed { .. } | Shape::Ping => None,
         };
         let contents = Contents::new(self.seed, cell.value_bytes);

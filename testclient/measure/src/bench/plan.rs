@@ -91,16 +91,18 @@ impl Group {
     pub fn describe(self) -> &'static str {
         match self {
             Self::Saturation => "closed loop, bursts packed (UDP_SEGMENT), 50 % GET",
-            Self::SmallWindow => "the same with a window that no default receive buffer loses, up to 100 B",
-            Self::MostlyGet => "closed loop with such a window, bursts packed, 95 % GET",
-            Self::PlainClient => "the same, 50 % GET, every request a message of its own, 100 B",
+            Self::SmallWindow => {
+                "closed loop, small window (fits default receive buffers), bursts packed, 50 % GET, up to 100 B"
+            }
+            Self::MostlyGet => "closed loop, small window, bursts packed, 95 % GET",
+            Self::PlainClient => "closed loop, small window, no burst packing, 50 % GET, 100 B",
             Self::OpenLoop => "open loop at 50, 80 and 95 % of each server's saturated rate, 50 % GET",
-            Self::Unloaded => "one request at a time, everything on one processor, 100 B",
-            Self::Overload => "open loop at four times the saturated rate, answers within 250 ms, 100 B",
-            Self::Workers => "closed loop, Violet with 1 and 4 workers, all processors free, 100 B",
-            Self::Batches => "closed loop, Violet with 16 requests in a datagram, 50 % GET, 100 B",
+            Self::Unloaded => "one request at a time, client and server on one CPU, 100 B",
+            Self::Overload => "open loop at four times the saturated rate, 250 ms reply deadline, 100 B",
+            Self::Workers => "closed loop, Violet with 1 and 4 workers, no CPU pinning, 100 B",
+            Self::Batches => "closed loop, Violet with 16 requests per datagram, 50 % GET, 100 B",
             Self::Disk => {
-                "closed loop, PUTs alone, data on a disk and not, 100 B and 1,000 B; only if chosen"
+                "closed loop, 100 % PUT, with and without persistence, 100 B and 1,000 B; needs --only"
             }
         }
     }
@@ -334,12 +336,12 @@ impl Choice {
             let found = Group::ALL.into_iter().find(|group| group.name() == name);
             found.ok_or_else(|| {
                 let names: Vec<_> = Group::ALL.iter().map(|group| group.name()).collect();
-                format!("\"{name}\" is no group; there are {}", names.join(", "))
+                format!("unknown group \"{name}\"; choose from {}", names.join(", "))
             })
         };
         let groups = names.iter().map(known).collect::<Result<Vec<_>, _>>()?;
         if let Some(size) = value_sizes.iter().find(|size| !VALUE_SIZES.contains(size)) {
-            return Err(format!("{size} is no measured value size; there are {VALUE_SIZES:?}"));
+            return Err(format!("unsupported value size {size}; choose from {VALUE_SIZES:?}"));
         }
         Ok(Self {
             groups: if groups.is_empty() { Group::all_but_disk() } else { groups },
@@ -394,8 +396,8 @@ mod tests {
             let error = Choice::parse(&names, sizes).unwrap_err();
             assert!(error.contains(expected) && error.lines().count() == 1, "{error}");
         };
-        check(&["saturation", "speed"], &[], "\"speed\" is no group; there are saturation, ");
-        check(&[], &[8, 9], "9 is no measured value size");
+        check(&["saturation", "speed"], &[], "unknown group \"speed\"; choose from saturation, ");
+        check(&[], &[8, 9], "unsupported value size 9");
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Processors {
     pub fn choose(server: &[usize], client: &[usize]) -> Result<Self, String> {
         let all = allowed()?;
         if let Some(missing) = server.iter().chain(client).find(|cpu| !all.contains(cpu)) {
-            return Err(format!("processor {missing} is not among those of this program: {all:?}"));
+            return Err(format!("CPU {missing} is not available to this process; choose from {all:?}"));
         }
         let first = all[0];
         let apart = all.iter().find(|&&cpu| cpu != first && !siblings(first).contains(&cpu));
@@ -75,7 +75,8 @@ impl Processors {
 }
 
 fn allowed() -> Result<Vec<usize>, String> {
-    let set = sched_getaffinity(Pid::from_raw(0)).map_err(|error| format!("processors: {error}"))?;
+    let set = sched_getaffinity(Pid::from_raw(0))
+        .map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
     Ok((0..CpuSet::count()).filter(|&cpu| set.is_set(cpu).unwrap_or(false)).collect())
 }
 
@@ -121,7 +122,7 @@ fn pin(thread: Pid, cpus: &[usize]) -> Result<(), String> {
     let mut set = CpuSet::new();
     let all = cpus.iter().try_for_each(|&cpu| set.set(cpu));
     all.and_then(|()| sched_setaffinity(thread, &set))
-        .map_err(|error| format!("processors {cpus:?}: {error}"))
+        .map_err(|error| format!("cannot pin to CPUs {cpus:?}: {error}"))
 }
 
 #[cfg(test)]

@@ -142,11 +142,11 @@ impl Pipeline {
     /// # Errors
     /// One sentence, when the server does not take them.
     pub fn fill(&mut self) -> Result<(), String> {
-        let failed = |error: io::Error| format!("while filling: {error}");
+        let failed = |error: io::Error| format!("preload failed: {error}");
         while self.turn(true).map_err(failed)? || self.is_busy() {}
         match (self.tally.wrong, &self.mix) {
             (0, Mix::Fill { keys, next, .. }) if keys == next => Ok(()),
-            (wrong, _) => Err(format!("{wrong} PUTs were not answered with success")),
+            (wrong, _) => Err(format!("{wrong} PUTs failed")),
         }
     }
 
@@ -205,10 +205,10 @@ impl Pipeline {
         let now_nanos = self.started.elapsed().as_nanos() as u64;
         let mut done = 0;
         while let Some((reply, bytes)) = parse(&connection.received[done..])
-            .map_err(|Malformed| io::Error::other("a reply cannot be read"))?
+            .map_err(|Malformed| io::Error::other("cannot parse a reply"))?
         {
             let Some((kind, key, since_nanos)) = connection.asked.pop_front() else {
-                return Err(io::Error::other("a reply to no request"));
+                return Err(io::Error::other("received a reply with no request in flight"));
             };
             let is_right = match (kind, reply) {
                 (Kind::Put, Reply::Simple(text)) => text == b"OK",

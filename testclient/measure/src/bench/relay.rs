@@ -39,11 +39,11 @@ const WRITES: usize = 1 << 12;
 /// Options of one node.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RelayArguments {
-    /// The port of the first node on loopback; the others follow.
+    /// Loopback port of the first node; the others use consecutive ports.
     pub first_port: u16,
-    /// How many there are.
+    /// Number of nodes.
     pub nodes: usize,
-    /// Which this is, from 0.
+    /// Index of this node, starting at 0.
     pub own: usize,
 }
 
@@ -80,11 +80,14 @@ struct Node {
 pub fn serve(arguments: &RelayArguments) -> Result<bool, String> {
     let RelayArguments { first_port, nodes, own } = *arguments;
     if nodes < HOLDERS || nodes <= own {
-        return Err(format!("relay: node {own} of {nodes}; there must be {HOLDERS} or more, counted from 0"));
+        return Err(format!(
+            "relay: invalid node {own} of {nodes}; use at least {HOLDERS} nodes, numbered from 0"
+        ));
     }
     let address = |node: usize| {
-        let port = u16::try_from(usize::from(first_port) + node)
-            .map_err(|_| format!("relay: port {first_port} + {node}"))?;
+        let port = u16::try_from(usize::from(first_port) + node).map_err(|_| {
+            format!("relay: port {first_port} + {node} exceeds 65535; use a lower first port")
+        })?;
         Ok::<_, String>(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
     };
     let addresses = (0..nodes).map(address).collect::<Result<Vec<_>, _>>()?;

@@ -71,11 +71,11 @@ pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
     let recipe = recipe(arguments)?;
     let (present, mut skipped) = look_for_programs();
     if !processors.are_apart() {
-        skipped.push("there is one processor for both: generator and servers share it everywhere".to_owned());
+        skipped.push("the generator and the servers share a CPU in all measurements".to_owned());
     }
     let may_pack = sockets::can_pack();
     if !may_pack {
-        let sentence = "this kernel does not cut packed bursts: every request is a message of its own";
+        let sentence = "this kernel does not support UDP_SEGMENT: bursts are sent unpacked";
         skipped.push(sentence.to_owned());
     }
     skipped.iter().for_each(|sentence| eprintln!("violet-testclient: {sentence}"));
@@ -102,7 +102,9 @@ pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
     }
     runner.progress.clear();
     if cells.is_empty() {
-        return Err("nothing to measure: these groups have no cell at these value sizes".to_owned());
+        return Err(
+            "nothing to measure: the selected groups do not use these value sizes; see --list".to_owned()
+        );
     }
     Ok(Run {
         cells,
@@ -183,7 +185,7 @@ impl Runner {
             if servers.iter().any(|server| server.subject == subject) {
                 continue;
             }
-            self.progress.show(&format!("{} B: starting and filling {}", value_bytes, subject.name()));
+            self.progress.show(&format!("{} B: starting and preloading {}", value_bytes, subject.name()));
             let server = Running::start(subject, &self.recipe, &self.bench.processors)?;
             if subject != Subject::Echo {
                 self.bench.fill(&server, cell)?;

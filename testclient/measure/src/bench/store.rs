@@ -24,7 +24,7 @@ const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Options of the store.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct StoreArguments {
-    /// The port on loopback.
+    /// Loopback port to listen on.
     pub port: u16,
 }
 

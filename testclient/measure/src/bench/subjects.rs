@@ -132,7 +132,8 @@ impl Recipe {
         let port = self.port_of(subject);
         let mut command = match subject {
             Subject::Echo => {
-                let own = std::env::current_exe().map_err(|error| format!("own program: {error}"))?;
+                let own = std::env::current_exe()
+                    .map_err(|error| format!("cannot locate this executable: {error}"))?;
                 let mut command = Command::new(own);
                 command.arg("bench-echo").arg(port.to_string());
                 command
@@ -247,8 +248,8 @@ impl Running {
             }
             if let Ok(Some(status)) = self.child.try_wait() {
                 let text = fs::read_to_string(log).unwrap_or_default();
-                let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
-                return Err(format!("{} ended at once ({status}): {line}", self.subject.name()));
+                let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no output");
+                return Err(format!("{} exited during startup ({status}): {line}", self.subject.name()));
             }
             std::thread::sleep(START_POLL);
         }
@@ -316,7 +317,10 @@ pub fn watch_over(pids: &[u32]) -> Result<Child, String> {
     let script = format!("trap '' INT TERM HUP; read line; kill -KILL {} 2>/dev/null", pids.join(" "));
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-    shell.process_group(0).spawn().map_err(|error| format!("cannot watch over a server: {error}"))
+    shell
+        .process_group(0)
+        .spawn()
+        .map_err(|error| format!("cannot start the server's cleanup watchdog: {error}"))
 }
 
 /// A command as others can type it: folders below this one are named from here.

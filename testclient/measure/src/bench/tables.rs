@@ -21,8 +21,8 @@ use violet_results::table::Table;
 /// The share of value memory on large pages that must be reached, and that is hoped for.
 const LARGE_PAGES: (f64, f64) = (0.8, 1.0);
 /// What this command does not measure and other commands tell.
-const ELSEWHERE: &str = "Not measured here: fifteen nodes with three replicas (`make run`, `make grid`), \
-                         instructions per request (callgrind), look-ups of preference lists.";
+const ELSEWHERE: &str = "Not measured here: fifteen nodes with three replicas (`make run`, `make grid`), instructions per \
+    request (callgrind), preference list lookups.";
 
 /// What is said of each cell.
 const COLUMNS: [&str; 13] = [
@@ -115,9 +115,9 @@ impl<'a> Record<'a> {
 
 /// The whole page.
 pub fn markdown(run: &Run, machine: &Machine, goals: &[Judged]) -> String {
-    let mut page = String::from("# Violet beside an echo server, memcached and Redis\n\n");
+    let mut page = String::from("# Violet compared with an echo server, memcached and Redis\n\n");
     page += &setting(run, machine);
-    let _ = write!(page, "\n## What it must reach\n\n{}\n\n{ELSEWHERE}\n", goals_table(run, goals));
+    let _ = write!(page, "\n## Targets\n\n{}\n\n{ELSEWHERE}\n", goals_table(run, goals));
     for group in Group::ALL {
         let mut sizes: Vec<usize> =
             run.cells.iter().filter(|cell| cell.group == group).map(|cell| cell.value_bytes).collect();
@@ -138,12 +138,12 @@ fn setting(run: &Run, machine: &Machine) -> String {
     let Processors { server, client, .. } = &run.processors;
     let mut lines = vec![
         format!(
-            "- {}, {} processors, Linux {}, large pages \"{}\", commit {}",
+            "- {}, {} CPUs, Linux {}, transparent huge pages \"{}\", commit {}",
             machine.processor, machine.processors, machine.kernel, machine.large_pages, machine.commit
         ),
         format!(
-            "- servers on processor {server:?}, generator on {client:?}; seed {}; {} rounds of {} ms samples \
-             after {} ms of warming up; {:.0} s in all",
+            "- servers on CPU {server:?}, generator on {client:?}; seed {}; {} rounds of {} ms \
+             samples after {} ms of warm-up; {:.0} s in total",
             run.seed,
             run.rounds,
             run.times.measured.as_millis(),
@@ -154,8 +154,8 @@ fn setting(run: &Run, machine: &Machine) -> String {
             "- {KEYS} keys of 32 bytes, all present; {SOCKETS} sockets, each with a receive buffer of {buffer}"
         ),
         format!(
-            "- others used more than {OTHERS_CORES_MAX} cores in {disturbed} of {} samples; these are left out \
-             where enough remain; steal at most {:.1} %, load average at most {load:.1}",
+            "- other processes used more than {OTHERS_CORES_MAX} cores in {disturbed} of {} samples \
+             (excluded if enough samples remain); max steal {:.1} %, max load average {load:.1}",
             run.samples.len(),
             steal * 100.0
         ),
@@ -184,7 +184,7 @@ fn goals_table(run: &Run, goals: &[Judged]) -> String {
     table.row(goal_row(large_pages_row(run.large_pages)));
     let rounds = goals.iter().filter_map(|goal| goal.ratio).map(|ratio| ratio.count).min();
     let few = rounds.is_some_and(|rounds| rounds < 6);
-    table.text() + if few { "\n\nFewer than six rounds decide nothing." } else { "" }
+    table.text() + if few { "\n\nA verdict needs at least six rounds." } else { "" }
 }
 
 /// A row that has as many cells as the table has columns.
@@ -224,7 +224,7 @@ fn section(run: &Run, group: Group, value_bytes: usize) -> String {
         table.row(row(&run.samples, cell).to_vec());
     }
     let window = match cells[0].shape {
-        Shape::Closed { window } => format!(", {window} requests under way"),
+        Shape::Closed { window } => format!(", {window} requests in flight"),
         Shape::Open { .. } | Shape::Ping => String::new(),
     };
     let winner = match group {
@@ -338,8 +338,8 @@ mod tests {
     fn few_rounds_decide_nothing_and_the_page_says_so() {
         let run = run(3);
         let page = markdown(&run, &machine(), &judged(&run));
-        assert!(page.contains("Fewer than six rounds decide nothing."), "{page}");
-        assert!(page.contains("no winner: too few rounds to name one"), "{page}");
+        assert!(page.contains("A verdict needs at least six rounds."), "{page}");
+        assert!(page.contains("no winner: too few rounds"), "{page}");
     }
 
     #[test]

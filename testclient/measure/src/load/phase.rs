@@ -116,7 +116,7 @@ pub fn run_phase_counted(
     if threads < loads.len() {
         let keys = loads.len();
         return Err(format!(
-            "{}: clients are fewer than the {keys} threads that the keys are dealt out to",
+            "{}: fewer clients than the {keys} threads that share the keys; use more clients or fewer threads",
             plan.name
         ));
     }
@@ -147,7 +147,7 @@ pub fn run_phase_counted(
         .collect();
     let at_seconds = run_started.elapsed().as_secs_f64() + plan.warm_up;
     let ran = run_threads(&conducts, &mut loads, observer)
-        .map_err(|error| format!("{}: cannot make load: {error}", plan.name))?;
+        .map_err(|error| format!("{}: cannot generate load: {error}", plan.name))?;
     let mut phase = ran.phase(&plan.name, plan.group(), timing, at_seconds, &target.servers, target.format);
     phase.ends_with_keys = window.is_none();
     Ok((phase, ran.tally))
@@ -388,16 +388,16 @@ fn limited(tally: &Tally, is_open: bool) -> Option<String> {
         let limit_ms = LATENESS_MS_MAX.max(LATENESS_SHARE_MAX * p50_ms);
         if limit_ms < lateness_ms {
             reasons.push(format!(
-                "it was itself late: 99 of 100 requests left within {lateness_ms:.2} ms of their time, not {limit_ms:.2} ms"
+                "it fell behind schedule: 99th percentile send delay {lateness_ms:.2} ms, limit {limit_ms:.2} ms"
             ));
         }
         let crowded = counts.skipped - tally.skipped_late;
         for (skipped, why) in
-            [(tally.skipped_late, "it being too late itself"), (crowded, "too many requests being under way")]
+            [(tally.skipped_late, "it fell behind schedule"), (crowded, "too many requests were in flight")]
         {
             let share = skipped as f64 / counts.offered.max(1) as f64;
             if SKIPPED_SHARE_MAX < share {
-                reasons.push(format!("{:.2} % of the slots were skipped, {why}", 100.0 * share));
+                reasons.push(format!("{:.2} % of the slots were skipped because {why}", 100.0 * share));
             }
         }
     }
@@ -405,7 +405,7 @@ fn limited(tally: &Tally, is_open: bool) -> Option<String> {
     let busy = tally.busy.as_secs_f64() / available.max(f64::MIN_POSITIVE);
     if 0.0 < available && BUSY_SHARE_MAX < busy {
         reasons.push(format!(
-            "its {} worked for {:.0} % of the time",
+            "the utilization of its {} was {:.0} %",
             words::several(tally.threads as u64, "thread", "threads"),
             100.0 * busy
         ));

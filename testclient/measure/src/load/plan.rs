@@ -116,12 +116,12 @@ impl PhasePlan {
                 Ok(Loop::Open { rate, arrivals: self.arrivals })
             }
             (Some(rate), None) => {
-                Err(format!("{place}: rate {rate} is not above 0 and at most {RATE_MAX} a second"))
+                Err(format!("{place}: rate {rate} must be above 0 and at most {RATE_MAX} per second"))
             }
             (None, Some(clients)) if 0 < clients && clients <= IN_FLIGHT_MAX => Ok(Loop::Closed { clients }),
-            (None, Some(clients)) => Err(format!("{place}: clients {clients} are not 1 to {IN_FLIGHT_MAX}")),
-            (None, None) => Err(format!("{place}: say either rate (open loop) or clients (closed loop)")),
-            (Some(_), Some(_)) => Err(format!("{place}: rate and clients exclude each other")),
+            (None, Some(clients)) => Err(format!("{place}: clients {clients} must be 1 to {IN_FLIGHT_MAX}")),
+            (None, None) => Err(format!("{place}: set either rate (open loop) or clients (closed loop)")),
+            (Some(_), Some(_)) => Err(format!("{place}: rate and clients are mutually exclusive")),
         }
     }
 
@@ -134,24 +134,27 @@ impl PhasePlan {
         let place = &self.name;
         let day = 0.0..=86_400.0;
         if !day.contains(&self.seconds) || (self.work == Work::Mix && self.seconds == 0.0) {
-            return Err(format!("{place}: seconds {} are not above 0 and at most a day", self.seconds));
+            return Err(format!("{place}: seconds {} must be above 0 and at most 86400", self.seconds));
         }
         if !day.contains(&self.warm_up) {
-            return Err(format!("{place}: warm-up {} is not 0 to 86400 seconds", self.warm_up));
+            return Err(format!("{place}: warm-up {} must be 0 to 86400 seconds", self.warm_up));
         }
         waits(&self.waits_ms).map_err(|right| format!("{place}: waits-ms {right}"))?;
         if self.in_flight_max == 0 || IN_FLIGHT_MAX < self.in_flight_max {
-            return Err(format!("{place}: in-flight-max {} is not 1 to {IN_FLIGHT_MAX}", self.in_flight_max));
+            return Err(format!(
+                "{place}: in-flight-max {} must be 1 to {IN_FLIGHT_MAX}",
+                self.in_flight_max
+            ));
         }
         if self.batch == 0 || REQUESTS_MAX < self.batch {
             return Err(format!(
-                "{place}: batch {} is not 1 to {REQUESTS_MAX}, the most requests of a datagram",
+                "{place}: batch {} must be 1 to {REQUESTS_MAX} requests per datagram",
                 self.batch
             ));
         }
         if self.key_order == KeyOrder::Absent && self.work == Work::Mix && !self.mix.is_get_only() {
             return Err(format!(
-                "{place}: absent keys can only be read: give mix get:100 with key-order absent"
+                "{place}: absent keys can only be read: use mix get:100 with key-order absent"
             ));
         }
         Ok(())
@@ -169,7 +172,7 @@ impl PhasePlan {
 /// What would be right.
 pub fn waits(waits_ms: &[u64]) -> Result<Vec<Duration>, &'static str> {
     if waits_ms.is_empty() || 16 < waits_ms.len() || waits_ms.contains(&0) {
-        return Err("must be 1 to 16 numbers above 0, one for each try");
+        return Err("must be 1 to 16 numbers above 0, one per attempt");
     }
     Ok(waits_ms.iter().map(|&ms| Duration::from_millis(ms)).collect())
 }
@@ -282,8 +285,8 @@ mod tests {
         rated.check().unwrap();
         PhasePlan::fill(4).check().unwrap();
         for (plan, expected) in [
-            (PhasePlan::default(), "say either rate"),
-            (PhasePlan { clients: Some(1), ..rated.clone() }, "exclude each other"),
+            (PhasePlan::default(), "set either rate"),
+            (PhasePlan { clients: Some(1), ..rated.clone() }, "are mutually exclusive"),
             (PhasePlan { rate: Some(0.0), ..rated.clone() }, "rate 0"),
             (PhasePlan { rate: Some(f64::NAN), ..rated.clone() }, "rate NaN"),
             (PhasePlan { rate: None, clients: Some(0), ..rated.clone() }, "clients 0"),
@@ -291,8 +294,8 @@ mod tests {
             (PhasePlan { warm_up: -1.0, ..rated.clone() }, "warm-up -1"),
             (PhasePlan { waits_ms: vec![], ..rated.clone() }, "waits-ms"),
             (PhasePlan { in_flight_max: 0, ..rated.clone() }, "in-flight-max 0"),
-            (PhasePlan { batch: 0, ..rated.clone() }, "batch 0 is not 1 to 64"),
-            (PhasePlan { batch: 65, ..rated.clone() }, "batch 65 is not 1 to 64"),
+            (PhasePlan { batch: 0, ..rated.clone() }, "batch 0 must be 1 to 64"),
+            (PhasePlan { batch: 65, ..rated.clone() }, "batch 65 must be 1 to 64"),
             (PhasePlan { key_order: KeyOrder::Absent, ..rated.clone() }, "get:100"),
         ] {
             let error = plan.check().unwrap_err();

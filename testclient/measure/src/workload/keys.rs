@@ -90,10 +90,10 @@ impl Keys {
         threads: usize,
     ) -> Result<Self, String> {
         if threads == 0 || THREADS_MAX < threads {
-            return Err(format!("threads {threads} are not 1 to {THREADS_MAX}"));
+            return Err(format!("threads {threads} must be 1 to {THREADS_MAX}"));
         }
         if count < threads || KEYS_MAX < count {
-            return Err(format!("keys {count} are not {threads} (one for each thread) to {KEYS_MAX}"));
+            return Err(format!("keys {count} must be {threads} (one per thread) to {KEYS_MAX}"));
         }
         let shard = |thread: usize| Shard {
             ledger: Ledger::new((count - thread).div_ceil(threads)),
@@ -276,7 +276,7 @@ impl KeyLoad<'_> {
         match response.status {
             Status::NoSuchKey => Verdict::Good,
             Status::Success => {
-                let text = || format!("key {number}: found a value where nothing was ever written");
+                let text = || format!("key {number}: found a value, but the key was never written");
                 self.shard.faults.note(Fault::Invented, number, text);
                 Verdict::Wrong
             }
@@ -313,7 +313,7 @@ impl KeyLoad<'_> {
             Ok(Some(fault)) => {
                 let (index, _) = self.shard.ledger.at(place);
                 let number = self.shard.number(index);
-                let text = || format!("key {number}: REMOVE says {:?}", end.status());
+                let text = || format!("key {number}: REMOVE returned {:?}", end.status());
                 self.shard.faults.note(fault, number, text);
                 Verdict::Wrong
             }

@@ -144,13 +144,12 @@ impl Faults {
         let mut sentences: Vec<String> = (self.counts.iter())
             .map(|(fault, count)| {
                 let (keys, first) = (self.keys[fault].len(), &self.first[fault]);
-                format!("{count} answers of {keys} keys: {}; first: {first}", fault.word())
+                format!("{count} replies for {keys} keys: {}; first: {first}", fault.word())
             })
             .collect();
         if 0 < self.unjudged {
             let unjudged = self.unjudged;
-            sentences
-                .push(format!("{unjudged} answers could not be judged: too many writes were never answered"));
+            sentences.push(format!("{unjudged} replies could not be verified: too many writes timed out"));
         }
         sentences
     }
@@ -343,7 +342,7 @@ impl Ledger {
         let found = match found {
             Found::Absent => "no such key".to_owned(),
             Found::Version(version) => format!("version {version}"),
-            Found::Foreign => "other bytes".to_owned(),
+            Found::Foreign => "an unknown value".to_owned(),
         };
         let UnderWay { index, floor, .. } = self.under_way[place];
         let newest = self.states[index as usize].newest;
@@ -354,7 +353,7 @@ impl Ledger {
         };
         let possible =
             if floor == newest { name(floor) } else { format!("{} to {}", name(floor), name(newest)) };
-        format!("found {found} where {possible} was right")
+        format!("found {found}, expected {possible}")
     }
 }
 

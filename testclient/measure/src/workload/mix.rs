@@ -55,7 +55,8 @@ impl FromStr for Mix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no mix: shares of put, get and remove, as in get:95,put:5");
+        let wrong =
+            || format!("invalid mix {text:?}: expected shares of put, get and remove, such as get:95,put:5");
         let mut mix = Self { put: 0, get: 0, remove: 0 };
         for part in text.split(',') {
             let (name, share) = part.trim().split_once(':').ok_or_else(wrong)?;
@@ -100,7 +101,7 @@ impl FromStr for Route {
             "first" => Ok(Self::First),
             "random" => Ok(Self::Random),
             "zero-hop" => Ok(Self::ZeroHop),
-            _ => Err(format!("{text:?} is no route: first, random or zero-hop")),
+            _ => Err(format!("invalid route {text:?}: expected first, random or zero-hop")),
         }
     }
 }

@@ -45,7 +45,8 @@ impl FromStr for KeyOrder {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
-                "{text:?} is no key order: uniform, sequential, absent, zipf:0.99 (0 to 10), hot:90:10 (percents)"
+                "invalid key order {text:?}: expected uniform, sequential, absent, zipf:0.99 (0 to \
+                 10) or hot:90:10 (percentages)"
             )
         };
         let mut parts = text.split(':');

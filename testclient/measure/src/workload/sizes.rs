@@ -65,12 +65,17 @@ impl ValueBytes {
 fn parse_list(path: &str, text: &str) -> Result<Vec<u16>, String> {
     let parse = |(index, line): (usize, &str)| {
         let bytes = line.trim().parse::<u16>().ok().filter(|&bytes| is_length(usize::from(bytes)));
-        bytes
-            .ok_or_else(|| format!("{path} line {}: {line:?} is not 1 to {VALUE_BYTES_MAX} bytes", index + 1))
+        bytes.ok_or_else(|| {
+            format!("{path} line {}: {line:?} must be a size of 1 to {VALUE_BYTES_MAX} bytes", index + 1)
+        })
     };
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let sizes = lines.take(LISTED_MAX).map(parse).collect::<Result<Vec<_>, _>>()?;
-    if sizes.is_empty() { Err(format!("{path} holds no lengths")) } else { Ok(sizes) }
+    if sizes.is_empty() {
+        Err(format!("{path} contains no value sizes; list one per line"))
+    } else {
+        Ok(sizes)
+    }
 }
 
 fn is_length(bytes: usize) -> bool {
@@ -83,8 +88,8 @@ impl FromStr for ValueBytes {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
-                "{text:?} are no value lengths: 100, 1-1000 (up to {VALUE_BYTES_MAX}), lognormal:300:1.0 (median, \
-                 deviation up to 5), file:PATH"
+                "invalid value size {text:?}: expected 100, 1-1000 (up to {VALUE_BYTES_MAX}), \
+                 lognormal:300:1.0 (median, deviation up to 5) or file:PATH"
             )
         };
         let length =
@@ -135,7 +140,7 @@ mod tests {
         }
         assert_eq!(parse_list("f", "1\n\n 15000 \n").unwrap(), [1, 15_000]);
         assert!(parse_list("f", "1\nx\n").unwrap_err().contains("f line 2: \"x\""));
-        assert!(parse_list("f", "\n").unwrap_err().contains("no lengths"));
+        assert!(parse_list("f", "\n").unwrap_err().contains("no value sizes"));
         let missing = ValueBytes::File("/nowhere/sizes".to_owned()).load().unwrap_err();
         assert!(missing.contains("/nowhere/sizes"), "{missing}");
     }

@@ -181,14 +181,17 @@ impl Comparison {
             (1..).zip(reasons).map(|(number, why)| format!("({number}) Not compared because {why}."));
         notes.splice(0..0, reasons);
         if rows.iter().any(|row| row.within.is_some()) {
-            notes.push("An interval in brackets is that of the seconds within two single runs.".to_owned());
+            notes.push(
+                "Intervals in brackets are estimated from the per-second samples of two single runs."
+                    .to_owned(),
+            );
         }
         let judged = rows.iter().filter(|row| row.is_judged()).count();
         if 1 < judged {
             let expected = judged as f64 * (1.0 - COVERAGE_MIN);
             notes.push(format!(
-                "{judged} figures were judged at {:.0} %: of figures that are the same, chance alone would name about \
-                 {expected:.1} as different.",
+                "{judged} metrics were tested at {:.0} % confidence: expect about {expected:.1} false \
+                 positives if nothing changed.",
                 100.0 * COVERAGE_MIN
             ));
         }
@@ -214,8 +217,8 @@ impl Comparison {
             return "Nothing could be compared.".to_owned();
         }
         format!(
-            "{} worse ({beyond} by more than {}), {} better, {} without a difference that can be told, {refused} not \
-             compared.",
+            "{} worse ({beyond} by more than {}), {} better, {} with no significant difference, \
+             {refused} not compared.",
             words::several(count(&Verdict::Worse) as u64, "figure", "figures"),
             words::percent(tolerance),
             count(&Verdict::Better),
@@ -315,7 +318,8 @@ fn machine_note(first_name: &str, first: &RunResult, name: &str, other: &RunResu
         result.machines.iter().map(kind).collect::<Vec<_>>().join(", ")
     };
     let (one, two) = (machines(first), machines(other));
-    (one != two).then(|| format!("{first_name} and {name} were made on different machines: {one} / {two}."))
+    (one != two)
+        .then(|| format!("{first_name} and {name} were measured on different machines: {one} / {two}."))
 }
 
 /// Loads that only one side has.
@@ -387,7 +391,7 @@ fn setting_difference(load: &Load, other: &Load, rules: &Rules) -> Option<String
 /// Why a figure of a load does not show the servers.
 fn spoiled(load: &Load, measure: Measure) -> Option<String> {
     if let Some(why) = load.phases.iter().find_map(|phase| phase.generator.limited.as_ref()) {
-        return Some(format!("the generator was the limit: {why}"));
+        return Some(format!("the generator was the bottleneck: {why}"));
     }
     let is_unreached = load.phases.iter().any(|phase| !phase.is_rate_reached());
     (is_unreached && matches!(measure, Measure::Percentile(_))).then(|| "the rate was not reached".to_owned())
@@ -434,8 +438,8 @@ fn row(
 }
 
 /// What single repeats lack.
-const SINGLE: &str = "there is only one repeat, so the spread between runs is unknown (a plan makes four with --set \
-                      repeats=4)";
+const SINGLE: &str = "there is only one repetition, so the variance between runs is unknown (run the plan with --set \
+    repeats=4)";
 
 /// The ratio of single repeats, by their seconds.
 fn seconds_ratio(load: &Load, other: &Load, measure: Measure) -> Option<(f64, f64)> {
@@ -450,8 +454,8 @@ fn judge(ratio: &Estimate, measure: Measure) -> Verdict {
     if !ratio.is_sure() {
         let coverage = 100.0 * ratio.coverage;
         return Verdict::CannotBeCompared(format!(
-            "the repeats are too few to tell noise from a difference (these are {coverage:.0} % sure at best; four a \
-             side are enough)"
+            "there are too few repetitions to separate a difference from noise (at most {coverage:.0} \
+             % confidence; use four per side)"
         ));
     }
     match (1.0 < ratio.low, ratio.high < 1.0, measure.is_larger_better()) {
@@ -557,7 +561,7 @@ mod tests {
         );
         let mut other = first();
         other.phases[0].generator.limited = Some("late".to_owned());
-        check(other, "the generator was the limit: late");
+        check(other, "the generator was the bottleneck: late");
         let mut other = first();
         other.phases.iter_mut().for_each(|phase| phase.servers = 9);
         check(other, "the loads differ (servers: 5 / 9)");
@@ -580,7 +584,7 @@ mod tests {
     fn of_one_repeat_only_the_scatter_of_its_seconds_is_known() {
         let found = compare(samples::faults(), samples::faults(), &rules());
         let text = verdict(&found, "faults", Measure::Goodput);
-        assert!(text.contains("only one repeat, so the spread between runs is unknown ("), "{text}");
+        assert!(text.contains("only one repetition, so the variance between runs is unknown ("), "{text}");
         assert!(found.rows[0].within.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high));
         let table = found.table().text();
         assert!(table.contains("not compared (1)") && table.contains(".."), "{table}");
@@ -607,6 +611,6 @@ mod tests {
         let found = compare(samples::grid(), samples::repeats(3, 1.0, 0), &rules());
         assert!(found.notes.iter().any(|note| note == "Only in a: S1, S16, R1, R64."), "{:?}", found.notes);
         let text = verdict(&found, "R16", Measure::Goodput);
-        assert!(text.contains("too few") && text.contains("90 % sure"), "{text}");
+        assert!(text.contains("too few") && text.contains("90 % confidence"), "{text}");
     }
 }

@@ -251,7 +251,7 @@ impl<'a> Load<'a> {
         let worst = unreached.iter().min_by_key(|phase| phase.counts.good)?;
         let Loop::Open { rate, .. } = self.first().timing else { return None };
         Some(format!(
-            "rate not reached{}: {} answered well of {}",
+            "rate not reached{}: goodput {}, target {}",
             self.of_repeats(unreached.len()),
             words::rate(worst.good_per_second()),
             words::rate(rate)
@@ -331,7 +331,7 @@ pub fn verdict(result: &RunResult) -> Verdict {
     let mut tone = Tone::Good;
     if let Some(why) = &result.incomplete {
         tone = Tone::Bad;
-        sentences.push(format!("Incomplete: {why}. What follows is only what was seen until then."));
+        sentences.push(format!("Incomplete: {why}. The results below are partial."));
     }
     let (checks_tone, sentence) = checks_sentence(result, &loads);
     tone = worse(tone, checks_tone);
@@ -374,10 +374,7 @@ fn checks_sentence(result: &RunResult, loads: &[Load]) -> (Tone, String) {
         ));
     }
     if 0 < wrong {
-        parts.push(format!(
-            "{} with a value that cannot be right",
-            words::several(wrong, "answer", "answers")
-        ));
+        parts.push(format!("{} with a wrong value", words::several(wrong, "answer", "answers")));
     }
     if 0 < unknown {
         parts.push(format!("{} could not be decided", words::several(unknown as u64, "check", "checks")));
@@ -392,16 +389,16 @@ fn checks_sentence(result: &RunResult, loads: &[Load]) -> (Tone, String) {
     }
     let checks = match all {
         0 => String::new(),
-        1 => "The one check holds. ".to_owned(),
-        all => format!("All {} checks hold. ", words::count(all)),
+        1 => "The only check passed. ".to_owned(),
+        all => format!("All {} checks passed. ", words::count(all)),
     };
     let answered: u64 = loads.iter().map(|load| load.counts().answered).sum();
     let values = match answered {
-        0 => "Nothing was answered".to_owned(),
+        0 => "No replies were received".to_owned(),
         answered => format!("None of {} answers was wrong", words::count(answered)),
     };
     let is_silent = answered == 0 && !loads.is_empty();
-    let text = if loads.is_empty() { "No load was made".to_owned() } else { values };
+    let text = if loads.is_empty() { "No load was generated".to_owned() } else { values };
     (if is_silent { Tone::Bad } else { Tone::Good }, format!("{checks}{text}."))
 }
 
@@ -422,8 +419,8 @@ fn drills(result: &RunResult) -> Vec<String> {
         let lost = check.seen.split(" (").next()?;
         let recovery = result.checks.iter().find(|other| other.name.strip_suffix(RECOVERS) == Some(step));
         let back = recovery.map_or(String::new(), |check| match check.seen.split_once(" after the fault") {
-            Some((seconds, _)) => format!(", goodput back after {seconds}"),
-            None => format!(", goodput back: {}", check.seen),
+            Some((seconds, _)) => format!(", goodput recovered after {seconds}"),
+            None => format!(", goodput recovery: {}", check.seen),
         });
         Some(format!("{}: {lost} keys lost{back}.", capitalised(step)))
     };
@@ -445,9 +442,9 @@ fn speed_sentence(loads: &[Load]) -> Option<String> {
     // The figure that people quote goes with all that it needs.
     let caveats: Vec<String> = best.caveats().into_iter().map(Caveat::quoted).collect();
     let caveat = if caveats.is_empty() { String::new() } else { format!(" ({})", caveats.join("; ")) };
-    let which = if loads.len() == 1 { String::new() } else { format!("Most in {}: ", best.name) };
+    let which = if loads.len() == 1 { String::new() } else { format!("Highest in {}: ", best.name) };
     Some(format!(
-        "{which}{} good answers a second; median latency {}, 99th percentile {}{caveat}.",
+        "{which}{} successful requests per second; median latency {}, 99th percentile {}{caveat}.",
         words::per_second(best.rate(Phase::good_per_second)),
         latency.text(50.0, words::latency),
         latency.text(99.0, words::latency),
@@ -462,7 +459,7 @@ fn doubts(loads: &[Load]) -> Vec<String> {
     let mut doubts = Vec::new();
     for (count, what) in [
         (any(&|phase| !phase.is_rate_reached()), "the rate was not reached in"),
-        (any(&|phase| phase.generator.limited.is_some()), "the generator was the limit in"),
+        (any(&|phase| phase.generator.limited.is_some()), "the generator was the bottleneck in"),
         (any(&|phase| !phase.counts.is_balanced()), "the counts do not add up in"),
     ] {
         if 0 < count {
@@ -519,7 +516,10 @@ mod tests {
             check("kill: keys lost", "0 of 300 (0.00 %, 0 allowed); all right 0.1 s after the load"),
         ];
         let said = verdict(&result).sentences;
-        assert!(said.contains(&"Kill: 0 of 300 keys lost, goodput back after 3 s.".to_owned()), "{said:?}");
+        assert!(
+            said.contains(&"Kill: 0 of 300 keys lost, goodput recovered after 3 s.".to_owned()),
+            "{said:?}"
+        );
     }
 
     #[test]
@@ -549,6 +549,6 @@ mod tests {
         assert!(said(&grid).contains("closed loop: tails not comparable"), "{}", said(&grid));
         let scan = samples::scan();
         assert_eq!(verdict(&scan).tone, Tone::Doubtful);
-        assert!(said(&scan).contains("overwhelmed from"), "{}", said(&scan));
+        assert!(said(&scan).contains("overloaded at"), "{}", said(&scan));
     }
 }

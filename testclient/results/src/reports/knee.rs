@@ -83,12 +83,12 @@ impl Knee {
         let peak = &self.points[self.peak];
         let overwhelmed = match &self.overwhelmed {
             Some((index, why)) => {
-                format!("overwhelmed from {} on: {why}", words::rate(self.points[*index].offered))
+                format!("overloaded at {} and above: {why}", words::rate(self.points[*index].offered))
             }
             None if self.points.iter().any(|point| point.is_spoiled) => {
-                "the overwhelmed point is not known, because the generator was the limit".to_owned()
+                "the overload point is unknown because the generator was the bottleneck".to_owned()
             }
-            None => "not overwhelmed by any load that was tried".to_owned(),
+            None => "not overloaded at any tested rate".to_owned(),
         };
         let caveats = &peak.caveats;
         let caveat = if caveats.is_empty() { String::new() } else { format!("; {caveats}") };

@@ -26,12 +26,12 @@ pub fn page(name: &str, result: &RunResult) -> String {
         }
     }
     if let Some(table) = cost::table(&loads) {
-        parts.push(format!("### What the servers used\n\n{}", safe(&table)));
+        parts.push(format!("### Server resource usage\n\n{}", safe(&table)));
     }
     let cells = text::grid_cells(&loads);
     if !cells.is_empty() {
-        parts.push("### The grid beside the original of 2015".to_owned());
-        parts.push("Closed loops: these tails cannot be compared with those of an open loop.".to_owned());
+        parts.push("### Grid compared with the 2015 original (measured on other hardware)".to_owned());
+        parts.push("Closed-loop tail latencies are not comparable with open-loop ones.".to_owned());
         parts.push(safe(&text::grid_table(&cells)));
     }
     parts.extend(against_servers(result, &loads));
@@ -40,7 +40,7 @@ pub fn page(name: &str, result: &RunResult) -> String {
     let remarks = text::remarks(&loads);
     if !remarks.is_empty() {
         let items: Vec<String> = remarks.iter().map(|remark| format!("- {}", escape(remark))).collect();
-        parts.push(format!("### To be noticed\n\n{}", items.join("\n")));
+        parts.push(format!("### Observations\n\n{}", items.join("\n")));
     }
     if !result.checks.is_empty() {
         parts.push(format!("### Checks\n\n{}", safe(&text::checks_table(&result.checks))));
@@ -66,7 +66,7 @@ pub fn comparison(results: &[(String, RunResult)], comparison: &Comparison, tole
 fn against_servers(result: &RunResult, loads: &[Load]) -> Vec<String> {
     let study = |(timing, same): &(String, Vec<&Load>)| {
         let phases: Vec<&Phase> = same.iter().flat_map(|load| load.phases.iter().copied()).collect();
-        format!("### Against the number of servers: {timing}\n\n{}", safe(&scaling::table(&phases)))
+        format!("### Scaling by server count: {timing}\n\n{}", safe(&scaling::table(&phases)))
     };
     let mut parts: Vec<String> = scaling::studies(result, loads).iter().map(study).collect();
     if !parts.is_empty() {
@@ -86,7 +86,7 @@ fn knees(loads: &[Load]) -> Vec<String> {
                 notes.insert(0, "peak".to_owned());
             }
             if let Some((_, why)) = knee.overwhelmed.as_ref().filter(|(first, _)| *first == index) {
-                notes.insert(0, format!("overwhelmed: {why}"));
+                notes.insert(0, format!("overloaded: {why}"));
             }
             table.row(vec![
                 words::rate(point.offered),
@@ -105,7 +105,7 @@ fn knees(loads: &[Load]) -> Vec<String> {
 fn setting(result: &RunResult) -> String {
     let mut table = Table::new(&["setting", "value"], 2);
     text::settings(result).into_iter().for_each(|(name, value)| table.row(vec![name, value]));
-    format!("<details><summary>Setting and machine</summary>\n\n{}\n\n</details>", safe(&table))
+    format!("<details><summary>Configuration and machine</summary>\n\n{}\n\n</details>", safe(&table))
 }
 
 /// A table whose cells cannot break out.
@@ -125,13 +125,13 @@ mod tests {
         assert_eq!((start[0], start[1]), ("## knee", ""));
         assert!(start[2].starts_with("**Read with care.** None of"), "{page}");
         assert!(start[4].starts_with("| load "), "{page}");
-        assert!(page.contains("overwhelmed: ") && page.contains("| peak "), "{page}");
+        assert!(page.contains("overloaded: ") && page.contains("| peak "), "{page}");
     }
 
     #[test]
     fn a_scaling_study_has_its_table() {
         let page = page("scaling", &samples::scaling());
-        assert!(page.contains("### Against the number of servers: closed, 64 clients"), "{page}");
+        assert!(page.contains("### Scaling by server count: closed, 64 clients"), "{page}");
         assert!(page.contains("| datagrams/req |") && page.contains(" ±"), "{page}");
     }
 
@@ -141,6 +141,9 @@ mod tests {
         result.checks[0].seen = "a | b\n<script> [link](x)".to_owned();
         let page = page("grid", &result);
         assert!(page.contains("a \\| b &lt;script&gt; \\[link\\](x)"), "{page}");
-        assert!(page.contains("### The grid beside the original of 2015"), "{page}");
+        assert!(
+            page.contains("### Grid compared with the 2015 original (measured on other hardware)"),
+            "{page}"
+        );
     }
 }

@@ -30,14 +30,14 @@ use crate::result_file::{self, check_writable};
 /// Options of `report`.
 #[derive(Clone, Debug, Args)]
 pub struct ReportArguments {
-    /// Results as `load`, `run` and others write them with --json.
+    /// Result files written with --json by `load`, `run` and other commands.
     #[arg(required = true, value_name = "RESULT.json")]
     pub results: Vec<PathBuf>,
-    /// What is written besides the text.
+    /// Output formats in addition to the text report.
     #[command(flatten)]
     pub outputs: Outputs,
-    /// A statement that must hold, such as 'p99 < 20 ms', 'get.p99.9 < 50 ms in R16', 'failures < 1 %',
-    /// 'goodput > 10000 /s' or 'wrong = 0'; may be given several times. Exit status 1 unless all hold.
+    /// A condition to check, such as 'p99 < 20 ms', 'get.p99.9 < 50 ms in R16', 'failures < 1 %',
+    /// 'goodput > 10000 /s' or 'wrong = 0'. Repeatable. Exits with status 1 unless all are met.
     #[arg(long = "threshold", value_name = "STATEMENT")]
     pub thresholds: Vec<String>,
 }
@@ -45,7 +45,7 @@ pub struct ReportArguments {
 /// Files that a report can be written to; for every command that has a result.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Outputs {
-    /// Writes a page for a browser: one file, with all plots in it, that loads nothing from elsewhere.
+    /// Writes a self-contained HTML report with all plots.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Writes Markdown, for a pull request.
@@ -67,24 +67,24 @@ impl Outputs {
     pub fn check(&self) -> Result<(), String> {
         check_writable([&self.html, &self.markdown, &self.hdr_log].into_iter().flatten())?;
         let made = self.csv.as_ref().map_or(Ok(()), fs::create_dir_all);
-        made.map_err(|error| format!("cannot write into the directory of --csv: {error}"))
+        made.map_err(|error| format!("cannot write to the --csv directory: {error}"))
     }
 }
 
 /// Options of `compare`.
 #[derive(Clone, Debug, Args)]
 pub struct CompareArguments {
-    /// The result that the others are held against, then one or two others.
+    /// The baseline result, then one or two results to compare with it.
     #[arg(required = true, num_args = 2..=3, value_name = "RESULT.json")]
     pub results: Vec<PathBuf>,
-    /// By how much a figure may be worse, in percent. Exit status 1 if one is surely worse by more.
+    /// Allowed regression in percent. Exits with status 1 if a metric is significantly worse than that.
     #[arg(long, default_value_t = 5.0, value_name = "PERCENT")]
     pub tolerance: f64,
-    /// Settings that are meant to differ, comma separated, such as value-bytes or servers, timing, format, window; others make
-    /// results incomparable.
+    /// Settings that may differ, comma separated, such as value-bytes, servers, timing, format or window.
+    /// Results that differ in any other setting are not compared.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub differs: Vec<String>,
-    /// Writes a page for a browser.
+    /// Writes an HTML report.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Writes Markdown.
@@ -128,7 +128,9 @@ pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<(), S
     }
     if let Some(path) = &outputs.hdr_log {
         let [(_, result)] = results else {
-            return Err("--hdr-log takes one result, since its times are those of one run".to_owned());
+            return Err(
+                "--hdr-log takes one result, because its timestamps belong to a single run".to_owned()
+            );
         };
         hdr_log::write(path, result)?;
     }
@@ -146,7 +148,7 @@ pub fn summary(name: &str, result: &RunResult) -> String {
 /// One sentence about a file that cannot be used, or when nothing at all could be compared.
 pub fn compare(arguments: &CompareArguments) -> Result<bool, String> {
     if !(0.0..100.0).contains(&arguments.tolerance) {
-        return Err(format!("--tolerance {}: from 0 to less than 100 percent", arguments.tolerance));
+        return Err(format!("--tolerance {}: must be at least 0 and below 100 percent", arguments.tolerance));
     }
     let rules = compare::Rules { tolerance: arguments.tolerance / 100.0, meant: arguments.differs.clone() };
     let results = read_all(&arguments.results)?;
@@ -161,7 +163,7 @@ pub fn compare(arguments: &CompareArguments) -> Result<bool, String> {
         write_text(path, &markdown::comparison(&results, &comparison, rules.tolerance))?;
     }
     if !comparison.is_any_judged() {
-        return Err("nothing could be compared; the table says why".to_owned());
+        return Err("nothing could be compared; see the reasons in the report".to_owned());
     }
     Ok(!comparison.is_worse())
 }

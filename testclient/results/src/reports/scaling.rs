@@ -13,9 +13,9 @@ use crate::words::milliseconds;
 /// What may happen to servers without making their number another thing.
 const HARMLESS_EVENTS: [&str; 1] = ["start"];
 /// Said with every figure.
-pub const HONEST: &str = "All nodes and the load share one machine: throughput against nodes shows that machine. The \
-honest quantity is the cost of a request against nodes; what nodes do when nobody asks is in it, too, the more so \
-the lower the rate.";
+pub const HONEST: &str = "All nodes and the load generator share one machine, which limits throughput at every cluster size. \
+    Compare the cost per request instead. It includes the nodes' background work, which weighs more at \
+    low request rates.";
 
 /// Loads that were timed alike and made against several numbers of servers, with their timing.
 pub fn studies<'a, 'b>(result: &RunResult, loads: &'b [Load<'a>]) -> Vec<(String, Vec<&'b Load<'a>>)> {
@@ -46,7 +46,7 @@ pub fn sentence(result: &RunResult, loads: &[Load]) -> Option<String> {
         };
         let (least, most) = (same.iter().min_by_key(by_servers)?, same.iter().max_by_key(by_servers)?);
         Some(format!(
-            "A good answer costs {} of server CPU with {}, {} with {} ({timing}).",
+            "A successful request costs {} of server CPU with {}, {} with {} ({timing}).",
             cost(least)?,
             words::several(least.first().servers as u64, "server", "servers"),
             cost(most)?,

@@ -82,7 +82,9 @@ fn odd(splits: &[Split], index: usize) -> Option<String> {
     let (failures, theirs) = (one.counts.failure_share(), others(&|split| split.counts.failure_share())?);
     if FAILURE_SHARE_MIN < failures && TIMES_MORE_FAILURES * theirs < failures {
         let (failures, theirs) = (words::percent(failures), words::percent(theirs));
-        return Some(format!("{failures} of its requests failed, the others' median is {theirs}"));
+        return Some(format!(
+            "{failures} of its requests failed, against a median of {theirs} on the other servers"
+        ));
     }
     let p99 = |split: &Split| split.latency.ms(99.0);
     let theirs = others(&p99)?;
@@ -90,13 +92,13 @@ fn odd(splits: &[Split], index: usize) -> Option<String> {
     let slow = one.latency.0.count_between(limit_ns, u64::MAX);
     if SLOW_ANSWERS_MIN <= slow && TIMES_SLOWER * theirs < p99(one) {
         let (own, theirs) = (words::latency(p99(one)), words::latency(theirs));
-        return Some(format!("its p99 is {own}, the others' median {theirs}"));
+        return Some(format!("its p99 is {own}, against a median of {theirs} on the other servers"));
     }
     let offered = |split: &Split| split.counts.offered as f64;
     let theirs = others(&offered)?;
     let times = offered(one) / theirs;
     let is_uneven = ANSWERS_MIN as f64 <= theirs && !(0.5..=1.5).contains(&times);
-    is_uneven.then(|| format!("it was asked {times:.1} times as often as the others' median"))
+    is_uneven.then(|| format!("it received {times:.1} times the median request count of the other servers"))
 }
 
 #[cfg(test)]
@@ -149,7 +151,10 @@ mod tests {
         grid.phases.truncate(1);
         grid.phases[0].by_server[0].counts.offered *= 4;
         let said = outliers(&digest::loads(&grid));
-        assert!(said[0].contains("4410 stands out: it was asked 4.0 times as often"), "{said:?}");
+        assert!(
+            said[0].contains("4410 stands out: it received 4.0 times the median request count"),
+            "{said:?}"
+        );
         grid.phases[0].by_server.truncate(2);
         assert!(outliers(&digest::loads(&grid)).is_empty());
     }

@@ -26,14 +26,14 @@ pub fn page(name: &str, result: &RunResult) -> String {
     }
     let remarks = remarks(&loads);
     if !remarks.is_empty() {
-        parts.push(format!("To be noticed:\n  {}", remarks.join("\n  ")));
+        parts.push(format!("Observations:\n  {}", remarks.join("\n  ")));
     }
     if !result.checks.is_empty() {
         let line = |check: &Check| format!("  {:<9} {}: {}", holds(check.passed), check.name, check.seen);
         parts.push(format!("Checks:\n{}", lines(&result.checks, line)));
     }
     if !result.events.is_empty() {
-        parts.push(format!("Done to the servers:\n{}", lines(&result.events, event_line)));
+        parts.push(format!("Events:\n{}", lines(&result.events, event_line)));
     }
     parts.join("\n\n")
 }
@@ -218,7 +218,7 @@ pub fn settings(result: &RunResult) -> Vec<(String, String)> {
         let what = format!(
             "{}, {}, {}; load average {} before, {} after; steal {steal}",
             machine.processor,
-            words::several(machine.processors as u64, "processor", "processors"),
+            words::several(machine.processors as u64, "CPU", "CPUs"),
             machine.system,
             known(machine.load_average_before),
             known(machine.load_average_after),

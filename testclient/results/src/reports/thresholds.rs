@@ -133,8 +133,8 @@ impl Threshold {
         let meant: Vec<&Load> = loads.iter().filter(is_meant).collect();
         if meant.is_empty() {
             let known: Vec<&str> = loads.iter().map(|load| load.name.as_str()).collect();
-            let what = self.load.as_deref().map_or("any load".to_owned(), |name| format!("a load {name:?}"));
-            return self.unknown(format!("the result has not {what}; it has: {}", known.join(", ")));
+            let what = self.load.as_deref().map_or("loads".to_owned(), |name| format!("load {name:?}"));
+            return self.unknown(format!("the result has no {what}; available: {}", known.join(", ")));
         }
         let seen: Vec<Seen> = meant.iter().map(|load| self.look(load)).collect();
         let Some(worst) = seen.iter().min_by_key(|seen| seen.rank()) else {
@@ -413,7 +413,7 @@ impl<'a> Reader<'a> {
         }
         Err(self.wrong(
             place,
-            &format!("is no figure; there are {FIGURES}; all but the last two also as get.…, put.…"),
+            &format!("is not a metric; expected {FIGURES}; all but the last two accept a prefix such as get. or put."),
         ))
     }
 
@@ -425,7 +425,7 @@ impl<'a> Reader<'a> {
             ">" => Ok(Relation::More),
             ">=" | "≥" => Ok(Relation::AtLeast),
             "=" | "==" => Ok(Relation::Equal),
-            _ => Err(self.wrong(place, "is no relation; there are <, <=, >, >= and =")),
+            _ => Err(self.wrong(place, "is not an operator; expected <, <=, >, >= or =")),
         }
     }
 
@@ -435,13 +435,13 @@ impl<'a> Reader<'a> {
         if !written.split('.').next().is_some_and(are_thousands) {
             return Err(self.wrong(
                 place,
-                "is no limit; write 0.5 with a point, and 10,000 with three digits behind a comma",
+                "is not a valid limit; use a point for decimals (0.5) and commas only for thousands (10,000)",
             ));
         }
         let digits = written.replace([',', '_'], "");
         let number: f64 = match digits.parse() {
             Ok(number) if 0.0 <= number => number,
-            _ => return Err(self.wrong(place, "is no limit; a number such as 20 or 0.5 would be right")),
+            _ => return Err(self.wrong(place, "is not a valid limit; expected a number such as 20 or 0.5")),
         };
         self.skip_spaces();
         let is_load_next = {
@@ -453,7 +453,7 @@ impl<'a> Reader<'a> {
             Some(factor) => Ok(number * factor),
             None => {
                 Err(self
-                    .wrong(unit, &format!("is no unit of this figure; {} would be right", dimension.units())))
+                    .wrong(unit, &format!("is not a unit of this metric; expected {}", dimension.units())))
             }
         }
     }
@@ -463,10 +463,10 @@ impl<'a> Reader<'a> {
         match &self.text[word.clone()] {
             "" => Ok(None),
             "in" => match self.text[self.at..].trim() {
-                "" => Err(self.wrong(self.at..self.at, "names no load; one such as R16 would be right")),
+                "" => Err(self.wrong(self.at..self.at, "is not a load name; expected a name such as R16")),
                 name => Ok(Some(name.to_owned())),
             },
-            _ => Err(self.wrong(word, "is more than a threshold has; \"in LOAD\" may come here, or the end")),
+            _ => Err(self.wrong(word, "is unexpected; only \"in LOAD\" may follow the limit")),
         }
     }
 }
@@ -501,7 +501,7 @@ mod tests {
             ("wrong = 0", Some(true), "0 in S1"),
             ("cpu < 1 s", Some(true), "µs"),
             ("remove.p99 < 1 s", None, "not known in S1"),
-            ("p99 < 1 s in R17", None, "the result has not a load \"R17\"; it has: S1, S16"),
+            ("p99 < 1 s in R17", None, "the result has no load \"R17\"; available: S1, S16"),
         ] {
             let check = check(text, &grid);
             assert_eq!(check.passed, passed, "{check:?}");
@@ -516,7 +516,11 @@ mod tests {
         assert_eq!(unreached.passed, None, "{unreached:?}");
         assert!(unreached.seen.contains("rate not reached"), "{unreached:?}");
         assert_eq!(check("p99 < 1 us in 60000/s", &scan).passed, Some(false));
-        assert_eq!(check("goodput < 1 /s in 90000/s", &scan).passed, None, "the generator was the limit");
+        assert_eq!(
+            check("goodput < 1 /s in 90000/s", &scan).passed,
+            None,
+            "the generator was the bottleneck"
+        );
         assert_eq!(check("wrong = 0", &scan).passed, Some(true));
         assert!(check("failures < 100 % in 90000/s", &scan).passed.is_some());
         scan.incomplete = Some("it was interrupted".to_owned());
@@ -530,27 +534,27 @@ mod tests {
         for comma in
             ["p99 < 0,5 ms", "p99 < 0,500 ms", "p99 < 1,5 ms", "goodput > 1,0000 /s", "p99 < 12,34 ms"]
         {
-            assert!(Threshold::parse(comma).expect_err("no number").contains("with a point"), "{comma}");
+            assert!(
+                Threshold::parse(comma).expect_err("no number").contains("use a point for decimals"),
+                "{comma}"
+            );
         }
         for (text, expected) in [
-            (
-                "p99 < 20 sm",
-                "at character 10, \"sm\" is no unit of this figure; ns, us, ms or s would be right",
-            ),
-            ("p99 < 20", "at character 9, the end is no unit"),
-            ("p999 < 20 ms", "at character 1, \"p999\" is no figure; there are p50,"),
-            ("", "at character 1, the end is no figure"),
-            ("gat.p99 < 1 ms", "\"gat.p99\" is no figure"),
-            ("get.cpu < 1 ms", "\"get.cpu\" is no figure"),
-            ("p99 20 ms", "at character 5, the end is no relation"),
-            ("p99 =< 20 ms", "at character 5, \"=<\" is no relation; there are <, <=, >, >= and ="),
-            ("p99 < ms", "is no limit; a number"),
-            ("p99 < -1 ms", "\"-1\" is no limit"),
-            ("wrong = 0 ms", "\"ms\" is no unit of this figure; no unit would be right"),
-            ("failures < 1", "% would be right"),
-            ("µ < 1", "\"µ\" is no figure"),
-            ("p99 < 20 ms R16", "at character 13, \"R16\" is more than a threshold has"),
-            ("p99 < 20 ms in", "names no load"),
+            ("p99 < 20 sm", "at character 10, \"sm\" is not a unit of this metric; expected ns, us, ms or s"),
+            ("p99 < 20", "at character 9, the end is not a unit"),
+            ("p999 < 20 ms", "at character 1, \"p999\" is not a metric; expected p50,"),
+            ("", "at character 1, the end is not a metric"),
+            ("gat.p99 < 1 ms", "\"gat.p99\" is not a metric"),
+            ("get.cpu < 1 ms", "\"get.cpu\" is not a metric"),
+            ("p99 20 ms", "at character 5, the end is not an operator"),
+            ("p99 =< 20 ms", "at character 5, \"=<\" is not an operator; expected <, <=, >, >= or ="),
+            ("p99 < ms", "is not a valid limit; expected a number"),
+            ("p99 < -1 ms", "\"-1\" is not a valid limit"),
+            ("wrong = 0 ms", "\"ms\" is not a unit of this metric; expected no unit"),
+            ("failures < 1", "expected %"),
+            ("µ < 1", "\"µ\" is not a metric"),
+            ("p99 < 20 ms R16", "at character 13, \"R16\" is unexpected"),
+            ("p99 < 20 ms in", "is not a load name"),
         ] {
             let error = Threshold::parse(text).unwrap_err();
             assert!(error.contains(expected) && error.starts_with("threshold "), "{text}: {error}");

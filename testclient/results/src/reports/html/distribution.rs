@@ -34,8 +34,9 @@ pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Str
     match figures.is_empty() {
         true => String::new(),
         false => format!(
-            "<section><h2>Latency by percentile</h2><p>Corrected: from the time at which the request was due. Raw: from the \
-             time at which it was sent, as a generator without a schedule would see it.</p><div class=\"many\">{}</div></section>",
+            "<section><h2>Latency by percentile</h2><p>Corrected latency is measured from the \
+             scheduled send time, which accounts for coordinated omission. Raw latency is measured \
+             from the actual send time.</p><div class=\"many\">{}</div></section>",
             figures.join("")
         ),
     }

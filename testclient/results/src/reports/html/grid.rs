@@ -16,11 +16,13 @@ pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Str
         return String::new();
     }
     let of_cells: Vec<&Load> = cells.iter().map(|(load, _)| *load).collect();
-    let legend = [("bar1", "this run"), ("bar2", "original of 2015, on its own machines")];
+    let legend = [("bar1", "this run"), ("bar2", "2015 original, measured on other hardware")];
     let both = for_both_widths(|class, width| draw(&cells, class, width));
-    let figure = figure("Requests answered a second", &legend, &both, &caveats(&of_cells));
+    let figure = figure("Replies per second", &legend, &both, &caveats(&of_cells));
     let table = table(&text::grid_table(&cells), "cards");
-    format!("<section><h2>The grid beside the original of 2015</h2>{figure}{table}</section>")
+    format!(
+        "<section><h2>Grid compared with the 2015 original (measured on other hardware)</h2>{figure}{table}</section>"
+    )
 }
 
 fn draw(cells: &[(&Load, Option<u32>)], class: &str, width: f64) -> String {
@@ -47,6 +49,6 @@ fn draw(cells: &[(&Load, Option<u32>)], class: &str, width: f64) -> String {
             panel.rectangle("bar2", Area { left: area.left, top: top + 16.0, right, bottom: top + 23.0 });
         }
     }
-    let label = "Requests answered a second in each cell, and what the original reached in 2015";
+    let label = "Replies per second in each cell, with the 2015 original's figures from other hardware";
     drawing("grid", class, (width, area.bottom + 40.0), label, &[], &panel.body)
 }

@@ -13,7 +13,7 @@ pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Str
     let mut html = String::new();
     for knee in Knee::all(loads) {
         let of_group: Vec<&Load> = loads.iter().filter(|load| load.group == knee.group).collect();
-        let legend = [("l-ref", "all that is offered"), ("l1", "goodput"), ("l2", "p99"), ("l3", "p50")];
+        let legend = [("l-ref", "offered load"), ("l1", "goodput"), ("l2", "p99"), ("l3", "p50")];
         let both = for_both_widths(|class, width| draw(&knee, class, width));
         let figure = figure(&knee.group, &legend, &both, &caveats(&of_group));
         html += &format!("<p>{}</p>{figure}", escape(&knee.sentence()));
@@ -36,13 +36,13 @@ fn draw(knee: &Knee, class: &str, width: f64) -> String {
     let mut latency = Panel::new(lower, x, Scale::log(ends, (lower.bottom, lower.top)));
     let rate =
         |rate: f64| if rate < 10_000.0 { words::count(rate as u64) } else { format!("{:.0}k", rate / 1e3) };
-    goodput.y_axis("good answers /s", rate);
+    goodput.y_axis("goodput /s", rate);
     latency.y_axis("corrected latency", words::latency_tick);
     let ticks: Vec<(f64, String)> = x.ticks(6).into_iter().map(|tick| (tick, rate(tick))).collect();
     latency.x_axis("offered /s", &ticks);
     goodput.x_axis("", &[]);
     let end = most_good.min(most_offered);
-    goodput.curve("l-ref", "all that is offered", &[(0.0, 0.0), (end, end)]);
+    goodput.curve("l-ref", "offered load", &[(0.0, 0.0), (end, end)]);
     mark(&mut goodput, &mut latency, knee);
     let of = |figure: fn(&Point) -> f64| {
         knee.points.iter().map(|point| (point.offered, figure(point))).collect::<Vec<_>>()
@@ -62,7 +62,7 @@ fn draw(knee: &Knee, class: &str, width: f64) -> String {
     latency.base();
     let readings: Vec<Reading> =
         knee.points.iter().map(|point| Reading { at: x.at(point.offered), text: text(point) }).collect();
-    let label = format!("Good answers and latency against offered load in {}", knee.group);
+    let label = format!("Goodput and latency against offered load in {}", knee.group);
     drawing("knee", class, (width, 470.0), &label, &readings, &(goodput.body + &latency.body))
 }
 
@@ -78,7 +78,7 @@ fn mark(goodput: &mut Panel, latency: &mut Panel, knee: &Knee) {
     };
     if let Some((index, _)) = &knee.overwhelmed {
         let point = &knee.points[*index];
-        at(point, "over-line", "over", 35.0, &format!("✕ overwhelmed at {}", words::rate(point.offered)));
+        at(point, "over-line", "over", 35.0, &format!("✕ overloaded at {}", words::rate(point.offered)));
     }
     at(peak, "peak-line", "peak", 53.0, &format!("▲ peak {}", words::rate(peak.good)));
 }

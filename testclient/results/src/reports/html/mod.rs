@@ -74,7 +74,7 @@ fn article(name: &str, result: &RunResult) -> String {
     body += &distribution::section(&loads, &caveats);
     if let Some(used) = cost::table(&loads) {
         let used = table(&used, "cards");
-        let _ = write!(body, "<section><h2>What the servers used</h2>{used}</section>");
+        let _ = write!(body, "<section><h2>Server resource usage</h2>{used}</section>");
     }
     body += &servers::section(&loads, &caveats);
     if !result.checks.is_empty() {
@@ -109,9 +109,9 @@ fn checks(checks: &[Check]) -> String {
     let mut rows = String::new();
     for check in checks {
         let (class, sign) = match check.passed {
-            Some(true) => ("good", "✓ holds"),
-            Some(false) => ("bad", "✗ fails"),
-            None => ("doubtful", "? not known"),
+            Some(true) => ("good", "✓ passed"),
+            Some(false) => ("bad", "✗ failed"),
+            None => ("doubtful", "? unknown"),
         };
         let _ = write!(
             rows,
@@ -131,7 +131,7 @@ fn remarks(loads: &[Load]) -> String {
             .then(|| format!("<li><strong>{name}</strong>: {}</li>", escape(&remarks.join("; "))))
     };
     let items: String = loads.iter().filter_map(of_load).collect();
-    if items.is_empty() { String::new() } else { format!("<h3>To be noticed</h3><ul>{items}</ul>") }
+    if items.is_empty() { String::new() } else { format!("<h3>Observations</h3><ul>{items}</ul>") }
 }
 
 fn setting(result: &RunResult) -> String {
@@ -161,11 +161,11 @@ fn setting(result: &RunResult) -> String {
     let generators = match result.phases.is_empty() {
         true => String::new(),
         false => format!(
-            "<details><summary>The generator, phase by phase</summary>{}</details>",
+            "<details><summary>Load generator by phase</summary>{}</details>",
             table(&generators, "cards")
         ),
     };
-    format!("<section><h2>Setting and machine</h2><dl>{rows}</dl>{generators}</section>")
+    format!("<section><h2>Configuration and machine</h2><dl>{rows}</dl>{generators}</section>")
 }
 
 /// A table; with the class `cards` its rows become cards on a narrow screen.
@@ -291,8 +291,8 @@ pub fn comparison_page(results: &[(String, RunResult)], comparison: &Comparison,
     let notes: String = comparison.notes.iter().map(|note| format!("<p>{}</p>", escape(note))).collect();
     let _ = write!(body, "<section><h2>Figures</h2>{}{notes}</section>", table(&comparison.table(), "cards"));
     for (name, result) in results {
-        let heading = format!("<section><h2>Setting of {}</h2>", escape(name));
-        body += &setting(result).replacen("<section><h2>Setting and machine</h2>", &heading, 1);
+        let heading = format!("<section><h2>Configuration of {}</h2>", escape(name));
+        body += &setting(result).replacen("<section><h2>Configuration and machine</h2>", &heading, 1);
     }
     framed(&title, &(body + "</article>"))
 }

@@ -32,7 +32,7 @@ pub fn section(result: &RunResult, loads: &[Load], caveats: &dyn Fn(&[&Load]) ->
     match figures.is_empty() {
         true => String::new(),
         false => format!(
-            "<section><h2>Against the number of servers</h2><p>{HONEST}</p><div class=\"many\">{figures}</div>{tables}</section>"
+            "<section><h2>Scaling by server count</h2><p>{HONEST}</p><div class=\"many\">{figures}</div>{tables}</section>"
         ),
     }
 }
@@ -41,18 +41,14 @@ pub fn section(result: &RunResult, loads: &[Load], caveats: &dyn Fn(&[&Load]) ->
 fn of_one_timing(loads: &[&Load], apart: &str, caveats: &[String]) -> String {
     let mut figures = String::new();
     for (title, unit, of) in [
-        ("Server CPU per good answer", "µs", cost_us as fn(&Phase) -> Option<f64>),
-        ("Good answers a second", "/s", |phase| Some(phase.good_per_second())),
+        ("Server CPU per successful request", "µs", cost_us as fn(&Phase) -> Option<f64>),
+        ("Successful requests per second", "/s", |phase| Some(phase.good_per_second())),
         ("Median latency", "ms", |phase| Some(latency(phase, None, Kind::Corrected).ms(50.0))),
-        ("99th percentile of the latency", "ms", |phase| {
-            Some(latency(phase, None, Kind::Corrected).ms(99.0))
-        }),
-        ("Datagrams of the servers for a request", "", |phase| {
-            cost::per_request(phase, phase.cost?.datagrams_sent?)
-        }),
-        ("Bytes of the servers for a request", "", |phase| cost::per_request(phase, phase.cost?.bytes_sent?)),
+        ("99th percentile latency", "ms", |phase| Some(latency(phase, None, Kind::Corrected).ms(99.0))),
+        ("Server datagrams per request", "", |phase| cost::per_request(phase, phase.cost?.datagrams_sent?)),
+        ("Server bytes per request", "", |phase| cost::per_request(phase, phase.cost?.bytes_sent?)),
         ("Resident memory of all servers", "MB", |phase| Some(phase.cost?.resident_bytes as f64 / 1e6)),
-        ("Sent again between servers for 1,000 requests", "", |phase| {
+        ("Retransmissions between servers per 1,000 requests", "", |phase| {
             Some(1e3 * cost::sent_again_per_request(phase)?)
         }),
     ] {

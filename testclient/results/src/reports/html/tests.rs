@@ -68,7 +68,7 @@ fn every_plot_has_its_place() {
     assert_eq!(count("scaling"), 8);
     assert_eq!(count("distribution"), 5 + 8 + 1 + 4);
     assert_eq!(count("servers"), 5 + 8 + 1 + 3);
-    assert!(page.contains("honest quantity is the cost of a request"));
+    assert!(page.contains("Compare the cost per request instead"));
     assert!(page.contains("<strong>127.0.0.1:4413 stands out</strong>"));
     assert!(!page.contains("NaN") && !page.contains("inf\""));
 }
@@ -121,7 +121,7 @@ fn results_with_nothing_in_them_are_drawn_too() {
     empty.events.clear();
     empty.checks.clear();
     let page_of = |result: RunResult| page(&[("empty".to_owned(), result)]);
-    assert!(page_of(empty).contains("No load was made"));
+    assert!(page_of(empty).contains("No load was generated"));
     let mut silent = samples::faults();
     let phase = &mut silent.phases[0];
     phase.counts = crate::result::Counts::default();
@@ -132,7 +132,7 @@ fn results_with_nothing_in_them_are_drawn_too() {
         .iter_mut()
         .for_each(|second| *second = crate::result::Second { at: second.at, ..Default::default() });
     let page = page_of(silent);
-    assert!(page.contains("Nothing was answered") || page.contains("checks failed"), "{page}");
+    assert!(page.contains("No replies were received") || page.contains("checks failed"), "{page}");
     assert!(!page.contains("NaN"));
 }
 
@@ -147,5 +147,5 @@ fn loads_that_are_timed_otherwise_are_no_repeats_of_one_size() {
     }));
     let page = super::page(&[("both".to_owned(), result)]);
     assert_eq!(page.matches("data-plot=\"scaling\"").count(), 8 + 7, "nothing is not drawn");
-    assert!(page.contains("Server CPU per good answer (closed, 7 clients)"));
+    assert!(page.contains("Server CPU per successful request (closed, 7 clients)"));
 }

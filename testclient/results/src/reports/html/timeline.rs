@@ -55,7 +55,7 @@ pub fn section(result: &RunResult, caveats: &[String]) -> String {
     let mut notes = caveats.to_vec();
     if 1 < full.seconds_per_point {
         notes.push(format!(
-            "A point of the wide drawing stands for up to {} seconds: the mean of rates and medians, the worst of the tails",
+            "Each point of the wide chart covers up to {} seconds: mean of rates and medians, maximum of tail latencies",
             full.seconds_per_point
         ));
     }
@@ -68,7 +68,7 @@ pub fn section(result: &RunResult, caveats: &[String]) -> String {
         ("l2", "p99"),
         ("l4", "longest"),
     ];
-    let figure = figure("Requests a second and corrected latency, second by second", &legend, &both, &notes);
+    let figure = figure("Request rate and corrected latency over time", &legend, &both, &notes);
     format!("<section><h2>Over time</h2>{figure}{}</section>", events(result))
 }
 
@@ -120,7 +120,7 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
     phase_names(&mut rates, result);
     rates.y_axis("requests /s", short_rate);
     rates.x_axis("", &[]);
-    latencies.y_axis("latency from the intended time", words::latency_tick);
+    latencies.y_axis("corrected latency", words::latency_tick);
     let about = ((right - left) / 64.0) as usize;
     let step = round_step((x_span(result)) / about as f64);
     let ticks: Vec<(f64, String)> =
@@ -146,11 +146,11 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
     // Marks lie between the numbers of the axis and its name.
     let has_marks = marks(&mut latencies, result, second.bottom + 32.0);
     let height = second.bottom + if has_marks { 62.0 } else { 40.0 };
-    latencies.text("axis middle", ((left + right) / 2.0, height - 6.0), "seconds of the run");
+    latencies.text("axis middle", ((left + right) / 2.0, height - 6.0), "elapsed seconds");
     let body =
         format!(r#"<g data-part="rate">{}</g><g data-part="percentiles">{}</g>"#, rates.body, latencies.body);
     let readings: Vec<Reading> = points.iter().map(|point| reading(point, &x)).collect();
-    let label = "Requests a second and latency over the time of the run, with events";
+    let label = "Request rate and latency over time, with events";
     drawing("timeline", layout.class, (layout.width, height), label, &readings, &body)
 }
 
@@ -205,7 +205,7 @@ fn reading(point: &Point, x: &Scale) -> Reading {
         ),
     };
     let mut text = format!(
-        "{}: {rates}; p50 {}, p99 {}, longest {}",
+        "{}: {rates}; p50 {}, p99 {}, max {}",
         words::seconds(point.at),
         words::latency(point.p50_ms),
         words::latency(point.p99_ms),
