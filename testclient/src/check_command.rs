@@ -116,13 +116,13 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
 
 /// What to say of a run's own keys that were not removed.
 pub fn still_there(left: usize) -> Option<String> {
-    (0 < left).then(|| format!("{left} keys of this run may still be there: nobody answered their removal"))
+    (0 < left).then(|| format!("{left} test keys may remain on the servers: their REMOVEs got no reply"))
 }
 
 fn chosen_stages(arguments: &CheckArguments) -> Result<Vec<&'static Stage>, String> {
     let wanted: Vec<&str> = arguments.stages.iter().map(|name| name.trim()).collect();
     if let Some(unknown) = wanted.iter().find(|name| STAGES.iter().all(|stage| stage.name != **name)) {
-        return Err(format!("--stages: there is no stage {unknown:?}; --list shows all"));
+        return Err(format!("--stages: unknown stage {unknown:?}; see --list"));
     }
     Ok(STAGES.iter().filter(|stage| wanted.is_empty() || wanted.contains(&stage.name)).collect())
 }
@@ -171,7 +171,7 @@ pub fn run_all(
         let alive = reachable.iter().find(|(known, _)| *known == format).map(|&(_, alive)| alive);
         let started = Instant::now();
         let finding = match alive {
-            Some(false) => Some(Finding::Skip("a server gives no sign of life".to_owned())),
+            Some(false) => Some(Finding::Skip("a server failed the health check".to_owned())),
             _ => stage.reason_to_skip(cluster).or_else(|| (stage.run)(cluster).err()),
         };
         if alive.is_none() {

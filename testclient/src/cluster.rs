@@ -216,15 +216,17 @@ impl Cluster {
         }
         let total: Duration = waits.iter().sum();
         let text = format!(
-            "{} via {address}: no answer to {} datagrams in {:.2} s",
+            "{} via {address}: no reply to {} datagrams in {:.2} s",
             packet.what,
             waits.len(),
             total.as_secs_f64()
         );
         match (foreign, undecodable) {
             (0, 0) => Err(Finding::Undecided(text)),
-            (0, _) => fail(format!("{text}, but {undecodable} datagrams that are no reply of this format")),
-            _ => fail(format!("{text}, but {foreign} replies with another id than the request's")),
+            (0, _) => fail(format!(
+                "{text}; received {undecodable} datagrams that are not valid replies in this format"
+            )),
+            _ => fail(format!("{text}; received {foreign} replies with the wrong request id")),
         }
     }
 
@@ -388,7 +390,7 @@ impl Cluster {
         }
         if statuses.is_empty() {
             let seconds = FIRST_REPLY.as_secs();
-            return Err(Finding::Undecided(format!("{}: no answer in {seconds} s", packet.what)));
+            return Err(Finding::Undecided(format!("{}: no reply in {seconds} s", packet.what)));
         }
         Ok(statuses)
     }
@@ -436,8 +438,8 @@ fn describe(operation: &Operation<'_>) -> String {
             format!("PUT of {} bytes with a context", value.bytes.len())
         }
         Operation::GetSiblings { .. } => "GET of siblings (0x26)".to_owned(),
-        Operation::Locate { .. } => "where a key is (0x27)".to_owned(),
-        Operation::GetPlacement { .. } => "who holds what (0x28)".to_owned(),
+        Operation::Locate { .. } => "the replica lookup (0x27)".to_owned(),
+        Operation::GetPlacement { .. } => "the routing table (0x28)".to_owned(),
         Operation::Unknown(command) => format!("command {command}"),
     }
 }
@@ -451,7 +453,7 @@ pub fn show(bytes: &[u8]) -> String {
 
 fn show_difference(got: &[u8], expected: &[u8]) -> String {
     match got.iter().zip(expected).position(|(got, expected)| got != expected) {
-        Some(at) => format!("{}, different from byte {at} on", show(got)),
+        Some(at) => format!("{}, first difference at byte {at}", show(got)),
         None => show(got),
     }
 }

@@ -6,7 +6,7 @@ use violet_manners::manual::Print;
 use crate::settings::CheckArguments;
 use crate::{agents, bench, endure, flame, grid_command, load_command, plan, reports};
 
-/// Checks and loads key-value servers that speak the UDP course protocol, any of them.
+/// Conformance checker and load generator for any key-value server that speaks the UDP course protocol.
 #[derive(Debug, Parser)]
 #[command(version, about, max_term_width = 80)]
 pub struct Arguments {
@@ -18,45 +18,45 @@ pub struct Arguments {
 /// The things this program does.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs conformance stages: what the course's graders check, one by one. Wipes the servers if nobody else has keys there.
+    /// Runs the conformance checks of the course's graders. Wipes the servers unless they report existing
+    /// keys.
     Check(CheckArguments),
-    /// Runs closed loops: S = all clients ask the first server, R = a random server per request, Z = a server that
-    /// holds the key. Wipes the servers if nobody else has keys there.
+    /// Runs closed-loop load tests: S sends to the first server, R to a random server, Z to a replica of the
+    /// key. Wipes the servers unless they report existing keys.
     Grid(grid_command::GridArguments),
-    /// Makes load at a rate, whatever the servers do (or with --clients, as fast as they answer), and checks every answer.
+    /// Generates open-loop load at a fixed rate (closed-loop with --clients) and verifies every reply.
     Load(load_command::LoadArguments),
-    /// Runs fault scenarios: starts violet nodes of its own, kills, stops, adds and removes them under load,
-    /// and judges what clients see.
+    /// Runs fault scenarios: starts Violet nodes, then kills, pauses, adds and removes them under load and
+    /// verifies what clients read.
     Endure(endure::EndureArguments),
-    /// Takes flame graphs of violet nodes under a constant load, and compares them.
+    /// Records and compares flame graphs of Violet nodes under constant load.
     Flame(flame::FlameArguments),
-    /// Runs a plan: a list of steps from conformance to faults, shipped or in a TOML file, with one result.
+    /// Runs a test plan of conformance, load and fault steps, built in or from a TOML file.
     Run(plan::RunPlanArguments),
-    /// Waits for orders of `run --agents`, so that several machines make load together.
+    /// Starts a load agent for `run --agents`, to generate load from several machines.
     Agent(agents::AgentArguments),
-    /// Reports about results: on the terminal, as a page for a browser, Markdown, CSV, HdrHistogram logs; and holds them
-    /// against thresholds.
+    /// Renders results as text, HTML, Markdown, CSV or HdrHistogram logs, and checks thresholds.
     Report(reports::ReportArguments),
-    /// Holds results against the first one, with a verdict that knows about noise.
+    /// Compares results with the first one, allowing for run-to-run noise.
     Compare(reports::CompareArguments),
-    /// Prints completions for a shell, or the manual page; alone it lists them
+    /// Prints shell completions or the man page; without arguments, lists what it can print
     Print(Print),
-    /// Measures one Violet node beside an echo server, memcached and Redis, all started here, and judges the
-    /// ratios.
+    /// Starts and benchmarks one Violet node, an echo server, memcached and Redis, and checks the ratios
+    /// between them.
     #[cfg(target_os = "linux")]
     Bench(bench::BenchArguments),
-    /// The echo server that is measured.
+    /// Runs the echo server for `bench`.
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
     BenchEcho(bench::EchoArguments),
-    /// A node of the bare relay that is measured.
+    /// Runs one node of the bare relay for `bench`.
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
     BenchRelay(bench::RelayArguments),
-    /// Measures this program's load engine beside the bare generator of `bench`, on one processor.
+    /// Benchmarks the load engine against the minimal generator of `bench`, on one CPU.
     #[cfg(target_os = "linux")]
     Generator(bench::GeneratorArguments),
-    /// The store that both ask.
+    /// Runs the target store for `generator`.
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
     BenchStore(bench::StoreArguments),

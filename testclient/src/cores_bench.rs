@@ -79,7 +79,9 @@ fn worker_counts(processors: usize) -> Vec<usize> {
 /// One sentence about what is wrong with the command line, or keeps a node from being measured.
 pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
     if let Some(setting) = arguments.settings.iter().find(|setting| setting.starts_with("workers=")) {
-        return Err(format!("--set {setting}: --cores tries several numbers of workers by itself"));
+        return Err(format!(
+            "--set {setting} conflicts with --cores, which varies the worker count; remove one of them"
+        ));
     }
     check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
     let (rounds, sample) = arguments.effort((ROUNDS, SAMPLE), (ROUNDS_QUICK, SAMPLE_QUICK));
@@ -128,7 +130,10 @@ fn start(
     let parent = arguments.directory()?;
     let start_one = |(index, workers): (usize, &usize)| {
         progress.show(&format!("starting a node with {workers} workers"));
-        let port = arguments.port.checked_add(index as u16).ok_or("--port: there is no room above it")?;
+        let port = arguments
+            .port
+            .checked_add(index as u16)
+            .ok_or("--port: too few ports above it; use a lower port")?;
         let directory = parent.join(format!("workers-{workers}"));
         let settings = arguments.settings.iter().cloned().chain([format!("workers={workers}")]).collect();
         let home = Home { violet: violet.clone(), directory, port, admin_port: None, settings };
@@ -221,10 +226,10 @@ impl Record {
         let Machine { processor, processors, kernel, commit, .. } = &self.machine;
         let plural = if threads == 1 { "" } else { "s" };
         format!(
-            "# One node by workers and clients\n\n\
-             - {processor}, {processors} processors, Linux {kernel}, commit {commit}\n\
-             - {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET, raw format; clients on {threads} thread{plural}\n\
-             - seed {seed}; {} rounds of {} ms samples\n{settings}\n{}\n",
+            "# One node by workers and clients\n\n- {processor}, {processors} CPUs, Linux {kernel}, \
+             commit {commit}\n- {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET, raw format; \
+             clients on {threads} thread{plural}\n- seed {seed}; {} rounds of {} ms \
+             samples\n{settings}\n{}\n",
             self.rounds,
             self.sample_ms,
             self.table().text()

@@ -33,8 +33,7 @@ const SATURATION_CLIENTS_MAX: usize = 2_048;
 /// How much more than saturation an overload run asks.
 const OVERLOAD_FACTOR: usize = 4;
 
-const CLOSED_LOOP_NOTE: &str = "Closed loops: a slow server slows the asking, so these tails cannot be compared \
-with those of an open loop.";
+const CLOSED_LOOP_NOTE: &str = "Closed loop: a slow server lowers the request rate, so tail latencies are not comparable with an open loop's.";
 
 /// Options of `grid`.
 #[derive(Clone, Debug, Args)]
@@ -45,30 +44,31 @@ pub struct GridArguments {
     /// Whether others' keys may go.
     #[command(flatten)]
     pub wiping: WipeArguments,
-    /// How long each cell lasts.
+    /// Duration of each cell, in seconds.
     #[arg(long, default_value_t = 5.0, value_name = "SECONDS")]
     pub seconds: f64,
-    /// The cells, S, R or Z and a number of clients; the original's grid when not given. In Z cells clients know which
-    /// server holds a key and ask that (Violet only).
+    /// Cells to run, each S, R or Z plus a client count. Defaults to the 2015 grid. Z cells send each request
+    /// directly to a replica of its key (Violet only).
     #[arg(long, value_delimiter = ',', value_name = "S1,R16,…")]
     pub cells: Vec<String>,
-    /// Runs a Z cell beside each R cell.
+    /// Adds a Z cell for each R cell.
     #[arg(long)]
     pub zero_hop: bool,
-    /// Shorthand for an S and an R cell with each of these numbers of clients.
+    /// Runs an S cell and an R cell for each of these client counts.
     #[arg(long, value_delimiter = ',', conflicts_with = "cells", value_name = "1,16,…")]
     pub clients: Vec<usize>,
-    /// Values of exactly this many bytes instead of a random 1 to 1,000.
+    /// Fixed value size in bytes. Defaults to random sizes from 1 to 1,000.
     #[arg(long, value_name = "BYTES")]
     pub value_bytes: Option<usize>,
-    /// How long each try waits for an answer, in milliseconds, as many tries as numbers; as the course's clients when not
-    /// given. For servers that are far away, say 1000,2000,4000.
+    /// Timeouts in milliseconds, one per attempt. Defaults to those of the course's clients. For a high RTT,
+    /// try 1000,2000,4000.
     #[arg(long, value_delimiter = ',', value_name = "MS,…")]
     pub waits_ms: Option<Vec<u64>>,
-    /// Threads of the generator; one is enough for tens of thousands of requests a second.
+    /// Load generator threads. One is enough for tens of thousands of requests per second.
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     pub threads: usize,
-    /// Instead of the grid: finds the saturating number of clients and runs four times as many.
+    /// Runs an overload test instead of the grid: finds the client count that saturates the servers, then
+    /// runs four times as many.
     #[arg(long)]
     pub overload: bool,
 }
@@ -183,9 +183,7 @@ fn cells(arguments: &GridArguments) -> Result<Vec<Cell>, String> {
         let random = cells.iter().filter(|cell| cell.asked == Asked::Random);
         let beside: Vec<Cell> = random.map(|cell| Cell { asked: Asked::Holder, ..*cell }).collect();
         if beside.is_empty() {
-            return Err(
-                "--zero-hop: there is no R cell to put a Z cell beside; name Z cells with --cells".into()
-            );
+            return Err("--zero-hop needs an R cell; add one, or list Z cells in --cells".into());
         }
         cells.extend(beside);
     }
@@ -209,7 +207,7 @@ fn wipe(plan: &GridPlan, when: &str, progress: &mut Progress) -> Result<(), Stri
     progress.show(&format!("{when}: wiping"));
     let everyone: Vec<usize> = (0..plan.servers.len()).collect();
     for (server, what) in batch::wipe_out(&plan.servers, &everyone, plan.format)? {
-        progress.line(&format!("{when}: {} {what} when told to wipe out", plan.servers[server]));
+        progress.line(&format!("{when}: WIPEOUT failed: {} {what}", plan.servers[server]));
     }
     Ok(())
 }
@@ -224,8 +222,10 @@ fn run_wiped(plan: &GridPlan, cell: Cell, progress: &mut Progress) -> Result<Cel
         progress.show(&format!("{name}: {} answers", glimpse.answered));
         ControlFlow::Continue(())
     })?;
-    let share =
-        result.ran.processor_share.map_or(String::new(), |share| format!(", own CPU {:.0} %", share * 100.0));
+    let share = result
+        .ran
+        .processor_share
+        .map_or(String::new(), |share| format!(", generator CPU {:.0} %", share * 100.0));
     progress.line(&format!(
         "{:<5} {:>7.0} req/s  {:>7.0} good/s  p50 {} ms  p99 {} ms{share}",
         cell.name(),
@@ -286,12 +286,14 @@ fn print_results(
         results.iter().filter_map(|result| result.ran.tally.receive_buffer_bytes).min().unwrap_or(0);
     if granted < RECEIVE_BUFFER_BYTES {
         progress.line(&format!(
-            "Receive buffers: {granted} of {RECEIVE_BUFFER_BYTES} bytes granted (net.core.rmem_max); replies may be lost here."
+            "Receive buffers: {granted} of {RECEIVE_BUFFER_BYTES} bytes granted, so this host may \
+             drop replies. Raise net.core.rmem_max."
         ));
     }
     if let Some(overload) = overload {
         progress.line(&format!(
-            "Overload: {} clients saturate, {} clients keep {:.0} % of the best goodput ({:.0} of {:.0} per second).",
+            "Overload: saturated at {} clients; {} clients sustain {:.0} % of peak goodput ({:.0} of \
+             {:.0} per second).",
             overload.saturating_clients,
             overload.overload_clients,
             100.0 * overload.goodput_ratio,

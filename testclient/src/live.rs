@@ -248,7 +248,7 @@ fn happening_line(scene: &Scene, (seconds, what): &(f64, String)) -> String {
 
 /// The time that is left of a plan.
 fn in_all(seconds: f64) -> String {
-    format!("about {} in all", words::about(seconds))
+    format!("about {} overall", words::about(seconds))
 }
 
 /// The state as one line of a log.
@@ -260,7 +260,7 @@ fn line(scene: &Scene, rates: &Rates) -> String {
         format!("answered {} of {} offered", words::rate(rates.answered), words::rate(rates.offered)),
         format!("p50 {}", words::latency(glimpse.p50_ms)),
         format!("p99 {}", words::latency(glimpse.p99_ms)),
-        format!("{} under way", words::count(glimpse.in_flight as u64)),
+        format!("{} in flight", words::count(glimpse.in_flight as u64)),
     ];
     for (count, what) in [(glimpse.timed_out, "timed out"), (glimpse.wrong, "WRONG")] {
         if 0 < count {
@@ -290,7 +290,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     draw_counts(frame, counts, &scene.glimpse, &history.rates);
     let now = words::rate(history.rates.answered);
     let most = history.answered_per_second.iter().copied().max().unwrap_or(0) as f64;
-    let title = format!(" answered: now {now}, at most {} ", words::rate(most.max(history.rates.answered)));
+    let title = format!(" answered: now {now}, max {} ", words::rate(most.max(history.rates.answered)));
     let canaries = &history.is_marked;
     draw_history(
         frame,
@@ -303,7 +303,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     // The present second is no point yet.
     let most = history.p99_us.iter().copied().max().unwrap_or(0) as f64 / 1e3;
     let title = format!(
-        " p99: now {}, at most {} (logarithmic) ",
+        " p99: now {}, max {} (log scale) ",
         words::latency(scene.glimpse.p99_ms),
         words::latency(most.max(scene.glimpse.p99_ms))
     );
@@ -313,12 +313,12 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     let mut lines: Vec<Line> = done(scene, history);
     lines.push(Line::from(vec!["next: ".dim(), scene.next.as_deref().unwrap_or("nothing").into()]));
     frame.render_widget(Paragraph::new(lines), told);
-    frame.render_widget("q or Ctrl-C ends the run and writes its report".dim(), keys);
+    frame.render_widget("q or Ctrl-C stops the run and writes its report".dim(), keys);
 }
 
 /// What was done to the servers: the latest of this phase, else the last before it.
 fn done<'a>(scene: &'a Scene, history: &'a History) -> Vec<Line<'a>> {
-    let heading = "done to the servers: ";
+    let heading = "fault events: ";
     let from = history.event_log.len().saturating_sub(HAPPENINGS_SHOWN);
     let latest = &history.event_log[from..];
     if latest.is_empty() {
@@ -337,8 +337,8 @@ fn draw_progress(frame: &mut Frame, area: Rect, glimpse: &Glimpse) {
     let gone = glimpse.at_seconds.max(0.0);
     let left = glimpse.left_seconds;
     let text = match left {
-        Some(left) => format!("{} gone, {} left", words::seconds(gone), words::seconds(left)),
-        None => format!("{} gone", words::seconds(gone)),
+        Some(left) => format!("{} elapsed, {} left", words::seconds(gone), words::seconds(left)),
+        None => format!("{} elapsed", words::seconds(gone)),
     };
     let share = left.map_or(0.0, |left| gone / (gone + left).max(f64::MIN_POSITIVE));
     let gauge = Gauge::default().ratio(share.clamp(0.0, 1.0)).label(text);
@@ -355,7 +355,7 @@ fn draw_counts(frame: &mut Frame, area: Rect, glimpse: &Glimpse, rates: &Rates) 
         rate("offered ", rates.offered),
         rate("answered ", rates.answered),
         rate("good ", rates.good),
-        count("under way ", glimpse.in_flight as u64),
+        count("in flight ", glimpse.in_flight as u64),
     ];
     let second = [
         pair("p50 ", words::latency(glimpse.p50_ms)),
@@ -442,20 +442,20 @@ mod tests {
     fn the_screen_tells_what_happens_and_what_comes() {
         let screen = screen(100, 24);
         for expected in [
-            "R16  3 of 9, about 10 min in all",
-            "12 s gone, 48 s left",
+            "R16  3 of 9, about 10 min overall",
+            "12 s elapsed, 48 s left",
             "offered 12,000 /s",
             "answered 11,000 /s",
             "good 10,000 /s",
-            "under way 37",
+            "in flight 37",
             "p99 2.50 ms",
             "timed out 4",
             "2 WRONG",
-            "answered: now 11,000 /s, at most 11,000 /s",
-            "p99: now 2.50 ms, at most 40.0 ms",
-            "done to the servers: at 8.0 s  kill 127.0.0.1:4411",
+            "answered: now 11,000 /s, max 11,000 /s",
+            "p99: now 2.50 ms, max 40.0 ms",
+            "fault events: at 8.0 s  kill 127.0.0.1:4411",
             "next: R32",
-            "q or Ctrl-C ends the run",
+            "q or Ctrl-C stops the run",
         ] {
             assert!(screen.contains(expected), "{expected} is not in\n{screen}");
         }
@@ -483,7 +483,7 @@ mod tests {
         history.add(&Scene { phase_number: 4, event_log: Vec::new(), ..scene(1) });
         assert!(history.event_log.is_empty(), "another phase");
         let before = Scene { event_log: Vec::new(), ..scene(1) };
-        assert_eq!(done(&before, &history)[0].to_string(), "done to the servers: start 127.0.0.1:4412: done");
+        assert_eq!(done(&before, &history)[0].to_string(), "fault events: start 127.0.0.1:4412: done");
     }
 
     #[test]
@@ -516,7 +516,7 @@ mod tests {
         assert_eq!(
             line,
             "R16 (3 of 9), 12 s, answered 11,000 /s of 12,000 /s offered, p50 400 µs, p99 2.50 ms, 37 under way, \
-             4 timed out, 2 WRONG, 48 s left, about 10 min in all"
+             4 timed out, 2 WRONG, 48 s left, about 10 min overall"
         );
     }
 

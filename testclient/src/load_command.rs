@@ -46,77 +46,78 @@ pub struct LoadArguments {
     /// The servers, and what every command takes.
     #[command(flatten)]
     pub common: CommonArguments,
-    /// Open loop: so many requests a second, whatever the servers do. Latency counts from the time at which a request
-    /// was due. 1000 if neither --clients nor --search is given.
+    /// Open loop: requests per second, independent of replies. Latency is measured from the scheduled send
+    /// time. Defaults to 1000 without --clients or --search.
     #[arg(long, value_name = "REQUESTS/S", conflicts_with_all = ["clients", "search"])]
     pub rate: Option<f64>,
-    /// Closed loop: so many logical clients, each of which asks when it is answered. Tails are not comparable with those
-    /// of an open loop.
+    /// Closed loop: number of clients, each with one request in flight. Tail latencies are not comparable
+    /// with an open loop's.
     #[arg(long, value_name = "COUNT", conflicts_with = "search")]
     pub clients: Option<usize>,
-    /// Raises the rate until the servers are overwhelmed: goodput 10 % below its peak, or 1 % failures.
+    /// Raises the rate until the servers overload: goodput 10 % below its peak, or 1 % failures.
     #[arg(long)]
     pub search: bool,
-    /// The first rate of a search.
+    /// Starting rate for --search.
     #[arg(long, value_name = "REQUESTS/S", default_value_t = 1_000.0, requires = "search")]
     pub search_from: f64,
-    /// How the times of an open loop lie.
+    /// Arrival process of the open loop.
     #[arg(long, default_value = "poisson")]
     pub arrivals: ArrivalsChoice,
-    /// How long requests are made; with --search, for each rate.
+    /// Duration of the load in seconds; with --search, per rate.
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     pub seconds: f64,
-    /// How long the same is done before that without counting.
+    /// Seconds of unmeasured warm-up load.
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0)]
     pub warm_up: f64,
-    /// Shares of the operations: put, get, remove.
+    /// Weights of the operations put, get and remove.
     #[arg(long, value_name = "get:50,put:50", default_value = "get:50,put:50")]
     pub mix: Mix,
-    /// How many keys are used; they are stored first, by a closed loop.
+    /// Number of keys. They are preloaded by a closed loop.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
     pub keys: usize,
-    /// Lengths of keys in bytes, 8 to 32.
+    /// Key size in bytes, 8 to 32.
     #[arg(long, value_name = "BYTES", default_value_t = KEY_BYTES_MIN, value_parser = parse_key_bytes)]
     pub key_bytes: usize,
-    /// Which keys are asked for: uniform, sequential, zipf:THETA, hot:PERCENT-OF-REQUESTS:PERCENT-OF-KEYS, absent (never
-    /// stored; with --mix get:100).
+    /// Key distribution: uniform, sequential, zipf:THETA, hot:PERCENT-OF-REQUESTS:PERCENT-OF-KEYS, absent
+    /// (never stored; use with --mix get:100).
     #[arg(long, value_name = "ORDER", default_value = "uniform")]
     pub key_order: KeyOrder,
-    /// Lengths of values in bytes: 100, 1-1000, lognormal:MEDIAN:SIGMA, file:PATH (one length a line).
+    /// Value size in bytes: 100, 1-1000, lognormal:MEDIAN:SIGMA, file:PATH (one size per line).
     #[arg(long, value_name = "BYTES", default_value = "100")]
     pub value_bytes: ValueBytes,
-    /// Cuts the values from this file instead of making random bytes, so that they are as compressible as it is.
+    /// Uses slices of this file as values instead of random bytes, to match its compressibility.
     #[arg(long, value_name = "FILE")]
     pub value_text: Option<PathBuf>,
-    /// Requests under way at which an open loop leaves out what is due, and counts it as skipped.
+    /// Maximum requests in flight in an open loop. Requests over the limit are not sent and count as skipped.
     #[arg(long, value_name = "COUNT", default_value_t = 65_536)]
     pub in_flight_max: usize,
-    /// Requests that share a datagram at most, 1 to 64, if they are due at one time and go to the same server (Violet only).
-    /// The keys are stored first without it.
+    /// Maximum requests per datagram, 1 to 64 (Violet only). Combines requests that are due together for the
+    /// same server. The preload is not batched.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub batch: usize,
-    /// Threads that make load; each has its share of the keys.
+    /// Load generator threads. The keys are divided among them.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub threads: usize,
-    /// Who is asked: first, random, zero-hop (a server that holds the key; Violet only).
+    /// Target of each request: first, random, zero-hop (a replica of the key; Violet only).
     #[arg(long, value_name = "ROUTE", default_value = "random")]
     pub route: Route,
-    /// How long each try waits for an answer, in milliseconds; as many tries as numbers.
+    /// Timeouts in milliseconds, one per attempt.
     #[arg(long, value_delimiter = ',', value_name = "MS,…", default_value = "100,200,400,800")]
     pub waits_ms: Vec<u64>,
-    /// How often a client of a closed loop asks again when it is told "overloaded", after the wait it is told.
+    /// Number of times a closed-loop client retries after an "overloaded" reply, each after the delay that
+    /// the server requests.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub overload_restarts: u32,
-    /// Clients of the closed loop that stores the keys.
+    /// Number of closed-loop clients for the preload.
     #[arg(long, value_name = "COUNT", default_value_t = 64)]
     pub fill_clients: usize,
-    /// Does not store the keys first: a GET of one that the load has not put yet must find nothing.
+    /// Skips the preload. A GET must then find nothing until the load has written its key.
     #[arg(long)]
     pub no_fill: bool,
-    /// Only stores the keys, and leaves them there; after any other load they are removed.
+    /// Only preloads the keys and leaves them on the servers. Other runs remove their keys.
     #[arg(long, conflicts_with_all = ["no_fill", "rate", "clients", "search", "batch"])]
     pub fill_only: bool,
-    /// Reads every key once in the end.
+    /// Reads every key once after the load.
     #[arg(long)]
     pub read_all: bool,
 }
@@ -129,9 +130,9 @@ fn parse_key_bytes(text: &str) -> Result<usize, String> {
 /// How the times of an open loop lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ArrivalsChoice {
-    /// At equal distances.
+    /// Evenly spaced arrivals.
     Constant,
-    /// Independent of one another.
+    /// Independent random arrivals.
     Poisson,
 }
 
@@ -157,7 +158,10 @@ pub fn run(arguments: &LoadArguments) -> Result<bool, String> {
     plans.fill.as_ref().map_or(Ok(()), PhasePlan::check)?;
     plans.main.as_ref().map_or(Ok(()), Main::check)?;
     if let Some(clients) = arguments.clients.filter(|&clients| clients < arguments.threads) {
-        return Err(format!("--clients {clients} are fewer than the --threads {}", arguments.threads));
+        return Err(format!(
+            "--clients {clients} is less than --threads {}; each thread needs a client",
+            arguments.threads
+        ));
     }
     let contents = contents(arguments, format, seed)?;
     let target = Target { servers: servers.clone(), others: Vec::new(), format };
@@ -252,7 +256,7 @@ fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Cont
     };
     let sizes = sizes.up_to(bytes_max).ok_or_else(|| {
         let asked = &arguments.value_bytes;
-        format!("--value-bytes {asked}: {} takes values of up to {bytes_max} bytes", format_name(format))
+        format!("--value-bytes {asked}: {} supports values of up to {bytes_max} bytes", format_name(format))
     })?;
     let contents = Contents::new(seed, sizes);
     let Some(path) = &arguments.value_text else { return Ok(contents) };
@@ -260,7 +264,10 @@ fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Cont
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     if text.len() < sizes.bytes_max() {
         let (have, need) = (text.len(), sizes.bytes_max());
-        return Err(format!("{} has {have} bytes, and values have up to {need}", path.display()));
+        return Err(format!(
+            "{} has {have} bytes, but values need up to {need}; use a larger file",
+            path.display()
+        ));
     }
     Ok(contents.cut_from(Vec::leak(text)))
 }
@@ -349,7 +356,7 @@ impl Run {
         }
         if plan.work == Work::Fill {
             let (stored, keys) = (self.keys.surely_there(), self.keys.count());
-            self.progress.line(&format!("  {stored} of {keys} keys are surely stored"));
+            self.progress.line(&format!("  {stored} of {keys} keys are confirmed stored"));
         }
         self.note_checks(&phase.name, &faults);
         self.is_right &= phase.counts.wrong == 0 && 0 < phase.counts.good;
@@ -369,7 +376,7 @@ impl Run {
             self.progress.line(&format!("  {line}"));
         }
         self.note_checks("search", &faults);
-        let peak = format!("largest goodput {:.0}/s, at {:.0}/s", found.peak_goodput, found.peak_rate);
+        let peak = format!("peak goodput {:.0}/s, at {:.0}/s", found.peak_goodput, found.peak_rate);
         let outcome = match (&found.overwhelmed, &found.unfinished) {
             (Some((rate, how)), _) => format!("overwhelmed at {rate:.0}/s: {how}"),
             (None, Some(reason)) => format!("not overwhelmed: the search ended because {reason}"),
@@ -394,7 +401,7 @@ impl Run {
             let count = faults.counts.get(&fault).copied().unwrap_or(0);
             let seen = match faults.first.get(&fault) {
                 Some(first) => {
-                    format!("{count} answers of {} keys; first: {first}", faults.keys[&fault].len())
+                    format!("{count} replies for {} keys; first: {first}", faults.keys[&fault].len())
                 }
                 None => "none".to_owned(),
             };
@@ -436,14 +443,14 @@ impl Run {
 
 /// What was wrong with values. They are judged in the warm-up, too, which counts for nothing else.
 fn fault_lines(faults: &Faults, plan: &PhasePlan) -> Vec<String> {
-    let with = if 0.0 < plan.warm_up { " (with the warm-up)" } else { "" };
+    let with = if 0.0 < plan.warm_up { " (including warm-up)" } else { "" };
     faults.sentences().into_iter().map(|line| line + with).collect()
 }
 
 fn show(progress: &mut Progress, interrupted: &Stop, name: &str, glimpse: &Glimpse) -> ControlFlow<()> {
     let left = glimpse.left_seconds.map_or(String::new(), |left| format!(", {left:.0} s left"));
     progress.show(&format!(
-        "{} {:.0} s: {:.0} answers/s, {} of {} good, {} wrong, {} timed out, {} under way, p50 {} p99 {} ms{left}",
+        "{} {:.0} s: {:.0} answers/s, {} of {} good, {} wrong, {} timed out, {} in flight, p50 {} p99 {} ms{left}",
         name,
         glimpse.at_seconds,
         glimpse.answered_per_second,

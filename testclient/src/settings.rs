@@ -10,14 +10,14 @@ use violet_measure::wiping::WipeArguments;
 /// What every command takes.
 #[derive(Clone, Debug, Args)]
 pub struct RunArguments {
-    /// The generation of the protocol; protobuf when not given, but `check` runs both.
+    /// Wire format. Defaults to protobuf; `check` defaults to both.
     #[arg(long)]
     pub format: Option<FormatChoice>,
-    /// Repeats a run: the same values and draws, not the timing. Keys on servers that others may use, too, have names of
-    /// their own in each run. Drawn and printed when not given.
+    /// Random seed. Reproduces values and random choices, but not timing. Key names on shared servers are
+    /// unique per run. By default a seed is chosen and printed.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Writes everything that was seen to this file.
+    /// Writes the full result to this JSON file.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 }
@@ -25,7 +25,7 @@ pub struct RunArguments {
 /// What the commands take that run against servers of others.
 #[derive(Clone, Debug, Args)]
 pub struct CommonArguments {
-    /// A file with one host:port a line, or host:port,host:port,…
+    /// A file with one host:port per line, or a comma-separated list.
     #[arg(long, env = "VIOLET_SERVERS", value_name = "FILE|LIST")]
     pub servers: Option<String>,
     /// How the run is made.
@@ -66,31 +66,33 @@ pub struct CheckArguments {
     /// The servers, and what every command takes.
     #[command(flatten)]
     pub common: CommonArguments,
-    /// Only these stages, comma separated; those that need a switch still need it.
+    /// Runs only these stages, comma separated. Some also need --suspend or --destructive.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub stages: Vec<String>,
-    /// Prints the stages and ends.
+    /// Lists the stages and exits.
     #[arg(long)]
     pub list: bool,
     /// Whether others' keys may go.
     #[command(flatten)]
     pub wiping: WipeArguments,
-    /// Also runs what fills and kills the cluster: capacity and crash. Its keys may go, too.
+    /// Also runs the capacity and crash stages, which fill the cluster and kill servers. Existing keys may be
+    /// wiped.
     #[arg(long)]
     pub destructive: bool,
-    /// Also stops and resumes servers (SIGSTOP, SIGCONT; loopback only).
+    /// Also pauses and resumes servers (SIGSTOP, SIGCONT; loopback only).
     #[arg(long)]
     pub suspend: bool,
-    /// How `crash` ends its servers.
+    /// How the `crash` stage kills servers.
     #[arg(long, default_value = "shutdown")]
     pub kill_mode: KillMode,
-    /// How many servers `crash` and `suspend` take; 1 of up to four servers, else 2.
+    /// Number of servers that `crash` kills and `suspend` pauses. Defaults to 1 for up to four servers,
+    /// otherwise 2.
     #[arg(long, value_name = "COUNT")]
     pub fault_nodes: Option<usize>,
-    /// How long `suspend` keeps its servers stopped.
+    /// Seconds for which `suspend` pauses the servers.
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     pub suspend_seconds: u64,
-    /// How much `capacity` stores at most.
+    /// Maximum data that `capacity` stores, in MiB.
     #[arg(long, default_value_t = 2_048, value_name = "MIB")]
     pub capacity_mib: u64,
 }
@@ -101,7 +103,7 @@ impl CommonArguments {
     /// # Errors
     /// One sentence that says what is wrong and where.
     pub fn servers(&self) -> Result<Vec<SocketAddr>, String> {
-        let text = self.servers.as_deref().ok_or("name the servers with --servers or in VIOLET_SERVERS")?;
+        let text = self.servers.as_deref().ok_or("specify the servers with --servers or VIOLET_SERVERS")?;
         parse_servers(text)
     }
 }
@@ -110,7 +112,7 @@ impl CommonArguments {
 /// counted twice.
 pub fn parse_servers(text: &str) -> Result<Vec<SocketAddr>, String> {
     let servers::Found { servers, unknown } = servers::find(text).map_err(|error| error.to_string())?;
-    unknown.iter().for_each(|error| eprintln!("violet-testclient: {error}; it is left out"));
+    unknown.iter().for_each(|error| eprintln!("violet-testclient: {error}; skipping this server"));
     let mut sorted: Vec<SocketAddr> = servers.iter().map(|server| server.address).collect();
     sorted.sort();
     match sorted.windows(2).find(|pair| pair[0] == pair[1]) {

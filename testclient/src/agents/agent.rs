@@ -41,10 +41,11 @@ const TOKEN_FILE_BYTES_MAX: usize = 4_096;
 /// Options of `agent`.
 #[derive(Clone, Debug, Args)]
 pub struct AgentArguments {
-    /// Where orders are taken. Beyond loopback only with a token: whoever gives orders can make load against anybody.
+    /// Address to listen on. A non-loopback address requires --token-file, because any peer that connects can
+    /// direct load at any host.
     #[arg(long, default_value = "127.0.0.1:7531", value_name = "IP:PORT")]
     pub listen: SocketAddr,
-    /// A file with a secret; whoever gives orders must have the same.
+    /// File with a shared secret. Pass the same secret to `run --token-file`.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
@@ -60,7 +61,7 @@ pub fn read_token(path: &Path) -> Result<String, String> {
         Ok(token.to_owned())
     } else {
         Err(format!(
-            "--token-file {}: must hold 8 to {TOKEN_BYTES_MAX} bytes, not {}",
+            "--token-file {}: the token must be 8 to {TOKEN_BYTES_MAX} bytes long, not {}",
             path.display(),
             token.len()
         ))
@@ -76,7 +77,8 @@ pub fn run(arguments: &AgentArguments) -> Result<bool, String> {
     let listen = arguments.listen;
     if !listen.ip().is_loopback() && token.is_none() {
         return Err(format!(
-            "--listen {listen}: beyond loopback an agent needs --token-file, or it would make load for anybody"
+            "--listen {listen}: a non-loopback address needs --token-file; without it, any peer could \
+             direct load at any host"
         ));
     }
     let listener = TcpListener::bind(listen).map_err(|error| format!("--listen {listen}: {error}"))?;
@@ -104,14 +106,14 @@ pub fn serve(listener: &TcpListener, token: Option<&str>, stop: &Stop) -> io::Re
                 thread::spawn(move || {
                     match greet(&stream, token.as_deref(), &is_busy) {
                         Ok(Some(_turn)) => {
-                            println!("run of {peer} begins");
+                            println!("run for {peer} started");
                             let ended = work(&stream, &stop);
                             let how = ended.map_or_else(|error| format!(": {error}"), |()| String::new());
-                            println!("run of {peer} ended{how}");
+                            println!("run for {peer} ended{how}");
                         }
-                        Ok(None) => println!("{peer} was refused"),
+                        Ok(None) => println!("refused the connection from {peer}"),
                         // Strangers may send anything.
-                        Err(error) => println!("{peer} is no crew: {error}"),
+                        Err(error) => println!("handshake with {peer} failed: {error}"),
                     }
                     connections.fetch_sub(1, Ordering::Relaxed);
                 });
@@ -158,7 +160,7 @@ fn greet<'a>(
     stream.set_write_timeout(Some(GREETING_MAX))?;
     let ToAgent::Hello { protocol, version, token: theirs } = receive_up_to(&mut stream, GREETING_BYTES_MAX)?
     else {
-        return Err(io::Error::new(ErrorKind::InvalidData, "it does not greet"));
+        return Err(io::Error::new(ErrorKind::InvalidData, "the first message is not a handshake"));
     };
     let own_version = env!("CARGO_PKG_VERSION");
     let mut refusal = match token {
@@ -166,15 +168,15 @@ fn greet<'a>(
             Some("wrong token: --token-file must name the same secret on both sides".to_owned())
         }
         _ if protocol != PROTOCOL => Some(format!(
-            "this agent speaks version {PROTOCOL} of the agents' protocol (program {own_version}), not {protocol} \
-             (program {version}); use the same program everywhere"
+            "this agent uses protocol version {PROTOCOL} (release {own_version}), not {protocol} \
+             (release {version}); run the same release on every machine"
         )),
         _ => None,
     };
     let turn = match refusal {
         Some(_) => None,
         None if !takes_turn(is_busy) => {
-            refusal = Some("this agent makes load for somebody else".to_owned());
+            refusal = Some("this agent is busy with another run".to_owned());
             None
         }
         None => Some(Turn(is_busy)),
@@ -234,8 +236,8 @@ fn work(stream: &TcpStream, agent_stop: &Stop) -> io::Result<()> {
     let _ = watch.join();
     match loader.remove_written() {
         Ok(0) => {}
-        Ok(left) => println!("{left} keys of the run may still be there: nobody answered their removal"),
-        Err(why) => println!("the keys of the run are still there: {why}"),
+        Ok(left) => println!("{left} test keys may remain on the servers: their REMOVEs got no reply"),
+        Err(why) => println!("cannot remove the test keys: {why}"),
     }
     done
 }
@@ -291,7 +293,10 @@ fn carry_out(loader: &mut OwnLoader, queue: &Receiver<Task>, writer: &Writer, st
             Task::Run(order, at_unix_nanos) => {
                 let wait = Duration::from_nanos(at_unix_nanos.saturating_sub(clock::unix_nanos()));
                 if START_MAX < wait {
-                    let why = format!("told to begin in {} s; the clocks do not fit", wait.as_secs());
+                    let why = format!(
+                        "the start time is {} s away; check the clocks of both machines",
+                        wait.as_secs()
+                    );
                     say(writer, &FromAgent::Failed { why })?;
                     continue;
                 }

@@ -54,14 +54,14 @@ impl Offset {
         let (ms, error_ms) = (self.nanos as f64 / 1e6, self.error.as_secs_f64() * 1e3);
         if ERROR_MAX < self.error {
             return Err(format!(
-                "agent {agent}: its clock can only be read to ±{error_ms:.0} ms (the best of {QUESTIONS} round \
-                 trips); loads start together only within ±{} ms",
+                "agent {agent}: clock offset is only known to ±{error_ms:.0} ms (best of {QUESTIONS} \
+                 round trips); a synchronized start needs ±{} ms",
                 ERROR_MAX.as_millis()
             ));
         }
         let is_notable = OFFSET_NOTABLE.as_nanos() < self.nanos.unsigned_abs();
         Ok(is_notable.then(|| {
-            format!("agent {agent}: its clock is {ms:+.0} ms from this one (±{error_ms:.1} ms); starts are corrected for that")
+            format!("agent {agent}: clock offset is {ms:+.0} ms (±{error_ms:.1} ms); start times are adjusted for it")
         }))
     }
 }
@@ -96,8 +96,8 @@ mod tests {
         let of = |nanos, error| Offset { nanos, error }.judge("a:1");
         assert_eq!(of(3_000_000, Duration::from_millis(1)), Ok(None));
         let far = of(-2_000_000_000, Duration::from_millis(2)).unwrap().unwrap();
-        assert!(far.contains("agent a:1: its clock is -2000 ms from this one (±2.0 ms)"), "{far}");
+        assert!(far.contains("agent a:1: clock offset is -2000 ms (±2.0 ms)"), "{far}");
         let vague = of(0, Duration::from_millis(400)).unwrap_err();
-        assert!(vague.contains("agent a:1: its clock can only be read to ±400 ms"), "{vague}");
+        assert!(vague.contains("agent a:1: clock offset is only known to ±400 ms"), "{vague}");
     }
 }

@@ -70,8 +70,8 @@ impl Crew {
             }
             let mut stream = connect(name)?;
             met.machines.push(greet(name, &mut stream, token)?);
-            let offset =
-                read_clock(&mut stream).map_err(|error| format!("agent {name}: its clock: {error}"))?;
+            let offset = read_clock(&mut stream)
+                .map_err(|error| format!("agent {name}: cannot measure the clock offset: {error}"))?;
             met.warnings.extend(offset.judge(name)?);
             stream.set_read_timeout(None).map_err(|error| format!("agent {name}: {error}"))?;
             met.crew.members.push(Member { name: name.clone(), stream, offset, is_lost: false });
@@ -143,7 +143,7 @@ impl Loader for Crew {
         if let Some(why) = failure {
             return Err(why);
         }
-        merge(gathering.parts).ok_or_else(|| "no agent is left".to_owned())
+        merge(gathering.parts).ok_or_else(|| "all agents were lost".to_owned())
     }
 
     fn check(
@@ -215,7 +215,9 @@ impl Gathering {
                         Ok(FromAgent::Failed { why }) => {
                             failure = Some(format!("agent {}: {why}", crew.members[place].name));
                         }
-                        Ok(other) => crew.lose(place, &format!("it said {other:?} in the middle of a phase")),
+                        Ok(other) => {
+                            crew.lose(place, &format!("unexpected message during a phase: {other:?}"))
+                        }
                         Err(error) => crew.lose(place, &error.to_string()),
                     }
                     self.left.retain(|&left| left != place);
@@ -234,7 +236,7 @@ impl Gathering {
 
     fn give_up(&mut self, crew: &mut Crew) {
         for place in std::mem::take(&mut self.left) {
-            crew.lose(place, "it did not say in time how its phase ended");
+            crew.lose(place, "timed out waiting for the phase result");
             // Ends the thread that listens, and the load.
             let _ = crew.members[place].stream.shutdown(std::net::Shutdown::Both);
         }
@@ -276,10 +278,9 @@ fn connect(name: &str) -> Result<TcpStream, String> {
     let wrong = |error: &dyn std::fmt::Display| {
         format!("agent {name}: {error}; is `violet-testclient agent --listen {name}` running there?")
     };
-    let mut addresses = name
-        .to_socket_addrs()
-        .map_err(|error| format!("--agents {name}: {error}; agents are named HOST:PORT"))?;
-    let address = addresses.next().ok_or_else(|| format!("--agents {name}: there is no such host"))?;
+    let mut addresses =
+        name.to_socket_addrs().map_err(|error| format!("--agents {name}: {error}; expected HOST:PORT"))?;
+    let address = addresses.next().ok_or_else(|| format!("--agents {name}: cannot resolve the host"))?;
     let stream = TcpStream::connect_timeout(&address, GREETING_MAX).map_err(|error| wrong(&error))?;
     let prepare = || {
         stream.set_nodelay(true)?;
@@ -300,11 +301,14 @@ fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Mach
     match answer {
         Ok(FromAgent::Welcome { protocol: PROTOCOL, machine, .. }) => Ok(machine),
         Ok(FromAgent::Welcome { protocol, version, .. }) => Err(format!(
-            "agent {name} speaks version {protocol} of the agents' protocol (program {version}), this program {PROTOCOL}"
+            "agent {name} uses protocol version {protocol} (release {version}), not {PROTOCOL}; run \
+             the same release on every machine"
         )),
-        Ok(FromAgent::Refused { why }) => Err(format!("agent {name} refuses: {why}")),
-        Ok(other) => Err(format!("agent {name} answers a greeting with {other:?}")),
-        Err(error) => Err(format!("agent {name} does not greet as an agent does: {error}")),
+        Ok(FromAgent::Refused { why }) => Err(format!("agent {name} refused the connection: {why}")),
+        Ok(other) => Err(format!("agent {name}: unexpected handshake reply {other:?}")),
+        Err(error) => {
+            Err(format!("agent {name}: handshake failed: {error}; check that this is an agent's address"))
+        }
     }
 }
 
@@ -314,7 +318,7 @@ fn read_clock(stream: &mut TcpStream) -> io::Result<Offset> {
         let asked = clock::unix_nanos();
         send(stream, &ToAgent::Clock)?;
         let FromAgent::Clock { unix_nanos: theirs } = receive(stream)? else {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it answers something else"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected reply"));
         };
         trips.push(RoundTrip { asked, theirs, answered: clock::unix_nanos() });
     }
@@ -372,7 +376,7 @@ mod tests {
         let bad = agent(|stream| stream.shutdown(std::net::Shutdown::Both).unwrap());
         let Met { mut crew, machines, warnings } = Crew::meet(&[good, bad.clone()], None).unwrap();
         assert_eq!(machines.len(), 2);
-        assert!(warnings.len() == 2 && warnings[0].contains("its clock is +3"), "{warnings:?}");
+        assert!(warnings.len() == 2 && warnings[0].contains("clock offset is +3"), "{warnings:?}");
         let mut offered = 0;
         let stop = Stop::default();
         let phase = crew.load(&order(None, 100), &stop, &mut |glimpse| offered = glimpse.offered).unwrap();
@@ -389,7 +393,7 @@ mod tests {
             let message = Crew::meet(&[name.to_owned()], None).err().unwrap();
             assert!(message.contains(expected), "{message}");
         };
-        check("nowhere", "agents are named HOST:PORT");
+        check("nowhere", "expected HOST:PORT");
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);

@@ -115,8 +115,7 @@ pub enum FromAgent {
 pub fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
     let bytes = serde_json::to_vec(message)?;
     let length = u32::try_from(bytes.len()).ok().filter(|&length| length <= MESSAGE_BYTES_MAX);
-    let length =
-        length.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "a message that is too long"))?;
+    let length = length.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "message too long"))?;
     // In one piece: two small writes would wait for each other's acknowledgement.
     let framed = [length.to_be_bytes().as_slice(), &bytes].concat();
     stream.write_all(&framed)?;
@@ -140,7 +139,7 @@ pub fn receive_up_to<T: DeserializeOwned>(stream: &mut impl Read, bytes_max: u32
     stream.read_exact(&mut length).map_err(plain_end)?;
     let length = u32::from_be_bytes(length);
     if bytes_max < length {
-        return Err(io::Error::new(ErrorKind::InvalidData, format!("a message of {length} bytes")));
+        return Err(io::Error::new(ErrorKind::InvalidData, format!("message too long: {length} bytes")));
     }
     // Grows with what arrives, so a length alone takes no memory.
     let mut bytes = Vec::new();
@@ -154,7 +153,7 @@ pub fn receive_up_to<T: DeserializeOwned>(stream: &mut impl Read, bytes_max: u32
 /// The end of a connection in words for people.
 fn plain_end(error: io::Error) -> io::Error {
     match error.kind() {
-        ErrorKind::UnexpectedEof => io::Error::new(ErrorKind::UnexpectedEof, "the connection ended"),
+        ErrorKind::UnexpectedEof => io::Error::new(ErrorKind::UnexpectedEof, "connection closed"),
         _ => error,
     }
 }
@@ -175,7 +174,7 @@ mod tests {
         let ended = receive::<ToAgent>(&mut reader).unwrap_err();
         assert_eq!(
             (ended.kind(), ended.to_string().as_str()),
-            (ErrorKind::UnexpectedEof, "the connection ended")
+            (ErrorKind::UnexpectedEof, "connection closed")
         );
         assert_eq!(
             receive::<ToAgent>(&mut &wire[..wire.len() / 4]).unwrap_err().kind(),

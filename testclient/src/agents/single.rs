@@ -22,7 +22,7 @@ impl Crew {
         stop: &Stop,
         tell: &mut dyn FnMut(Checked),
     ) -> Result<(), String> {
-        let place = *self.present().first().ok_or("no agent is left")?;
+        let place = *self.present().first().ok_or("all agents were lost")?;
         let who = format!("agent {}", self.members[place].name);
         let lost = |crew: &mut Self, why: &str| {
             crew.lose(place, why);
@@ -47,14 +47,14 @@ impl Crew {
                     return why.map_or(Ok(()), |why| Err(format!("{who}: {why}")));
                 }
                 Ok((_, Ok(other))) => {
-                    return lost(self, &format!("it said {other:?} in the middle of a check"));
+                    return lost(self, &format!("unexpected message during a check: {other:?}"));
                 }
                 Ok((_, Err(error))) => return lost(self, &error.to_string()),
                 Err(RecvTimeoutError::Timeout) if heard.elapsed() < STAGE_MAX => {}
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     // Ends the thread that listens, and the stage.
                     let _ = self.members[place].stream.shutdown(std::net::Shutdown::Both);
-                    return lost(self, "it did not say in time how a stage ended");
+                    return lost(self, "timed out waiting for the stage result");
                 }
             }
         }

@@ -141,7 +141,7 @@ impl Clusters {
         let mut next = |name: &str| {
             progress.show(&format!("starting {name}"));
             let own = port;
-            port = port.checked_add(PORTS).ok_or("--port: there is no room above it")?;
+            port = port.checked_add(PORTS).ok_or("--port: too few ports above it; use a lower port")?;
             Ok::<_, String>(own)
         };
         let clusters = Self {
@@ -375,15 +375,14 @@ impl Record {
     fn page(&self, settings: &str) -> String {
         let Machine { processor, processors, kernel, commit, .. } = &self.machine;
         let mut page = format!(
-            "# Clusters beside each other\n\n\
-             - {processor}, {processors} processors, Linux {kernel}, commit {commit}\n\
-             - {NODES} nodes with 3 replicas (etcd: 3 members, in memory, by its JSON gateway); {KEYS} keys, {VALUE_BYTES} B, \
-             {GET_PERCENT} % GET\n\
-             - seed {}; {} rounds of {} ms samples; {:.0} s in all\n{settings}",
+            "# Cluster comparison\n\n- {processor}, {processors} CPUs, Linux {kernel}, commit \
+             {commit}\n- {NODES} nodes with 3 replicas (etcd: 3 members, in memory, through its JSON \
+             gateway); {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET\n- seed {}; {} rounds of {} \
+             ms samples; {:.0} s total\n{settings}",
             self.seed, self.rounds, self.sample_ms, self.took_seconds
         );
         for cell in CELLS {
-            let whom = if cell.asks_first { "all ask the first node" } else { "each asks any node" };
+            let whom = if cell.asks_first { "requests to the first node" } else { "requests to any node" };
             page += &format!(
                 "\n## {}: {} clients, {whom}\n\n{}\n",
                 cell.name,

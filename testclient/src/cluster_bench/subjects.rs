@@ -98,7 +98,7 @@ impl Children {
 
     fn loss(&mut self) -> Option<String> {
         let ended = self.children.iter_mut().position(|child| matches!(child.try_wait(), Ok(Some(_))))?;
-        Some(format!("a server has ended; {} tells why", self.logs[ended].display()))
+        Some(format!("a server exited; see {}", self.logs[ended].display()))
     }
 
     /// Waits until a question about the cluster is answered with yes.
@@ -106,7 +106,7 @@ impl Children {
         let since = Instant::now();
         while !is_ready() {
             if let Some(why) = self.loss() {
-                return Err(format!("no {name}: {why}"));
+                return Err(format!("{name} did not start: {why}"));
             }
             if START_MAX < since.elapsed() {
                 return Err(format!("{name} is not ready after {} s", START_MAX.as_secs()));
@@ -147,7 +147,7 @@ pub fn violet(violet: &Path, settings: &[String], directory: &Path, port: u16) -
 /// # Errors
 /// One sentence.
 pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
-    let own = std::env::current_exe().map_err(|error| format!("own program: {error}"))?;
+    let own = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
     let command = |node: usize| {
         let mut command = child::command(&own);
         command.arg("bench-relay").args([port.to_string(), NODES.to_string(), node.to_string()]);

@@ -37,7 +37,7 @@ fn stand_still(trial: &mut Trial, tolerance: Tolerance) -> StageResult {
     traffic.ask_via(&others);
     trial.nodes.stop(&victims).map_err(Finding::Undecided)?;
     let stopped = Instant::now();
-    trial.say(&format!("nodes {victims:?} stopped for {} s", pause.as_secs()));
+    trial.say(&format!("nodes {victims:?} paused for {} s", pause.as_secs()));
     trial.await_counts("while stopped", &others, COUNTS_MAX.min(pause));
     std::thread::sleep(pause.saturating_sub(stopped.elapsed()));
     trial.nodes.resume(&victims).map_err(Finding::Undecided)?;

@@ -102,13 +102,13 @@ pub fn bad_node(trial: &mut Trial) -> StageResult {
     trial.start_cluster(&everyone)?;
     trial.fill()?;
     let its_keys = trial.keys_of(node)?;
-    trial.say(&format!("node {node} is the bad one; it holds {} of the keys", its_keys.len()));
+    trial.say(&format!("node {node} will be degraded; it is a replica for {} of the keys", its_keys.len()));
     let split = Arc::new(Split::new(node, its_keys));
     let subject = Subject { node, everyone, split };
     let ways: Vec<Way> =
         Way::ALL.into_iter().filter(|way| trial.network.is_some() || !way.needs_link()).collect();
     if trial.network.is_none() {
-        trial.remark("skipped: delay and loss of the bad node's traffic, which need an emulated network");
+        trial.remark("skipped the delay and packet loss faults: they need an emulated network");
     }
     let mut runs = Vec::new();
     let mut healthy = measure(trial, &subject, "healthy", WARM_UP)?;
@@ -167,7 +167,7 @@ fn measure(trial: &mut Trial, subject: &Subject, name: &str, warm_up: Duration) 
 /// A run of this way, and what to compare it with if not with the healthy runs before and after.
 fn measure_way(trial: &mut Trial, subject: &Subject, way: Way) -> Result<(Run, Option<[Run; 2]>), Finding> {
     let pid = trial.nodes.pid(subject.node);
-    let pid = pid.ok_or_else(|| Finding::Undecided(format!("node {} does not run", subject.node)))?;
+    let pid = pid.ok_or_else(|| Finding::Undecided(format!("node {} is not running", subject.node)))?;
     let bad = |trial: &mut Trial| measure(trial, subject, way.name(), GET_OVER_IT);
     let run = match way {
         Way::Delay | Way::Loss => {
@@ -297,16 +297,16 @@ fn judge(trial: &mut Trial, way: Way, runs: &[Round], noise: f64) {
     trial.figure(format!("{name}: goodput ratio"), goodput, "");
     trial.figure(format!("{name}: p99 ratio of keys that it does not hold"), p99, "");
     trial.claim(GOODPUT_RATIO_MIN <= goodput, || {
-        format!("{name}: goodput falls to {goodput:.2} of healthy; promised: {GOODPUT_RATIO_MIN}")
+        format!("{name}: goodput fell to {goodput:.2} times the healthy baseline; the minimum is {GOODPUT_RATIO_MIN}")
     });
     if P99_RATIO_MAX < p99 && p99 <= noise {
         trial.remark(format!(
-            "{name}: p99 of keys that it does not hold rises to {p99:.2} of healthy, which proves nothing: healthy runs \
-             rise to {noise:.2} by themselves; promised: {P99_RATIO_MAX}"
+            "{name}: inconclusive: p99 of keys on other nodes rose to {p99:.2} times the baseline, \
+             but healthy runs reach {noise:.2}; the limit is {P99_RATIO_MAX}"
         ));
     }
     trial.claim(p99 <= P99_RATIO_MAX.max(noise), || {
-        format!("{name}: p99 of keys that it does not hold rises to {p99:.2} of healthy; promised: {P99_RATIO_MAX}")
+        format!("{name}: p99 of keys on other nodes rose to {p99:.2} times the healthy baseline; the limit is {P99_RATIO_MAX}")
     });
 }
 
@@ -369,9 +369,10 @@ fn report(trial: &mut Trial, ways: &[Way], runs: &[Round]) {
         ]);
     }
     trial.remark(format!(
-        "medians (and spread) of {} rounds; ratios to the mean of the healthy runs before and after (for healthy runs, too: \
-         what is within their spread is the machine's; for the busy core: of healthy runs beside such a core); p99 of \
-         requests by share: to other nodes for keys that it does not hold, for its keys, and to it:\n{}",
+        "Medians (and ranges) of {} rounds. Ratios are relative to the mean of the healthy runs \
+         before and after; the busy-core baseline also has a busy core. The range of the healthy rows \
+         is machine noise. p99 is split into requests that do not involve the degraded node, requests \
+         for its keys, and requests sent to it:\n{}",
         runs.len() / ways.len().max(1),
         table.text()
     ));

@@ -23,7 +23,7 @@ const LIGHT_REST: Duration = Duration::from_millis(20);
 pub fn grow_shrink(trial: &mut Trial) -> StageResult {
     let count = trial.nodes.addresses().len();
     if count < 2 {
-        return Err(Finding::Skip("needs two nodes at least".to_owned()));
+        return Err(Finding::Skip("needs at least two nodes".to_owned()));
     }
     trial.start_cluster(&[0])?;
     trial.fill()?;
@@ -89,13 +89,13 @@ fn leave(trial: &mut Trial, traffic: &Traffic, living: &mut Vec<usize>, leavers:
     }
     for &leaver in leavers {
         let ended = match refused.contains(&leaver) {
-            true => Err("it is killed instead".to_owned()),
+            true => Err("killing it instead".to_owned()),
             false => trial.nodes.await_end(leaver, DRAIN_MAX),
         };
         match ended {
             Ok((took, status)) => {
                 trial.figure(format!("node {leaver}: drained and ended after"), took.as_secs_f64(), "s");
-                trial.claim(status.success(), || format!("node {leaver} left, but ended with {status}"));
+                trial.claim(status.success(), || format!("node {leaver} left, but exited with {status}"));
             }
             Err(why) => {
                 trial.break_claim(format!("node {leaver} did not leave: {why}"));

@@ -25,7 +25,7 @@ const REST: Duration = Duration::from_millis(5);
 pub fn halves(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     if everyone.len() < 2 {
-        return Err(Finding::Skip("needs two nodes at least".to_owned()));
+        return Err(Finding::Skip("needs at least two nodes".to_owned()));
     }
     let (left, right) = everyone.split_at(everyone.len() / 2);
     trial.start_cluster(&everyone)?;
@@ -53,13 +53,13 @@ fn cut_and_join(trial: &mut Trial, left: &[usize], right: &[usize]) -> Result<In
     trial.change_network("partition n1 with n2")?;
     let cut = Instant::now();
     let pause = trial.seconds_or(40);
-    trial.say(&format!("nodes {left:?} and {right:?} cut from each other for {} s", pause.as_secs()));
+    trial.say(&format!("network partition between nodes {left:?} and {right:?} for {} s", pause.as_secs()));
     for (name, half) in [("left", left), ("right", right)] {
         trial.await_counts(&format!("{name} half alone"), half, COUNTS_MAX.min(pause));
     }
     std::thread::sleep(pause.saturating_sub(cut.elapsed()));
     trial.change_network("heal")?;
-    trial.say("joined again");
+    trial.say("network partition healed");
     Ok(Instant::now())
 }
 

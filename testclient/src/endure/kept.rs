@@ -56,7 +56,7 @@ pub fn power_cut(trial: &mut Trial) -> StageResult {
         Ok(())
     })?;
     trial.figure("pages that were not safe", pages as f64, "pages");
-    trial.claim(0 < pages, || "nothing was ever unsafe, so nothing was tried".to_owned());
+    trial.claim(0 < pages, || "no power cut hit an unsynced page, so the scenario tested nothing".to_owned());
     Ok(())
 }
 

@@ -30,7 +30,9 @@ pub fn stand_still(trial: &mut Trial) -> StageResult {
     trial.nodes.set_environment(guest, unaware.environment());
     trial.start_cluster(&everyone)?;
     if !trial.nodes.pid(machine).is_some_and(|pid| suspended.reach(pid)) {
-        return Err(Finding::Skip("the program does not ask the C library for the time".to_owned()));
+        return Err(Finding::Skip(
+            "cannot freeze the clocks: the binary does not read the time through libc".to_owned(),
+        ));
     }
     trial.fill()?;
     for (node, clocks, what, tolerance) in [
@@ -43,7 +45,8 @@ pub fn stand_still(trial: &mut Trial) -> StageResult {
         let after = format!("after {what}");
         let swept = trial.sweep(&after, &[node], since, tolerance)?;
         let took = swept.converged_after.unwrap_or(Duration::MAX);
-        trial.claim(took <= OLD_READS_MAX, || format!("{after}: node {node} reads old values for too long"));
+        trial
+            .claim(took <= OLD_READS_MAX, || format!("{after}: node {node} served stale reads for too long"));
         // What it acknowledges is with the others: they take what it sends.
         write_all(trial, &[node])?;
         trial.sweep(&format!("{after}, written by it"), &everyone, Instant::now(), Tolerance::None)?;
@@ -63,7 +66,7 @@ fn stop_for_a_while(
     let pause = trial.seconds_or(8);
     trial.nodes.stop(&[node]).map_err(Finding::Undecided)?;
     let stopped = Instant::now();
-    trial.say(&format!("node {node} and its clocks stand still for {} s", pause.as_secs()));
+    trial.say(&format!("node {node} paused with frozen clocks for {} s", pause.as_secs()));
     write_all(trial, others)?;
     std::thread::sleep(pause.saturating_sub(stopped.elapsed()));
     clocks.by(stopped.elapsed()).map_err(Finding::Undecided)?;

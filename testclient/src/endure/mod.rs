@@ -54,7 +54,7 @@ struct Scenario {
 const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "restart-empty",
-        about: "kill -9 and restart each node once, then in pairs, healed in between: nothing is lost",
+        about: "kill -9 and restart each node, then pairs, with repair in between: no data loss",
         nodes: 7,
         keys: 2_000,
         settings: &[],
@@ -63,7 +63,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "suspend",
-        about: "two nodes stand still for 90 s, nobody reads until 30 s later: all is right everywhere",
+        about: "two nodes pause for 90 s and reads start 30 s later: every node returns current values",
         nodes: 7,
         keys: 12_000,
         settings: &[],
@@ -72,7 +72,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "suspend-few-hints",
-        about: "the same with memory for few hints: the two must find out by themselves what they missed",
+        about: "like suspend, with little memory for hinted handoff: anti-entropy must repair both nodes",
         nodes: 7,
         keys: 24_000,
         settings: &["hints-mib=1"],
@@ -81,7 +81,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "machine-stops",
-        about: "a machine stands still with its clocks, suspended and then as a paused guest: it reads nothing old and is heard",
+        about: "a host suspend, then a VM pause with frozen clocks: the node catches up and its writes replicate",
         nodes: 5,
         keys: 500,
         settings: &[],
@@ -90,7 +90,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "mass-restart",
-        about: "all nodes restart at once, 20 times: whole and usable at once, nothing old comes back",
+        about: "20 full cluster restarts without --data: the cluster recovers quickly and no old value returns",
         nodes: 10,
         keys: 1_000,
         settings: &[],
@@ -99,7 +99,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-full",
-        about: "all nodes keep their data and are killed at once, 10 times: all that was acknowledged is there",
+        about: "all nodes are killed at once with --data, 10 times: only the last 150 ms of writes may be lost",
         nodes: 7,
         keys: 2_000,
         settings: &[],
@@ -108,7 +108,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "power-cut",
-        about: "the same, and each disk loses what was not synced: only the last moment may be missing",
+        about: "like restart-full, and disks lose what was not fsynced: only the last 400 ms may be lost",
         nodes: 7,
         keys: 2_000,
         settings: &[],
@@ -117,7 +117,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "old-copy",
-        about: "a node gets an old copy of its data back: nothing old or removed returns with it",
+        about: "a node restarts from an old copy of its data: no stale value or removed key returns",
         nodes: 5,
         keys: 2_000,
         settings: &[],
@@ -126,7 +126,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "rolling-restart",
-        about: "one node after the other by SIGTERM, then by kill -9, healed in between: nothing is lost",
+        about: "rolling restart with SIGTERM, then with kill -9, with repair in between: no data loss",
         nodes: 7,
         keys: 2_000,
         settings: &[],
@@ -135,7 +135,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "upgrade",
-        about: "one node after the other becomes this release, and then the other one again: nothing is lost or refused",
+        about: "rolling upgrade from --other to this release, then rollback: no data loss or refused requests",
         nodes: 5,
         keys: 2_000,
         settings: &[],
@@ -144,7 +144,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "grow-shrink",
-        about: "1 node to 10 and back to 1 by joining and leaving: nothing is lost at any step",
+        about: "grow from 1 node to 10 and shrink back, by join and leave: no data loss at any step",
         nodes: 10,
         keys: 10_000,
         settings: &[],
@@ -153,7 +153,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "second-round",
-        about: "5 of 20 die at once, 5 more 20 s later: only keys whose holders all die in one instant are lost",
+        about: "5 of 20 nodes die, then 5 more after 20 s: a key is lost only if all its replicas die together",
         nodes: 20,
         keys: 4_000,
         settings: &[],
@@ -162,7 +162,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "halves",
-        about: "two halves cannot hear each other for 40 s while both are written: all that can survive does",
+        about: "a 40 s network partition with writes on both sides: replicas converge after it heals",
         nodes: 8,
         keys: 3_000,
         settings: &[],
@@ -171,7 +171,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "bad-node",
-        about: "one of 15 is bad in several ways: what that costs, as ratios to healthy runs",
+        about: "one of 15 nodes is degraded in several ways: goodput and p99 relative to healthy runs",
         nodes: 15,
         keys: 3_000,
         settings: &[],
@@ -270,7 +270,7 @@ pub fn run(arguments: &EndureArguments) -> Result<bool, String> {
 fn chosen(arguments: &EndureArguments) -> Result<Vec<&'static Scenario>, String> {
     let names: Vec<&str> = arguments.scenarios.iter().map(String::as_str).collect();
     if names.is_empty() {
-        return Err("name a scenario, or all; --list shows them".to_owned());
+        return Err("specify a scenario, or all; see --list".to_owned());
     }
     if names == ["all"] {
         // That scenario needs gigabytes of memory and disk, so it runs only by name.
@@ -278,7 +278,7 @@ fn chosen(arguments: &EndureArguments) -> Result<Vec<&'static Scenario>, String>
     }
     let find = |name: &&str| {
         let found = SCENARIOS.iter().find(|scenario| scenario.name == *name);
-        found.ok_or_else(|| format!("there is no scenario {name:?}; --list shows all"))
+        found.ok_or_else(|| format!("unknown scenario {name:?}; see --list"))
     };
     names.iter().map(find).collect()
 }
@@ -306,7 +306,7 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
     }
     let is_emulated = scenario.layout != Layout::Loopback && obstacle.is_none();
     let addresses = network::addresses(scenario.layout, is_emulated, arguments.port, count)?;
-    let program = arguments.violet.clone().ok_or("name the violet binary with --violet")?;
+    let program = arguments.violet.clone().ok_or("specify the violet binary with --violet")?;
     // A relative path would be looked for in the search path.
     let whole = |path: &PathBuf| path.canonicalize().map_err(|error| format!("{}: {error}", path.display()));
     let recipe = Recipe {

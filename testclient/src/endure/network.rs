@@ -73,7 +73,7 @@ impl Network {
     /// # Errors
     /// A sentence that names what failed.
     pub fn enter(layout: Layout) -> Result<Self, String> {
-        made::keep_private().map_err(|error| format!("a mount namespace: {error}"))?;
+        made::keep_private().map_err(|error| format!("cannot set up a mount namespace: {error}"))?;
         let place = Place::new(&Path::new(made::COPIES).join("endure"), None, None)?;
         let places = layout.places(usize::from(u8::MAX)).into_iter().max().unwrap_or_default();
         let session = Session::open(place, Links::uniform(places, "delay=0ms")?)?;

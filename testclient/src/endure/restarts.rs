@@ -54,7 +54,7 @@ pub fn rolling_restart(trial: &mut Trial) -> StageResult {
 /// A cluster of another release becomes this one, node by node, and goes back, with its data on disk.
 pub fn upgrade(trial: &mut Trial) -> StageResult {
     if !trial.nodes.has_other() {
-        let how = "name a violet binary of another release with --other, or use 'make upgrade'";
+        let how = "specify the violet binary of another release with --other, or use 'make upgrade'";
         return Err(Finding::Skip(how.to_owned()));
     }
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
@@ -122,7 +122,7 @@ fn end(trial: &mut Trial, node: usize, when: &str) {
 /// and nothing of an earlier round may come back.
 pub fn mass_restart(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
-    trial.remark("data is in memory only: a restart of all nodes loses it, which is no fault here");
+    trial.remark("data is in memory only, so losing it in a full cluster restart is expected");
     trial.start_cluster(&everyone)?;
     trial.fill()?;
     let (mut slowest_counts, mut slowest_write) = (Duration::ZERO, Duration::ZERO);
@@ -137,7 +137,7 @@ pub fn mass_restart(trial: &mut Trial) -> StageResult {
         let took = begun.elapsed();
         if MASS_RESTART < took {
             let seconds = took.as_secs_f64();
-            trial.remark(format!("{when}: killing and starting took {seconds:.1} s: the machine is busy"));
+            trial.remark(format!("{when}: the restart took {seconds:.1} s; the machine is busy"));
         }
         let since = Instant::now();
         slowest_write = slowest_write.max(first_writes(trial, &when, &everyone)?);
@@ -187,7 +187,7 @@ fn first_writes(trial: &mut Trial, when: &str, everyone: &[usize]) -> Result<Dur
     let (took, refused, at_first) = (since.elapsed(), left.len(), at_first.unwrap_or(0));
     trial.claim(refused == 0, || format!("{when}: {refused} first writes were never acknowledged"));
     trial.claim(at_first == 0, || {
-        format!("{when}: {at_first} first writes were refused, or not answered in all attempts of a client")
+        format!("{when}: {at_first} first writes were refused, or timed out after all retries")
     });
     Ok(took)
 }

@@ -89,12 +89,12 @@ fn settled_holders(trial: &mut Trial, alive: &[usize]) -> Result<Vec<Holders>, F
         let holders = trial.holders(alive)?;
         let unsettled = holders.iter().filter(|holders| !holders.is_settled).count();
         if unsettled == 0 {
-            trial.say(&format!("all keys asked for in {:.1} s", since.elapsed().as_secs_f64()));
+            trial.say(&format!("read all keys in {:.1} s", since.elapsed().as_secs_f64()));
             return Ok(holders);
         }
         if SETTLED_MAX < since.elapsed() {
             return Err(Finding::Undecided(format!(
-                "{unsettled} keys have passing holders, though nothing is left to repair"
+                "{unsettled} keys still have temporary replicas although repair has finished"
             )));
         }
         std::thread::sleep(SETTLED_POLL);
@@ -159,14 +159,15 @@ fn report(trial: &mut Trial, when: &str, forecast: &Forecast, outcome: &Outcome,
     let texts = counts.map(|(name, count)| format!("{name}: {count}"));
     let share = forecast.lost.len() as f64 / forecast.there.max(1) as f64;
     trial.remark(format!(
-        "{when}: {} ({:.2} % of {} keys predicted; {:.2} % if {KILLED_PER_ROUND} of {nodes} hold all three by chance)",
+        "{when}: {} (predicted loss: {:.2} % of {} keys; {:.2} % expected when {KILLED_PER_ROUND} of \
+         {nodes} nodes die with three randomly placed replicas)",
         texts.join("; "),
         100.0 * share,
         forecast.there,
         100.0 * share_with_all_holders_among(KILLED_PER_ROUND, nodes),
     ));
     trial.remark(format!("{when}: the missing keys are {:?}", outcome.missing));
-    trial.claim(share <= LOST_SHARE_MAX, || format!("{when} loses {:.1} % of the keys", 100.0 * share));
+    trial.claim(share <= LOST_SHARE_MAX, || format!("{when} lost {:.1} % of the keys", 100.0 * share));
 }
 
 /// The chance that three random holders are all among `killed` of `nodes`.
@@ -182,7 +183,8 @@ fn report_stores(trial: &mut Trial, when: &str, nodes: &[usize]) {
     let there = (0..trial.judge.keys.count).filter(|&number| trial.judge.is_surely_there(number)).count();
     let total: u64 = keys.iter().sum();
     trial.remark(format!(
-        "{when}: {} nodes hold {total} copies of {there} keys ({:.2} each; {} to {} a node) and {marks} removal marks",
+        "{when}: {} nodes hold {total} copies of {there} keys ({:.2} per key; {} to {} per node) and \
+         {marks} tombstones",
         keys.len(),
         total as f64 / there.max(1) as f64,
         keys.iter().min().unwrap_or(&0),

@@ -171,7 +171,7 @@ impl Trial {
     /// # Errors
     /// A finding, when there is none, or it has ended.
     pub fn change_network(&self, command: &str) -> StageResult {
-        let network = self.network.as_ref().ok_or("there is no network to change".to_owned());
+        let network = self.network.as_ref().ok_or("this scenario has no emulated network".to_owned());
         network.and_then(|network| network.change(command)).map_err(Finding::Undecided)
     }
 
@@ -208,14 +208,14 @@ impl Trial {
         while let Err(why) = self.poller.await_counts(&self.addresses(nodes), START_LOOK) {
             let dead = self.nodes.dead_by_themselves();
             if let Some(dead) = dead.first() {
-                return Err(Finding::Undecided(format!("no cluster: {dead}")));
+                return Err(Finding::Undecided(format!("the cluster did not start: {dead}")));
             }
             if START_MAX < since.elapsed() {
-                return Err(Finding::Undecided(format!("no cluster: {why}")));
+                return Err(Finding::Undecided(format!("the cluster did not start: {why}")));
             }
         }
         let counted = since.elapsed();
-        self.say(&format!("{} nodes count each other after {:.1} s", nodes.len(), counted.as_secs_f64()));
+        self.say(&format!("{} nodes formed a cluster in {:.1} s", nodes.len(), counted.as_secs_f64()));
         Ok(())
     }
 
@@ -308,7 +308,7 @@ impl Trial {
     pub fn end_load(&mut self, traffic: Traffic) -> Result<Tally, Finding> {
         let tally = traffic.stop().map_err(Finding::Undecided)?;
         self.say(&format!(
-            "load: {:.0} requests/s, {} in all, {} not answered, errors by code {:?}, p99 {:.1} ms, longest {:.0} ms",
+            "load: {:.0} requests/s, {} total, {} unanswered, errors by code {:?}, p99 {:.1} ms, max {:.0} ms",
             tally.throughput(),
             tally.counts().sent,
             tally.counts().timed_out,
@@ -328,7 +328,7 @@ impl Trial {
         }
         if 0 < seen.doubtful_removals {
             self.remark(format!(
-                "{when}: {} REMOVEs found no key where one was acknowledged (a repeated one may say so)",
+                "{when}: {} REMOVEs did not find an acknowledged key (possible after a retry)",
                 seen.doubtful_removals
             ));
         }
@@ -354,7 +354,7 @@ impl Trial {
             Ok(took) => {
                 let (count, seconds) = (nodes.len(), took.as_secs_f64());
                 self.figure(format!("{when}: counts right after"), seconds, "s");
-                self.say(&format!("{when}: all {count} nodes count {count} after {seconds:.1} s"));
+                self.say(&format!("{when}: all {count} nodes report {count} members after {seconds:.1} s"));
                 took
             }
             Err(why) => {
@@ -371,9 +371,9 @@ impl Trial {
         match self.poller.await_healed(&self.addresses(nodes), limit) {
             Ok(took) => {
                 self.figure(format!("{when}: healed after"), (counted + took).as_secs_f64(), "s");
-                self.say(&format!("{when}: healed {:.1} s later", took.as_secs_f64()));
+                self.say(&format!("{when}: repair finished {:.1} s later", took.as_secs_f64()));
             }
-            Err(why) => self.break_claim(format!("{when}: not healed: {why}")),
+            Err(why) => self.break_claim(format!("{when}: repair did not finish: {why}")),
         }
     }
 
@@ -396,7 +396,8 @@ impl Trial {
         let (keys, addresses) = (self.judge.keys, self.addresses(via));
         let ask = |(number, &address): (u64, &SocketAddr)| {
             let holders = self.poller.holders(address, keys.key(number));
-            holders.ok_or_else(|| Finding::Undecided(format!("{address} does not say who holds a key")))
+            holders
+                .ok_or_else(|| Finding::Undecided(format!("{address} does not report the replicas of a key")))
         };
         (0..keys.count).zip(addresses.iter().cycle()).map(ask).collect()
     }
@@ -440,7 +441,7 @@ impl Trial {
     fn write_anew(&mut self, lost: &BTreeSet<u64>, via: &[usize]) -> StageResult {
         self.judge.excuse_loss(lost.iter().copied());
         let refused = self.write_once(via, OperationKind::Put, lost.iter().copied())?;
-        self.say(&format!("{} keys written anew, {} of them refused", lost.len(), refused.len()));
+        self.say(&format!("rewrote {} keys; {} writes were refused", lost.len(), refused.len()));
         Ok(())
     }
 
@@ -454,13 +455,13 @@ impl Trial {
                     swept.reads
                 ));
                 self.claim(after <= CONVERGED_MAX, || {
-                    format!("{when}: right only after {:.1} s", after.as_secs_f64())
+                    format!("{when}: convergence was too slow: {:.1} s", after.as_secs_f64())
                 });
             }
             None => {
                 let faults = swept.lasting.fault_text().unwrap_or_else(|| "no wrong value".to_owned());
                 let text = format!(
-                    "{when}: not right within {} s: {faults}; {} reads without a value",
+                    "{when}: did not converge within {} s: {faults}; {} reads returned no value",
                     limit.as_secs(),
                     swept.lasting.without_value()
                 );
@@ -468,7 +469,7 @@ impl Trial {
             }
         }
         if let Some(faults) = swept.seen.fault_text().filter(|_| swept.converged_after.is_some()) {
-            let text = format!("{when}: wrong answers until then: {faults}");
+            let text = format!("{when}: wrong replies before convergence: {faults}");
             match tolerance {
                 Tolerance::None => self.break_claim(text),
                 Tolerance::Delay => self.remark(text),

@@ -30,7 +30,7 @@ pub struct CheckArguments {
     /// How.
     #[command(flatten)]
     pub how: HowArguments,
-    /// Let replication open a socket for every request, and succeed if that is found.
+    /// Injects a bug (replication opens a socket per request) and succeeds only if the check detects it.
     #[arg(long)]
     pub planted: bool,
 }
@@ -69,7 +69,7 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
     let findings = judge(&stacks);
     println!("{}", table(&stacks).text());
     for what in Forbidden::ALL {
-        println!("Where requests are worked on: {}", presence(&stacks, what).1);
+        println!("On the request path: {}", presence(&stacks, what).1);
     }
     for finding in &findings {
         println!("{finding}");
@@ -82,7 +82,7 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
     println!(
         "{}",
         if is_found {
-            "The planted fault was found, as it must be."
+            "The injected bug was detected, as expected."
         } else {
             "THE PLANTED FAULT WAS NOT FOUND."
         }
@@ -113,14 +113,15 @@ fn judge(stacks: &Stacks) -> Vec<String> {
     let mut findings = Vec::new();
     if path_samples < PATH_SAMPLES_MIN {
         findings.push(format!(
-            "TOO FEW SAMPLES: {path_samples} of {} were taken where requests are worked on, {PATH_SAMPLES_MIN} are needed",
+            "TOO FEW SAMPLES: {path_samples} of {} are on the request path, but {PATH_SAMPLES_MIN} \
+             are needed; raise --seconds",
             stacks.samples()
         ));
     }
     for what in Forbidden::ALL {
         let (share, text) = presence(stacks, what);
         if what.share_max() < share {
-            findings.push(format!("FORBIDDEN where requests are worked on: {text}"));
+            findings.push(format!("FORBIDDEN on the request path: {text}"));
         }
     }
     if UNKNOWN_SHARE_MAX < stacks.unknown_share() {

@@ -31,13 +31,13 @@ const CHANGE_SHOWN_MIN_US: f64 = 0.05;
 /// Options of `diff`.
 #[derive(Clone, Debug, Args)]
 pub struct DiffArguments {
-    /// Folder of the first profile; also a name below --out.
+    /// Directory of the first profile, or its name under --out.
     #[arg(long, value_name = "FOLDER")]
     pub before: PathBuf,
-    /// Folder of the second profile; also a name below --out.
+    /// Directory of the second profile, or its name under --out.
     #[arg(long, value_name = "FOLDER")]
     pub after: PathBuf,
-    /// Where profiles are.
+    /// Directory that contains the profiles.
     #[arg(long, default_value = "flamegraphs", value_name = "DIR")]
     pub out: PathBuf,
 }
@@ -72,7 +72,10 @@ impl Side {
         let meta = Meta::read(folder)?;
         let stacks = Stacks::read(&folder.join(STACKS_FILE))?;
         let Some(us) = meta.result.cpu_us_per_request else {
-            return Err(format!("{}: the processor time per request is not known", folder.display()));
+            return Err(format!(
+                "{}: the profile has no CPU time per request; record it again",
+                folder.display()
+            ));
         };
         Ok(Self { us_per_sample: us / stacks.samples() as f64, meta, stacks })
     }
@@ -108,9 +111,10 @@ pub fn write(before: &Path, after: &Path, folder: &Path) -> Result<String, Strin
     let text = tables(&before, &after);
     fs::write(folder.join(TABLE_FILE), &text).map_err(cannot)?;
     let (old, new) = (before.scaled(), after.scaled());
-    let colours = "processor time per request; red: grew from before to after, blue: shrank";
-    let title =
-        |shape: &Meta| format!("{} to {}, in the shape of {}", before.meta.name, after.meta.name, shape.name);
+    let colours = "CPU time per request; red: increased, blue: decreased";
+    let title = |shape: &Meta| {
+        format!("{} to {}, frame widths from {}", before.meta.name, after.meta.name, shape.name)
+    };
     picture::draw_difference(&old, &new, false, &title(&after.meta), colours, &folder.join(FORWARD_FILE))?;
     picture::draw_difference(&new, &old, true, &title(&before.meta), colours, &folder.join(BACKWARD_FILE))?;
     Ok(text)
@@ -133,12 +137,11 @@ fn tables(before: &Side, after: &Side) -> String {
         );
     }
     let change = 100.0 * (us(after) / us(before) - 1.0);
-    text +=
-        &format!("Processor time per request: {:.1} to {:.1} us, {change:+.1} %.\n\n", us(before), us(after));
+    text += &format!("CPU time per request: {:.1} to {:.1} us, {change:+.1} %.\n\n", us(before), us(after));
     text += &format!("## Groups\n\n{}\n\n", group_table(before, after).text());
-    text += "## Frames with all that they call\n\n";
+    text += "## Frames by inclusive time\n\n";
     text += &format!("{}\n\n", frame_table(before, after, |weight| weight.with_callees).text());
-    text += "## Frames alone\n\n";
+    text += "## Frames by self time\n\n";
     text + &frame_table(before, after, |weight| weight.alone).text() + "\n"
 }
 

@@ -64,7 +64,7 @@ const BY_WORKERS: Settings = &[("inline-batch", "0"), ("job-batches", "64")];
 pub const EPISODES: &[Episode] = &[
     Episode {
         name: "reply-sockets",
-        title: "Replies by a socket per worker instead of the one receive socket",
+        title: "A reply socket per worker instead of the shared receive socket",
         before: Side { config: "reply-shared", settings: &[("reply-sockets", "shared")] },
         after: Side { config: "reply-per-worker", settings: &[("reply-sockets", "per-worker")] },
         common: AS_IN_2015,
@@ -72,13 +72,13 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 5_000,
         sockets: 16,
-        look_at: "The send towers of the workers. On Linux, threads that send by one UDP socket hardly meet: \
-                  the two graphs should look the same.",
+        look_at: "Compare the workers' send stacks. On Linux, threads that share a UDP socket rarely contend, \
+            so the two graphs should look the same.",
         original: Some("Base: 1,430 requests/s at S16, with a reply socket per worker"),
     },
     Episode {
         name: "replication-sockets",
-        title: "Replication by sockets opened at start instead of one per request",
+        title: "Long-lived replication sockets instead of one per request",
         before: Side {
             config: "replication-per-request",
             settings: &[("replication-sockets", "per-request")],
@@ -89,13 +89,13 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 5_000,
         sockets: 16,
-        look_at: "SingleUse::open and the closing behind it: socket, setsockopt, bind and close for every frame \
-                  between members. After, they are gone.",
+        look_at: "Look at SingleUse::open and the matching close: socket, setsockopt, bind and close for every \
+            peer message. The change removes these calls.",
         original: Some("Replication: 1,430 to 1,670 requests/s at S16"),
     },
     Episode {
         name: "forwarding-sockets",
-        title: "Own sockets for forwarding instead of one for forwarding and replication of all threads",
+        title: "Dedicated forwarding sockets instead of one shared by all threads for forwarding and replication",
         before: Side { config: "forwarding-shared-all", settings: &[("forwarding-sockets", "shared-all")] },
         after: Side { config: "forwarding-own", settings: &[("forwarding-sockets", "own")] },
         common: AS_IN_2015_TWO_COPIES,
@@ -103,12 +103,12 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 4_000,
         sockets: 16,
-        look_at: "The send towers again, now of what goes to members. No lock shows up in either graph.",
+        look_at: "Compare the send stacks for peer traffic. Neither graph shows lock contention.",
         original: Some("Forwarding: 1,670 to 3,020 requests/s at S16"),
     },
     Episode {
         name: "reply-lock",
-        title: "Replies by a socket per worker instead of one behind a lock",
+        title: "A reply socket per worker instead of one behind a lock",
         before: Side { config: "reply-locked", settings: &[("reply-sockets", "locked")] },
         after: Side { config: "reply-per-worker", settings: &[("reply-sockets", "per-worker")] },
         common: AS_IN_2015,
@@ -116,8 +116,8 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 5_000,
         sockets: 16,
-        look_at: "The lock's slow path and the futex below it: what Go's lock on a descriptor did to the original, \
-                  made visible. It grows with the cores, not with the requests.",
+        look_at: "Look at the lock's slow path and its futex calls, which emulate Go's per-descriptor lock in \
+            the 2015 system. Contention grows with the core count, not the request rate.",
         original: None,
     },
     Episode {
@@ -130,13 +130,13 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 10_000,
         sockets: 16,
-        look_at: "The channel and its wake-ups, and the number of receive and send calls: all of them are paid \
-                  once a batch instead of once a request.",
+        look_at: "Look at the channel, its wake-ups, and the receive and send calls. Each is now paid once per \
+            batch instead of once per request.",
         original: None,
     },
     Episode {
         name: "inline-batch",
-        title: "The listener works off small batches itself instead of waking a worker",
+        title: "The listener processes small batches inline instead of waking a worker",
         before: Side { config: "inline-0", settings: &[("inline-batch", "0")] },
         after: Side { config: "inline-16", settings: &[("inline-batch", "16")] },
         common: &[],
@@ -144,13 +144,12 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 6_000,
         sockets: 16,
-        look_at: "The workers' towers disappear, and with them the futex calls by which a thread is woken for one \
-                  or two datagrams.",
+        look_at: "The worker stacks disappear, along with the futex calls that wake a thread for one or two datagrams.",
         original: None,
     },
     Episode {
         name: "send-segments",
-        title: "Replies to one client leave as one message that the kernel cuts",
+        title: "Replies to one client are sent together with UDP segmentation offload (GSO)",
         before: Side { config: "segments-off", settings: &[("send-segments", "off")] },
         after: Side { config: "segments-on", settings: &[("send-segments", "on")] },
         common: &[],
@@ -158,13 +157,13 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 20_000,
         sockets: 1,
-        look_at: "Below sendmmsg: one trip through the kernel's layers for many replies, and the cutting \
-                  (skb_segment) at its end.",
+        look_at: "Look at the callees of sendmmsg: many replies share one pass through the network stack, and \
+            skb_segment splits them at the end.",
         original: None,
     },
     Episode {
         name: "fan-out",
-        title: "A read asks the best replica under load instead of all of them",
+        title: "Under load, a read queries the best replica instead of all replicas",
         before: Side { config: "fan-out-all", settings: &[("fan-out", "all")] },
         after: Side { config: "fan-out-adaptive", settings: &[("fan-out", "adaptive")] },
         common: &[],
@@ -172,13 +171,13 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 8_000,
         sockets: 16,
-        look_at: "Everything that a member does for another's read: receiving, checking the tag, looking the key \
-                  up, answering. It happens once instead of three times.",
+        look_at: "Look at a replica's work for a remote read: receive, authenticate, look up the key, reply. \
+            It runs once instead of three times.",
         original: None,
     },
     Episode {
         name: "workers",
-        title: "One worker on two cores instead of four",
+        title: "One worker instead of four, on two cores",
         before: Side { config: "workers-4", settings: &[("workers", "4")] },
         after: Side { config: "workers-1", settings: &[("workers", "1")] },
         common: BY_WORKERS,
@@ -186,12 +185,12 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 10_000,
         sockets: 16,
-        look_at: "Four towers become one. What goes is waking and scheduling, not work.",
+        look_at: "Four worker stacks become one. The saving is in wake-ups and scheduling; request processing is unchanged.",
         original: None,
     },
     Episode {
         name: "reply-mode",
-        title: "The member that has the answer sends it instead of handing it back",
+        title: "The replica replies directly to the client instead of through the forwarding node",
         before: Side { config: "reply-proxy", settings: &[("reply-mode", "proxy")] },
         after: Side { config: "reply-direct", settings: &[("reply-mode", "direct")] },
         common: &[],
@@ -199,13 +198,13 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 8_000,
         sockets: 16,
-        look_at: "One frame less for every request that is answered elsewhere: less sending, receiving, sealing and \
-                  opening at the front end.",
+        look_at: "Each forwarded request needs one peer message fewer, so the forwarding node spends less on \
+            sending, receiving and authentication.",
         original: None,
     },
     Episode {
         name: "lanes",
-        title: "Lanes steered by the kernel, with batched calls, instead of one plain socket",
+        title: "Kernel packet steering and batched system calls instead of one plain socket",
         before: Side { config: "lanes-shared", settings: &[("lanes", "shared")] },
         after: Side { config: "lanes-steered", settings: &[("lanes", "steered")] },
         common: &[],
@@ -213,8 +212,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 8_000,
         sockets: 16,
-        look_at: "recvfrom and sendto become recvmmsg and sendmmsg; the look at the first bytes of each datagram \
-                  moves into the kernel.",
+        look_at: "recvfrom and sendto become recvmmsg and sendmmsg, and datagram classification moves into the kernel.",
         original: None,
     },
 ];
@@ -229,7 +227,7 @@ pub fn find(wanted: &str) -> Result<(usize, &'static Episode), String> {
     let found = EPISODES.iter().enumerate().find(is_it).map(|(index, episode)| (index + 1, episode));
     found.ok_or_else(|| {
         let names: Vec<&str> = EPISODES.iter().map(|episode| episode.name).collect();
-        format!("there is no episode '{wanted}'; there are 1 to {} and {}", names.len(), names.join(", "))
+        format!("unknown episode '{wanted}'; use 1 to {} or one of {}", names.len(), names.join(", "))
     })
 }
 
@@ -242,7 +240,7 @@ pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side), String> {
     sides().find(|(_, side)| side.config == wanted).ok_or_else(|| {
         let mut names: Vec<&str> = sides().map(|(_, side)| side.config).collect();
         names.dedup();
-        format!("there is no configuration '{wanted}'; there are {}", names.join(", "))
+        format!("unknown configuration '{wanted}'; use one of {}", names.join(", "))
     })
 }
 
@@ -260,7 +258,7 @@ mod tests {
         assert_eq!(find("2").map(|(number, episode)| (number, episode.name)), Ok((2, "replication-sockets")));
         assert_eq!(find("lanes").map(|(number, _)| number), Ok(EPISODES.len()));
         let error = find("12x").expect_err("there is none");
-        assert!(error.starts_with("there is no episode '12x'; there are 1 to 11 and reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use 1 to 11 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").contains("batch-32"));

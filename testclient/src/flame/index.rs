@@ -22,10 +22,10 @@ td:first-child, th:first-child { text-align: left; }
 @media (max-width: 46rem) { .pair { grid-template-columns: 1fr; } }
 "#;
 
-const READING: &str = r#"<p>Each episode changes one thing and keeps the load: the same nodes, requests and offered rate
-on both sides. Width is processor time. Click a graph to search and zoom in it. In the lower graphs red has grown from
-before to after and blue has shrunk, in nanoseconds per request; the first one has the shape of after, the second that
-of before, in which what is gone can be seen. <a href="README.md">How they are made and read.</a></p>
+const READING: &str = r#"<p>Each episode measures one change, with the same nodes, requests and offered rate
+before and after. Frame width is CPU time. Click a graph to search and zoom. The lower pair are differential flame
+graphs in nanoseconds per request: red increased and blue decreased. The first uses the after profile's widths; the
+second uses the before profile's, so it shows removed frames. <a href="README.md">More about these profiles.</a></p>
 "#;
 
 /// Writes the page.
@@ -40,10 +40,7 @@ pub fn write(out: &Path) -> Result<(), String> {
         }
     }
     if taken.is_empty() {
-        return Err(format!(
-            "{}: there is no episode in it; take one with flame take --episode",
-            out.display()
-        ));
+        return Err(format!("{}: no episodes found; record one with flame take --episode", out.display()));
     }
     let path = out.join("index.html");
     fs::write(&path, page(&taken)).map_err(|error| format!("cannot write {}: {error}", path.display()))
@@ -114,16 +111,16 @@ impl Pair {
     /// What was measured, in a few sentences.
     fn finding(&self) -> String {
         let Some(change) = self.change() else {
-            return "Measured here: the processor time per request is not known.".into();
+            return "CPU time per request was not measured.".into();
         };
         let sampler = &self.after.sampling.sampler;
         let size = match change {
-            _ if !self.is_apart() => "no difference beyond what equal runs differ by".to_owned(),
-            change if change < 0.0 => format!("{:.0} % less processor time per request", -change * 100.0),
-            change => format!("{:.0} % more processor time per request", change * 100.0),
+            _ if !self.is_apart() => "no difference beyond run-to-run noise".to_owned(),
+            change if change < 0.0 => format!("{:.0} % less CPU time per request", -change * 100.0),
+            change => format!("{:.0} % more CPU time per request", change * 100.0),
         };
         let result = format!(
-            "Measured here ({sampler}, commit {}): {size} (before {}, after {} us in the rounds). {}.",
+            "Result ({sampler}, commit {}): {size} (by round: {} us before, {} us after). {}.",
             escape(&self.after.commit),
             rounds(&self.before),
             rounds(&self.after),
@@ -135,9 +132,11 @@ impl Pair {
                 let verdict = match (self.is_apart(), change < 0.0) {
                     (true, true) => "agrees with",
                     (true, false) => "contradicts",
-                    (false, _) => "does not show the gain of",
+                    (false, _) => "does not reproduce",
                 };
-                format!("{result} That {verdict} the original of 2015 ({original}).")
+                format!(
+                    "{result} This {verdict} the 2015 result, which was measured on other hardware ({original})."
+                )
             }
         }
     }
@@ -179,7 +178,7 @@ fn verdict(taken: &[Pair]) -> String {
     let unknown = if unknown == 0 { String::new() } else { format!(", {unknown} cannot be compared") };
     let all = taken.len();
     format!(
-        "Processor time per request in {all} episodes: {less}, {more}, {same} made no clear difference{unknown}."
+        "CPU time per request in {all} episodes: {less}, {more}, {same} made no clear difference{unknown}."
     )
 }
 
@@ -219,9 +218,9 @@ fn section(pair: &Pair) -> String {
     html += &figure(&pair.folder("before"), FLAME_FILE, &format!("before: {}", settings(before)));
     html += &figure(&pair.folder("after"), FLAME_FILE, &format!("after: {}", settings(after)));
     let difference = pair.folder("diff");
-    html += &figure(&difference, FORWARD_FILE, "before to after, in the shape of after");
-    html += &figure(&difference, BACKWARD_FILE, "before to after, in the shape of before");
+    html += &figure(&difference, FORWARD_FILE, "difference, with frame widths from the after profile");
+    html += &figure(&difference, BACKWARD_FILE, "difference, with frame widths from the before profile");
     html +=
-        &format!("</div>\n<p><a href=\"{difference}/{TABLE_FILE}\">The tables: groups and frames.</a></p>\n");
+        &format!("</div>\n<p><a href=\"{difference}/{TABLE_FILE}\">CPU time by group and frame</a></p>\n");
     html
 }

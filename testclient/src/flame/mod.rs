@@ -35,15 +35,15 @@ pub struct FlameArguments {
 /// What can be done.
 #[derive(Clone, Debug, Subcommand)]
 pub enum FlameCommand {
-    /// Prints the episodes and their configurations.
+    /// Lists the episodes (before/after experiments) and their configurations.
     List,
-    /// Takes an episode, or one configuration.
+    /// Profiles an episode or a single configuration.
     Take(take::TakeArguments),
-    /// Takes all episodes, and writes the page.
+    /// Profiles all episodes and writes index.html.
     All(AllArguments),
     /// Compares two profiles.
     Diff(diff::DiffArguments),
-    /// Writes the page from the folders that are there.
+    /// Writes index.html from the existing profiles.
     Index(IndexArguments),
     /// Fails if a short run shows socket set-up, formatting or allocation on the hot path.
     Check(check::CheckArguments),
@@ -52,7 +52,7 @@ pub enum FlameCommand {
 /// Options of `all`.
 #[derive(Clone, Debug, Args)]
 pub struct AllArguments {
-    /// Where the folders go.
+    /// Output directory for the profiles.
     #[arg(long, default_value = "flamegraphs", value_name = "DIR")]
     pub out: PathBuf,
     /// How.
@@ -63,7 +63,7 @@ pub struct AllArguments {
 /// Options of `index`.
 #[derive(Clone, Debug, Args)]
 pub struct IndexArguments {
-    /// Where the folders are.
+    /// Directory that contains the profiles.
     #[arg(long, default_value = "flamegraphs", value_name = "DIR")]
     pub out: PathBuf,
 }

@@ -27,11 +27,11 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 /// Who takes the samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Sampler {
-    /// perf where it may, else pprof.
+    /// perf if it is available and permitted, otherwise pprof.
     Auto,
     /// `perf record`: user and kernel frames.
     Perf,
-    /// The profiler inside the nodes: user frames only.
+    /// The nodes' built-in profiler: user frames only.
     Pprof,
 }
 
@@ -77,9 +77,9 @@ fn perf_obstacle() -> Option<String> {
         ])
         .output();
     match tried {
-        Err(error) => Some(format!("perf cannot be run: {error}")),
+        Err(error) => Some(format!("cannot run perf: {error}")),
         Ok(output) if output.status.success() => None,
-        Ok(output) => Some(format!("perf may not sample: {}", first_line(&output.stderr))),
+        Ok(output) => Some(format!("perf cannot record samples: {}", first_line(&output.stderr))),
     }
 }
 
@@ -156,7 +156,7 @@ fn record_with_perf(target: &Target<'_>) -> Result<PathBuf, String> {
 }
 
 fn text_of(what: &str, output: std::io::Result<Output>) -> Result<String, String> {
-    let output = output.map_err(|error| format!("{what} cannot be run: {error}"))?;
+    let output = output.map_err(|error| format!("cannot run {what}: {error}"))?;
     if !output.status.success() {
         return Err(format!("{what} failed: {}", first_line(&output.stderr)));
     }
@@ -165,7 +165,7 @@ fn text_of(what: &str, output: std::io::Result<Output>) -> Result<String, String
 
 fn first_line(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("it does not say why").to_owned()
+    text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("no error output").to_owned()
 }
 
 /// Reads what `perf script` prints.
@@ -251,7 +251,10 @@ impl CodeSegment {
         let entry = file.entry();
         let holds_entry =
             |part: &object::Segment<'_, '_>| (part.address()..part.address() + part.size()).contains(&entry);
-        let part = file.segments().find(holds_entry).ok_or_else(|| cannot(&"it has no code"))?;
+        let part = file
+            .segments()
+            .find(holds_entry)
+            .ok_or_else(|| cannot(&"no segment contains the entry point"))?;
         let (file_offset, bytes) = part.file_range();
         Ok(Self { address: part.address(), file_offset, bytes })
     }
@@ -301,7 +304,9 @@ fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<String, String> {
         Ok(String::from_utf8_lossy(&response).into_owned())
     };
     let response = talk().map_err(|error| format!("{admin}: {error}"))?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or(format!("{admin}: that is no admin server"))?;
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or(format!("{admin}: invalid HTTP response from the admin port"))?;
     if head.starts_with("HTTP/1.1 200 ") {
         Ok(body.to_owned())
     } else {
@@ -314,7 +319,7 @@ fn shortened(folded: &str) -> Result<Stacks, String> {
     let mut stacks = Stacks::default();
     for line in folded.lines().filter(|line| !line.is_empty()) {
         let parts = line.rsplit_once(' ').and_then(|(stack, count)| Some((stack, count.parse().ok()?)));
-        let (stack, samples) = parts.ok_or_else(|| format!("a node's profile has a line '{line}'"))?;
+        let (stack, samples) = parts.ok_or_else(|| format!("invalid line in a node's profile: '{line}'"))?;
         let mut frames = stack.split(';');
         let thread = frames.next().unwrap_or_default().to_owned();
         let below = frames.filter(|frame| !is_profilers_own(frame)).filter_map(shorten_pprof);
@@ -381,6 +386,6 @@ mod tests {
         let text = "v-listener;__clone3;std::thread::x;violet::server::job::Runner::run_batch;__sendmmsg 7\n";
         let stacks = shortened(text).expect("a profile");
         assert_eq!(stacks.text(), "v-listener;server::Runner::run_batch;sendmmsg 7\n");
-        assert_eq!(shortened("x\n"), Err("a node's profile has a line 'x'".into()));
+        assert_eq!(shortened("x\n"), Err("invalid line in a node's profile: 'x'".into()));
     }
 }

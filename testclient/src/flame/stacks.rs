@@ -57,12 +57,12 @@ impl Stacks {
             let parts = line.rsplit_once(' ').filter(|(stack, _)| !stack.is_empty());
             let parsed = parts.and_then(|(stack, count)| Some((stack, count.parse::<u64>().ok()?)));
             let Some((stack, samples)) = parsed else {
-                return Err(format!("line {} is no stack with a count", index + 1));
+                return Err(format!("line {} is not a stack followed by a count", index + 1));
             };
             *stacks.counts.entry(stack.to_owned()).or_default() += samples;
         }
         if stacks.counts.is_empty() {
-            return Err("there are no stacks in it".into());
+            return Err("the profile contains no stacks".into());
         }
         Ok(stacks)
     }
@@ -165,8 +165,8 @@ mod tests {
         assert_eq!(stacks.by_frame()["a"], Weight { with_callees: 4, alone: 0 });
         assert_eq!(stacks.by_frame()["b"], Weight { with_callees: 3, alone: 3 });
         let error = |text: &str| Stacks::parse(text).expect_err("no stacks");
-        assert_eq!(error("a;b 3\na;b c\n"), "line 2 is no stack with a count");
-        assert_eq!(error("\n"), "there are no stacks in it");
+        assert_eq!(error("a;b 3\na;b c\n"), "line 2 is not a stack followed by a count");
+        assert_eq!(error("\n"), "the profile contains no stacks");
     }
 
     #[test]

@@ -47,34 +47,34 @@ pub struct HowArguments {
     /// The violet binary to run.
     #[arg(long, value_name = "FILE")]
     pub violet: PathBuf,
-    /// UDP port of the first node; the others follow.
+    /// UDP port of the first node; the others use consecutive ports.
     #[arg(long, default_value_t = 26_410)]
     pub port: u16,
-    /// Where the cluster's files go.
+    /// Directory for the cluster's files.
     #[arg(long, default_value = ".violet/flame", value_name = "DIR")]
     pub dir: PathBuf,
-    /// How often, each time with a new cluster; the sides of an episode take turns.
+    /// Number of rounds, each on a new cluster. An episode alternates its two configurations.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=20))]
     pub rounds: u64,
-    /// How long to load and sample in each round.
+    /// Seconds of load and sampling per round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=60))]
     pub seconds: u64,
-    /// How long to load before that.
+    /// Seconds of load before sampling starts.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(0..=60))]
     pub warm_up_seconds: u64,
-    /// Who takes the samples.
+    /// The profiler to use.
     #[arg(long, default_value = "auto")]
     pub sampler: Sampler,
-    /// Samples per second of processor time (the nodes' own profiler takes 250 at most).
+    /// Samples per second of CPU time (at most 250 with pprof).
     #[arg(long, default_value_t = 999, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub hz: u32,
-    /// Requests a second; each episode has its own when not given.
+    /// Requests per second. The default depends on the episode.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
-    /// Number of nodes; each episode has its own when not given.
+    /// Number of nodes. The default depends on the episode.
     #[arg(long)]
     pub nodes: Option<usize>,
-    /// A setting more for every node, NAME=VALUE; see `violet serve --help`.
+    /// An extra setting for every node, NAME=VALUE; see `violet serve --help`.
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub settings: Vec<String>,
 }
@@ -82,16 +82,16 @@ pub struct HowArguments {
 /// Options of `take`.
 #[derive(Clone, Debug, Args)]
 pub struct TakeArguments {
-    /// Both sides of this episode, by number or name, and what has changed.
+    /// Profiles and compares both configurations of this episode, given by number or name.
     #[arg(long)]
     pub episode: Option<String>,
-    /// One configuration of an episode, by name.
+    /// Profiles only the configuration with this name.
     #[arg(long)]
     pub config: Option<String>,
-    /// Folder of the one configuration; its name when not given.
+    /// Directory name for the --config profile. Defaults to the configuration's name.
     #[arg(long)]
     pub name: Option<String>,
-    /// Where the folders go.
+    /// Output directory for the profiles.
     #[arg(long, default_value = "flamegraphs", value_name = "DIR")]
     pub out: PathBuf,
     /// How.
@@ -116,19 +116,19 @@ pub fn run(arguments: &TakeArguments) -> Result<bool, String> {
     let config = match (&arguments.episode, &arguments.config) {
         (Some(wanted), None) => {
             if arguments.name.is_some() {
-                return Err("--name: an episode names its folders itself".into());
+                return Err("--name works only with --config: an episode has fixed directory names".into());
             }
             let (number, episode) = episodes::find(wanted)?;
             take_episode(number, episode, &arguments.how, &arguments.out)?;
             return super::index::write(&arguments.out).map(|()| true);
         }
         (None, Some(config)) => config,
-        _ => return Err("name either an episode or a configuration; 'flame list' shows what there is".into()),
+        _ => return Err("specify either --episode or --config; see 'flame list'".into()),
     };
     let (episode, side) = episodes::find_config(config)?;
     let name = arguments.name.as_ref().unwrap_or(config);
     if name.is_empty() || name.contains(['/', '.']) {
-        return Err(format!("--name '{name}': must be the name of a folder, without '/' and '.'"));
+        return Err(format!("--name '{name}': must be a directory name without '/' or '.'"));
     }
     let how = &arguments.how;
     let rounds = (0..how.rounds).map(|_| take(name, episode, side, how)).collect::<Result<_, _>>()?;
@@ -165,7 +165,7 @@ pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &
 pub fn take(name: &str, episode: &Episode, side: Side, how: &HowArguments) -> Result<Profile, String> {
     let (sampler, note) = how.sampler.settle()?;
     if let Some(note) = &note {
-        println!("{name}: {note}; the nodes' own profiler is used, which shows no kernel frames");
+        println!("{name}: {note}; falling back to the built-in profiler, which shows no kernel frames");
     }
     let mut tries = 1;
     loop {
@@ -177,7 +177,7 @@ pub fn take(name: &str, episode: &Episode, side: Side, how: &HowArguments) -> Re
             return Ok(profile);
         }
         tries += 1;
-        println!("{name}: once more");
+        println!("{name}: retrying");
     }
 }
 
@@ -197,7 +197,8 @@ pub fn try_to_take(
     let own = episode.common.iter().chain(side.settings).map(|(name, value)| format!("{name}={value}"));
     let settings: Vec<String> = own.chain(how.settings.iter().cloned()).collect();
     let load = load(episode, how);
-    let admin_port = how.port.checked_add(ADMIN_PORT_OFFSET).ok_or("--port: too high")?;
+    let admin_port =
+        how.port.checked_add(ADMIN_PORT_OFFSET).ok_or("--port: too few ports above it; use a lower port")?;
     let home = Home {
         violet: how.violet.clone(),
         directory: how.dir.clone(),
@@ -263,11 +264,7 @@ fn store_keys(servers: &[SocketAddr]) -> Result<(), String> {
         failed += usize::from(end.status() != Some(violet_client::Status::Success));
     };
     batch::run(servers, Format::Protobuf, &STORING_WAITS, STORING_CLIENTS, next, on_end)?;
-    if failed == 0 {
-        Ok(())
-    } else {
-        Err(format!("{failed} of {KEYS} keys could not be stored before the start"))
-    }
+    if failed == 0 { Ok(()) } else { Err(format!("cannot preload {failed} of {KEYS} keys")) }
 }
 
 struct Measured {
@@ -333,14 +330,15 @@ fn print_result(meta: &Meta) {
     );
     if !result.offered_was_reached {
         println!(
-            "{name}: THE OFFERED RATE WAS NOT REACHED ({} lost, {} refused): compare this graph with no other",
+            "{name}: THE OFFERED RATE WAS NOT REACHED ({} lost, {} refused): this graph is not \
+             comparable; lower --rate",
             result.lost, result.refused
         );
     }
     if LATE_MS_MAX < result.generator_late_p99_ms {
         let late = violet_results::words::milliseconds(result.generator_late_p99_ms);
         println!(
-            "{name}: the generator was {late} ms late (p99): the machine is busy, the latencies are its own"
+            "{name}: the generator ran {late} ms late (p99): the machine is busy, so latencies are unreliable"
         );
     }
     if UNKNOWN_SHARE_MAX < sampling.unknown_share {

@@ -443,7 +443,7 @@ mod tests {
             assert!(seen.faults.counts.iter().eq(faults.iter().zip(&[1; 3])), "{:?}", seen.faults);
             let first = &seen.faults.first[&Fault::Stale];
             assert!(
-                first.starts_with("key 0 via node 2: found version 2 where version 4 was right; last"),
+                first.starts_with("key 0 via node 2: found version 2, expected version 4; last"),
                 "{first}"
             );
         }

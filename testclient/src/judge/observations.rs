@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(seen.insist("then"), Ok(()));
         let mut stale = seen.clone();
         stale.faults.note(Fault::Stale, 7, || "key 7".to_owned());
-        assert!(matches!(stale.insist("then"), Err(Finding::Fail(text)) if text.contains("then: 1 answers")));
+        assert!(matches!(stale.insist("then"), Err(Finding::Fail(text)) if text.contains("then: 1 replies")));
         let mut silent = Observations { unanswered: 3, ..seen.clone() };
         assert!(
             matches!(silent.insist("then"), Err(Finding::Undecided(text)) if text.contains("3 x no answer"))

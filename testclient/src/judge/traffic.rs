@@ -114,7 +114,10 @@ impl Traffic {
     pub fn start(plan: Plan, judge: &Arc<Judge>, kind: &Kind) -> Result<Self, String> {
         let keys = kind.numbers.clone().chain(kind.more.clone()).count();
         if keys < kind.clients {
-            return Err(format!("{} clients need as many keys to write, not {keys}", kind.clients));
+            return Err(format!(
+                "{} clients need at least one key each, but there are only {keys} keys",
+                kind.clients
+            ));
         }
         let signals = Arc::new(Signals::default());
         let via = Arc::new(Mutex::new(kind.via.clone()));
@@ -131,7 +134,9 @@ impl Traffic {
         let (plan, stop) = (Plan { clients: kind.clients, rest: kind.rest, ..plan }, Arc::clone(&signals));
         let body = move || load::run(&plan, &mut clients, &stop);
         let thread = std::thread::Builder::new().name("load".to_owned()).spawn(body);
-        thread.map(|thread| Self { signals, via, thread }).map_err(|error| format!("no thread: {error}"))
+        thread
+            .map(|thread| Self { signals, via, thread })
+            .map_err(|error| format!("cannot start a thread: {error}"))
     }
 
     /// From now on these nodes are asked.
@@ -148,7 +153,7 @@ impl Traffic {
         match self.thread.join() {
             Ok(Ok(tally)) => Ok(tally),
             Ok(Err(error)) => Err(format!("the load could not run: {error}")),
-            Err(_) => Err("the load panicked".to_owned()),
+            Err(_) => Err("the load thread panicked".to_owned()),
         }
     }
 }

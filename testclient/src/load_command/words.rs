@@ -102,11 +102,9 @@ fn generator_line(phase: &Phase) -> String {
     };
     let verdict = match &generator.limited {
         Some(reason) => format!("GENERATOR-LIMITED: {reason}"),
-        None => "not the limit".to_owned(),
+        None => "not the bottleneck".to_owned(),
     };
     let threads = words::several(generator.threads as u64, "thread", "threads");
     let buffer = generator.receive_buffer_bytes >> 10;
-    format!(
-        "  generator: {threads}, {lateness}{share} of a processor, receive buffers {buffer} KiB; {verdict}"
-    )
+    format!("  generator: {threads}, {lateness}{share} of one CPU, receive buffers {buffer} KiB; {verdict}")
 }

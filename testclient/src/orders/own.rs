@@ -79,7 +79,7 @@ impl OwnLoader {
     /// The graders' loop, or this process's share of it.
     fn put_get(&mut self, order: &Order, same_key: bool, observer: Observer<'_>) -> Result<Phase, String> {
         let Loop::Closed { clients } = order.timing else {
-            return Err(format!("{}: the graders' loop is a closed one", order.name));
+            return Err(format!("{}: the graders' workload requires a closed loop", order.name));
         };
         let settings = &order.settings;
         let plan = GridPlan {

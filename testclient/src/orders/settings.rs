@@ -171,7 +171,7 @@ impl<T: FromStr<Err = String>> serde::de::Visitor<'_> for TextOf<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text or a number")
+        f.write_str("a string or a number")
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<T, E> {

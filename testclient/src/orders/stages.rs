@@ -65,6 +65,6 @@ fn check(record: &StageRecord) -> Check {
     };
     let parts: Vec<&str> =
         record.reason.as_deref().into_iter().chain(record.notes.iter().map(String::as_str)).collect();
-    let seen = if parts.is_empty() { "as it must be".to_owned() } else { parts.join("; ") };
+    let seen = if parts.is_empty() { "as expected".to_owned() } else { parts.join("; ") };
     Check { name: format!("{} ({})", record.stage, record.format), passed, seen }
 }

@@ -10,51 +10,51 @@ use violet_results::reports::Outputs;
 /// Options of `run`.
 #[derive(Clone, Debug, Args)]
 pub struct RunPlanArguments {
-    /// The plan: the name of a shipped one, or a TOML file.
+    /// Name of a built-in plan, or path to a TOML file.
     #[arg(value_name = "NAME|FILE")]
     pub plan: Option<String>,
-    /// Prints the shipped plans and ends.
+    /// Lists the built-in plans and exits.
     #[arg(long)]
     pub list: bool,
-    /// Prints the plan's text and ends.
+    /// Prints the plan's TOML and exits.
     #[arg(long)]
     pub show: bool,
-    /// Prints the steps and how long they take, and ends.
+    /// Prints the steps with their estimated durations and exits.
     #[arg(long)]
     pub dry_run: bool,
-    /// The servers: a file with one host:port a line, or host:port,host:port,… They may be anybody's.
+    /// Servers of any implementation: a file with one host:port per line, or a comma-separated list.
     #[arg(long, env = "VIOLET_SERVERS", value_name = "FILE|LIST")]
     pub servers: Option<String>,
     /// Whether others' keys may go.
     #[command(flatten)]
     pub wiping: WipeArguments,
-    /// Violet's binary: without servers the plan starts nodes of its own on loopback.
+    /// The violet binary. If no servers are given, the plan starts its own nodes on loopback.
     #[arg(long, value_name = "FILE")]
     pub violet: Option<PathBuf>,
-    /// Number of nodes, instead of the plan's.
+    /// Overrides the plan's node count.
     #[arg(long, value_name = "COUNT")]
     pub nodes: Option<usize>,
-    /// UDP port of the first own node; the others follow.
+    /// UDP port of the first node that the plan starts; the others use consecutive ports.
     #[arg(long, default_value_t = 27_410)]
     pub port: u16,
-    /// Where member lists and logs of own nodes go.
+    /// Directory for the member lists and logs of the nodes that the plan starts.
     #[arg(long, default_value = ".violet/run", value_name = "DIR")]
     pub dir: PathBuf,
-    /// Changes a word of the plan: NAME=VALUE in the defaults and wherever a step says it, STEP.NAME=VALUE in steps of
-    /// that name or kind.
+    /// Overrides a plan setting. NAME=VALUE applies to the defaults and every step that sets it;
+    /// STEP.NAME=VALUE applies to steps of that name or kind.
     #[arg(long = "set", value_name = "[STEP.]NAME=VALUE")]
     pub changes: Vec<String>,
-    /// One more statement that decides the exit code, such as 'p99 < 20 ms in R16'.
+    /// Adds a threshold that the run must meet to exit with 0, such as 'p99 < 20 ms in R16'.
     #[arg(long = "threshold", value_name = "STATEMENT")]
     pub thresholds: Vec<String>,
-    /// Repeats a run: the same values and draws, not the timing, and not the names of keys, which are each run's own so
-    /// that two at once do not meet. Drawn when neither given nor in the plan.
+    /// Random seed. Reproduces values and random choices, but not timing or key names, which are unique per
+    /// run. Defaults to the plan's seed, or a random one.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Agents that make the loads together, instead of this process.
+    /// Generates the load on these agents instead of in this process.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub agents: Vec<String>,
-    /// A file with the secret of the agents.
+    /// File with the agents' shared secret.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Writes the result to this file.

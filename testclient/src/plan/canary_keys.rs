@@ -42,8 +42,8 @@ impl CanaryKeys {
         let is_lost = !self.0.is_empty() && self.0.iter().all(is_gone);
         is_lost.then(|| {
             format!(
-                "the {} marks that this run left are gone, too: the servers were emptied meanwhile, as a second run \
-                 against them does",
+                "the {} canary keys of this run are also missing: the servers were wiped, possibly by \
+                 a concurrent run",
                 self.0.len()
             )
         })

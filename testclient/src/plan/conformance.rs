@@ -47,7 +47,8 @@ fn run_stages(
     let mut from = String::new();
     let outcome = course.loader.check(&order, &stop, &mut |checked| match checked {
         Checked::By { who } => {
-            progress.line(&format!("           run by {who} alone: what one client sees is their subject"));
+            progress
+                .line(&format!("           run by {who} alone: these stages test a single client's view"));
             from = format!(" (seen by {who})");
         }
         Checked::Begun { stage } => progress.show(&format!("{stage} …")),

@@ -148,7 +148,7 @@ impl<'a> Course<'a> {
             self.step_number = index + 1;
             self.step_began = self.now();
             let left = words::about(estimate::left_seconds(&self.plan.steps, index, 0.0));
-            self.say(&format!("step {} of {count}: {} (about {left} left in all)", index + 1, step.name));
+            self.say(&format!("step {} of {count}: {} (about {left} left overall)", index + 1, step.name));
             let first = self.result.phases.len();
             let outcome = self.step(step);
             if self.stop.is_set() {
@@ -164,7 +164,10 @@ impl<'a> Course<'a> {
             } else if let Err(reason) = outcome {
                 self.check(&step.name, None, format!("{}: {reason}", step.place));
                 if self.is_groundless {
-                    self.break_off(format!("without nodes the plan ended in step {} of {count}", index + 1));
+                    self.break_off(format!(
+                        "no nodes available: the plan stopped in step {} of {count}",
+                        index + 1
+                    ));
                     break;
                 }
             }
@@ -198,7 +201,7 @@ impl<'a> Course<'a> {
         match left.map(still_there) {
             Ok(None) => {}
             Ok(Some(text)) => self.say(&text),
-            Err(why) => self.say(&format!("the keys of this run are still there: {why}")),
+            Err(why) => self.say(&format!("cannot remove the test keys: {why}")),
         }
     }
 
@@ -244,10 +247,7 @@ impl<'a> Course<'a> {
     /// Sees to it that there are servers, and looks which of them live.
     fn prepare(&mut self, format: Format) -> Result<(), String> {
         if self.targets.is_none() {
-            let home = self
-                .home
-                .clone()
-                .ok_or("there are no servers: name them with --servers, or name --violet")?;
+            let home = self.home.clone().ok_or("no servers: specify --servers or --violet")?;
             let nodes = self.plan.cluster.nodes;
             self.say(&format!("starting {nodes} nodes of {}", home.violet.display()));
             let started = OwnCluster::start(&home, nodes, &self.stop);
@@ -272,15 +272,21 @@ impl<'a> Course<'a> {
                 let other = if format == Format::Raw { Format::Protobuf } else { Format::Raw };
                 if alive::alive(&servers, other)?.contains(&true) {
                     let word = format!("{other:?}").to_lowercase();
-                    return Err(format!("{text}; they answer in the other format: --set format={word}"));
+                    return Err(format!(
+                        "{text}; they use the other wire format, so pass --set format={word}"
+                    ));
                 }
                 self.alive = alive;
                 return Err(format!("{text}; start them, or correct the list"));
             }
-            self.say("going on with the others");
+            self.say("continuing with the remaining servers");
         }
         self.alive = alive;
-        if self.alive.contains(&true) { Ok(()) } else { Err("no server answers any more".to_owned()) }
+        if self.alive.contains(&true) {
+            Ok(())
+        } else {
+            Err("all servers have stopped responding".to_owned())
+        }
     }
 
     /// Notes the servers in the result.
@@ -395,7 +401,7 @@ impl<'a> Course<'a> {
                 seen.push_str(&format!("; {loss}"));
             }
             if self.forgives {
-                seen.push_str("; forgiven, because strict = false");
+                seen.push_str("; tolerated because strict = false");
             }
             self.check(&format!("{}: every answer is right", phase.name), Some(self.forgives), seen);
         }
@@ -558,8 +564,8 @@ mod tests {
             remarks,
             [
                 "generator-limited: late",
-                "5 slots were skipped, because too many requests were under way",
-                "45 of 47 unanswered requests were asked of b:2, which answered 5 of 50"
+                "5 slots were skipped because too many requests were in flight",
+                "45 of 47 unanswered requests were sent to b:2, which answered 5 of 50"
             ]
         );
     }

@@ -58,7 +58,7 @@ fn describe(step: &Step) -> (String, f64, bool) {
             (format!("cells {} of {} s", names.join(" "), settings.seconds), seconds, true)
         }
         Kind::Search(kind) => (
-            format!("rates from {}/s on, each × {}", kind.from_rate, kind.factor),
+            format!("rates from {}/s, × {} per step", kind.from_rate, kind.factor),
             SEARCH_STEPS * each,
             false,
         ),
@@ -77,7 +77,7 @@ fn describe(step: &Step) -> (String, f64, bool) {
             (format!("{} × {what} by {} clients", settings.repeats, kind.clients), seconds, false)
         }
         Kind::Capacity(kind) => {
-            (format!("fills to out of space, {} MiB at most", kind.mib_max), CAPACITY_SECONDS, false)
+            (format!("fills until out of space, up to {} MiB", kind.mib_max), CAPACITY_SECONDS, false)
         }
         Kind::Faults(kind) => (
             format!("{} of {} under {}/s", kind.fault.word(), kind.nodes, kind.rate),
@@ -104,7 +104,7 @@ pub fn table(plan: &Plan) -> String {
         let about = if is_certain { "" } else { "≈" };
         table.row(vec![step.name.clone(), what, format!("{about}{seconds:.0}")]);
     }
-    format!("{}\n\nAbout {} in all.", table.text(), words::about(sum))
+    format!("{}\n\nAbout {} in total.", table.text(), words::about(sum))
 }
 
 /// Seconds until all steps are done, of which `number` is under way, from 1, for `gone` seconds.

@@ -48,8 +48,9 @@ impl<'a> FaultInjector<'a> {
             let found = reported_pids(&mut client, &theirs).ok_or_else(|| {
                 let names: Vec<String> = theirs.iter().map(ToString::to_string).collect();
                 format!(
-                    "signals need servers on loopback whose GETPID is right; {} are not all so. \
-                     Use fault = \"shutdown\", or let the plan start its own nodes with --violet",
+                    "cannot signal all of {}: each must be on loopback and report its own pid for \
+                     GETPID. Use fault = \"shutdown\", or let the plan start its own nodes with \
+                     --violet",
                     names.join(", ")
                 )
             })?;
@@ -118,7 +119,9 @@ impl<'a> FaultInjector<'a> {
     pub fn start_again(&mut self, victims: &[usize]) -> Result<(), String> {
         match self {
             Self::Own(nodes) => victims.iter().try_for_each(|&victim| nodes.start_again(victim)),
-            Self::Given(_) => Err("servers that were given cannot be started again from here".to_owned()),
+            Self::Given(_) => {
+                Err("cannot restart external servers; use --violet instead of --servers".to_owned())
+            }
         }
     }
 

@@ -71,7 +71,9 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<
     let starts_again = kind.restart || kind.fault == Fault::Rolling;
     if starts_again && course.targets.as_ref().is_some_and(|targets| targets.own_pids().is_none()) {
         let what = if kind.restart { "restart = true" } else { "fault = \"rolling\"" };
-        return Err(format!("{what} needs nodes that the plan has started: --violet instead of --servers"));
+        return Err(format!(
+            "{what} needs nodes that the plan has started; use --violet instead of --servers"
+        ));
     }
     let by_signal = kind.fault != Fault::Shutdown;
     // The thread of the fault has the servers meanwhile, the load needs no more than their addresses.
@@ -106,7 +108,7 @@ fn draw_victims(course: &mut Course<'_>, kind: &step::Faults) -> Result<Vec<usiz
     let mut candidates: Vec<usize> = (1..course.alive.len()).filter(|&server| course.alive[server]).collect();
     if candidates.len() < kind.nodes {
         return Err(format!(
-            "nodes = {} needs as many servers beside the first, there are {}",
+            "nodes = {} needs that many servers besides the first, but there are {}",
             kind.nodes,
             candidates.len()
         ));
@@ -140,7 +142,7 @@ fn drill(
         (course.forgives, course.is_crowded) = (!script.kind.strict, true);
         let phase = course.load(&order);
         (course.forgives, course.is_crowded) = (false, false);
-        let events = fault.join().unwrap_or_else(|_| Err("the thread of the fault panicked".to_owned()));
+        let events = fault.join().unwrap_or_else(|_| Err("the fault injection thread panicked".to_owned()));
         (events, phase)
     });
     let tally = traffic.stop()?;
@@ -148,10 +150,10 @@ fn drill(
     let phase = phase?;
     faults?;
     if course.stop.is_set() {
-        return Err("nothing is judged".to_owned());
+        return Err("the results were not verified".to_owned());
     }
     course.say(&format!(
-        "beside it: {} requests of which all is known, {} of them not answered",
+        "verification load: {} requests, {} unanswered",
         tally.counts().sent,
         tally.counts().timed_out
     ));
@@ -258,17 +260,12 @@ impl Script<'_> {
             Fault::Rolling => return self.roll(injector, down),
             Fault::BadNode => {
                 let at_seconds = self.now();
-                self.tell("slow", self.victims, ": it stands still half of the time from now on");
+                self.tell("slow", self.victims, ": now paused half of the time");
                 let half_stopped = injector.half_stop(self.victims[0])?;
                 self.stop.sleep(down);
                 drop(half_stopped);
                 self.tell("slow", self.victims, " is over");
-                events.push(self.event(
-                    "slow",
-                    self.victims,
-                    at_seconds,
-                    "stood still half of the time, 10 ms of 20",
-                ));
+                events.push(self.event("slow", self.victims, at_seconds, "paused for 10 ms of every 20 ms"));
             }
         }
         if self.kind.restart && matches!(self.kind.fault, Fault::Kill | Fault::Shutdown) {
@@ -292,7 +289,7 @@ impl Script<'_> {
             let healed = HealthPoller::new(self.servers, self.format)?.await_healed(&self.addresses(), down);
             if let Some(event) = events.last_mut() {
                 event.outcome = match healed {
-                    Ok(took) => format!("nothing left to repair {:.1} s later", took.as_secs_f64()),
+                    Ok(took) => format!("repair finished {:.1} s later", took.as_secs_f64()),
                     Err(why) => why,
                 };
                 self.event_log.tell(event.outcome.clone());
@@ -357,7 +354,7 @@ impl Script<'_> {
         if let Some(event) = events.last_mut() {
             event.outcome = match agreed {
                 Ok(took) => format!(
-                    "the others counted {} members {:.1} s later",
+                    "the other nodes reported {} members {:.1} s later",
                     survivors.len(),
                     took.as_secs_f64()
                 ),
@@ -425,11 +422,11 @@ fn latency_text(phase: &Phase, fault_at: f64) -> Option<String> {
     Some(match (0..=last).find(|&from| is_near(from)) {
         Some(from) => {
             let seconds = (inside[from].at as f64 - fault_at).max(0.0);
-            format!("p99 near its earlier {usual_text} again after {seconds:.0} s")
+            format!("p99 back near its baseline of {usual_text} after {seconds:.0} s")
         }
         None => {
             let now = words::latency(median(&inside[last..])?);
-            format!("p99 NOT back at its earlier {usual_text}: {now} in the end")
+            format!("p99 NOT back at its baseline of {usual_text}: {now} at the end")
         }
     })
 }
@@ -439,17 +436,15 @@ fn judge_recovery(course: &mut Course<'_>, step: &Step, phase: &Phase) {
     let Some(fault_at) = first.map(|event| event.at_seconds - phase.at_seconds) else { return };
     let name = format!("{}{RECOVERS}", step.name);
     match recovery(phase, fault_at) {
-        _ if phase.seconds.len() < 2 => {
-            course.check(&name, None, "there are no figures by second".to_owned())
-        }
+        _ if phase.seconds.len() < 2 => course.check(&name, None, "no per-second data".to_owned()),
         Some(seconds) => {
             let latency = latency_text(phase, fault_at).map_or(String::new(), |text| format!("; {text}"));
             let text = format!(
-                "{seconds:.0} s after the fault for good (to the second, 90 % of the median before){latency}"
+                "{seconds:.0} s after the fault (sustained 90 % of the earlier median, at 1 s resolution){latency}"
             );
             course.check(&name, Some(true), text);
         }
-        None => course.check(&name, Some(false), "not before the end of the load".to_owned()),
+        None => course.check(&name, Some(false), "did not recover before the load ended".to_owned()),
     }
 }
 
@@ -460,10 +455,10 @@ fn keys_with(seen: &Observations, fault: KeyFault) -> usize {
 /// When all was right again.
 fn settled_text(kind: &step::Faults, swept: &Swept) -> String {
     match swept.converged_after {
-        Some(after) => format!("all right {:.1} s after the load", after.as_secs_f64()),
+        Some(after) => format!("converged {:.1} s after the load", after.as_secs_f64()),
         None => {
             let silent = swept.lasting.without_value();
-            format!("not all right {} s after the load, {silent} reads got no value", kind.settle_seconds)
+            format!("not converged {} s after the load, {silent} reads got no value", kind.settle_seconds)
         }
     }
 }
@@ -501,7 +496,7 @@ fn judge_keys(
     seen.add(&swept.seen);
     let on_the_way = seen.fault_text().unwrap_or_else(|| "no wrong answer".to_owned());
     let passed = seen.faults.counts.is_empty() || !kind.strict;
-    let text = format!("{} reads right; {on_the_way}", seen.right);
+    let text = format!("{} correct reads; {on_the_way}", seen.right);
     course.check(&format!("{}: answers on the way", step.name), Some(passed), text);
 }
 
@@ -529,11 +524,11 @@ mod tests {
         };
         assert_eq!(
             said(&[1.0, 1.0, 50.0, 60.0, 1.5, 1.2, 9.0, 1.0]).unwrap(),
-            "p99 near its earlier 1.00 ms again after 2 s"
+            "p99 back near its baseline of 1.00 ms after 2 s"
         );
         assert_eq!(
             said(&[1.0, 1.0, 50.0, 60.0, 105.0, 1.2, 90.0, 110.0]).unwrap(),
-            "p99 NOT back at its earlier 1.00 ms: 90.0 ms in the end"
+            "p99 NOT back at its baseline of 1.00 ms: 90.0 ms at the end"
         );
         assert_eq!(said(&[1.0, 1.0, 50.0]), None);
     }

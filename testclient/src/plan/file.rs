@@ -102,13 +102,17 @@ impl<'a> Parts<'a> {
         if let Some(list) = remove(head, "step") {
             let span = list.span();
             let DeValue::Array(list) = list.into_inner() else {
-                return Err(source.say(Some(span), "a step is written [[step]], with two brackets"));
+                return Err(source.say(Some(span), "write each step as [[step]], with double brackets"));
             };
             for step in list {
                 let span = step.span();
                 match step.into_inner() {
                     DeValue::Table(table) => steps.push((span, table)),
-                    _ => return Err(source.say(Some(span), "a step is written [[step]], with two brackets")),
+                    _ => {
+                        return Err(
+                            source.say(Some(span), "write each step as [[step]], with double brackets")
+                        );
+                    }
                 }
             }
         }
@@ -141,7 +145,7 @@ impl<'a> Parts<'a> {
             } else {
                 Err(source.say(
                     Some(place..place),
-                    &format!("there is no step {step:?}; {}", words::instead(step, names)),
+                    &format!("unknown step {step:?}; {}", words::instead(step, names)),
                 ))
             };
         }
@@ -171,7 +175,7 @@ impl<'a> Parts<'a> {
             self.steps.iter().flat_map(|(_, table)| table.keys().map(|key| key.get_ref().as_ref()));
         let allowed = SETTINGS.into_iter().chain(CLUSTER_WORDS).chain(HEAD_WORDS).chain(of_steps);
         let instead = words::instead(word, allowed);
-        Err(source.say(Some(place..place), &format!("nothing in this plan is called {word:?}; {instead}")))
+        Err(source.say(Some(place..place), &format!("this plan has no setting {word:?}; {instead}")))
     }
 
     fn into_plan(self, source: &Source<'a>, whole: Range<usize>) -> Result<Plan, String> {
@@ -185,12 +189,11 @@ impl<'a> Parts<'a> {
         }
         source.settings(whole.clone(), defaults.clone())?;
         if steps.is_empty() {
-            return Err(source.say(None, "there is no [[step]]; a plan is a list of steps"));
+            return Err(source.say(None, "a plan needs at least one [[step]]"));
         }
         let is_plain = |letter: char| letter.is_alphanumeric() || " -_.".contains(letter);
         if head.name.starts_with('.') || head.name.is_empty() || !head.name.chars().all(is_plain) {
-            let message =
-                "\"name\" must be letters, digits, blanks and -_., because a folder is named after the plan";
+            let message = "\"name\" is used as a directory name, so it may contain only letters, digits, spaces and -_.";
             return Err(source.say(None, message));
         }
         let step = |(span, table)| source.step(span, table, &defaults);
@@ -244,14 +247,12 @@ impl<'a> Source<'a> {
                 let (word, allowed) = (quoted[0], quoted[1..].iter().copied().chain(more.iter().copied()));
                 let at = place(word).map_or(at, |(_, key, _)| key.clone());
                 return self
-                    .say(Some(at), &format!("{word:?} is no word here; {}", words::instead(word, allowed)));
+                    .say(Some(at), &format!("unknown key {word:?}; {}", words::instead(word, allowed)));
             }
             if message.starts_with("unknown variant") {
                 let (word, allowed) = (quoted[0], quoted[1..].iter().copied());
-                return self.say(
-                    Some(at),
-                    &format!("{word:?} cannot stand here; {}", words::instead(word, allowed)),
-                );
+                return self
+                    .say(Some(at), &format!("invalid value {word:?}; {}", words::instead(word, allowed)));
             }
             if message.starts_with("missing field") {
                 return self.say(Some(at), &format!("{:?} is missing", quoted[0]));
@@ -280,21 +281,19 @@ impl<'a> Source<'a> {
             None => Ok(None),
             Some(value) => match value.get_ref().as_str() {
                 Some(text) => Ok(Some((text.to_owned(), value.span()))),
-                None => Err(self.say(Some(value.span()), &format!("{word:?} must be a text"))),
+                None => Err(self.say(Some(value.span()), &format!("{word:?} must be a string"))),
             },
         };
         let Some((word, word_span)) = text("do")? else {
             let kinds = KINDS.join(", ");
             return Err(
-                self.say(Some(span), &format!("this step does not say what to do; do = one of {kinds}"))
+                self.say(Some(span), &format!("this step has no \"do\" key; set it to one of {kinds}"))
             );
         };
         let name = text("name")?.map_or_else(|| word.clone(), |(name, _)| name);
         let Some(takes) = takes(&word) else {
             let instead = words::instead(&word, KINDS);
-            return Err(
-                self.say(Some(word_span), &format!("{word:?} is nothing that a step does; {instead}"))
-            );
+            return Err(self.say(Some(word_span), &format!("unknown step kind {word:?}; {instead}")));
         };
         let mut settings = Table::new();
         for (key, value) in defaults.iter().filter(|(key, _)| takes.contains(&key.get_ref().as_ref())) {
@@ -376,14 +375,14 @@ fn check(kind: &Kind) -> Result<(), (&'static str, String)> {
             for (word, list) in [("stages", &step.stages), ("without", &step.without)] {
                 if let Some(stage) = list.iter().find(|stage| !known.contains(&stage.as_str())) {
                     let instead = words::instead(stage, known.iter().copied());
-                    return Err((word, format!("names {stage:?}, which is no stage; {instead}")));
+                    return Err((word, format!("contains the unknown stage {stage:?}; {instead}")));
                 }
             }
             Ok(())
         }
         Kind::Load(step) => {
             if step.rates.is_empty() && step.clients.is_empty() {
-                let right = "must name rates (open loops, requests a second) or \"clients\" closed loops";
+                let right = "(open loop, requests per second) or clients (closed loop) must be set";
                 return Err(("rates", right.to_owned()));
             }
             if step.clients.contains(&0) {
@@ -392,7 +391,7 @@ fn check(kind: &Kind) -> Result<(), (&'static str, String)> {
             step.rates.iter().try_for_each(|&rate| positive("rates", rate))
         }
         Kind::Grid(step) if step.cells.is_empty() => {
-            Err(("cells", "must name one cell at least, as in [\"S1\", \"R16\"]".to_owned()))
+            Err(("cells", "must list at least one cell, as in [\"S1\", \"R16\"]".to_owned()))
         }
         Kind::Grid(step) => {
             let waits = step.waits_ms.as_deref().map_or(Ok(Vec::new()), waits);
@@ -402,7 +401,10 @@ fn check(kind: &Kind) -> Result<(), (&'static str, String)> {
         Kind::Search(step) => {
             positive("from-rate", step.from_rate)?;
             if !(step.from_rate..=1e7).contains(&step.rate_max) {
-                return Err(("rate-max", format!("must be from-rate to 10000000, not {}", step.rate_max)));
+                return Err((
+                    "rate-max",
+                    format!("must be between from-rate and 10000000, not {}", step.rate_max),
+                ));
             }
             if (1.01..=10.0).contains(&step.factor) {
                 Ok(())
@@ -433,7 +435,7 @@ fn check(kind: &Kind) -> Result<(), (&'static str, String)> {
             if step.nodes.is_empty()
                 || step.nodes.iter().chain(&step.simulated).any(|nodes| !(1..=256).contains(nodes))
             {
-                return Err(("nodes", "must be numbers of nodes from 1 to 256, as in [1, 2, 3]".to_owned()));
+                return Err(("nodes", "must be node counts from 1 to 256, as in [1, 2, 3]".to_owned()));
             }
             Ok(())
         }
@@ -537,45 +539,37 @@ pause-seconds = 0.5
 
     #[test]
     fn typos_are_named_with_their_line_and_the_right_word() {
-        check(
-            "seconds = 2",
-            "secnds = 2",
-            "mine.toml:5: \"secnds\" is no word here; did you mean \"seconds\"?",
-        );
+        check("seconds = 2", "secnds = 2", "mine.toml:5: unknown key \"secnds\"; did you mean \"seconds\"?");
         check(
             "name = \"mine\"",
             "nmae = \"mine\"",
-            "mine.toml:1: \"nmae\" is no word here; did you mean \"name\"?",
+            "mine.toml:1: unknown key \"nmae\"; did you mean \"name\"?",
         );
         check(
             "[[step]]\ndo = \"wipe\"",
             "[[steps]]\ndo = \"wipe\"",
-            "mine.toml:8: \"steps\" is no word here; did you mean \"step\"?",
+            "mine.toml:8: unknown key \"steps\"; did you mean \"step\"?",
         );
-        check(
-            "\"wipe\"",
-            "\"wiep\"",
-            "mine.toml:9: \"wiep\" is nothing that a step does; did you mean \"wipe\"?",
-        );
+        check("\"wipe\"", "\"wiep\"", "mine.toml:9: unknown step kind \"wiep\"; did you mean \"wipe\"?");
         check(
             "rates = [100, 200.5]",
             "rate = [100]",
-            "mine.toml:14: \"rate\" is no word here; did you mean \"rates\"?",
+            "mine.toml:14: unknown key \"rate\"; did you mean \"rates\"?",
         );
         check(
             "format = \"raw\"",
             "format = \"row\"",
-            "mine.toml:15: \"row\" cannot stand here; did you mean \"raw\"?",
+            "mine.toml:15: invalid value \"row\"; did you mean \"raw\"?",
         );
         check(
             "do = \"pause\"\n",
             "",
-            "mine.toml:17: this step does not say what to do; do = one of conformance, load, grid, search, bulk, capacity, faults, scaling, wipe, pause",
+            "mine.toml:17: this step has no \"do\" key; set it to one of conformance, load, grid, search, bulk, capacity, faults, scaling, wipe, pause",
         );
         check(
             "pause-seconds = 0.5",
             "seconds = 1",
-            "mine.toml:19: \"seconds\" is no word here; allowed: pause-seconds, do, name",
+            "mine.toml:19: unknown key \"seconds\"; allowed: pause-seconds, do, name",
         );
         check("pause-seconds = 0.5\n", "", "mine.toml:17: \"pause-seconds\" is missing");
     }
@@ -588,16 +582,16 @@ pause-seconds = 0.5
         check(
             "zipf:0.8",
             "zip",
-            "mine.toml:6: key-order: \"zip\" is no key order: uniform, sequential, absent, zipf:0.99 (0 to 10), hot:90:10 (percents)",
+            "mine.toml:6: key-order: invalid key order \"zip\": expected uniform, sequential, absent, zipf:0.99 (0 to 10) or hot:90:10 (percentages)",
         );
         check("[100, 200.5]", "[0]", "mine.toml:14: rates must be above 0, not 0");
         check(
             "rates = [100, 200.5]\n",
             "",
-            "mine.toml:11: rates must name rates (open loops, requests a second) or \"clients\" closed loops",
+            "mine.toml:11: rates (open loop, requests per second) or clients (closed loop) must be set",
         );
         check("[defaults]", "[[defaults]]", "mine.toml:4: \"defaults\" must be a table, [defaults]");
-        check("name = \"steady\"", "name = 5", "mine.toml:13: \"name\" must be a text");
+        check("name = \"steady\"", "name = 5", "mine.toml:13: \"name\" must be a string");
         check(
             "do = \"wipe\"",
             "do = wipe",
@@ -608,7 +602,7 @@ pause-seconds = 0.5
     #[test]
     fn a_plan_without_steps_is_none() {
         let message = parse("x", "name = \"a\"\ndescription = \"b\"\n", &[]).unwrap_err();
-        assert_eq!(message, "x: there is no [[step]]; a plan is a list of steps");
+        assert_eq!(message, "x: a plan needs at least one [[step]]");
         let message = parse("x", "description = \"b\"\n", &[]).unwrap_err();
         assert_eq!(message, "x:1: \"name\" is missing");
     }
@@ -619,19 +613,13 @@ pause-seconds = 0.5
             let message = parse("mine.toml", PLAN, &changes(&[change])).unwrap_err();
             assert_eq!(message, expected);
         };
-        check(
-            "secnds=3",
-            "--set secnds=3: nothing in this plan is called \"secnds\"; did you mean \"seconds\"?",
-        );
+        check("secnds=3", "--set secnds=3: this plan has no setting \"secnds\"; did you mean \"seconds\"?");
         check("seconds=x", "--set seconds=x: seconds: must be a number, not \"x\"");
         check("seconds=-1", "--set seconds=-1: seconds must be 0.1 to 86400 seconds, not -1");
-        check(
-            "stedy.seconds=1",
-            "--set stedy.seconds=1: there is no step \"stedy\"; did you mean \"steady\"?",
-        );
+        check("stedy.seconds=1", "--set stedy.seconds=1: unknown step \"stedy\"; did you mean \"steady\"?");
         check(
             "steady.cells=1",
-            "--set steady.cells=1: \"cells\" is no word here; allowed: rates, clients, fill, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, in-flight-max, batch, threads, do, name",
+            "--set steady.cells=1: unknown key \"cells\"; allowed: rates, clients, fill, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, in-flight-max, batch, threads, do, name",
         );
         check("nodes=0", "--set nodes=0: \"nodes\" of [cluster] must be 1 to 256, not 0");
         assert!(Change::parse("seconds").unwrap_err().contains("must be NAME=VALUE"));

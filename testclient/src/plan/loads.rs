@@ -57,7 +57,7 @@ fn fill(course: &mut Course<'_>, name: &str, settings: &Settings, kind: &step::B
     order.work = Work::Fill;
     let phase = course.load(&order)?;
     if phase.cut_short.is_some() {
-        return Err("what is stored is not judged".to_owned());
+        return Err("the stored data was not verified".to_owned());
     }
     let seconds = phase.window_seconds.max(f64::MIN_POSITIVE);
     let stored = phase.counts.good;

@@ -68,10 +68,7 @@ pub fn run(arguments: &RunPlanArguments) -> Result<bool, String> {
         print_list();
         return Ok(true);
     }
-    let name = arguments
-        .plan
-        .as_deref()
-        .ok_or("name a plan, or a file with one; run --list shows the shipped ones")?;
+    let name = arguments.plan.as_deref().ok_or("specify a built-in plan or a plan file; see run --list")?;
     let (file, text) = find(name)?;
     if arguments.show {
         print!("{text}");
@@ -113,7 +110,7 @@ fn find(name: &str) -> Result<(String, String), String> {
         match is_path || Path::new(name).exists() {
             true => format!("cannot read the plan {error}"),
             false => {
-                format!("{name:?} is neither a shipped plan nor a file; {}", words::instead(name, names))
+                format!("{name:?} is neither a built-in plan nor a file; {}", words::instead(name, names))
             }
         }
     })
@@ -183,7 +180,7 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
     if wiping == Wiping::FoundEmpty {
         let everyone: Vec<usize> = (0..asked.len()).collect();
         for (server, what) in batch::wipe_out(&asked, &everyone, Format::Protobuf)? {
-            course.progress.line(&format!("at the end: {} {what} when told to wipe out", asked[server]));
+            course.progress.line(&format!("at the end: WIPEOUT failed: {} {what}", asked[server]));
         }
     }
     let mut result = course.result;
@@ -228,7 +225,7 @@ fn check_victims(plan: &Plan) -> Result<(), String> {
             && plan.cluster.nodes <= kind.nodes
         {
             return Err(format!(
-                "{}: nodes = {} needs as many nodes beside the first, the cluster has {}",
+                "{}: nodes = {} needs that many nodes besides the first, but the cluster has {}",
                 step.place, kind.nodes, plan.cluster.nodes
             ));
         }
@@ -239,8 +236,10 @@ fn check_victims(plan: &Plan) -> Result<(), String> {
 /// What a plan needs is known before anything is started.
 fn check_needs(plan: &Plan, has_servers: bool, has_binary: bool) -> Result<(), String> {
     if !has_servers && !has_binary {
-        return Err("name the servers with --servers or in VIOLET_SERVERS, or violet's binary with --violet"
-            .to_owned());
+        return Err(
+            "specify the servers with --servers or VIOLET_SERVERS, or the violet binary with --violet"
+                .to_owned(),
+        );
     }
     if !has_servers {
         check_victims(plan)?;
@@ -248,7 +247,7 @@ fn check_needs(plan: &Plan, has_servers: bool, has_binary: bool) -> Result<(), S
     let needs_binary = plan.steps.iter().find(|step| matches!(step.kind, Kind::Scaling(_)));
     match needs_binary {
         Some(step) if !has_binary => Err(format!(
-            "{}: scaling starts clusters of its own: name violet's binary with --violet",
+            "{}: scaling starts its own clusters; specify the violet binary with --violet",
             step.place
         )),
         _ => Ok(()),
@@ -365,7 +364,7 @@ mod tests {
         }
         assert_eq!(
             plan.check_load("R17").unwrap_err(),
-            "no step makes a load \"R17\"; did you mean \"R16\"?"
+            "no step has a load named \"R17\"; did you mean \"R16\"?"
         );
         assert!(plan.check_load("R1").is_err() && plan.check_load("opening").is_err());
     }

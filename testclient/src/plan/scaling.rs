@@ -24,7 +24,10 @@ const FILL_CLIENTS: usize = 32;
 const SIMULATED_SECONDS: u32 = 10;
 /// Runs the step.
 pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result<(), String> {
-    let home = course.home.clone().ok_or("scaling starts its own nodes: name the binary with --violet")?;
+    let home = course
+        .home
+        .clone()
+        .ok_or("scaling starts its own clusters; specify the violet binary with --violet")?;
     let before = course.targets.take().and_then(TargetServers::beside_new_nodes);
     let first = course.result.phases.len();
     let repeats = step.settings.repeats.max(REPEATS_MIN);
@@ -100,7 +103,7 @@ fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Resul
     }
     let counted = sim(course, &["--count"])?.1;
     let per_request = DatagramsPerRequest::parse(&counted)
-        .ok_or_else(|| format!("violet sim --count does not say what a request takes: {counted:?}"))?;
+        .ok_or_else(|| format!("cannot parse the datagram counts from violet sim --count: {counted:?}"))?;
     for &nodes in &kind.simulated {
         if course.stop.is_set() {
             return Err(format!("before {nodes} simulated nodes"));
@@ -113,8 +116,8 @@ fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Resul
         let line =
             |start: &str| said.lines().find(|line| line.contains(start)).unwrap_or("-").trim().to_owned();
         let seen = format!(
-            "a random node while it is busy: {put:.2} datagrams a PUT, {get:.2} a GET, the client's two included; \
-             a calm run with everything that nodes say to each other: {}; {}",
+            "through a random node under load: {put:.2} datagrams per PUT, {get:.2} per GET, \
+             including the client's two; fault-free run, including all peer traffic: {}; {}",
             line("requests,"),
             line("datagrams,"),
         );
@@ -125,7 +128,8 @@ fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Resul
 
 /// Runs the simulator: whether it found nothing wrong, and what it said.
 fn sim(course: &Course<'_>, arguments: &[&str]) -> Result<(bool, String), String> {
-    let home = course.home.as_ref().ok_or("the simulator is in the binary: name it with --violet")?;
+    let home =
+        course.home.as_ref().ok_or("the simulator is part of the violet binary; specify it with --violet")?;
     let output = Command::new(&home.violet).arg("sim").args(arguments).output();
     let output = output.map_err(|error| format!("cannot start {}: {error}", home.violet.display()))?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -48,8 +48,8 @@ fn keep_found(phases: &mut Vec<Phase>, first: usize, found: &Found) {
 fn text(found: &Found) -> String {
     let end = match (&found.overwhelmed, &found.unfinished) {
         (Some((rate, why)), _) => format!("overwhelmed at {rate:.0}/s: {why}"),
-        (None, Some(why)) => format!("the overwhelmed point is not known: {why}"),
-        (None, None) => "the overwhelmed point is not known".to_owned(),
+        (None, Some(why)) => format!("the overload point is not known: {why}"),
+        (None, None) => "the overload point is not known".to_owned(),
     };
     format!("saturated at {:.0} good/s (offered {:.0}/s); {end}", found.peak_goodput, found.peak_rate)
 }
@@ -88,7 +88,7 @@ mod tests {
             "saturated at 2500 good/s (offered 4000/s); overwhelmed at 6000/s: 37.5 % of the requests failed"
         );
         found.overwhelmed = None;
-        found.unfinished = Some("at 6000/s the generator was the limit: late".to_owned());
-        assert!(text(&found).ends_with("is not known: at 6000/s the generator was the limit: late"));
+        found.unfinished = Some("at 6000/s the generator was the bottleneck: late".to_owned());
+        assert!(text(&found).ends_with("is not known: at 6000/s the generator was the bottleneck: late"));
     }
 }

@@ -55,7 +55,7 @@ impl Plan {
             return Ok(());
         }
         Err(format!(
-            "no step makes a load {name:?}; {}",
+            "no step has a load named {name:?}; {}",
             words::instead(name, names.iter().map(String::as_str))
         ))
     }

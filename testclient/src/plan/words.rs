@@ -10,7 +10,7 @@ pub fn plain(message: &str) -> String {
         "f64" => "a number",
         "u64" | "usize" | "u16" | "u32" => "a whole number",
         "a sequence" => "a list, as in [1, 2]",
-        "a string" => "a text in quotation marks",
+        "a string" => "a quoted string",
         "a boolean" => "true or false",
         other => other,
     };

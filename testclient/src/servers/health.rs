@@ -123,7 +123,7 @@ impl HealthPoller {
                 .zip(&counts)
                 .filter(|(_, count)| !is_right(count))
                 .map(|(node, count)| match count {
-                    Some(count) => format!("{node} counts {count}"),
+                    Some(count) => format!("{node} reports {count}"),
                     None => format!("{node} does not answer"),
                 })
                 .collect();
@@ -133,7 +133,7 @@ impl HealthPoller {
             if limit < since.elapsed() {
                 let (seconds, expected) = (limit.as_secs(), nodes.len());
                 return Err(format!(
-                    "after {seconds} s {} of {expected} nodes do not count {expected} members: {}",
+                    "after {seconds} s, {} of {expected} nodes do not report {expected} members: {}",
                     wrong.len(),
                     wrong[..wrong.len().min(5)].join(", ")
                 ));
@@ -198,7 +198,7 @@ impl Holders {
 fn what_is_left(accounts: &[Option<Account>]) -> String {
     let known = || accounts.iter().flatten();
     format!(
-        "{} of {} nodes are silent, {} catch up, {} hints and {} unsettled partitions are left",
+        "{} of {} nodes are not responding, {} are syncing; {} hints and {} unsettled partitions remain",
         accounts.len() - known().count(),
         accounts.len(),
         known().filter(|account| account.catching_up).count(),

@@ -238,7 +238,7 @@ impl Nodes {
             }
             std::thread::sleep(END_POLL);
         }
-        Err(format!("node {node} has not ended {} s later", limit.as_secs()))
+        Err(format!("node {node} did not exit within {} s", limit.as_secs()))
     }
 
     fn ended(&mut self, node: usize) -> Option<ExitStatus> {
@@ -281,7 +281,7 @@ impl Nodes {
 
     fn signal(&mut self, node: usize, signal: Signal) -> Result<(), String> {
         if self.ended(node).is_some() {
-            return Err(format!("node {node} has died by itself"));
+            return Err(format!("node {node} exited unexpectedly"));
         }
         let pid = self.pid(node).ok_or_else(|| format!("node {node} is not running"))?;
         let sent = rustix::process::kill_process(pid, signal);
@@ -295,7 +295,7 @@ impl Nodes {
             if let Some(status) = self.ended(node) {
                 let log = log_path(&self.recipe.directory, node);
                 self.slots[node].child = None;
-                dead.push(format!("node {node} died by itself ({status}): {}", last_lines(&log)));
+                dead.push(format!("node {node} exited unexpectedly ({status}): {}", last_lines(&log)));
             }
         }
         dead
@@ -317,7 +317,7 @@ fn last_lines(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().rev().take(LOG_LINES_SHOWN).collect();
     if lines.is_empty() {
-        return "it said nothing".to_owned();
+        return "no log output".to_owned();
     }
     lines.into_iter().rev().collect::<Vec<_>>().join(" / ")
 }

@@ -48,7 +48,9 @@ impl OwnCluster {
     pub fn start(home: &Home, count: usize, stop: &Stop) -> Result<Self, String> {
         let nth = |first: u16, index: usize| match u16::try_from(usize::from(first) + index) {
             Ok(port) => Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
-            Err(_) => Err(format!("--port {}: there is no room for {count} ports above it", home.port)),
+            Err(_) => {
+                Err(format!("--port {}: {count} consecutive ports do not fit; use a lower port", home.port))
+            }
         };
         let servers = (0..count).map(|node| nth(home.port, node)).collect::<Result<Vec<_>, _>>()?;
         let recipe = Recipe {
@@ -58,7 +60,7 @@ impl OwnCluster {
             settings: home.settings.clone(),
         };
         let nodes = Nodes::new(recipe, &servers)?;
-        nodes.check_ports().map_err(|error| format!("{error}; --port names other ports"))?;
+        nodes.check_ports().map_err(|error| format!("{error}; choose other ports with --port"))?;
         let mut cluster = Self { nodes, servers };
         let everyone: Vec<usize> = (0..count).collect();
         for &node in &everyone {
@@ -71,13 +73,13 @@ impl OwnCluster {
         let since = Instant::now();
         while let Err(why) = poller.await_counts(&cluster.servers, START_LOOK) {
             if let Some(dead) = cluster.nodes.dead_by_themselves().first() {
-                return Err(format!("no cluster: {dead}"));
+                return Err(format!("the cluster did not start: {dead}"));
             }
             if stop.is_set() {
                 return Err("interrupted while nodes were starting".to_owned());
             }
             if START_MAX < since.elapsed() {
-                return Err(format!("no cluster: {why}"));
+                return Err(format!("the cluster did not start: {why}"));
             }
         }
         Ok(cluster)

@@ -89,7 +89,7 @@ pub fn other_server(cluster: &mut Cluster) -> StageResult {
 fn at_once(cluster: &mut Cluster, way: Way) -> StageResult {
     for _ in 0..ROUNDS {
         for case in CASES {
-            prepare(cluster, case, way)?.finish(cluster, "at once")?;
+            prepare(cluster, case, way)?.finish(cluster, "immediately")?;
         }
     }
     Ok(())
@@ -113,7 +113,7 @@ pub fn after_many_puts(cluster: &mut Cluster) -> StageResult {
     if WINDOW <= took {
         let seconds = took.as_secs_f64();
         return Err(Finding::Undecided(format!(
-            "{PUTS_BETWEEN} PUTs took {seconds:.1} s, longer than replies are kept"
+            "{PUTS_BETWEEN} PUTs took {seconds:.1} s, longer than replies are cached"
         )));
     }
     prepared
@@ -171,7 +171,7 @@ impl Prepared {
             Way::OtherServer => (&new_socket, cluster.any_but(self.server).unwrap_or(self.server)),
         };
         let reply = cluster.deliver(socket, server, &self.packet)?;
-        let story = format!("{:?}, repeated {when} ({:?}): {}", self.case, self.way, self.packet.what);
+        let story = format!("{:?}, retried {when} ({:?}): {}", self.case, self.way, self.packet.what);
         if let Err(Finding::Fail(text)) = cluster.insist(&story, server, &reply, self.status) {
             return fail(format!("{text}: it was executed again"));
         }
@@ -199,7 +199,8 @@ pub fn racing(cluster: &mut Cluster) -> StageResult {
         if let Some(status) = replies.iter().find(|&&status| status != Status::Success) {
             let (first, second) = (cluster.servers[first], cluster.servers[second]);
             return fail(format!(
-                "one REMOVE sent to {first} and {second} at once: one reply says \"{status}\": it was executed twice"
+                "one REMOVE sent to {first} and {second} concurrently: one reply is \"{status}\", so \
+                 it was executed twice"
             ));
         }
         cluster.get_nothing(via, key)?;
@@ -234,12 +235,12 @@ pub fn id_reuse(cluster: &mut Cluster) -> StageResult {
         cluster.get(via, first, b"one", 1)?;
         if let Err(Finding::Fail(text)) = cluster.get(via, second, b"two", 1) {
             return fail(format!(
-                "a PUT under the id of another PUT was acknowledged but not executed: {text}"
+                "a PUT that reused another PUT's request id was acknowledged but not executed: {text}"
             ));
         }
     }
     if tried == 0 {
-        return Err(Finding::Undecided("no PUT was answered at once".to_owned()));
+        return Err(Finding::Undecided("no PUT was answered on the first attempt".to_owned()));
     }
     Ok(())
 }

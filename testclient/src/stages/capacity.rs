@@ -132,11 +132,11 @@ fn fill(cluster: &mut Cluster, judge: &Judge) -> Result<Filling, Finding> {
         filling.timeouts,
     ));
     if filling.bytes_at_first_refusal.is_none_or(|bytes| GRADER_BYTES_MAX < bytes) {
-        cluster.note("the first grader of 2016 wants \"out of space\" within 100,000 PUTs (954 MiB)");
+        cluster.note("the first 2016 grader expects \"out of space\" within 100,000 PUTs (954 MiB)");
     }
     if !filling.is_full() {
         cluster.note(format!(
-            "not full: ended at the limit of {} MiB or by time-outs",
+            "not full: stopped at the limit of {} MiB or after timeouts",
             cluster.options.capacity_mib
         ));
     }
@@ -148,7 +148,7 @@ fn check_full(cluster: &mut Cluster, large: &Judge, filling: &Filling, small: &J
         cluster.still_alive(server, "filling the cluster")?;
     }
     let Some(accepted_last) = filling.accepted.len().checked_sub(1) else {
-        return fail("not one PUT of 10,000 bytes succeeded on the empty cluster");
+        return fail("no PUT of 10,000 bytes succeeded on the empty cluster");
     };
     let live = cluster.live();
     let mut sample = || filling.accepted[cluster.random.below(accepted_last + 1)];
@@ -171,9 +171,9 @@ fn overwrite(cluster: &mut Cluster, key: Key, old: &[u8], new: &[u8]) -> StageRe
     match reply.status {
         Status::Success => cluster.get(via, key, new, SECOND),
         status => cluster.get(via, key, old, FIRST).map_err(|finding| match finding {
-            Finding::Fail(why) => Finding::Fail(format!(
-                "a PUT was refused ({status}), and the value that it was to replace is lost: {why}"
-            )),
+            Finding::Fail(why) => {
+                Finding::Fail(format!("a PUT was refused ({status}), and the previous value was lost: {why}"))
+            }
             other => other,
         }),
     }
@@ -193,7 +193,7 @@ fn space_of_removed(cluster: &mut Cluster, large: &Judge, filling: &Filling) -> 
 
 /// After a wipe-out everything fits that would fit an empty cluster.
 fn usable_after_wipeout(cluster: &mut Cluster) -> StageResult {
-    usable(cluster, 100, "the wipe-out", 1.0)
+    usable(cluster, 100, "WIPEOUT", 1.0)
 }
 
 /// Tries until this share of the PUTs of new keys succeeds or the time to reclaim space is over.
@@ -211,7 +211,7 @@ fn usable(cluster: &mut Cluster, count: u64, after: &str, share: f64) -> StageRe
         if deadline < Instant::now() {
             let seconds = RECLAIM.as_secs();
             return fail(format!(
-                "{seconds} s after {after} only {succeeded} of {count} new values found room"
+                "{seconds} s after {after}, only {succeeded} of {count} new values were accepted"
             ));
         }
         std::thread::sleep(Duration::from_millis(500));

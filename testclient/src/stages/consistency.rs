@@ -209,11 +209,11 @@ pub fn crash_test(cluster: &mut Cluster) -> StageResult {
     for server in cluster.live() {
         cluster.still_alive(server, "PUT and GET clients against REMOVE and WIPEOUT clients")?;
     }
-    fight.seen.insist("while others removed and wiped")?;
+    fight.seen.insist("during concurrent REMOVEs and WIPEOUTs")?;
     let errors = tally.errors(cluster.format);
     let timeouts = tally.counts().timed_out;
     if !errors.is_empty() || 0 < timeouts {
-        cluster.note(format!("{timeouts} time-outs; errors by code: {errors:?}"));
+        cluster.note(format!("{timeouts} timeouts; errors by code: {errors:?}"));
     }
     Ok(())
 }

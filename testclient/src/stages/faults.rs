@@ -71,7 +71,7 @@ fn under_load<T>(
     let outcome = outcome?;
     let seen = judge.seen().clone();
     cluster.note(format!(
-        "load: {} requests, {} not answered, errors by code {:?}, longest {:.0} ms; {} own reads right",
+        "load: {} requests, {} unanswered, errors by code {:?}, max {:.0} ms; {} correct reads of own writes",
         tally.counts().sent,
         tally.counts().timed_out,
         tally.errors(cluster.format),
@@ -88,7 +88,7 @@ fn victims(cluster: &mut Cluster) -> Result<Vec<usize>, Finding> {
     let count = cluster.options.fault_nodes.unwrap_or(if cluster.servers.len() < 5 { 1 } else { 2 });
     if count == 0 || candidates.len() < count {
         let have = candidates.len();
-        return Err(Finding::Skip(format!("needs {count} servers beside the first, there are {have}")));
+        return Err(Finding::Skip(format!("needs {count} servers besides the first, but there are {have}")));
     }
     for index in 0..count {
         let other = index + cluster.random.below(candidates.len() - index);
@@ -123,7 +123,7 @@ fn agreement(
             let seconds = AGREEMENT.as_secs();
             let place = cluster.servers[server];
             return fail(format!(
-                "{seconds} s later {place} counts {count} members, expected {expected} ({} servers are wrong)",
+                "{seconds} s later {place} reports {count} members, expected {expected} ({} servers are wrong)",
                 wrong.len()
             ));
         }
@@ -189,9 +189,9 @@ pub fn suspend(cluster: &mut Cluster) -> StageResult {
     let everyone = cluster.live();
     let survivors: Vec<usize> = everyone.iter().copied().filter(|server| !victims.contains(server)).collect();
     let judge = written_keys(cluster, &survivors)?;
-    cluster.note(format!("stopped {}", names(cluster, &victims)));
+    cluster.note(format!("paused {}", names(cluster, &victims)));
     let pause = Duration::from_secs(cluster.options.suspend_seconds);
-    under_load(cluster, &judge, &survivors, "while servers stood still", |cluster| {
+    under_load(cluster, &judge, &survivors, "while servers were paused", |cluster| {
         thread::sleep(LOAD_BEFORE);
         let since = Instant::now();
         given.stop(&victims).map_err(finding)?;
@@ -210,7 +210,7 @@ pub fn suspend(cluster: &mut Cluster) -> StageResult {
         }
         Ok(())
     })?;
-    keys::read_all(cluster, &judge, &survivors)?.insist("before the stopped servers resume")?;
+    keys::read_all(cluster, &judge, &survivors)?.insist("before the paused servers resume")?;
     given.resume().map_err(Finding::Undecided)?;
     after_resume(cluster, &judge, &victims, &everyone)
 }

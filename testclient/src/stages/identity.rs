@@ -67,8 +67,10 @@ fn one_form(
     let what = format!("{} via {}", packet.what, cluster.servers[server]);
     let [reply] = replies.as_slice() else {
         return match replies.len() {
-            0 => Err(Finding::Undecided(format!("{what}: no answer to {ATTEMPTS_MAX} datagrams"))),
-            count => fail(format!("{what}: {count} replies to one datagram; the 2019 clients take only one")),
+            0 => Err(Finding::Undecided(format!("{what}: no reply to {ATTEMPTS_MAX} datagrams"))),
+            count => {
+                fail(format!("{what}: {count} replies to one datagram; the 2019 clients accept only one"))
+            }
         };
     };
     let response = match decode_response(cluster.format, packet.command, reply) {
@@ -83,7 +85,7 @@ fn one_form(
     }
     match cluster.format {
         Format::Protobuf if !raw_datagram::is_readable_by_proto2(reply) => fail(format!(
-            "{what}: the reply leaves errCode out when it is 0; every client before 2021 fails at that"
+            "{what}: the reply omits errCode when it is 0, which breaks clients from before 2021"
         )),
         Format::Raw if !carries_value && reply.len() != 17 => {
             fail(format!("{what}: expected a reply of 17 bytes, got {}", reply.len()))
@@ -154,7 +156,9 @@ pub fn pids(cluster: &mut Cluster) -> Result<BTreeMap<usize, i32>, Finding> {
         let place = cluster.servers[server];
         let reply = ask_optional(cluster, server, Operation::GetPid)?;
         match (reply, cluster.format) {
-            (None, Format::Raw) => return Err(Finding::Skip("GETPID is not known (2015)".to_owned())),
+            (None, Format::Raw) => {
+                return Err(Finding::Skip("GETPID is not supported (2015 protocol)".to_owned()));
+            }
             (None, Format::Protobuf) => return fail(format!("GETPID via {place}: code 5 (unknown command)")),
             (Some(Reply { pid: Some(pid), .. }), _) if 0 < pid => pids.insert(server, pid),
             (Some(reply), _) => return fail(format!("GETPID via {place}: process id {:?}", reply.pid)),
@@ -177,7 +181,7 @@ pub fn pid(cluster: &mut Cluster) -> StageResult {
             return fail(format!("{place} reports process {pid}, which does not exist"));
         }
         if place.ip().is_loopback() && !machine::owns_udp_port(pid, place) {
-            cluster.note(format!("process {pid} does not visibly own the port of {place}"));
+            cluster.note(format!("cannot confirm that process {pid} owns the port of {place}"));
         }
     }
     Ok(())
@@ -190,9 +194,9 @@ pub fn counts(cluster: &mut Cluster) -> Result<BTreeMap<usize, i32>, Finding> {
         let place = cluster.servers[server];
         let reply = ask_optional(cluster, server, Operation::GetMembershipCount)?;
         match (reply, cluster.format) {
-            (None, Format::Raw) => return Err(Finding::Skip("not known in this format".to_owned())),
+            (None, Format::Raw) => return Err(Finding::Skip("not supported in this format".to_owned())),
             (None, Format::Protobuf) => {
-                return fail(format!("{place} does not know GETMEMBERSHIPCOUNT (code 5)"));
+                return fail(format!("{place} does not support GETMEMBERSHIPCOUNT (code 5)"));
             }
             (Some(Reply { membership_count: Some(count), .. }), _) => counts.insert(server, count),
             (Some(_), _) => return fail(format!("{place} answers GETMEMBERSHIPCOUNT without a count")),
@@ -206,7 +210,7 @@ pub fn membership_count(cluster: &mut Cluster) -> StageResult {
     let expected = cluster.live().len();
     for (server, count) in counts(cluster)? {
         if usize::try_from(count) != Ok(expected) {
-            return fail(format!("{} counts {count} members, expected {expected}", cluster.servers[server]));
+            return fail(format!("{} reports {count} members, expected {expected}", cluster.servers[server]));
         }
     }
     Ok(())
@@ -217,13 +221,13 @@ fn optional_text(cluster: &mut Cluster, operation: Operation<'_>) -> Result<Vec<
     let mut texts = Vec::new();
     for server in cluster.live() {
         let Some(reply) = ask_optional(cluster, server, operation)? else {
-            return Err(Finding::Skip("not known to these servers (code 5)".to_owned()));
+            return Err(Finding::Skip("not supported by these servers (code 5)".to_owned()));
         };
         let place = cluster.servers[server];
         match String::from_utf8(reply.value.unwrap_or_default()) {
             Ok(text) if !text.is_empty() => texts.push(text),
-            Ok(_) => return fail(format!("{place} answers success without a text")),
-            Err(_) => return fail(format!("{place} answers with bytes that are no text")),
+            Ok(_) => return fail(format!("{place} returned success without a value")),
+            Err(_) => return fail(format!("{place} returned invalid UTF-8")),
         }
     }
     Ok(texts)
@@ -235,7 +239,7 @@ pub fn membership_list(cluster: &mut Cluster) -> StageResult {
     let texts = optional_text(cluster, Operation::GetMembershipList)?;
     let lines = texts.iter().map(|text| text.lines().count());
     if let Some(lines) = lines.filter(|&lines| lines < live).min() {
-        return fail(format!("a list has {lines} lines, but {live} servers are alive"));
+        return fail(format!("the member list has {lines} lines, but {live} servers are alive"));
     }
     Ok(())
 }
@@ -244,7 +248,7 @@ pub fn membership_list(cluster: &mut Cluster) -> StageResult {
 pub fn stats(cluster: &mut Cluster) -> StageResult {
     for text in optional_text(cluster, Operation::GetStats)? {
         if let Err(error) = serde_json::from_str::<serde_json::Value>(&text) {
-            return fail(format!("the statistics are no JSON: {error}"));
+            return fail(format!("the statistics are not valid JSON: {error}"));
         }
     }
     Ok(())

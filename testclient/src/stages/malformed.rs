@@ -124,9 +124,9 @@ fn refused(cluster: &mut Cluster, bytes: &[u8], what: &str) -> StageResult {
     for reply in cluster.listen(via, bytes, SILENCE, Duration::ZERO)? {
         match decode_response(Format::Raw, 1, &reply).map(|response| response.status.code(Format::Raw)) {
             Ok(0) => return fail(format!("{what} is answered with success")),
-            Ok(code @ 1..=6) => {
-                cluster.note(format!("{what} is answered with code {code}; better silence or 7 to 127"))
-            }
+            Ok(code @ 1..=6) => cluster.note(format!(
+                "{what} is answered with code {code}; prefer no reply, or a code from 7 to 127"
+            )),
             Ok(_) => {}
             Err(error) => return fail(format!("{what}: {error}")),
         }
@@ -183,7 +183,7 @@ fn truncated(cluster: &mut Cluster) -> StageResult {
         let _ = socket.send_to(&whole[..length], cluster.servers[via]);
     }
     for server in cluster.live() {
-        cluster.still_alive(server, "envelopes cut short")?;
+        cluster.still_alive(server, "truncated envelopes")?;
     }
     let via = cluster.any();
     cluster.get_nothing(via, key)
@@ -246,9 +246,9 @@ fn broken_payload(cluster: &mut Cluster) -> StageResult {
     let mut group = good.clone();
     group.extend([0x7b, 0x7c]);
     let payloads: [(&str, &[u8]); 4] = [
-        ("a request cut in its key", &good[..good.len() - 6]),
-        ("a request with a length beyond its end", &endless),
-        ("a request with a group in it", &group),
+        ("a request truncated in its key", &good[..good.len() - 6]),
+        ("a request whose length field exceeds its size", &endless),
+        ("a request with a protobuf group", &group),
         ("ten bytes of 0xff", &[0xff; 10]),
     ];
     for (what, payload) in payloads {

@@ -68,7 +68,7 @@ impl Stage {
     pub fn reason_to_skip(&self, cluster: &Cluster) -> Option<Finding> {
         let skip = |text: &str| Some(Finding::Skip(text.to_owned()));
         match (self.only, self.needs) {
-            (Some(only), _) if only != cluster.format => skip("not in this format"),
+            (Some(only), _) if only != cluster.format => skip("not supported in this format"),
             (_, Needs::Suspend) if !cluster.options.suspend => skip("needs --suspend"),
             (_, Needs::Destructive) if !cluster.options.destructive => skip("needs --destructive"),
             _ if self.wipes => cluster.wiping.refusal().map(Finding::Skip),
@@ -79,70 +79,86 @@ impl Stage {
 
 /// All stages. The first decides whether the others are worth while; what harms the cluster comes last.
 pub const STAGES: &[Stage] = &[
-    stage("alive", "every server answers a sign of life", basics::alive),
+    stage("alive", "every server passes a health check", basics::alive),
     stage(
         "reply-form",
-        "one reply per datagram, with the request's id and all that old clients insist on",
+        "one reply per datagram, with the request id and every field that old clients require",
         identity::reply_form,
     ),
-    stage("loss", "hardly any request is lost when little is asked", identity::loss),
-    stage("wipeout", "wipe-outs in parallel leave nothing, and nothing returns", wipeout::wipeout).wipes(),
-    stage("wipeout-retry", "a repeated wipe-out does not delete fresh data", wipeout::retry).wipes(),
+    stage("loss", "almost no request is lost under light load", identity::loss),
+    stage("wipeout", "concurrent WIPEOUTs remove every key, and none reappears", wipeout::wipeout).wipes(),
+    stage("wipeout-retry", "a retried WIPEOUT does not delete newer data", wipeout::retry).wipes(),
     stage(
         "basics-first",
         "PUT GET REMOVE GET with small to largest values through the first server",
         basics::through_first,
     ),
     stage("basics-random", "the same through random servers", basics::through_random),
-    stage("versions", "any version is kept, and the latest PUT wins whatever its version", basics::versions)
-        .only(Format::Protobuf),
+    stage(
+        "versions",
+        "any version number is stored, and the latest PUT wins regardless of it",
+        basics::versions,
+    )
+    .only(Format::Protobuf),
     stage("overwrite", "a second PUT replaces the first, longer or shorter", basics::overwrite),
-    stage("remove", "a removed key is gone, and removing it again says so", basics::remove),
+    stage("remove", "a removed key is gone, and a second REMOVE returns \"no such key\"", basics::remove),
     stage("empty-value", "an empty value: stored in protobuf, refused with 6 in raw", limits::empty_value),
     stage("invalid-command", "unknown commands get code 5", basics::invalid_command),
     stage("key-limits", "keys of 1 and 32 bytes work, longer ones get code 6", limits::keys),
     stage("value-limits", "the longest value works, longer ones get 7 (protobuf) or 6 (raw)", limits::values),
-    stage("malformed", "damaged, cut, padded and random datagrams do no harm", malformed::malformed),
-    stage("at-most-once", "a repeated request is not executed again: same socket", at_most_once::same_socket),
+    stage("malformed", "corrupt, truncated, padded and random datagrams do no harm", malformed::malformed),
+    stage("at-most-once", "a retry from the same socket is not executed again", at_most_once::same_socket),
     stage("at-most-once-port", "the same from a new source port", at_most_once::new_port),
     stage("at-most-once-server", "the same through another server", at_most_once::other_server),
     stage("at-most-once-later", "the same two seconds later, all three ways", at_most_once::later),
     stage("at-most-once-busy", "the same after a thousand other PUTs", at_most_once::after_many_puts),
     stage(
         "at-most-once-racing",
-        "a request that comes twice at the same moment is executed once",
+        "concurrent duplicates of a request are executed once",
         at_most_once::racing,
     ),
-    stage("id-reuse", "other bytes under a used id are another request", at_most_once::id_reuse),
+    stage(
+        "id-reuse",
+        "a reused request id with a different payload is a new request",
+        at_most_once::id_reuse,
+    ),
     stage(
         "read-your-writes",
-        "PUT, overwrite and REMOVE are seen at once through every server",
+        "PUT, overwrite and REMOVE are immediately visible through every server",
         consistency::read_your_writes,
     ),
     stage(
         "crash-test",
-        "PUT and GET clients against REMOVE and WIPEOUT clients: no wrong value, all survive",
+        "concurrent PUT, GET, REMOVE and WIPEOUT cause no wrong value and no crash",
         consistency::crash_test,
     )
     .wipes(),
-    stage("pid", "GETPID is each server's own process", identity::pid),
-    stage("membership-count", "every server counts exactly the live servers", identity::membership_count),
-    stage("membership-list", "optional extra: the member list (0x22)", identity::membership_list),
-    stage("stats", "optional extra: the statistics (0x23)", identity::stats),
+    stage("pid", "GETPID returns each server's own process id", identity::pid),
+    stage(
+        "membership-count",
+        "every server reports the exact number of live servers",
+        identity::membership_count,
+    ),
+    stage("membership-list", "optional extension: the member list (0x22)", identity::membership_list),
+    stage("stats", "optional extension: the statistics (0x23)", identity::stats),
     stage(
         "siblings",
-        "optional extra: concurrent values stay until somebody has seen them (0x25, 0x26)",
+        "optional extension: concurrent writes are kept as siblings until resolved (0x25, 0x26)",
         siblings::siblings,
     ),
-    stage("siblings-large", "optional extra: the same with 45,000 bytes in one reply", siblings::large),
+    stage("siblings-large", "optional extension: the same with 45,000 bytes in one reply", siblings::large),
     stage(
         "suspend",
-        "no acknowledged write lost or stale while servers are stopped and after they resume",
+        "no acknowledged write lost or stale while servers are paused and after they resume",
         faults::suspend,
     )
     .needs(Needs::Suspend),
-    stage("capacity", "out of space is said, survived, and ends with removals", capacity::capacity)
-        .needs(Needs::Destructive),
+    stage(
+        "capacity",
+        "a full server reports out of space, stays up, and accepts writes again after REMOVEs",
+        capacity::capacity,
+    )
+    .needs(Needs::Destructive),
     stage("crash", "no acknowledged write lost or stale when servers die under load", faults::crash)
         .needs(Needs::Destructive),
 ];

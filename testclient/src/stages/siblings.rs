@@ -23,9 +23,7 @@ pub fn siblings(cluster: &mut Cluster) -> StageResult {
     let after_right = put(cluster, key, &seen, b"right")?;
     if after_right == NOTHING_SEEN {
         // A server may have forgotten it when the request comes again.
-        return Err(Finding::Undecided(
-            "a repeated PutWithContext was answered without a context".to_owned(),
-        ));
+        return Err(Finding::Undecided("a retried PutWithContext was answered without a context".to_owned()));
     }
     let both = all_say(cluster, key, &[b"right", b"left"])?;
     put(cluster, key, &after_right, b"right again")?;
@@ -109,7 +107,7 @@ fn ask(cluster: &mut Cluster, via: usize, operation: Operation<'_>) -> Result<Op
     let reply = cluster.ask(via, operation)?;
     match reply.status {
         Status::UnknownCommand => {
-            return Err(Finding::Skip("not known to these servers (code 5)".to_owned()));
+            return Err(Finding::Skip("not supported by these servers (code 5)".to_owned()));
         }
         Status::NoSuchKey => return Ok(None),
         _ => cluster.insist(&what, via, &reply, Status::Success)?,
@@ -120,6 +118,6 @@ fn ask(cluster: &mut Cluster, via: usize, operation: Operation<'_>) -> Result<Op
             let values = siblings.values.iter().map(|value| value.bytes.to_vec()).collect();
             Ok(Some((values, siblings.context.as_bytes().to_vec())))
         }
-        Err(_) => fail(format!("{what} via {}: the reply holds no siblings", cluster.servers[via])),
+        Err(_) => fail(format!("{what} via {}: the reply contains no siblings", cluster.servers[via])),
     }
 }

@@ -33,18 +33,18 @@ pub fn wipeout(cluster: &mut Cluster) -> StageResult {
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
     let live = cluster.live();
     keys::put_all(cluster, &judge, &live)?;
-    keys::read_all(cluster, &judge, &live)?.insist("before the wipe-out")?;
+    keys::read_all(cluster, &judge, &live)?.insist("before WIPEOUT")?;
     wipe_all(cluster)?;
     judge.forget_all();
     let wiped = Instant::now();
-    keys::read_all(cluster, &judge, &live)?.insist("just after the wipe-out")?;
+    keys::read_all(cluster, &judge, &live)?.insist("just after WIPEOUT")?;
     for after in LOOKS_AGAIN {
         std::thread::sleep(after.saturating_sub(wiped.elapsed()));
-        let when = format!("{} s after the wipe-out", after.as_secs());
+        let when = format!("{} s after WIPEOUT", after.as_secs());
         keys::read_all(cluster, &judge, &live)?.insist(&when)?;
     }
     keys::put_all(cluster, &judge, &live)?;
-    keys::read_all(cluster, &judge, &live)?.insist("keys used again after the wipe-out")
+    keys::read_all(cluster, &judge, &live)?.insist("keys rewritten after WIPEOUT")
 }
 
 /// A wipe-out, fresh data, and the same wipe-out again, as a late retry would bring it.
@@ -63,7 +63,7 @@ pub fn retry(cluster: &mut Cluster) -> StageResult {
     for (server, packet) in sent {
         let socket = cluster.socket()?;
         let reply = cluster.deliver(&socket, server, &packet)?;
-        cluster.insist("repeated WIPEOUT", server, &reply, Status::Success)?;
+        cluster.insist("retried WIPEOUT", server, &reply, Status::Success)?;
     }
-    keys::read_all(cluster, &judge, &live)?.insist("a repeated WIPEOUT (same id) deleted fresh data")
+    keys::read_all(cluster, &judge, &live)?.insist("a retried WIPEOUT (same id) deleted fresh data")
 }

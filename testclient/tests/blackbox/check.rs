@@ -72,7 +72,7 @@ fn finds(defect: Defect, format: &str, stage: &str, expected: &str) {
 
 #[test]
 fn wrong_contents_are_found() {
-    finds(Defect::WrongValue, "protobuf", "basics-random", "different from byte 0 on");
+    finds(Defect::WrongValue, "protobuf", "basics-random", "first difference at byte 0");
     finds(Defect::WrongValue, "raw", "read-your-writes", "wrong");
     finds(Defect::WrongVersion, "protobuf", "versions", "expected version 0, got 1");
     finds(Defect::HighestVersionWins, "protobuf", "versions", "expected");
@@ -115,12 +115,12 @@ fn a_second_answer_that_comes_late_is_not_taken_for_one_to_another_request() {
     let output = testclient(&format!("check --servers {} --format raw --stages id-reuse", cluster.list()));
     let said = said(&output);
     assert!(said.contains("UNDECIDED raw      id-reuse"), "{said}");
-    assert!(said.contains("no PUT was answered at once"), "{said}");
+    assert!(said.contains("no PUT was answered on the first attempt"), "{said}");
 }
 
 #[test]
 fn bad_forms_and_manners_are_found() {
-    finds(Defect::OmitsZeroCode, "protobuf", "reply-form", "leaves errCode out");
+    finds(Defect::OmitsZeroCode, "protobuf", "reply-form", "omits errCode");
     finds(Defect::RepliesTwice, "raw", "reply-form", "2 replies to one datagram");
     finds(Defect::IdsMixedUp, "protobuf", "loss", "replies carried another request's id");
     finds(Defect::LosesDatagrams, "protobuf", "loss", "datagrams were lost");
@@ -129,7 +129,7 @@ fn bad_forms_and_manners_are_found() {
     finds(Defect::NoValueLimit, "protobuf", "value-limits", "expected code 7");
     finds(Defect::NoValueLimit, "raw", "value-limits", "expected code 6");
     finds(Defect::DiesOfGarbage, "protobuf", "malformed", "dead after 65505 bytes");
-    finds(Defect::WrongCount, "protobuf", "membership-count", "counts 4 members, expected 3");
+    finds(Defect::WrongCount, "protobuf", "membership-count", "reports 4 members, expected 3");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_full_cluster_is_filled_and_checked() {
     let space_bytes = 30 << 20;
     for (defect, code, expected) in [
         (Defect::None, 0, "first \"out of space\" after 30.0 MiB"),
-        (Defect::LosesRefused, 1, "the value that it was to replace is lost"),
+        (Defect::LosesRefused, 1, "the previous value was lost"),
     ] {
         let cluster = Reference::with_space(3, defect, space_bytes);
         let output = testclient(&format!(
@@ -158,7 +158,7 @@ fn a_dead_cluster_is_undecided_and_quickly_so() {
     let said = said(&output);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("UNDECIDED raw      alive"), "{said}");
-    assert!(said.contains("a server gives no sign of life"), "{said}");
+    assert!(said.contains("a server failed the health check"), "{said}");
 }
 
 #[test]

@@ -18,9 +18,9 @@ fn scenarios_are_listed() {
 
 #[test]
 fn wrong_usage_is_told_apart_from_broken_claims() {
-    ends_with("endure", 2, "name a scenario, or all");
-    ends_with("endure flood --violet /bin/false", 2, "there is no scenario \"flood\"");
-    ends_with("endure suspend", 2, "name the violet binary with --violet");
+    ends_with("endure", 2, "specify a scenario, or all");
+    ends_with("endure flood --violet /bin/false", 2, "unknown scenario \"flood\"");
+    ends_with("endure suspend", 2, "specify the violet binary with --violet");
     ends_with("endure suspend --violet /no/such/violet", 2, "/no/such/violet");
     ends_with("endure suspend --violet /bin/false --port 65530 --nodes 20", 2, "port 65530 + 6");
 }
@@ -29,7 +29,7 @@ fn wrong_usage_is_told_apart_from_broken_claims() {
 fn nodes_that_do_not_start_decide_nothing() {
     let dir = std::env::temp_dir().join(format!("violet-endure-{}", std::process::id()));
     let line = format!("endure suspend --violet /bin/false --nodes 3 --port 28410 --dir {}", dir.display());
-    ends_with(&line, 1, "died by itself");
+    ends_with(&line, 1, "exited unexpectedly");
     ends_with(&line, 1, "UNDECIDED");
     std::fs::remove_dir_all(dir).unwrap();
 }

@@ -58,28 +58,20 @@ fn episodes_are_listed() {
 
 #[test]
 fn wrong_usage_is_one_line_and_exit_code_2() {
-    ends_with("flame take --violet /bin/false", 2, "name either an episode or a configuration");
-    ends_with("flame take --violet /bin/false --episode 1 --config batch-1", 2, "name either");
-    ends_with("flame take --violet /bin/false --episode 99", 2, "there is no episode '99'; there are 1 to ");
-    ends_with(
-        "flame take --violet /bin/false --config fast",
-        2,
-        "there is no configuration 'fast'; there are ",
-    );
-    ends_with(
-        "flame take --violet /bin/false --config batch-1 --name ../x",
-        2,
-        "must be the name of a folder",
-    );
+    ends_with("flame take --violet /bin/false", 2, "specify either --episode or --config");
+    ends_with("flame take --violet /bin/false --episode 1 --config batch-1", 2, "specify either");
+    ends_with("flame take --violet /bin/false --episode 99", 2, "unknown episode '99'; use 1 to ");
+    ends_with("flame take --violet /bin/false --config fast", 2, "unknown configuration 'fast'; use one of ");
+    ends_with("flame take --violet /bin/false --config batch-1 --name ../x", 2, "must be a directory name");
     let folder = Folder::new("wrong");
     let take = |violet: &str, expected: &str| {
         let dir = folder.0.display();
         ends_with(&format!("flame take --violet {violet} --config batch-1 --dir {dir}"), 2, expected);
     };
     take("/no/violet", "cannot start /no/violet");
-    take("/bin/false", "died by itself (exit status: 1): it said nothing");
+    take("/bin/false", "exited unexpectedly (exit status: 1): no log output");
     ends_with("flame diff --before /no/a --after /no/b", 2, "cannot read /no/a/meta.json");
-    ends_with("flame index --out /no/folder", 2, "/no/folder: there is no episode in it");
+    ends_with("flame index --out /no/folder", 2, "/no/folder: no episodes found");
 }
 
 #[test]
@@ -92,7 +84,7 @@ fn profiles_that_cannot_be_compared_are_refused_with_the_reason() {
         let out = folder.0.display();
         ends_with(&format!("flame diff --out {out} --before a --after {after}"), 2, expected);
     };
-    diff("broken", "stacks.folded: line 1 is no stack with a count");
+    diff("broken", "stacks.folded: line 1 is not a stack followed by a count");
     diff("other", "a and other were taken under different loads, so they cannot be compared");
     fs::write(folder.0.join("other/meta.json"), "{}").unwrap();
     diff("other", "meta.json: missing field");

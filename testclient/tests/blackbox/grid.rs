@@ -28,10 +28,10 @@ fn each_defect_is_named() {
         (Defect::WrongValue, "wrong and 0 missing values", true),
         (Defect::WrongVersion, "wrong and 0 missing values", true),
         (Defect::MissesKeys, "no such key after an acknowledged PUT", true),
-        (Defect::IdsMixedUp, "with another request's id", false),
+        (Defect::IdsMixedUp, "with another request's ID", false),
         (Defect::LosesDatagrams, "of the datagrams were retries", false),
-        (Defect::OmitsZeroCode, "leave errCode out", false),
-        (Defect::OmitsVersion, "had the right value without its version", false),
+        (Defect::OmitsZeroCode, "omitted errCode 0", false),
+        (Defect::OmitsVersion, "had the correct value but a missing or wrong version", false),
         (Defect::RepliesTwice, "surplus replies", false),
         (Defect::AnswersOverload, "answers with code 3 (overloaded)", false),
     ] {
@@ -50,7 +50,7 @@ fn a_dead_cluster_fails() {
     let output = testclient(&format!("grid --servers {address} --seconds 0.1 --cells S1"));
     assert_eq!(output.status.code(), Some(1), "{}", said(&output));
     assert!(said(&output).contains("no request succeeded"), "{}", said(&output));
-    assert!(said(&output).contains("no server says whether it holds keys"), "{}", said(&output));
+    assert!(said(&output).contains("no server reports whether it holds keys"), "{}", said(&output));
 }
 
 #[test]
@@ -60,11 +60,11 @@ fn clients_that_know_the_table_need_servers_that_tell_it() {
         let output = testclient(&format!("grid --servers {} --seconds 0.1 {more}", cluster.list()));
         let said = said(&output);
         assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains("no server tells who holds which key"), "{said}");
+        assert!(said.contains("no server returned the routing table"), "{said}");
     }
     let output = testclient("grid --servers 127.0.0.1:1 --cells S2 --zero-hop");
     assert_eq!(output.status.code(), Some(2), "{}", said(&output));
-    assert!(said(&output).contains("there is no R cell"), "{}", said(&output));
+    assert!(said(&output).contains("--zero-hop needs an R cell"), "{}", said(&output));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn overload_is_looked_for_and_reported() {
     ));
     let said = said(&output);
     assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.contains("of the best goodput"), "{said}");
+    assert!(said.contains("of peak goodput"), "{said}");
     let text = fs::read_to_string(&path).unwrap();
     fs::remove_file(&path).unwrap();
     let record: serde_json::Value = serde_json::from_str(&text).unwrap();

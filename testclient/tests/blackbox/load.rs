@@ -129,7 +129,7 @@ fn known_loss_is_measured() {
     assert_eq!(loaded.code, Some(0), "{}", loaded.text);
     let (sent, datagrams) = (loaded.count("sent") as f64, loaded.count("datagrams") as f64);
     assert!(is_near(1.0 - sent / datagrams, 0.1), "{sent} requests, {datagrams} datagrams: {}", loaded.text);
-    assert!(loaded.text.contains("datagrams were sent again"), "{}", loaded.text);
+    assert!(loaded.text.contains("datagrams were retransmitted"), "{}", loaded.text);
     // The wait for the retry is in the latency, and not in that of the last try.
     assert!(99.0 < loaded.percentile("get", "p99"), "{}", loaded.text);
 }
@@ -148,17 +148,17 @@ fn every_planted_fault_is_found_and_named() {
         assert_eq!(checks.iter().any(|check| check["passed"] == false), is_wrong, "{defect:?}: {checks:?}");
     };
     let cases = [
-        (Defect::None, mix, "40 of 40 keys are surely stored", false),
+        (Defect::None, mix, "40 of 40 keys are confirmed stored", false),
         (Defect::WrongValue, mix, "wrong value", true),
         (Defect::MissesKeys, mix, "missing although stored", true),
         (Defect::StaleValue, mix, "stale: older than acknowledged", true),
         (Defect::StaleValue, "--format raw", "stale: older than acknowledged", true),
         (Defect::KeepsRemoved, "--mix get:60,put:20,remove:20", "back after removal", true),
-        (Defect::RepliesTwice, mix, "surplus replies to requests sent once: sent twice", false),
-        (Defect::RepliesFromElsewhere, mix, "an address not on the list (one from 127.0.0.1:", false),
-        (Defect::AnswersOverload, mix, "answers: overloaded, asks to wait up to 1 ms", false),
-        (Defect::OmitsZeroCode, mix, "replies leave errCode out", false),
-        (Defect::OmitsVersion, mix, "had the right value, and its version was missing or wrong", false),
+        (Defect::RepliesTwice, mix, "surplus replies to requests sent once: duplicated", false),
+        (Defect::RepliesFromElsewhere, mix, "an unlisted address (one from 127.0.0.1:", false),
+        (Defect::AnswersOverload, mix, "answers: overloaded, requested backoff up to 1 ms", false),
+        (Defect::OmitsZeroCode, mix, "replies omitted errCode 0", false),
+        (Defect::OmitsVersion, mix, "had the correct value but a missing or wrong version", false),
     ];
     // At one time, since each is mostly waiting.
     thread::scope(|scope| {
@@ -173,8 +173,8 @@ fn every_planted_fault_is_found_and_named() {
 fn replies_under_the_wrong_id_are_named() {
     let cluster = Reference::start(1, Defect::IdsMixedUp);
     let loaded = Loaded::new(&cluster, "ids", "--rate 400 --seconds 1 --warm-up 0 --keys 40 --mix get:100");
-    assert!(loaded.text.contains("with another request's id"), "{}", loaded.text);
-    assert!(loaded.text.contains("datagrams were sent again"), "{}", loaded.text);
+    assert!(loaded.text.contains("with another request's ID"), "{}", loaded.text);
+    assert!(loaded.text.contains("datagrams were retransmitted"), "{}", loaded.text);
     assert!(0 < loaded.count("duplicates"), "{}", loaded.text);
 }
 
@@ -190,7 +190,7 @@ fn a_rate_that_is_not_reached_is_said_beside_every_percentile() {
         loaded.text.lines().filter(|line| line.contains("p99 ") && !line.contains("generator")).collect();
     assert!(!lines.is_empty(), "{}", loaded.text);
     assert!(lines.iter().all(|line| line.contains("RATE NOT REACHED")), "{}", loaded.text);
-    assert!(loaded.text.contains("requests were never answered"), "{}", loaded.text);
+    assert!(loaded.text.contains("requests timed out"), "{}", loaded.text);
 }
 
 #[test]
@@ -215,11 +215,8 @@ fn saturation_and_the_overwhelmed_point_are_found() {
         "--search --search-from 300 --seconds 1 --warm-up 0 --mix get:100 --no-fill --keys 40 --waits-ms 100",
     );
     assert_eq!(loaded.code, Some(0), "{}", loaded.text);
-    let line = loaded
-        .text
-        .lines()
-        .find(|line| line.starts_with("saturation: largest goodput "))
-        .expect(&loaded.text);
+    let line =
+        loaded.text.lines().find(|line| line.starts_with("saturation: peak goodput ")).expect(&loaded.text);
     assert!(line.contains("overwhelmed at "), "{line}");
     let phases = loaded.phases();
     assert!(2 < phases.len() && phases.iter().all(|phase| phase["group"] == "search"), "{}", loaded.text);
@@ -243,7 +240,7 @@ fn capacity_is_found_of_a_server_whose_queue_has_no_end() {
         rest.split_once("/s").unwrap().0.parse().unwrap()
     };
     // 1,000 a second, and a step of the search on both sides.
-    for words in ["largest goodput ", "/s, at ", "overwhelmed at "] {
+    for words in ["peak goodput ", "/s, at ", "overwhelmed at "] {
         assert!((1_000.0 / 1.4..=1_000.0 * 1.4).contains(&after(words)), "{words}: {}", loaded.text);
     }
 }
@@ -263,10 +260,10 @@ fn silence_is_in_the_percentiles_and_has_a_name() {
     let said = said(&output);
     let result = read_result(&path, &said);
     assert!(said.contains("p99 ≥ "), "{said}");
-    assert!(said.contains(&format!("unanswered requests were asked of {silent}")), "{said}");
+    assert!(said.contains(&format!("unanswered requests were sent to {silent}")), "{said}");
     // The keys are stored by way of the other server, without a single time-out.
     assert_eq!(result["phases"][0]["counts"]["timed_out"], 0, "{said}");
-    assert!(said.contains("200 of 200 keys are surely stored"), "{said}");
+    assert!(said.contains("200 of 200 keys are confirmed stored"), "{said}");
 }
 
 #[test]
@@ -306,7 +303,7 @@ fn keys_that_were_never_stored_are_not_found_and_all_others_are() {
          --value-bytes lognormal:300:1.0 --format raw",
     );
     assert_eq!(loaded.code, Some(0), "{}", loaded.text);
-    assert!(loaded.text.contains("500 of 500 keys are surely stored"), "{}", loaded.text);
+    assert!(loaded.text.contains("500 of 500 keys are confirmed stored"), "{}", loaded.text);
     let phases = loaded.phases();
     assert_eq!(phases.len(), 2);
     assert_eq!(phases[1]["counts"]["good"], 500);
@@ -337,7 +334,7 @@ fn interrupted_load_writes_its_result(signals: &[&str]) {
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
-    while !line.contains("surely stored") {
+    while !line.contains("confirmed stored") {
         line.clear();
         assert_ne!(lines.read_line(&mut line).unwrap(), 0);
     }
@@ -364,7 +361,7 @@ fn what_cannot_be_loaded_is_one_line() {
         ("--keys 0", "keys 0"),
         ("--threads 65", "threads 65"),
         ("--key-order absent", "mix get:100"),
-        ("--clients 2 --threads 3", "--clients 2 are fewer"),
+        ("--clients 2 --threads 3", "--clients 2 is less"),
         ("--search --search-from 0", "from-rate 0"),
         ("--value-bytes file:/nowhere/sizes", "/nowhere/sizes"),
         ("--value-bytes 10001", "up to 10000 bytes"),
@@ -477,5 +474,5 @@ fn requests_that_share_datagrams_are_executed_once_though_replies_are_lost() {
 fn no_datagram_takes_more_requests_than_the_wire() {
     let output = testclient("load --servers 127.0.0.1:9 --batch 65");
     assert_eq!(output.status.code(), Some(2));
-    assert!(said(&output).contains("batch 65 is not 1 to 64"), "{}", said(&output));
+    assert!(said(&output).contains("batch 65 must be 1 to 64"), "{}", said(&output));
 }

@@ -38,8 +38,8 @@ fn a_bad_server_list_is_one_line_and_exit_code_2() {
     for (arguments, expected) in [
         ("check --servers /nowhere/nodes.txt", "neither an existing file nor HOST:PORT"),
         ("grid --servers 127.0.0.1:nine", "127.0.0.1:nine"),
-        ("grid", "name the servers with --servers or in VIOLET_SERVERS"),
-        ("grid --servers 127.0.0.1:9 --cells Q7", "is no cell"),
+        ("grid", "specify the servers with --servers or VIOLET_SERVERS"),
+        ("grid --servers 127.0.0.1:9 --cells Q7", "invalid cell"),
         ("grid --servers 127.0.0.1:9 --threads 0", "--threads 0"),
         ("check --servers 127.0.0.1:9 --stages alive,nonsense", "nonsense"),
     ] {

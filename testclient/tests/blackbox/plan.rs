@@ -102,10 +102,10 @@ fn shipped_plans_are_listed_shown_and_estimated() {
         assert!(said(&shown).contains(&format!("name = \"{name}\"")), "{}", said(&shown));
         let estimated = testclient(&format!("run --dry-run {name}"));
         assert_eq!(estimated.status.code(), Some(0), "{}", said(&estimated));
-        assert!(said(&estimated).contains(" in all."), "{}", said(&estimated));
+        assert!(said(&estimated).contains(" in total."), "{}", said(&estimated));
     }
     let smoke = said(&testclient("run smoke --dry-run"));
-    let seconds = smoke.split("About ").nth(1).and_then(|rest| rest.split(" s in all").next());
+    let seconds = smoke.split("About ").nth(1).and_then(|rest| rest.split(" s in total").next());
     assert!(seconds.unwrap().parse::<f64>().unwrap() < 30.0, "{smoke}");
     let shorter = said(&testclient("run smoke --dry-run --set seconds=1 --set open.rates=[50,60]"));
     assert!(shorter.contains("50/s, 60/s of 1 s"), "{shorter}");
@@ -116,37 +116,34 @@ fn wrong_usage_and_wrong_plans_are_one_line() {
     let scratch = Scratch::new("wrong");
     let typo = scratch.write("typo.toml", &STEPS.replace("seconds = 1\n", "secnds = 1\n"));
     for (arguments, expected) in [
-        ("run".to_owned(), "name a plan".to_owned()),
+        ("run".to_owned(), "specify a built-in plan".to_owned()),
         ("run smoek".to_owned(), "did you mean \"smoke\"?".to_owned()),
         ("run /no/plan.toml".to_owned(), "cannot read the plan /no/plan.toml".to_owned()),
-        (format!("run {typo}"), format!("{typo}:7: \"secnds\" is no word here; did you mean \"seconds\"?")),
+        (format!("run {typo}"), format!("{typo}:7: unknown key \"secnds\"; did you mean \"seconds\"?")),
         (
             "run smoke --set kyes=1".to_owned(),
-            "--set kyes=1: nothing in this plan is called \"kyes\"; did you mean \"keys\"?".to_owned(),
+            "--set kyes=1: this plan has no setting \"kyes\"; did you mean \"keys\"?".to_owned(),
         ),
         (
             "run smoke".to_owned(),
-            "name the servers with --servers or in VIOLET_SERVERS, or violet's binary".to_owned(),
+            "specify the servers with --servers or VIOLET_SERVERS, or the violet binary".to_owned(),
         ),
         ("run smoke --servers 127.0.0.1:x".to_owned(), "127.0.0.1:x".to_owned()),
         ("run smoke --violet /no/violet".to_owned(), "--violet /no/violet: ".to_owned()),
         (
             "run scaling --servers 127.0.0.1:1".to_owned(),
-            "scaling (shipped):16: scaling starts clusters of its own".to_owned(),
+            "scaling (shipped):16: scaling starts its own clusters".to_owned(),
         ),
-        (
-            "run smoke --servers 127.0.0.1:1 --agents nowhere".to_owned(),
-            "agents are named HOST:PORT".to_owned(),
-        ),
+        ("run smoke --servers 127.0.0.1:1 --agents nowhere".to_owned(), "expected HOST:PORT".to_owned()),
         (
             "run smoke --dry-run --set value-bytes=file:/no/lengths".to_owned(),
             "value-bytes: cannot read /no/lengths".to_owned(),
         ),
         (
             "run honest-2009 --violet /bin/false --nodes 2".to_owned(),
-            "nodes = 2 needs as many nodes beside the first, the cluster has 2".to_owned(),
+            "nodes = 2 needs that many nodes besides the first, but the cluster has 2".to_owned(),
         ),
-        ("agent --listen 0.0.0.0:0".to_owned(), "beyond loopback an agent needs --token-file".to_owned()),
+        ("agent --listen 0.0.0.0:0".to_owned(), "a non-loopback address needs --token-file".to_owned()),
         ("agent --token-file /no/token".to_owned(), "--token-file /no/token".to_owned()),
     ] {
         let output = testclient(&arguments);
@@ -165,7 +162,7 @@ fn a_plan_ends_when_its_nodes_cannot_be_started() {
     assert_eq!(output.status.code(), Some(1), "{}", said(&output));
     assert_eq!(said(&output).matches("UNDECIDED ").count(), 1, "{}", said(&output));
     assert!(
-        said(&output).contains("INCOMPLETE: without nodes the plan ended in step 1 of"),
+        said(&output).contains("INCOMPLETE: no nodes available: the plan stopped in step 1 of"),
         "{}",
         said(&output)
     );
@@ -330,7 +327,11 @@ fn agents_share_a_plan_and_a_lost_one_is_named() {
     let line = format!("run {plan} --servers {} --agents {first},{second} --json {json}", cluster.list());
     let refused = testclient(&line);
     assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
-    assert!(said(&refused).contains(&format!("agent {first} refuses: wrong token")), "{}", said(&refused));
+    assert!(
+        said(&refused).contains(&format!("agent {first} refused the connection: wrong token")),
+        "{}",
+        said(&refused)
+    );
     let output = testclient(&format!("{line} --token-file {token}"));
     assert_eq!(output.status.code(), Some(0), "{}", said(&output));
     let whole = result(&json);
@@ -344,7 +345,7 @@ fn agents_share_a_plan_and_a_lost_one_is_named() {
     assert!(said(&output).contains(&format!("run by agent {first} alone")), "{}", said(&output));
     let checks = whole["checks"].as_array().unwrap();
     let alive = checks.iter().find(|check| check["name"] == "conformance: alive (protobuf)").unwrap();
-    assert_eq!(alive["seen"], format!("as it must be (seen by agent {first})"));
+    assert_eq!(alive["seen"], format!("as expected (seen by agent {first})"));
     // Clients of a cell are dealt out: one to each, and two.
     for (phase, clients) in [(4, 2), (5, 4)] {
         let cell = &whole["phases"][phase];
@@ -428,7 +429,7 @@ fn faults_that_cannot_be_made_say_what_would_be_right() {
     let plan = scratch.write("suspend.toml", SUSPEND);
     let cluster = Reference::start(3, Defect::None);
     for (more, expected) in [
-        ("--set faults.nodes=3", "nodes = 3 needs as many servers beside the first, there are 2"),
+        ("--set faults.nodes=3", "nodes = 3 needs that many servers besides the first, but there are 2"),
         ("--set faults.restart=true", "restart = true needs nodes that the plan has started"),
         ("--set faults.fault=rolling", "fault = \"rolling\" needs nodes that the plan has started"),
     ] {
@@ -504,7 +505,7 @@ fn a_second_run_that_empties_the_servers_is_named() {
     let output = await_output(disturbed);
     assert_eq!(output.status.code(), Some(1), "{}", said(&output));
     assert!(said(&output).contains("FAIL R64: every answer is right"), "{}", said(&output));
-    assert!(said(&output).contains("marks that this run left are gone, too"), "{}", said(&output));
+    assert!(said(&output).contains("canary keys of this run are also missing"), "{}", said(&output));
 }
 
 /// What a server does wrong is told by a run, in its lines, and by the reports about its result.
@@ -522,6 +523,6 @@ fn a_run_and_its_reports_name_what_servers_do_wrong() {
         testclient(&format!("run {plan} --servers {} --json {json} --markdown {markdown}", cluster.list()));
     let report = testclient(&format!("report {json}"));
     for text in [said(&run), said(&report), fs::read_to_string(markdown).unwrap()] {
-        assert!(text.contains("surplus replies to requests sent once: sent twice"), "{text}");
+        assert!(text.contains("surplus replies to requests sent once: duplicated"), "{text}");
     }
 }

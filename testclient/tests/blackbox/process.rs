@@ -242,7 +242,7 @@ fn nodes_answer_and_end_with_their_cluster() {
     let output = cluster.check("--stages alive,basics-random,at-most-once-server,pid,membership-count");
     let said = said(&output);
     assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(!said.contains("does not visibly own"), "{said}");
+    assert!(!said.contains("cannot confirm that process"), "{said}");
     let servers = cluster.servers.clone();
     drop(cluster);
     // The ports are free again, so nothing that was started here is left behind.
@@ -268,7 +268,7 @@ fn crashes_of_a_right_cluster_pass_in_both_ways() {
 fn faults_of_dying_nodes_are_found() {
     finds(Fault::TakesDataAlong, "--destructive --stages crash", "missing");
     finds(Fault::Immortal, "--destructive --stages crash", "still alive 5 s after SHUTDOWN");
-    finds(Fault::CountsTheDead, "--destructive --stages crash", "counts 4 members, expected 3");
+    finds(Fault::CountsTheDead, "--destructive --stages crash", "reports 4 members, expected 3");
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn thresholds_decide_the_exit_code() {
         ("p99 < 20 ms", 0, "  yes       p99 < 20 ms: "),
         ("get.p99.9 < 50 us in R16", 1, "  NO        get.p99.9"),
         ("p99 < 20 ms in R17", 1, "  not known p99 < 20 ms in R17"),
-        ("p99 < 20 parsec", 2, "at character 10, \"parsec\" is no unit"),
+        ("p99 < 20 parsec", 2, "at character 10, \"parsec\" is not a unit"),
     ] {
         let output = run(&["report", &grid, "--threshold", "wrong = 0", "--threshold", threshold]);
         assert_eq!(output.status.code(), Some(code), "{threshold}: {}", said(&output));
@@ -103,7 +103,7 @@ fn files_that_are_no_results_are_named_in_one_line() {
     for (path, expected) in [
         (room.path("absent.json").display().to_string(), "cannot read"),
         (at("text.json", "no json"), "expected"),
-        (at("other.json", "{\"cells\": []}"), "is no result: it has no \"layout\""),
+        (at("other.json", "{\"cells\": []}"), "is not a result file: it has no \"layout\""),
         (at("later.json", "{\"layout\": 99}"), "has layout 99, this program reads layout 1"),
         (at("half.json", "{\"layout\": 1}"), "missing field"),
         (room.put("endless.json", &endless), "phase \"S1\" lasts 0 s"),
@@ -141,7 +141,7 @@ fn comparisons_decide_the_exit_code() {
         (slow.clone(), 1, "worse, beyond the tolerance"),
         (format!("{same} {slow}"), 1, "worse, beyond the tolerance"),
         (format!("{slow} --tolerance 50"), 0, "| worse"),
-        (single, 2, "there is only one repeat, so the spread between runs is unknown"),
+        (single, 2, "there is only one repetition, so the variance between runs is unknown"),
     ] {
         let output = testclient(&format!("compare {first} {others}"));
         assert_eq!(output.status.code(), Some(code), "{others}: {}", said(&output));

@@ -35,7 +35,7 @@ fn keys_of_others_outlive_every_command() {
         let said = run(&cluster, command);
         assert!(get_greeting(&cluster), "{command}: {said}");
         if command != SHORT_LOAD {
-            assert!(said.contains("did not write (2 on one)"), "{command}: {said}");
+            assert!(said.contains("did not write (2 on one server)"), "{command}: {said}");
         }
         assert_eq!(cluster.keys(), 2, "only its own keys are gone: {command}: {said}");
     }

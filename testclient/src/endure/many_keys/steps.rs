@@ -141,7 +141,7 @@ impl Pass<'_> {
         ]))?;
         match self.trial.nodes.await_end(node, timeout) {
             Ok((_, status)) if status.success() => Ok(()),
-            Ok((_, status)) => Err(self.failure(&format!("node {node} ended with {status}"))),
+            Ok((_, status)) => Err(self.failure(&format!("node {node} exited with {status}"))),
             Err(why) => Err(self.failure(&why)),
         }
     }
