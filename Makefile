@@ -53,10 +53,10 @@ FLAME_CHECK = $(TARGET)/debug/violet-testclient flame check --violet $(TARGET)/d
 IDLE := $(shell command -v chrt >/dev/null && echo chrt --idle 0 || echo nice -n 19)
 
 .DEFAULT_GOAL := help
-.PHONY: run dist dist-check test test-computing test-waiting test-long cluster check grid faults capacity overload bench bench-cluster bench-quick plan testbed testbed-build generator endure endure-all endure-list upgrade sim sim-long swarm instructions instructions-debug \
+.PHONY: run dist dist-check test test-computing test-waiting test-long docs-check cluster check grid faults capacity overload bench bench-cluster bench-quick plan testbed testbed-build generator endure endure-all endure-list upgrade sim sim-long swarm instructions instructions-debug \
   lookups flamegraph flamegraph-all flamegraph-diff flamegraph-index flamegraph-list flamegraph-check build fmt lint help clean
 
-run: build ## Build, start NODES nodes, run conformance check and the S/R grid (SECONDS a cell), report, stop
+run: build ## Build, start NODES nodes, run the conformance check and the S/R load grid (SECONDS per cell), then stop
 	$(CLUSTER) -- sh -c '$(TEST) check --json $(DIR)/check.json; checked=$$?; \
 	  $(TEST) grid --seconds $(SECONDS) --cells $(CELLS) --json $(DIR)/grid.json && exit $$checked'
 
@@ -93,19 +93,23 @@ test-waiting:
 	$(call stage,examples in the documentation,$(TESTS) --doc)
 	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-manners -p violet-client)
 
-test-long: test build ## What takes long, before a release: simulated seeds, all fault scenarios, the wide-area trial; 2.5 hours
+test-long: test build ## Run `make test` plus docs-check, long simulations, fault scenarios and the wide-area trial (2.5 hours); excludes upgrade and dist-check
+	$(call stage,documentation,$(MAKE) --no-print-directory docs-check)
 	$(call stage,released instructions,$(MAKE) --no-print-directory instructions)
 	$(call stage,simulated seeds,$(MAKE) --no-print-directory sim-long)
 	$(call stage,fault scenarios,$(MAKE) --no-print-directory endure-all)
 	$(call stage,wide-area trial,$(MAKE) --no-print-directory testbed)
 
-cluster: build ## Start NODES nodes on PORT… and keep them until Ctrl-C; the next time they have the same data
+docs-check: ## Check the documentation, including its slow shell examples
+	VIOLET_DOCS=slow $(CARGO) test --workspace --locked --test docs
+
+cluster: build ## Run NODES nodes on ports from PORT until Ctrl-C; data persists across runs
 	$(CLUSTER) --data
 
-check: build ## Only the conformance check
+check: build ## Run only the conformance check
 	$(CLUSTER) -- $(TEST) check
 
-grid: build ## Only the S/R grid
+grid: build ## Run only the S/R load grid
 	$(CLUSTER) -- $(TEST) grid --seconds $(SECONDS) --cells $(CELLS)
 
 faults: build ## kill -9, SHUTDOWN and a 60 s suspension of two nodes under load
@@ -113,17 +117,17 @@ faults: build ## kill -9, SHUTDOWN and a 60 s suspension of two nodes under load
 	$(CLUSTER) -- $(TEST) check --stages crash --destructive --kill-mode shutdown
 	$(CLUSTER) -- $(TEST) check --stages suspend --suspend --suspend-seconds 60
 
-capacity: build ## One node with 64 MiB: filled to "out of space" and back
+capacity: build ## Fill one 64 MiB node until "out of space" and check that it recovers
 	$(VIOLET) cluster --nodes 1 --port $(PORT) --dir $(DIR) --set memory-mib=64 -- \
 	  $(TEST) check --stages capacity --destructive
 
-overload: build ## Four times the clients that saturate the cluster
+overload: build ## Run four times as many clients as saturate the cluster
 	$(CLUSTER) -- $(TEST) grid --overload --seconds $(SECONDS)
 
-endure: build ## One fault scenario, SCENARIO=name: nodes killed, stopped, added, cut off under load
+endure: build ## Run one fault scenario (SCENARIO=name): crashes, pauses, joins or network partitions under load
 	$(ENDURE) $(SCENARIO)
 
-endure-all: build ## All fault scenarios except many-keys, one after the other: 10 to 30 minutes; figures in DIR/endure.json
+endure-all: build ## Run all fault scenarios except many-keys (10 to 30 minutes); results in DIR/endure.json
 	$(ENDURE) --allow-skip --json $(DIR)/endure.json all
 
 upgrade: build ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one)
@@ -134,84 +138,84 @@ upgrade: build ## Rolling upgrade and rollback under load, from each earlier rel
 	  $(ENDURE) --other $(OLD)/target/release/violet upgrade; \
 	done
 
-endure-list: build ## What the scenarios are
+endure-list: build ## List the fault scenarios
 	$(TEST) endure --list
 
-bench: build ## Ratios against an echo server, memcached and Redis: 20 minutes on an otherwise idle machine; tables in DIR/bench.md
+bench: build ## Benchmark against an echo server, memcached and Redis (20 minutes, needs an idle machine); results in DIR/bench.md
 	$(BENCH)
 
-bench-cluster: build ## Fifteen nodes beside a bare relay, Redis Cluster and etcd: 5 minutes on an otherwise idle machine; tables in DIR/bench-cluster.md
+bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis Cluster and etcd (5 minutes, needs an idle machine); results in DIR/bench-cluster.md
 	$(TEST) bench --cluster --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cluster.json --markdown $(DIR)/bench-cluster.md $(BENCH_OPTIONS)
 
 .PHONY: pictures
-pictures: build ## The pictures of the page and of `top` in the manual anew; needs chromium
+pictures: build ## Regenerate the screenshots of the web page and `top`; needs chromium
 	PORT=$(PORT) python3 tests/pictures.py
 
 .PHONY: bench-cores
-bench-cores: build ## One node by its number of workers and that of its clients, on an otherwise idle machine: 2 minutes
+bench-cores: build ## Benchmark one node by worker and client count (2 minutes, needs an idle machine)
 	$(TEST) bench --cores --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cores.json --markdown $(DIR)/bench-cores.md $(BENCH_OPTIONS)
 
-bench-quick: build ## The same in 3 minutes, too short to decide anything close
+bench-quick: build ## Run a 3-minute version of `make bench`, too short to resolve small differences
 	$(BENCH) --quick
 
-plan: build ## A plan with nodes of its own, PLAN=name or file; result and page in DIR/plan.{json,html}; PLAN_OPTIONS=--list: what there is
+plan: build ## Run a test plan (PLAN=name or file) on its own nodes; results in DIR/plan.{json,html}; PLAN_OPTIONS=--list lists the plans
 	$(TEST) run $(PLAN) --violet $(VIOLET) --port $(PLAN_PORT) --dir $(DIR)/plan --json $(DIR)/plan.json --html $(DIR)/plan.html $(PLAN_OPTIONS)
 
-testbed: testbed-build ## The wide-area testbed as a whole: NODES emulated hosts with sshd, deployed, loaded, cut, healed; needs root and openssh-server
+testbed: testbed-build ## Run the wide-area trial on NODES emulated hosts: deploy, load, partition, heal; needs root and openssh-server
 	$(TESTBED) trial --binaries $(BIN) --dir $(DIR)/testbed --nodes $(NODES) $(TESTBED_OPTIONS)
 
-testbed-build: build ## violet-testbed in target/release
+testbed-build: build ## Build violet-testbed in target/release
 	$(CARGO) build --release --locked --package violet-testbed
 
-generator: build ## The load engine's rate on one processor, beside the bare generator of the benchmark; needs a quiet machine
+generator: build ## Compare the load engine's single-core rate with the benchmark's minimal generator; needs an idle machine
 	$(TEST) generator
 
 sim: build ## Simulate SEEDS seeds
 	$(VIOLET) sim --seeds $(SEEDS)
 
-swarm: build ## Simulate SWARM_SEEDS seeds of clusters of 5 to 30 nodes in which everything goes wrong: 45 minutes of one core
-	$(VIOLET) sim --seeds $(SWARM_SEEDS) --mood everything --nodes 5-30
+swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everything` fault profile (45 minutes on one core)
+	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
 # The last line is about both. Status 1 says that a seed failed, and is no reason to leave out the others.
-sim-long: build ## SWARM_SEEDS seeds of the swarm and MOOD_SEEDS in each mood: 1.5 hours of two cores. Ctrl-C at any time, it goes on where it was; record in DIR/seeds.txt
-	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --mood everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
-	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-mood
+sim-long: build ## Run the swarm plus MOOD_SEEDS seeds per fault profile (1.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
+	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
+	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile
 
 instructions: ## Count instructions per request and compare with tests/instructions.txt (UPDATE_EXPECT=1 writes it); needs valgrind
 	@$(call with_valgrind,$(INSTRUCTIONS))
 
-instructions-debug: ## The same of the tests' build, with tests/instructions-debug.txt; part of `make test`
+instructions-debug: ## Compare the test build's instruction counts with tests/instructions-debug.txt; part of `make test`
 	@$(call with_valgrind,$(INSTRUCTIONS_DEBUG))
 
-lookups: ## How many preference lists one core looks up in a second
+lookups: ## Measure preference list lookups per second on one core
 	$(INSTRUCTIONS) -- --lookups
 
-flamegraph: build ## EPISODE=n: both sides of an episode and what changed; CONFIG=name [NAME=x]: one configuration
+flamegraph: build ## Profile an episode before and after its change (EPISODE=n), or one configuration (CONFIG=name [NAME=x])
 	$(TEST) flame take $(if $(EPISODE),--episode $(EPISODE)) $(if $(CONFIG),--config $(CONFIG)) $(if $(NAME),--name $(NAME)) $(FLAME_HOW)
 
-flamegraph-all: build ## All episodes and the page: 11 x 2 x 5 runs of about 4 + FLAME_SECONDS seconds
+flamegraph-all: build ## Profile all episodes and write the index: 11 x 2 x 5 runs of about 4 + FLAME_SECONDS seconds
 	$(TEST) flame all $(FLAME_HOW)
 
-flamegraph-diff: build ## A=name B=name: compare two profiles, as pictures and tables
+flamegraph-diff: build ## Compare two profiles (A=name B=name) as flame graphs and tables
 	$(TEST) flame diff --before "$(A)" --after "$(B)"
 
-flamegraph-index: build ## Write flamegraphs/index.html from the folders that are there
+flamegraph-index: build ## Regenerate flamegraphs/index.html from the existing profiles
 	$(TEST) flame index
 
-flamegraph-list: build ## What episodes and configurations there are
+flamegraph-list: build ## List the episodes and configurations
 	$(TEST) flame list
 
 flamegraph-check: build ## Fail if the hot path shows socket set-up, formatting or allocation
 	$(TEST) flame check $(FLAME_HOW)
 
-dist: ## Programs for machines without Rust, in DIR/dist: archive, Debian package, container image
+dist: ## Package static binaries in DIR/dist: archive, Debian package, container image
 	RUSTFLAGS='$(STATIC_FLAGS)' $(CARGO) build --release --locked --bins --target $(STATIC_TRIPLE)
 	sh src/packaging/dist.sh $(TARGET)/$(STATIC_TRIPLE)/release $(DIR)/dist
 
-dist-check: dist ## Install and run each of them on DIST_PORT, in folders of their own; as root with debootstrap
+dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap
 	sh src/packaging/check.sh $(DIR)/dist $(DIST_PORT)
 
-build: ## Release binaries in target/release
+build: ## Build release binaries in target/release
 	$(CARGO) build --release --locked
 
 fmt: ## Format the code
@@ -221,12 +225,12 @@ lint: ## Format check and clippy, warnings are errors
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
-clean: ## Remove what was built and what clusters left in DIR, but for the data of `make cluster`
+clean: ## Remove build output and the contents of DIR, except the data of `make cluster`
 	$(CARGO) clean
 	@if [ -d $(DIR)/data ]; then echo 'kept: $(DIR)/data, the data of make cluster; to remove it: rm -r $(DIR)/data'; fi
 	@if [ -d $(DIR) ]; then find $(DIR) -mindepth 1 -maxdepth 1 ! -name data -exec rm -rf {} +; fi
 
-help: ## This list
+help: ## List the targets
 	@echo 'make TARGET [NODES=$(NODES)] [SECONDS=$(SECONDS)] [PORT=$(PORT)] [DIR=$(DIR)]'
 	@echo
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1	\2/p' $(MAKEFILE_LIST) | expand -t 20

@@ -221,7 +221,7 @@ impl SettingValue for Site {
         Self::parse(text)
     }
     fn allowed(_: Limits) -> String {
-        "a name of up to 32 bytes without blanks, or empty".into()
+        "a name of up to 32 bytes without whitespace, or empty".into()
     }
 }
 
@@ -288,7 +288,7 @@ impl Setting {
 /// Settings by what people look for, in the order in which help shows them. All others are for tuning.
 const GROUPS: &[(&str, &[&str])] = &[
     (
-        "First steps",
+        "General",
         &[
             "listen",
             "advertise",
@@ -303,7 +303,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "Where data is, and when a request is done",
+        "Storage and replication",
         &[
             "data",
             "flush-ms",
@@ -323,7 +323,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["memory-mib", "reply-cache-mib", "hints-mib", "hint-keep-s", "reply-window-ms", "pending-max"],
     ),
     (
-        "Time-outs",
+        "Timeouts",
         &[
             "forget-after-ms",
             "suspect-after-ms",
@@ -374,110 +374,133 @@ settings! {
     listen "listen": SocketAddr, "address", "127.0.0.1:4410", ANY,
         "UDP address of this node; clients, members and gossip share the port.";
     advertise "advertise": Option<SocketAddr>, "address", "", ANY,
-        "Address under which members and clients reach this node, when it differs from listen.";
+        "Address that members and clients use to reach this node, if it differs from listen.";
     servers "servers": Option<PathBuf>, "file", "", ANY,
-        "List of all members, one HOST:PORT a line, or HOST:PORT[,HOST:PORT...] itself; the first list of members and where to look \
-         for others. Names are looked up again while somebody is missing.";
+        "Seed members: a file with one HOST:PORT per line, or an inline HOST:PORT[,HOST:PORT...] list. \
+         Host names are resolved again while a member is missing.";
     site "site": Site, "name", "", ANY,
-        "What this node fails together with (a data centre, a rack): no two replicas of a key are on one site while there are \
-         enough. Empty = the second column of its line in servers, if there is one.";
+        "Failure domain of this node, such as a rack or data center. Replicas of a key go to different \
+         sites if there are enough. Defaults to the second column of this node's line in servers.";
     cluster_key_file "cluster-key-file": Option<PathBuf>, "file", "", ANY,
-        "File whose bytes (16 to 4,096) are the cluster's key; a line end at the end of a text is no part of it. The same key on all \
-         members. Needed for any address that is not loopback.";
+        "File with the shared key (16 to 4,096 bytes) that authenticates members. A trailing newline in a \
+         text key is ignored. Required on non-loopback addresses.";
     accepted_key_file "accepted-key-file": Option<PathBuf>, "file", "", ANY,
-        "A second key like that of cluster-key-file: members with it are understood, too. For changing the cluster's key while it \
-         runs.";
+        "File with a second cluster key to accept from peers, for rolling key rotation.";
     protocol "protocol": Protocol, "layout", "auto", ANY,
-        "Which generations of the course protocol the port takes.";
+        "Client wire formats to accept: raw (2015 and 2016), protobuf (since 2017) or auto (both).";
     replicas "replicas": usize, "members", "3", range(1, 7),
-        "Copies of each key. On every member either the count that the cluster was founded with, or its current one.";
+        "Replication factor. Must match either the cluster's initial or its current replica count.";
     partitions_log2 "partitions-log2": u8, "log2", "11", range(6, 14),
-        "The ring has 2^this partitions (11 balances 3 replicas over up to 100 members). The same on all members.";
+        "Base-2 logarithm of the partition count; 11 balances 3 replicas over up to 100 members. Must \
+         match on all members.";
     write_rule "write-rule": WriteRule, "rule", "all-live", ANY,
-        "When a PUT or REMOVE is acknowledged.";
+        "Replicas that must apply a PUT or REMOVE before it is acknowledged: all-live (every live \
+         replica), quorum (a sloppy majority) or one (the coordinator).";
     read_rule "read-rule": ReadRule, "rule", "first", ANY,
-        "How a GET decides which version it returns.";
+        "Version that a GET returns: first (from the first replica that has the key) or quorum (the \
+         newest among a majority).";
     fan_out "fan-out": FanOut, "width", "adaptive", ANY,
-        "How many replicas a GET asks at once.";
+        "Replicas that a GET queries at once: all, 1, or adaptive (all when idle; one, with hedging, \
+         under load).";
     reply_mode "reply-mode": ReplyMode, "mode", "auto", ANY,
-        "Who sends the reply: the member that has the answer, or the front end.";
+        "Reply path: direct (from the member with the result), proxy (through the node that the client \
+         contacted) or auto (direct, with a fallback to proxy per client).";
     data "data": Option<PathBuf>, "directory", "", ANY,
-        "Directory in which this node keeps its data, so that the next process goes on with it. Empty = nothing is kept.";
+        "Directory for the on-disk log, which is replayed at startup. If empty, data is kept in memory \
+         only.";
     flush_ms "flush-ms": u64, "ms", "100", range(1, 1_000),
-        "What was acknowledged is on the disk after this time and one sync; a power cut may take what is younger.";
+        "Log fsync interval. A power failure can lose the writes acknowledged within this interval plus \
+         the duration of one fsync.";
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),
-        "A node with data that starts while no other member takes part awaits those that held data with it, for so long.";
+        "Time that a node with a data directory waits for the previous members when the whole cluster \
+         restarts. It then serves without them, possibly with stale data.";
     memory_mib "memory-mib": u64, "MiB", "160", range(32, 1_048_576),
-        "Memory that the process may use, values, caches and queues included. At the limit PUT gets 'out of space'.";
+        "Process memory limit, including values, caches and queues. At the limit, PUT returns 'out of \
+         space'.";
     hint_after_ms "hint-after-ms": u64, "ms", "50", range(1, 60_000),
-        "A replica that has not acknowledged a write for this long, beyond the round trip to it, is replaced by the next member, with a hint.";
+        "Replica write timeout, in addition to the RTT. The write then goes to a fallback replica for \
+         hinted handoff.";
     suspect_after_ms "suspect-after-ms": u64, "ms", "350", range(20, 60_000),
-        "A member that answers nothing for this long, beyond the round trip to it, is bypassed until it is heard again.";
+        "Time without a response, in addition to the RTT, after which requests bypass a member until it \
+         responds. Keep it above every node's fence-after-ms.";
     hedge_after_ms "hedge-after-ms": u64, "ms", "25", range(1, 60_000),
-        "A read whose replica has not answered for this long beyond the round trip (or longer, while all replicas are slow) is sent to a second one.";
+        "Delay, in addition to the RTT, before a read is also sent to a second replica. It grows while \
+         all replicas are slow.";
     fence_after_ms "fence-after-ms": u64, "ms", "300", range(50, 60_000),
-        "A gap in this process's time (suspended, starved) longer than this: serve nothing until caught up.";
+        "A node that was paused or starved of CPU for longer than this stops serving until it has caught \
+         up. Keep it below every node's suspect-after-ms, or reads can be stale.";
     max_clock_offset_ms "max-clock-offset-ms": u64, "ms", "30000", range(1_000, 86_400_000),
         "A clock that differs from the median of all member clocks by more than this is reported and not used for versions.";
     stale_after_ms "stale-after-ms": u64, "ms", "2000", range(100, 60_000),
-        "Frames between members that were on their way for longer are refused.";
+        "Peer frames in flight for longer than this are dropped.";
     patience_ms "patience-ms": u64, "ms", "2000", range(50, 60_000),
-        "Client requests that waited longer than this for their turn are dropped before any work is done.";
+        "Client requests queued for longer than this are dropped unprocessed.";
     reply_window_ms "reply-window-ms": u64, "ms", "10000", range(1_000, 600_000),
-        "How long a repeated request is recognised. Clients repeat for up to 7.6 s.";
+        "Deduplication window for retried requests. Clients retry for up to 7.6 s.";
     reply_cache_mib "reply-cache-mib": u64, "MiB", "1024", range(1, 65_536),
-        "Most memory for recognising repeated requests (part of memory-mib; at most an eighth of it is used).";
+        "Memory limit of the reply cache, which deduplicates retries. Counts toward memory-mib and is \
+         capped at an eighth of it.";
     hints_mib "hints-mib": u64, "MiB", "64", range(1, 65_536),
-        "Most memory for writes kept for absent replicas (part of memory-mib; at most a quarter of it is used).";
+        "Memory limit for hinted handoff. Counts toward memory-mib and is capped at a quarter of it.";
     hint_keep_s "hint-keep-s": u64, "s", "3600", range(10, 604_800),
-        "Hints and removal marks older than this are dropped.";
+        "Maximum age of hints and minimum retention of tombstones. Tombstones are kept up to 24 times as \
+         long for an absent member.";
     pending_max "pending-max": usize, "operations", "16384", range(16, 1_048_576),
-        "Operations in progress at one node; more are shed. An eighth of them may wait for the same member.";
+        "Maximum in-flight operations per node; the excess is shed. At most an eighth of them may wait \
+         for one member.";
     forget_after_ms "forget-after-ms": u64, "ms", "8000", range(1_000, 86_400_000),
-        "A member down for this long loses its place: its share of the data is copied anew from the other replicas.";
+        "Time from declaring a member down until it is evicted and its data is re-replicated.";
     gossip "gossip": GossipPreset, "preset", "lan", ANY,
-        "Time-outs of the failure detector, at least; long round trips, which are measured, stretch them.";
+        "Minimum timeouts of the SWIM failure detector, which grow with the measured RTT. A crash is \
+         detected in 3 to 6 s with lan and in about 40 s with wan.";
     cut_frames "cut-frames": CutFrames, "which", "far", ANY,
-        "Which frames of over 1,232 bytes leave in pieces that fit every path, one in eight of which may be lost.";
+        "When to split peer frames over 1,232 bytes into fragments with parity, which tolerates the loss \
+         of one in each group of ten. With far, only for members with an RTT of 2 ms or more.";
     lanes "lanes": Lanes, "mode", "steered", ANY,
-        "How the kernel spreads the port over sockets.";
+        "Receive sockets: steered (the Linux kernel separates client, peer and gossip traffic) or shared \
+         (one socket).";
     workers "workers": usize, "threads", "0", range(0, 256),
-        "Worker threads; 0 = one less than the cores, at least one.";
+        "Worker threads. 0 uses the number of cores minus one, and at least one.";
     batch_datagrams "batch-datagrams": usize, "datagrams", "32", range(1, 256),
-        "Most datagrams received in one call and handed over as one job.";
+        "Maximum datagrams received per system call and queued as one job.";
     job_batches "job-batches": usize, "batches", "8", range(2, 4_096),
-        "Length of the job channel. When it is half full the listener works, too (unless inline-batch is 0).";
+        "Capacity of the job channel. When it is half full, the listener also processes batches, unless \
+         inline-batch is 0.";
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
-        "The listener works off batches up to this size itself while the workers are idle. 0 = it never works: clients \
-         are shed when the job channel is half full, members when it is full. auto = 16, and every batch when there is \
-         only one core to work on.";
+        "Largest batch that the listener processes itself while the workers are idle; auto is 16, or any \
+         size with only one core to work on. 0 disables this: client traffic is then shed when the job \
+         channel is half full, and peer traffic when it is full.";
     receive_buffer_kib "receive-buffer-kib": usize, "KiB", "4096", range(16, 1_048_576),
-        "Receive buffer asked for each socket; what the kernel grants is reported.";
+        "Requested receive buffer (SO_RCVBUF) per socket. The granted size is printed at startup.";
     send_buffer_kib "send-buffer-kib": usize, "KiB", "1024", range(16, 1_048_576),
-        "Send buffer asked for each socket.";
+        "Requested send buffer (SO_SNDBUF) per socket.";
     send_segments "send-segments": Switch, "switch", "on", ANY,
-        "Small replies to one client leave as one message, which the kernel cuts, and frames to one member as one datagram \
-         (Linux, steered lanes).";
+        "Send small replies to one client with UDP GSO, and pack frames to one member into one datagram. \
+         Requires Linux and steered lanes.";
     receive_segments "receive-segments": Switch, "switch", "on", ANY,
-        "Bursts that are sent as one message, or packed on their way, arrive as one, and are cut here (Linux, steered lanes).";
+        "Receive bursts of datagrams with UDP GRO. Requires Linux and steered lanes.";
     reply_sockets "reply-sockets": ReplySockets, "sockets", "per-worker", ANY,
-        "By which sockets replies leave. For experiments (see flamegraphs); a shared lane has no sockets per worker.";
+        "Sockets used to send replies, for profiling experiments. Per-worker sockets require steered \
+         lanes.";
     replication_sockets "replication-sockets": ReplicationSockets, "sockets", "per-worker", ANY,
-        "By which sockets frames between replicas leave. For experiments: per-request costs more than the work itself.";
+        "Sockets used for replication, for profiling experiments; per-request is much slower.";
     forwarding_sockets "forwarding-sockets": ForwardingSockets, "sockets", "own", ANY,
-        "By which sockets requests are passed on. For experiments; a shared lane has one socket for everything.";
+        "Sockets used to forward requests, for profiling experiments. With shared lanes, all traffic uses \
+         one socket.";
     log "log": LogFormat, "format", "text", ANY,
-        "How a node writes what happens to standard error. Under systemd a text has a priority instead of the time.";
+        "Format of the event log on stderr. Under systemd, text lines have a priority instead of a \
+         timestamp.";
     log_level "log-level": Level, "level", "info", ANY,
-        "What a node writes of that: all events of this level and above.";
+        "Minimum level of logged events.";
     log_requests "log-requests": Switch, "switch", "off", ANY,
-        "Writes the way of each request to standard error: what came, to whom it was passed on, what was answered, each with \
-         its id. For a few requests, not for a load.";
+        "Log the arrival, forwarding and reply of each request to stderr, with its ID. For debugging at \
+         low request rates.";
     admin "admin": Option<SocketAddr>, "address", "", ANY,
-        "TCP address of the admin HTTP server (metrics, members, profile); empty = none. Loopback, unless there is an \
-         admin-token-file.";
+        "TCP address of the admin HTTP server (status page, metrics, health checks, profiler); empty \
+         disables it. A non-loopback address requires admin-token-file.";
     admin_token_file "admin-token-file": Option<PathBuf>, "file", "", ANY,
-        "File with a token that the admin server then asks for (Authorization: Bearer TOKEN), from this machine, too.";
+        "File with the token that admin requests must send (Authorization: Bearer TOKEN), even over \
+         loopback. Health checks are exempt.";
 }
 
 /// Why a configuration cannot be used; one line.
@@ -546,7 +569,7 @@ impl Config {
     }
 
     /// What must be the same on all members, by name: with anything else here they would disagree on which members hold
-    /// a key. All other settings may differ, and so can be changed node by node while the cluster runs.
+    /// a key. Other settings may differ, provided every `fence-after-ms` stays below every `suspect-after-ms`.
     #[must_use]
     pub fn shared(&self) -> Vec<(&'static str, String)> {
         vec![("replicas", self.replicas.to_string()), ("partitions-log2", self.partitions_log2.to_string())]
@@ -622,7 +645,7 @@ mod tests {
     fn what_is_to_be_the_same_everywhere_is_shared() {
         let said: Vec<&str> = SETTINGS
             .iter()
-            .filter(|setting| setting.doc.contains("The same on all members."))
+            .filter(|setting| setting.doc.contains("Must match "))
             .map(|setting| setting.name)
             .collect();
         let shared: Vec<&str> = Config::default().shared().into_iter().map(|(name, _)| name).collect();
@@ -636,5 +659,40 @@ mod tests {
         names.dedup();
         assert_eq!(names.len(), SETTINGS.len());
         assert!(SETTINGS.iter().all(|setting| setting.doc.ends_with('.')));
+    }
+
+    const REFERENCE_INTRO: &str = "\
+# Settings
+
+<!-- Generated from src/config.rs. To update: UPDATE_EXPECT=1 cargo test -p violet --lib reference_is_current -->
+
+`violet serve` takes each setting from the first of these sources that has it:
+
+1. The flag: `--memory-mib 512`.
+2. The environment variable: `VIOLET_MEMORY_MIB=512`.
+3. The TOML file given with `--config`: `memory-mib = 512`.
+4. The default.
+
+An invalid value in any source fails startup with exit status 2. On a node without a terminal, SIGHUP reloads `log`,
+`log-level` and `log-requests`. Other changes need a restart.
+";
+
+    #[test]
+    fn settings_reference_is_current() {
+        let mut settings = SETTINGS.to_vec();
+        settings.sort_by_key(|setting| setting.group().1);
+        let mut page = REFERENCE_INTRO.to_owned();
+        for group in settings.chunk_by(|a, b| a.group().0 == b.group().0) {
+            page += &format!("\n## {}\n\n", group[0].group().0);
+            page += "| Setting | Default | Allowed | Description |\n|---|---|---|---|\n";
+            for setting in group {
+                let Setting { name, default, doc, .. } = setting;
+                let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
+                let allowed = setting.allowed().replace('|', ", ");
+                page += &format!("| `{name}` | {default} | {allowed} | {doc} |\n");
+            }
+        }
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
+        expect_test::expect_file![path].assert_eq(&page);
     }
 }

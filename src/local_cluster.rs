@@ -146,7 +146,10 @@ fn addresses(plan: &Plan) -> Result<Vec<SocketAddr>, ConfigError> {
         )));
     }
     if plan.host.is_unspecified() || plan.host.is_multicast() {
-        return Err(ConfigError(format!("--host: {} is no address that others can reach", plan.host)));
+        return Err(ConfigError(format!(
+            "--host: {} is not reachable by other hosts; use a specific address",
+            plan.host
+        )));
     }
     if let Some(public) = &plan.public
         && (public.is_empty() || public.contains(|one: char| one.is_whitespace() || "#,/".contains(one)))
@@ -160,7 +163,9 @@ fn addresses(plan: &Plan) -> Result<Vec<SocketAddr>, ConfigError> {
 
 fn nth_address(host: IpAddr, first_port: u16, index: usize) -> Result<SocketAddr, ConfigError> {
     let port = u16::try_from(usize::from(first_port) + index).ok().filter(|_| first_port != 0);
-    let port = port.ok_or_else(|| ConfigError(format!("port {first_port} + {index} is no port")))?;
+    let port = port.ok_or_else(|| {
+        ConfigError(format!("port {first_port} + {index} exceeds 65535; choose a lower first port"))
+    })?;
     Ok((host, port).into())
 }
 
@@ -170,7 +175,7 @@ fn check_ports(addresses: &[SocketAddr]) -> Result<(), ConfigError> {
     for address in addresses {
         let sockets = UdpSocket::bind(address).and_then(|udp| Ok((udp, TcpListener::bind(address)?)));
         held.push(sockets.map_err(|error| match error.kind() {
-            io::ErrorKind::AddrInUse => ConfigError(format!("{address} is taken")),
+            io::ErrorKind::AddrInUse => ConfigError(format!("{address} is already in use")),
             _ => ConfigError(format!("cannot listen on {address}: {error}")),
         })?);
     }
@@ -289,7 +294,8 @@ fn lock(directory: &Path) -> Result<File, ConfigError> {
 fn random_bytes<const N: usize>() -> Result<[u8; N], ConfigError> {
     let mut bytes = [0; N];
     let filled = SysRng.try_fill_bytes(&mut bytes);
-    filled.map_err(|error| ConfigError(format!("no randomness from the system: {error}")))?;
+    filled
+        .map_err(|error| ConfigError(format!("cannot read the system's random number generator: {error}")))?;
     Ok(bytes)
 }
 
@@ -329,7 +335,11 @@ impl NodeProcess {
 
     /// Shows the end of its log.
     fn show_log(&self) {
-        eprintln!("violet: the end of {}:\n{}", self.log.display(), last_lines(&self.log, LOG_LINES_SHOWN));
+        eprintln!(
+            "violet: last lines of {}:\n{}",
+            self.log.display(),
+            last_lines(&self.log, LOG_LINES_SHOWN)
+        );
     }
 }
 
@@ -376,7 +386,7 @@ impl Cluster {
             for node in &mut self.nodes {
                 if let Some(status) = node.check() {
                     node.show_log();
-                    return Err(ConfigError(format!("no cluster: {}", node.describe(status))));
+                    return Err(ConfigError(format!("cluster startup failed: {}", node.describe(status))));
                 }
             }
             let counted = count_of(&socket, format, self.nodes[index].address);
@@ -400,14 +410,15 @@ impl Cluster {
         let node = &self.nodes[waiting[0]];
         let counts = match counted {
             None => "does not answer".into(),
-            Some(Count { members, settled: true }) => format!("counts {members} members"),
-            Some(Count { members, .. }) => format!("counts {members} members, not settled with them,"),
+            Some(Count { members, settled: true }) => format!("reports {members} members"),
+            Some(Count { members, .. }) => format!("reports {members} members and is not settled"),
         };
         let (seconds, index, nodes) = (JOIN_TIME_MAX.as_secs(), node.index, self.nodes.len());
         node.show_log();
         let others = waiting.len() - 1;
         ConfigError(format!(
-            "after {seconds} s node {index} {counts} instead of {nodes}, and {others} others wait as well"
+            "startup timed out after {seconds} s: node {index} {counts} (expected {nodes} members); \
+             {others} other nodes are not ready either"
         ))
     }
 
@@ -439,7 +450,7 @@ impl Cluster {
         let is_deserted = |nodes: &[NodeProcess]| nodes.iter().all(|node| node.ended.is_some());
         match self.watch(interrupted, |nodes| is_deserted(nodes).then_some(NO_NODE_STATUS)) {
             Some(status) => {
-                eprintln!("violet: no node is left, so the cluster ends");
+                eprintln!("violet: all nodes have exited; stopping");
                 status
             }
             None => 0,

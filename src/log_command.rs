@@ -22,10 +22,10 @@ const FOLDERS_NAMED_MAX: usize = 8;
 /// The command as clap shows it.
 pub fn command() -> Command {
     Command::new("log")
-        .about("Shows what a data directory holds, and whether it is damaged")
+        .about("Inspect a data directory and check its log for corruption")
         .arg(
             Arg::new("directory")
-                .help("The directory ('data' of a node that does not run, or a copy).")
+                .help("Data directory of a stopped node, or a copy.")
                 .required(true)
                 .value_parser(value_parser!(PathBuf)),
         )
@@ -34,7 +34,8 @@ pub fn command() -> Command {
                 .long("accept-loss")
                 .value_name("new directory")
                 .help(
-                    "Write what can be read of a damaged log to a new directory. The old one stays as it is.",
+                    "Salvage the readable entries of a corrupt log into a new directory. The original is \
+                     not modified.",
                 )
                 .conflicts_with("key")
                 .value_parser(value_parser!(PathBuf)),
@@ -44,7 +45,7 @@ pub fn command() -> Command {
             Arg::new("format")
                 .long("format")
                 .value_name("format")
-                .help("How the key's clients write it: those of 'raw' fill it up with zeros.")
+                .help("Wire format that the key was written with; raw keys are zero-padded to 32 bytes.")
                 .requires("key")
                 .value_parser(["raw", "protobuf"]),
         )
@@ -67,13 +68,11 @@ impl History {
                 (key == *wanted).then_some((version.time, what))
             }
             // What a removal leaves goes some time later, and what was refused at once.
-            Entry::Gone { key } => {
-                (key == *wanted).then(|| (self.latest, "nothing is kept of it any more".into()))
-            }
+            Entry::Gone { key } => (key == *wanted).then(|| (self.latest, "record purged".into())),
             Entry::Forgotten { partitions_log2, partition } => {
                 let is_in =
                     key_hash(wanted.as_bytes()) >> (64 - u32::from(partitions_log2)) == u64::from(partition);
-                is_in.then(|| (self.latest, "everything in its partition was forgotten".into()))
+                is_in.then(|| (self.latest, "partition dropped".into()))
             }
             Entry::Done { .. } | Entry::Cluster { .. } => None,
         };
@@ -85,19 +84,21 @@ impl History {
 /// Writes what is left of a log anew.
 fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure> {
     let found = salvage(slots, &mut |_| Ok(()))?;
-    let id = SysRng.try_next_u64().map_err(|error| format!("no randomness from the system: {error}"))?;
+    let id = SysRng
+        .try_next_u64()
+        .map_err(|error| format!("cannot read the system's random number generator: {error}"))?;
     let mut log = NewLog::create(new, (id, found.latest))?;
     log.note_wiped(found.wiped_at);
     salvage(slots, &mut |entry| log.append(entry))?;
     log.finish()?;
     let mut lost = found.damaged.clone();
     if 0 < found.missing {
-        lost.push(format!("{} segments that are gone", found.missing));
+        lost.push(format!("{} missing segments", found.missing));
     }
     let lost =
-        if lost.is_empty() { "nothing".into() } else { format!("what was damaged in {}", lost.join(", ")) };
-    println!("{} entries are in {}", found.entries, new.display());
-    println!("lost: {lost}; keys whose removal is lost are back");
+        if lost.is_empty() { "nothing".into() } else { format!("unreadable entries in {}", lost.join(", ")) };
+    println!("wrote {} entries to {}", found.entries, new.display());
+    println!("lost: {lost}; a deleted key reappears if its tombstone was lost");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -109,9 +110,10 @@ fn no_log(directory: &Path) -> String {
     let more = with_log.len().saturating_sub(FOLDERS_NAMED_MAX);
     with_log.truncate(FOLDERS_NAMED_MAX);
     let names: Vec<String> = with_log.iter().map(|folder| folder.display().to_string()).collect();
-    let elsewhere = if names.is_empty() { String::new() } else { format!(", but in {}", names.join(", ")) };
+    let elsewhere =
+        if names.is_empty() { String::new() } else { format!("; found logs in {}", names.join(", ")) };
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    format!("{}: there is no log in it{elsewhere}{more}", directory.display())
+    format!("{}: no log in this directory{elsewhere}{more}", directory.display())
 }
 
 /// Shows a directory: status 0 when all of it can be read, 1 when something is damaged.
@@ -136,10 +138,10 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         let kind = match entry {
             Entry::Record { value: Some(_), .. } => "values",
             Entry::Record { value: None, .. } => "removals",
-            Entry::Gone { .. } => "records that went",
-            Entry::Forgotten { .. } => "partitions that were emptied",
-            Entry::Done { .. } => "requests without a change",
-            Entry::Cluster { .. } => "changes of the cluster",
+            Entry::Gone { .. } => "purged records",
+            Entry::Forgotten { .. } => "dropped partitions",
+            Entry::Done { .. } => "no-op requests",
+            Entry::Cluster { .. } => "cluster state changes",
         };
         *counts.entry(kind).or_insert(0_u64) += 1;
         wanted.iter().for_each(|key| history.note(key, entry));
@@ -154,7 +156,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             println!("{:>12.3} s before the end: {what}", age.as_secs_f64());
         }
         if history.lines.is_empty() {
-            println!("the log says nothing of this key");
+            println!("the log has no entries for this key");
         }
     } else {
         counts.iter().for_each(|(kind, count)| println!("{count:>10} {kind}"));
@@ -172,7 +174,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         Ok(None) => {
-            println!("nothing was ever written to it");
+            println!("the log is empty");
             Ok(ExitCode::SUCCESS)
         }
         Err(damage) => {

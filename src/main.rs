@@ -73,7 +73,7 @@ fn main() -> ExitCode {
 
 fn command_line() -> Command {
     Command::new("violet")
-        .about("A key-value cluster that speaks UDP")
+        .about("A replicated key-value store over UDP")
         .max_term_width(80)
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
@@ -100,16 +100,16 @@ fn serve_command() -> Command {
     let parent = Arg::new("exit-with-parent")
         .long("exit-with-parent")
         .value_name("pid")
-        .help("End when this is no longer the parent process.")
+        .help("Exit when this process is no longer the parent.")
         .value_parser(value_parser!(u32))
         .hide(true);
     let index = Arg::new("index")
         .long("index")
         .value_name("number")
-        .help("Which server of --servers this node is, counted from 0: it listens there.")
+        .help("Listen on the address at this zero-based position in --servers.")
         .value_parser(value_parser!(usize));
     Command::new("serve")
-        .about("Runs one node in the foreground")
+        .about("Run one node in the foreground")
         .arg(config)
         .arg(index)
         .arg(parent)
@@ -160,7 +160,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         exit_with_parent(*parent)?;
     }
     warn(&config, &members);
-    unknown.iter().for_each(|why| eprintln!("violet: {}; it is looked up again", text::shown(why)));
+    unknown.iter().for_each(|why| eprintln!("violet: {}; the lookup will be retried", text::shown(why)));
     unknown_variables().for_each(|line| eprintln!("violet: {line}"));
     let silence = if startup::is_at_home(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
     if is_let_in(&server, silence, matches, &mut signals) {
@@ -197,7 +197,7 @@ fn load_config(matches: &ArgMatches) -> Result<Config, Failure> {
     let mut config = Config::load(file, environment, flag)?;
     if let Some(index) = matches.get_one::<usize>("index") {
         if matches.contains_id("listen") {
-            return Err("--index and --listen both say where this node listens; give one of them".into());
+            return Err("--index and --listen both set the listen address; use only one".into());
         }
         config.listen = startup::listed_at(&config, *index)?;
     }
@@ -218,7 +218,7 @@ fn unknown_variables() -> impl Iterator<Item = String> {
         let known: Vec<String> = SETTINGS.iter().map(Setting::env).collect();
         let near = words::nearest(&name, known.iter().map(String::as_str));
         let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-        format!("{name} is no setting{near}")
+        format!("{name} is not a known setting{near}")
     })
 }
 
@@ -264,12 +264,12 @@ fn is_end(signal: i32, matches: &ArgMatches) -> bool {
         Ok(config) => {
             voice::set(config.log, config.log_level);
             journal::set(config.log_requests);
-            let line = "violet: settings read again: log, log-level and log-requests are in force\n";
+            let line = "violet: settings reloaded: applied log, log-level and log-requests\n";
             lines::write(line.to_owned());
         }
         Err(why) => {
             let why = why.to_string().replace('\n', " ");
-            lines::write(format!("violet: settings stay as they are: {}\n", text::shown(&why)));
+            lines::write(format!("violet: reload failed, settings unchanged: {}\n", text::shown(&why)));
         }
     }
     false
@@ -316,7 +316,7 @@ fn exit_with_parent(parent: u32) -> Result<(), Failure> {
         while std::os::unix::process::parent_id() == parent {
             std::thread::sleep(PARENT_CHECK_INTERVAL);
         }
-        lines::write("violet: the process that started this node is gone\n".to_owned());
+        lines::write("violet: the parent process exited; shutting down\n".to_owned());
         // In order, so that the last changes reach the disk.
         let _ = signal_hook::low_level::raise(SIGTERM);
         std::thread::sleep(ORPHAN_TIME_MAX);
@@ -331,24 +331,25 @@ fn cluster_command() -> Command {
         Arg::new(name).long(name).value_name(unit).help(help)
     };
     Command::new("cluster")
-        .about("Runs a cluster on this machine, one process per node")
+        .about("Run a local cluster, one process per node")
         .arg(
             flag("nodes", "nodes", "Number of nodes, 1 to 256.")
                 .default_value("15")
                 .value_parser(value_parser!(usize)),
         )
         .arg(
-            flag("host", "address", "The address of this machine at which the nodes listen.")
+            flag("host", "address", "Local IP address that the nodes listen on.")
                 .default_value("127.0.0.1")
                 .value_parser(value_parser!(IpAddr)),
         )
         .arg(flag(
             "public",
             "name",
-            "By which name or address other machines reach this one, if not by --host: writes a list of servers for them.",
+            "Public name or address of this machine, if it differs from --host. Writes a server list for \
+             remote clients.",
         ))
         .arg(
-            flag("port", "port", "UDP port of the first node; the others follow.")
+            flag("port", "port", "UDP port of the first node; the others use consecutive ports.")
                 .default_value("4410")
                 .value_parser(value_parser!(u16).range(1..)),
         )
@@ -356,18 +357,22 @@ fn cluster_command() -> Command {
             flag(
                 "admin-port",
                 "port",
-                "TCP port of the first node's admin server; the others follow. None if not given.",
+                "Admin HTTP port of the first node; the others use consecutive ports. Disabled by \
+                 default.",
             )
             .value_parser(value_parser!(u16).range(1..)),
         )
         .arg(
-            flag("dir", "directory", "Where server list, key, process ids and logs go.")
+            flag("dir", "directory", "Directory for the server list, cluster key, PIDs and logs.")
                 .default_value(".violet")
                 .value_parser(value_parser!(PathBuf)),
         )
-        .arg(Arg::new("data").long("data").action(ArgAction::SetTrue).help(
-            "Keep the data in 'data' below --dir: the next cluster that is started so goes on with it.",
-        ))
+        .arg(
+            Arg::new("data")
+                .long("data")
+                .action(ArgAction::SetTrue)
+                .help("Persist data in 'data' under --dir; the next run with --data reloads it."),
+        )
         .arg(
             flag("set", "name=value", "A setting for every node; see 'violet serve --help'.")
                 .action(ArgAction::Append),
@@ -375,7 +380,8 @@ fn cluster_command() -> Command {
         .arg(
             Arg::new("command")
                 .help(
-                    "What to run once the cluster is ready, with VIOLET_SERVERS set; its status is returned.",
+                    "Command to run with VIOLET_SERVERS set once the cluster is ready. Its exit status is \
+                     returned.",
                 )
                 .value_name("command")
                 .num_args(0..)
@@ -416,7 +422,7 @@ fn given<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> 
 fn profile_command() -> Command {
     let seconds = profiles::SECONDS;
     Command::new("profile")
-        .about("Fetches a flame graph (SVG) of a running node")
+        .about("Fetch a CPU flame graph (SVG) from a running node")
         .arg(
             Arg::new("node")
                 .long("node")
@@ -437,20 +443,20 @@ fn profile_command() -> Command {
             Arg::new("admin-token-file")
                 .long("admin-token-file")
                 .value_name("file")
-                .help("The node's token, if its admin server asks for one.")
+                .help("File with the admin token, if the node requires one.")
                 .value_parser(value_parser!(PathBuf)),
         )
         .arg(
             Arg::new("system")
                 .long("system")
-                .help("Count time in system calls, too, at a small risk of a deadlock in the node.")
+                .help("Include time in system calls, at a small risk of deadlocking the node.")
                 .action(ArgAction::SetTrue),
         )
         .arg(
             Arg::new("output")
                 .long("output")
                 .value_name("file")
-                .help("Where to write it.")
+                .help("Output file.")
                 .default_value("flamegraph.svg")
                 .value_parser(value_parser!(PathBuf)),
         )
@@ -499,7 +505,7 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     say(&summary.text());
     let took = clock.now().since(begun);
     say(&format!(
-        "{:.1} s of real time on up to {threads} threads, {:.0} times as fast\n",
+        "{:.1} s elapsed on up to {threads} threads, {:.0} times real time\n",
         took.as_secs_f64(),
         summary.simulated().div_duration_f64(took)
     ));

@@ -10,7 +10,7 @@ use violet_manners::manual::{self, Page};
 type Carried = (&'static str, &'static str, fn() -> String);
 
 const FILES: [Carried; 6] = [
-    ("systemd", "Unit for systemd, /etc/systemd/system/violet.service", || {
+    ("systemd", "systemd unit, /etc/systemd/system/violet.service", || {
         include_str!("packaging/violet.service").to_owned()
     }),
     ("config", "Settings for that unit, /etc/violet/violet.toml", || {
@@ -19,18 +19,18 @@ const FILES: [Carried; 6] = [
     ("sysctl", "Larger socket buffers, /etc/sysctl.d/10-violet.conf", || {
         include_str!("packaging/sysctl.conf").to_owned()
     }),
-    ("dockerfile", "Makes an image of the programs beside it", || {
+    ("dockerfile", "Dockerfile for an image of the static binaries", || {
         include_str!("packaging/Dockerfile").to_owned()
     }),
-    ("grafana", "Dashboard for Grafana, to import", printed::grafana),
-    ("alerts", "Alert rules for Prometheus", printed::alerts),
+    ("grafana", "Grafana dashboard", printed::grafana),
+    ("alerts", "Prometheus alert rules", printed::alerts),
 ];
 
 /// The command as clap shows it.
 pub fn command() -> Command {
     let files = FILES.iter().map(|(name, about, _)| Command::new(*name).about(*about));
     Page::augment_subcommands(Command::new("print").subcommands(files))
-        .about("Prints what an installation needs: a unit, completions, a manual page; alone it lists them")
+        .about("Print a configuration file, shell completions or the man page; without arguments, list them")
         .disable_help_subcommand(true)
 }
 

@@ -21,7 +21,7 @@ pub fn run(file: &Path, request: &Request, threads: NonZeroUsize) -> Result<usiz
     let missing: Vec<_> = request.runs().filter(|options| !record.has(options)).collect();
     let mut done = all - missing.len();
     say(&format!(
-        "{done} of {all} seeds are done. Ctrl-C at any time; the same command goes on. {}\n",
+        "{done} of {all} seeds are done. After Ctrl-C, rerun the same command to resume. {}\n",
         file.display()
     ));
     for (options, run) in many::start(missing.into_iter(), threads) {
@@ -62,7 +62,7 @@ fn lock(file: &Path) -> Result<File, Failure> {
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            Err(format!("{}: another simulation writes it", file.display()).into())
+            Err(format!("{}: in use by another simulation", file.display()).into())
         }
         Err(TryLockError::Error(error)) => Err(format!("{}: {error}", path.display()).into()),
     }
@@ -80,7 +80,7 @@ fn read(file: &Path, build: &str) -> Result<Record, Failure> {
     let old = beside(file, ".old");
     fs::rename(file, &old)?;
     eprintln!(
-        "violet: {} was of another build and begins anew; what it had: {}",
+        "violet: {} is from another build, starting over; previous results: {}",
         file.display(),
         old.display()
     );

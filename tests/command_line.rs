@@ -81,7 +81,7 @@ fn a_bad_setting_is_refused_with_what_is_allowed() {
         (&["serve", "--config", "/no/such/file"], "violet: config: /no/such/file: "),
         (&["serve", "--config", file], ": workers: '1000' is not allowed; allowed: 0 to 256 (threads)"),
         (&["serve", "--listen", "192.0.2.1:4410"], "is not loopback, so cluster-key-file is needed"),
-        (&["serve", "--listen", "0.0.0.0:4410"], "set advertise, too"),
+        (&["serve", "--listen", "0.0.0.0:4410"], "set advertise to a specific address"),
         (&["serve", "--admin", "192.0.2.1:1", "--listen", "127.0.0.1:0"], "192.0.2.1:1 is not loopback"),
     ];
     for (arguments, expected) in cases {
@@ -111,7 +111,7 @@ fn key_and_list_must_be_usable() {
     assert!(list(&write("bad", "127.0.0.1:1\nwhat\n")).contains("bad line 2"));
     let line = refusal(&["serve", "--listen", "127.0.0.1:0", "--servers", &write("one", "127.0.0.1:1\n")]);
     assert!(
-        line.contains("listen: 127.0.0.1:0 leaves the port to the system; only a node without"),
+        line.contains("listen: 127.0.0.1:0 selects an ephemeral port, which only a standalone node"),
         "{line}"
     );
 }
@@ -120,7 +120,7 @@ fn key_and_list_must_be_usable() {
 fn data_go_to_a_directory() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let line = refusal(&["serve", "--listen", "127.0.0.1:0", "--data", path_text(file.path())]);
-    assert!(line.ends_with(&format!("{}: it is no directory", file.path().display())), "{line}");
+    assert!(line.ends_with(&format!("{}: not a directory", file.path().display())), "{line}");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_token_must_be_usable() {
     let token = |path: &str| refusal(&["serve", "--admin", "0.0.0.0:0", "--admin-token-file", path]);
     assert!(token("/no/such/token").starts_with("violet: admin-token-file: /no/such/token: No such file"));
     assert!(token(&file("empty", "\n", 0o600)).ends_with("/empty is empty"));
-    assert!(token(&file("open", "s3cret\n", 0o644)).contains("/open can be read by everybody"));
+    assert!(token(&file("open", "s3cret\n", 0o644)).contains("/open is world-readable"));
 }
 
 #[test]
@@ -159,16 +159,16 @@ fn a_taken_port_is_refused() {
     for lanes in ["steered", "shared"] {
         let line = refusal(&["serve", "--listen", &taken.to_string(), "--lanes", lanes]);
         // The development key's notice comes only with a start that works.
-        assert_eq!(line, format!("violet: {taken} is taken"));
+        assert_eq!(line, format!("violet: {taken} is already in use"));
     }
     let taken_by_tcp = free_address();
     let _tcp_holder = TcpListener::bind(taken_by_tcp).expect("a socket");
     let line = refusal(&["serve", "--listen", &taken_by_tcp.to_string()]);
-    assert_eq!(line, format!("violet: {taken_by_tcp} is taken (TCP, for bulk transfers)"));
+    assert_eq!(line, format!("violet: {taken_by_tcp} is already in use (TCP, for bulk transfers)"));
     let directory = tempfile::tempdir().expect("a directory");
     let (port, dir) = (taken.port().to_string(), path_text(directory.path()));
     let line = refusal(&["cluster", "--nodes", "1", "--port", &port, "--dir", dir]);
-    assert_eq!(line, format!("violet: {taken} is taken"));
+    assert_eq!(line, format!("violet: {taken} is already in use"));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_cluster_refuses_what_its_nodes_would_refuse() {
     assert!(refused(&["--set", "listen=127.0.0.1:1"]).contains("the cluster sets this for each node"));
     assert!(refused(&["--set", "replicas"]).contains("'replicas' is not allowed; allowed: name=value"));
     assert!(refused(&["--nodes", "0"]).contains("allowed: 1 to 256"));
-    assert!(refused(&["--port", "65535", "--nodes", "2"]).contains("port 65535 + 1 is no port"));
+    assert!(refused(&["--port", "65535", "--nodes", "2"]).contains("port 65535 + 1 exceeds 65535"));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_cluster_for_other_machines_writes_a_list_for_them() {
         (format!("127.0.0.1:{port}"), format!("[2001:db8::7]:{port}"))
     );
     assert_eq!(cluster("two words").status.code(), Some(2));
-    assert!(refusal(&["cluster", "--host", "0.0.0.0"]).contains("no address that others can reach"));
+    assert!(refusal(&["cluster", "--host", "0.0.0.0"]).contains("not reachable by other hosts"));
 }
 
 #[test]
@@ -212,13 +212,14 @@ fn a_node_may_be_named_by_its_place_in_the_list() {
     assert!(refused(&["--index", "0"]).contains("--index needs servers"));
     assert!(refused(&[&list[..], &["--index", "2"]].concat()).contains("allowed: 0 to 1"));
     assert!(
-        refused(&[&list[..], &["--index", "1", "--listen", "127.0.0.1:2"]].concat())
-            .contains("give one of them")
+        refused(&[&list[..], &["--index", "1", "--listen", "127.0.0.1:2"]].concat()).contains("use only one")
     );
     let taken = TcpListener::bind(free_address()).expect("a socket");
     let address = taken.local_addr().expect("bound").to_string();
     let servers = format!("127.0.0.1:1,{address}");
-    assert!(refused(&["--servers", &servers, "--index", "1"]).contains(&format!("{address} is taken")));
+    assert!(
+        refused(&["--servers", &servers, "--index", "1"]).contains(&format!("{address} is already in use"))
+    );
 }
 
 #[test]
@@ -240,9 +241,9 @@ fn a_node_that_dies_at_once_is_shown_with_its_log() {
     ]);
     let errors = String::from_utf8(output.stderr).expect("text");
     assert_eq!(output.status.code(), Some(2), "{errors}");
-    assert!(errors.contains(&format!("violet: admin: {taken} is taken")), "{errors}");
+    assert!(errors.contains(&format!("violet: admin: {taken} is already in use")), "{errors}");
     assert!(
-        errors.ends_with(&format!("violet: no cluster: node 0 ({free}) died: exit status: 2\n")),
+        errors.ends_with(&format!("violet: cluster startup failed: node 0 ({free}) died: exit status: 2\n")),
         "{errors}"
     );
     let list = std::fs::read_to_string(directory.path().join("servers.txt")).expect("the list");
@@ -283,7 +284,7 @@ fn a_node_says_when_it_is_ready_and_leaves_on_sigterm() {
         assert_eq!(
             errors,
             "violet: no cluster-key-file: using the development key, on loopback only\n\
-             violet: VIOLET_REPLICS is no setting; did you mean VIOLET_REPLICAS?\n"
+             violet: VIOLET_REPLICS is not a known setting; did you mean VIOLET_REPLICAS?\n"
         );
     }
 }
@@ -385,7 +386,7 @@ fn a_node_that_is_not_ready_yet_reads_its_settings_again() {
     assert!(lines.any(|line| line.ends_with("it joins the 1 member listed there")));
     let process = rustix::process::Pid::from_child(&node.0);
     rustix::process::kill_process(process, rustix::process::Signal::HUP).expect("it runs");
-    assert!(lines.any(|line| line.starts_with("violet: settings read again: ")), "it has ended");
+    assert!(lines.any(|line| line.starts_with("violet: settings reloaded: ")), "it has ended");
 }
 
 #[test]
@@ -427,7 +428,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
         (output.status.code(), said)
     };
     let (status, refused) = said(&mut run(&["--mood", "calm"]));
-    assert!(status == Some(2) && refused.contains("another simulation writes it"), "{refused}");
+    assert!(status == Some(2) && refused.contains("in use by another simulation"), "{refused}");
     many.0.kill().expect("it runs");
     many.0.wait().expect("it ends");
     let stopped = text();
@@ -438,7 +439,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
     let build = stopped.lines().nth(1).expect("a build");
     std::fs::write(&file, stopped.replace(build, "build: another")).expect("written");
     let (status, anew) = said(&mut run(&["--each-mood"]));
-    assert!(status == Some(0) && anew.contains("was of another build and begins anew"), "{anew}");
+    assert!(status == Some(0) && anew.contains("is from another build, starting over"), "{anew}");
     let all = format!("\n{} seeds, 0 failed\n", violet::sim::mood::Mood::ALL.len());
     assert!(anew.contains(&all), "{anew}");
     assert!(text().contains("--mood busy: 1\n") && !text().contains("--mood calm: 1-"), "{}", text());
@@ -465,7 +466,7 @@ fn a_node_that_does_not_fit_is_refused_and_both_say_why() {
         lines.find(|line| line.contains(text)).unwrap_or_else(|| panic!("it ended without '{text}'"))
     };
     for (more, why) in [
-        (["--cluster-key-file", path_text(&key)], "cluster-key-file: the key there is not the one here"),
+        (["--cluster-key-file", path_text(&key)], "cluster-key-file: the cluster keys differ"),
         (["--replicas", "2"], "replicas is 2 there and 3 here"),
         (["--advertise", &nobodys.to_string()], &format!("advertise: it does not answer at {nobodys}")),
     ] {

@@ -183,7 +183,7 @@ fn the_history_of_a_key_is_found_whichever_clients_wrote_it() {
     let (status, said) = log_command(directory.path(), &["--key", "color", "--format", "raw"]);
     assert!(status == 0 && said.contains("a value of 3 bytes"), "{said}");
     let (status, said) = log_command(directory.path(), &["--key", "color"]);
-    assert!(status == 0 && said == "the log says nothing of this key\n", "{said}");
+    assert!(status == 0 && said == "the log has no entries for this key\n", "{said}");
 }
 
 #[test]
@@ -194,16 +194,16 @@ fn a_folder_without_a_log_is_told_from_a_log_without_entries() {
         let (status, said) = log_command(path, &[]);
         (status, said.replace(&shown, "DIR"))
     };
-    assert_eq!(look(directory.path()), (2, "violet: DIR: there is no log in it\n".into()));
+    assert_eq!(look(directory.path()), (2, "violet: DIR: no log in this directory\n".into()));
     for node in ["node-1", "node-0", "other"] {
         std::fs::create_dir(directory.path().join(node)).expect("a folder");
     }
     // What a node leaves that ended before it wrote anything.
     std::fs::write(directory.path().join("node-0/lock"), "1\n").expect("a file");
     std::fs::write(directory.path().join("node-1/lock"), "2\n").expect("a file");
-    let expected = "violet: DIR: there is no log in it, but in DIR/node-0, DIR/node-1\n";
+    let expected = "violet: DIR: no log in this directory; found logs in DIR/node-0, DIR/node-1\n";
     assert_eq!(look(directory.path()), (2, expected.into()));
-    assert_eq!(look(&directory.path().join("node-0")), (0, "nothing was ever written to it\n".into()));
+    assert_eq!(look(&directory.path().join("node-0")), (0, "the log is empty\n".into()));
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
     check(refusal_after(data, change("0001.slot", |bytes| bytes.fill(0))), "segment 1 is missing");
     check(
         refusal_after(data, change("0001.slot", |bytes| bytes[20] ^= 1)),
-        "segment 1 is missing; 0001.slot cannot be told",
+        "segment 1 is missing; cannot identify 0001.slot",
     );
     let remove =
         |name: &'static str| move |data: &Path| std::fs::remove_file(data.join(name)).expect("removed");
@@ -356,13 +356,13 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
     change("0001.slot", flip)(damaged.path());
     let new = damaged.path().join("new");
     let (status, said) = log_command(damaged.path(), &["--accept-loss", &new.display().to_string()]);
-    assert!(status == 0 && said.contains("lost: what was damaged in 0001.slot;"), "{said}");
+    assert!(status == 0 && said.contains("lost: unreadable entries in 0001.slot;"), "{said}");
     // A part of it, as a full disk leaves one, has another name.
     let unfinished = damaged.path().join("other.unfinished");
     std::fs::create_dir(&unfinished).expect("made");
     let other = damaged.path().join("other");
     let (status, said) = log_command(damaged.path(), &["--accept-loss", &other.display().to_string()]);
-    assert!(status == 2 && said.contains("other.unfinished is there already") && !other.exists(), "{said}");
+    assert!(status == 2 && said.contains("other.unfinished already exists") && !other.exists(), "{said}");
     let (status, said) = log_command(&new, &[]);
     let values = said.lines().find_map(|line| line.trim().strip_suffix(" values")).expect("a count");
     let values: u32 = values.parse().expect("a number");

@@ -109,7 +109,7 @@ fn a_cluster_without_nodes_ends_by_itself() {
     let status = cluster.status();
     let errors = cluster.errors();
     assert_eq!(status, Some(1), "{errors}");
-    assert!(errors.ends_with("\nviolet: no node is left, so the cluster ends\n"), "{errors}");
+    assert!(errors.ends_with("\nviolet: all nodes have exited; stopping\n"), "{errors}");
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn a_browser_shows_all_members_and_takes_their_names_for_text() {
     cluster.have_second_leave();
     cluster.await_look(0, |seen| seen["members"][1]["left"] == true && seen["settled"] == true);
     let (page, complaints) = opened(&browser, cluster.admin(0), &cluster.directory.path().join("profile"));
-    assert!(page.contains("2 of 2 members alive; all data is where it belongs."), "{complaints}\n{page}");
+    assert!(page.contains("2 of 2 members alive; all data is in sync."), "{complaints}\n{page}");
     assert!(page.contains(">left ") && page.contains(" s ago</td>"), "{page}");
     let (_, sites) = page.split_once("id=\"sites\"").expect("the table of sites");
     let members = sites.split("<td class=\"number\">").nth(1).and_then(|cell| cell.split('<').next());

@@ -440,7 +440,10 @@ fn what_cannot_be_read_is_named_and_neither_skipped_nor_begun_anew() {
     let headless = refusal_after(&|data| {
         slots(data).keys().for_each(|slot| write_at(slot, 0, &[7; PAGE_BYTES]));
     });
-    assert!(headless.starts_with("violet: data: DIR: segment 1 is missing; 0001.slot, "), "{headless}");
+    assert!(
+        headless.starts_with("violet: data: DIR: segment 1 is missing; cannot identify 0001.slot, "),
+        "{headless}"
+    );
 }
 
 #[test]

@@ -68,24 +68,24 @@ pub fn word(path: &Path) -> Result<String, String> {
     }
     let mode = std::fs::metadata(path).map_err(unreadable)?.permissions().mode();
     if mode & 0o004 != 0 {
-        return Err(format!("{shown} can be read by everybody on this machine; chmod 600 changes that"));
+        return Err(format!("{shown} is world-readable; restrict it with chmod 600"));
     }
     // Other characters do not come through HTTP as they are.
     let is_plain = word.iter().all(u8::is_ascii_graphic);
     let word = std::str::from_utf8(word).ok().filter(|_| is_plain);
-    word.map(str::to_owned)
-        .ok_or_else(|| format!("{shown}: allowed: one word of ASCII letters, digits and signs"))
+    word.map(str::to_owned).ok_or_else(|| format!("{shown}: allowed: one word of printable ASCII characters"))
 }
 
 /// Why a request is not answered; `None` when it is.
 pub(super) fn refusal(token: Option<Token>, head: &str, path: &str) -> Option<Response> {
     match token {
-        None if is_of_another_site(head) => {
-            Some(Response::text(403, "not for pages of other sites; by name it is localhost here\n"))
-        }
+        None if is_of_another_site(head) => Some(Response::text(
+            403,
+            "cross-site request refused; open this page through localhost or a loopback address\n",
+        )),
         Some(token) if !PROBES.contains(&path) && !token.is_in(head) => Some(Response::text(
             401,
-            "this takes the token of admin-token-file: Authorization: Bearer TOKEN\n",
+            "missing or wrong token; send the one in admin-token-file as Authorization: Bearer TOKEN\n",
         )),
         _ => None,
     }
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(format!("{token:?}"), "Token", "it is in no log");
         let refused = |text: &[u8], mode| read(text, mode).expect_err("no token");
         assert_eq!([refused(b"", 0o600), refused(b"\n", 0o600)], ["FILE is empty"; 2]);
-        let everybody = "FILE can be read by everybody on this machine; chmod 600 changes that";
+        let everybody = "FILE is world-readable; restrict it with chmod 600";
         assert_eq!(refused(b"s3cret", 0o644), everybody);
         assert!(refused(b"two words", 0o600).starts_with("FILE: allowed: one word"));
         assert!(refused(b"s3cret\n\n", 0o600).starts_with("FILE: allowed: one word"));

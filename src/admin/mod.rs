@@ -63,7 +63,7 @@ impl fmt::Display for AdminError {
                 write!(f, "admin: {address} is not loopback, so admin-token-file is needed")
             }
             Self::Refused(address, error) if error.kind() == io::ErrorKind::AddrInUse => {
-                write!(f, "admin: {address} is taken")
+                write!(f, "admin: {address} is already in use")
             }
             Self::Refused(address, error) => write!(f, "admin: cannot listen on {address}: {error}"),
         }
@@ -206,7 +206,7 @@ impl Reception {
         };
         let is_head = method == "HEAD";
         if !is_head && method != "GET" {
-            return Response::text(405, "only GET and HEAD\n");
+            return Response::text(405, "only GET and HEAD are supported\n");
         }
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let refusal = access::refusal(self.options.token, head, path);
@@ -240,7 +240,7 @@ impl Desk {
             "/profile" => self.profile(query),
             _ => Response::text(
                 404,
-                "there are /, /cluster.json, /metrics, /stats, /healthz, /readyz and /profile\n",
+                "not found; try /, /cluster.json, /metrics, /stats, /healthz, /readyz or /profile\n",
             ),
         }
     }
@@ -266,10 +266,14 @@ impl Desk {
     fn disk_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         self.node.replica().log_state().map_or_else(Vec::new, |log| {
             vec![
-                ("log_bytes", "Bytes that the log takes on the disk.", log.held_bytes),
-                ("waiting_bytes", "Bytes of changes that are not written yet.", log.waiting_bytes),
-                ("unsafe_bytes", "Bytes of changes that a power cut would take.", log.unsafe_bytes),
-                ("full", "1 while the disk has no room for a longer log.", log.is_full.into()),
+                ("log_bytes", "Size of the log on disk.", log.held_bytes),
+                ("waiting_bytes", "Log bytes queued for writing.", log.waiting_bytes),
+                (
+                    "unsafe_bytes",
+                    "Log bytes not yet fsynced, which a power failure could lose.",
+                    log.unsafe_bytes,
+                ),
+                ("full", "1 while the disk is too full for the log to grow.", log.is_full.into()),
                 ("read_only", "1 while the log cannot be written at all.", log.is_read_only.into()),
             ]
         })
@@ -279,7 +283,9 @@ impl Desk {
         match self.profiles.take(query) {
             Ok(profile) => Response { kind: profile.kind, ..Response::text(200, profile.body) },
             Err(Refusal::BadQuery(why)) => Response::text(400, format!("{why}\n")),
-            Err(Refusal::Busy) => Response::text(409, "a profile is being taken\n"),
+            Err(Refusal::Busy) => {
+                Response::text(409, "another profile is in progress; retry when it finishes\n")
+            }
             Err(Refusal::Failed(why)) => Response::text(500, format!("{why}\n")),
         }
     }
@@ -367,7 +373,7 @@ mod tests {
     use crate::log::Log;
     use crate::metrics::Metrics;
     use crate::node::Boot;
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
     use std::process::{Command, Stdio};
 
     fn start() -> (Admin, Arc<Node>) {
@@ -385,7 +391,7 @@ mod tests {
             members: vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()],
             log,
             large_pages: false,
-            sites: std::collections::BTreeMap::new(),
+            sites: BTreeMap::new(),
         };
         let config = Config::default();
         crate::control::Control::start(&config, &boot, Arc::new(Metrics::default())).node
@@ -498,8 +504,8 @@ mod tests {
         let admin = Admin::bind(loopback, Options { token, data: None }).expect("it listens");
         admin.serve(&node(None));
         let refusal = |token| profile::fetch(admin.address(), 1, false, token).expect_err("it is refused");
-        assert!(refusal(None).ends_with(": it asks for a token; give --admin-token-file"));
-        assert!(refusal(Some("other")).ends_with(": it has another token than --admin-token-file"));
+        assert!(refusal(None).ends_with(": a token is required; pass --admin-token-file"));
+        assert!(refusal(Some("other")).ends_with(": the token in --admin-token-file was rejected"));
         admin.stop();
     }
 
@@ -579,7 +585,58 @@ mod tests {
         };
         assert_eq!(error("0.0.0.0:0"), "admin: 0.0.0.0:0 is not loopback, so admin-token-file is needed");
         let taken = admin.address().to_string();
-        assert_eq!(error(&taken), format!("admin: {taken} is taken"));
+        assert_eq!(error(&taken), format!("admin: {taken} is already in use"));
         admin.stop();
+    }
+
+    const REFERENCE_INTRO: &str = "\
+# Metrics
+
+<!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test -p violet --lib reference_is_current -->
+
+The admin server exposes these metrics at `/metrics` in the Prometheus text format. Disk gauges require a data
+directory. See [Monitoring](../monitoring.md) for scraping, alerts and the dashboard.
+
+## Prometheus metrics
+
+| Metric | Type | Description |
+|---|---|---|
+";
+    const RAW_COUNTERS_INTRO: &str = "
+## Raw counters
+
+Each counter is also exposed without labels or the `_total` suffix. The `reason` labels above are these names without
+the prefix: `violet_shed_full` is `violet_requests_shed_total{reason=\"full\"}`.
+
+| Counter | Unit | Description |
+|---|---|---|
+";
+
+    #[test]
+    fn metrics_reference_is_current() {
+        let options = Options { data: Some(std::env::temp_dir()), ..Options::default() };
+        let admin = Admin::bind("127.0.0.1:0".parse().expect("an address"), options).expect("it starts");
+        admin.serve(&node(Some(Arc::new(Log::new(1 << 20, 11)))));
+        let (_, exposed) = get(&admin, "/metrics");
+        admin.stop();
+
+        let by_name = |prefix: &str| {
+            let pairs = exposed.lines().filter_map(|line| line.strip_prefix(prefix)?.split_once(' '));
+            pairs.collect::<BTreeMap<_, _>>()
+        };
+        let (mut helps, types) = (by_name("# HELP violet_"), by_name("# TYPE violet_"));
+        let mut raw_counters = RAW_COUNTERS_INTRO.to_owned();
+        for metric in Metric::ALL {
+            let name = metric.name();
+            assert!(helps.remove(name).is_some(), "{name} is not exposed");
+            raw_counters += &format!("| `violet_{name}` | {} | {} |\n", metric.unit(), metric.doc());
+        }
+        let mut page = REFERENCE_INTRO.to_owned();
+        for (name, help) in helps {
+            page += &format!("| `violet_{name}` | {} | {help} |\n", types[name]);
+        }
+        page += &raw_counters;
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
+        expect_test::expect_file![path].assert_eq(&page);
     }
 }

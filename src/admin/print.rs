@@ -16,7 +16,7 @@ const PANELS: &[Panel] = &[
         &[("sum by (command) (rate(violet_requests_total{$by}[$__rate_interval]))", "{{command}}")],
     ),
     (
-        "Time in the node, by command",
+        "Server-side latency by command",
         "s",
         &[
             (
@@ -32,7 +32,7 @@ const PANELS: &[Panel] = &[
         ],
     ),
     (
-        "Time until a member answers a read",
+        "Replica read latency by member",
         "s",
         &[("avg by (member) (violet_member_read_seconds{$by})", "{{member}}")],
     ),
@@ -58,7 +58,7 @@ const PANELS: &[Panel] = &[
     ("Keys", "short", &[("violet_keys{$by}", "{{instance}}")]),
     ("Members by state", "short", &[("max by (state) (violet_members{$by})", "{{state}}")]),
     (
-        "Hints for absent members, and partitions to copy",
+        "Pending hints and syncing partitions",
         "short",
         &[
             ("violet_hints{$by}", "{{instance}} hints"),

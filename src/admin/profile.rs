@@ -159,7 +159,9 @@ fn parse(query: &str) -> Result<Wanted, String> {
             ("system", "off") => wanted.with_system = false,
             ("system", "on") => wanted.with_system = true,
             ("system", text) => return Err(format!("system: '{text}' is not allowed; allowed: on|off")),
-            (name, _) => return Err(format!("{name}: there are seconds, hz, format and system")),
+            (name, _) => {
+                return Err(format!("{name}: unknown parameter; allowed: seconds, hz, format, system"));
+            }
         }
     }
     Ok(wanted)
@@ -229,7 +231,7 @@ pub fn fetch(
         Ok(response)
     };
     let response = talk().map_err(|error| format!("{admin}: {error}"))?;
-    let no_http = || format!("{admin}: that is no admin server");
+    let no_http = || format!("{admin}: not a Violet admin server");
     let end = response.windows(4).position(|window| window == b"\r\n\r\n").ok_or_else(no_http)?;
     let (head, body) = (&response[..end], &response[end + 4..]);
     if head.starts_with(b"HTTP/1.1 200 ") {
@@ -238,8 +240,8 @@ pub fn fetch(
     // What the node says of that is for programs that speak HTTP.
     let why = match token {
         _ if !head.starts_with(b"HTTP/1.1 401 ") => String::from_utf8_lossy(body).trim().to_owned(),
-        None => "it asks for a token; give --admin-token-file".to_owned(),
-        Some(_) => "it has another token than --admin-token-file".to_owned(),
+        None => "a token is required; pass --admin-token-file".to_owned(),
+        Some(_) => "the token in --admin-token-file was rejected".to_owned(),
     };
     Err(format!("{admin}: {why}"))
 }
@@ -282,6 +284,6 @@ mod tests {
         assert_eq!(parse("seconds=61"), Err("seconds: '61' is not allowed; allowed: 1 to 60".into()));
         assert_eq!(parse("hz=0"), Err("hz: '0' is not allowed; allowed: 1 to 1000".into()));
         assert_eq!(parse("format=png"), Err("format: 'png' is not allowed; allowed: svg|folded".into()));
-        assert_eq!(parse("x"), Err("x: there are seconds, hz, format and system".into()));
+        assert_eq!(parse("x"), Err("x: unknown parameter; allowed: seconds, hz, format, system".into()));
     }
 }

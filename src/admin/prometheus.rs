@@ -15,18 +15,27 @@ const BUCKETS: std::ops::RangeInclusive<usize> = 13..=32;
 pub fn write(text: &mut String, node: &Node, data: Option<&Path>) {
     let mut page = Page(text);
     let version = concat!("{version=\"", env!("CARGO_PKG_VERSION"), "\"}");
-    page.family("build_info", "gauge", "The release that runs, as a label.", [(version, 1)]);
+    page.family(
+        "build_info",
+        "gauge",
+        "Always 1; the version label names the running release.",
+        [(version, 1)],
+    );
     page.requests(node.metrics());
     page.counts(node.metrics());
-    page.gauge("ready", "1 while /readyz says that the node is ready.", node.unready().is_none().into());
+    page.gauge("ready", "1 while /readyz reports ready.", node.unready().is_none().into());
     page.state(&node.state());
     if let Some(disk) = data.and_then(|folder| rustix::fs::statvfs(folder).ok()) {
         page.gauge(
             "disk_size_bytes",
-            "Size of the disk with the node's data.",
+            "Size of the filesystem that holds the data directory.",
             disk.f_blocks * disk.f_frsize,
         );
-        page.gauge("disk_free_bytes", "Room that is left on it.", disk.f_bavail * disk.f_frsize);
+        page.gauge(
+            "disk_free_bytes",
+            "Available space on the filesystem that holds the data directory.",
+            disk.f_bavail * disk.f_frsize,
+        );
     }
 }
 
@@ -75,10 +84,10 @@ impl Page<'_> {
     fn requests(&mut self, metrics: &Metrics) {
         let count =
             |(name, metric): &(&str, Metric)| (format!("{{command=\"{name}\"}}"), metrics.total(*metric));
-        let help = "Requests of clients, by what they ask for.";
+        let help = "Client requests, by command.";
         self.family("requests_total", "counter", help, COMMANDS.iter().map(count));
-        let help = "From when the kernel received a client's request to when it was given the node's answer, or the \
-                    question to the members that answer instead. How long those take is not in it.";
+        let help = "Time from kernel receipt of a client request until this node sends the reply or \
+            forwards the request, by command. Excludes time after forwarding.";
         self.family::<&str, u64>("request_duration_seconds", "histogram", help, []);
         for (place, (command, _)) in COMMANDS.iter().enumerate() {
             let times = metrics.times(place);
@@ -102,12 +111,11 @@ impl Page<'_> {
                 Some((format!("{{reason=\"{reason}\"}}"), metrics.total(*metric)))
             })
         };
-        let help = "Requests and datagrams of clients that were not answered, by reason.";
+        let help = "Client requests and datagrams dropped without a reply, by reason.";
         self.family("requests_dropped_total", "counter", help, reasons(Group::Lost, "dropped_"));
-        let help =
-            "Requests of clients that were refused because the node had too much to do, by what was full.";
+        let help = "Client requests shed because of overload, by reason.";
         self.family("requests_shed_total", "counter", help, reasons(Group::Lost, "shed_"));
-        let help = "Frames of other members that were dropped, by reason.";
+        let help = "Peer frames dropped, by reason.";
         let rejected = reasons(Group::PeerLost, "gossip_");
         let dropped = reasons(Group::PeerLost, "peer_").chain(rejected);
         self.family("frames_dropped_total", "counter", help, dropped);
@@ -127,10 +135,11 @@ impl Page<'_> {
     fn state(&mut self, state: &NodeState) {
         let (used, limit) = state.memory_bytes;
         let gauges = [
-            ("memory_used_bytes", "Memory that values, hints and records take.", used),
+            ("memory_used_bytes", "Memory used by values, hints and records.", used),
             (
                 "memory_limit_bytes",
-                "Memory that they may take; the last of it is kept from new values.",
+                "Memory limit for values, hints and records, including a reserve that new values cannot \
+                 use.",
                 limit,
             ),
             (
@@ -165,21 +174,21 @@ impl Page<'_> {
                 "1 if this node's clock is within max-clock-offset-ms of the median member clock.",
                 state.clock.is_within_limit.into(),
             ),
-            ("keys", "Keys with a value that this node holds.", state.keys),
-            ("tombstones", "Marks of removed keys that this node holds.", state.tombstones),
-            ("hints", "Writes that this node keeps for absent members.", state.hints.0),
-            ("hints_bytes", "Memory that they take.", state.hints.1),
-            ("writes_in_progress", "Writes that wait for other members.", state.in_progress.0),
-            ("reads_in_progress", "Reads that wait for other members.", state.in_progress.1),
-            ("partitions", "Partitions that this node owns.", state.filling.1),
+            ("keys", "Live keys stored on this node.", state.keys),
+            ("tombstones", "Tombstones stored on this node.", state.tombstones),
+            ("hints", "Hints held for unavailable replicas.", state.hints.0),
+            ("hints_bytes", "Memory used by hints.", state.hints.1),
+            ("writes_in_progress", "In-flight writes waiting for other members.", state.in_progress.0),
+            ("reads_in_progress", "In-flight reads waiting for other members.", state.in_progress.1),
+            ("partitions", "Partitions for which this node is a replica.", state.filling.1),
             (
                 "partitions_to_copy",
-                "Those of them that may lack something, and are not served.",
+                "Partitions that this node is syncing and does not serve yet.",
                 state.filling.0,
             ),
             (
                 "partitions_to_hand_over",
-                "Partitions that this node holds and others own now.",
+                "Partitions that this node must still hand off to their new replicas.",
                 state.leftovers,
             ),
         ];
@@ -204,8 +213,8 @@ impl Page<'_> {
             let members = state.members.iter().filter(|member| member.doing == doing);
             (format!("{{state=\"{name}\"}}"), members.count())
         };
-        self.family("members", "gauge", "Members as this node knows them.", Doing::ALL.map(count));
-        let help = "How long a member usually takes to answer a read of this node, the way included.";
+        self.family("members", "gauge", "Members known to this node, by state.", Doing::ALL.map(count));
+        let help = "Typical latency of this node's replica reads, including RTT, by member.";
         let asked = state.members.iter().filter(|member| !member.usual_read.is_zero());
         let usual = asked.map(|member| {
             let nanos = u64::try_from(member.usual_read.as_nanos()).unwrap_or(u64::MAX);

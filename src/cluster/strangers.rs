@@ -128,7 +128,7 @@ impl Strangers {
         let is_denied = greeting.is_signed && greeting.denies == Some(self.me);
         let denial = || format!("advertise: this node does not answer at {}", self.me);
         let is_other = greeting.is_signed && greeting.is_other_cluster;
-        let other = || "the member that was there is gone, and its address is another cluster's".into();
+        let other = || "the former member's address now belongs to another cluster".into();
         let difference = self.accord.difference(greeting).or_else(|| is_denied.then(denial));
         if let Some(why) = difference.or_else(|| is_other.then(other)) {
             outcome.is_refused = true;
@@ -202,7 +202,7 @@ impl Strangers {
             return Outcome::default();
         }
         stranger.greeted_at = now;
-        let why = "it is of another cluster, and looks here for a member that is gone";
+        let why = "it belongs to another cluster, which had a member at this node's address";
         let news = self.refuse(now, from, why.into());
         let greeting = Greeting { is_other_cluster: true, ..self.greeting() };
         let (greetings, news) = (vec![(from, greeting)], news.into_iter().collect());

@@ -88,7 +88,7 @@ impl Control {
                 self.node.defer_directory_check(&missing);
                 outbox.count(Metric::StartedWithout);
                 let names = self.names_of(&missing);
-                let text = format!("data: goes on without {names}; what only they have comes when they do");
+                let text = format!("data: starting without {names}; reads may be stale until they return");
                 outbox.say(Level::Warn, "data", text);
             }
         } else if self.awaited.say_at <= now
@@ -97,7 +97,8 @@ impl Control {
         {
             self.awaited.say_at = Instant::FAR;
             let (names, patience) = (self.names_of(&missing), self.awaited.until.since(now).as_secs());
-            let text = format!("data: waits for {names}, for {patience} s at most: they may have newer data");
+            let text =
+                format!("data: startup waits for {names}, which may have newer data; timeout {patience} s");
             outbox.say(Level::Info, "data", text);
         }
     }

@@ -47,16 +47,16 @@ impl News {
             Self::GivenUp => (
                 Level::Warn,
                 "member-given-up",
-                "is given up: others copy what it held",
-                "are given up: others copy what they held",
+                "was evicted; re-replicating its data",
+                "were evicted; re-replicating their data",
             ),
             Self::Back => (Level::Info, "member-back", "is back", "are back"),
             Self::Left => (Level::Info, "member-left", "has left the cluster", "have left the cluster"),
             Self::Late => (
                 Level::Warn,
                 "member-late",
-                "answers late and has taken itself out of service",
-                "answer late and have taken themselves out of service",
+                "is slow and has taken itself out of service",
+                "are slow and have taken themselves out of service",
             ),
             Self::InTime => (Level::Info, "member-in-time", "is in service again", "are in service again"),
         }
@@ -121,7 +121,7 @@ impl Control {
             chronicle.members = self.members_now(now);
             let (alive, all) = self.count_alive();
             if 1 < all {
-                let text = format!("takes part: {alive} of {all} members are alive");
+                let text = format!("joined the cluster: {alive} of {all} members are alive");
                 outbox.say(Level::Info, "takes-part", text);
             }
         }
@@ -194,7 +194,7 @@ impl Control {
         if chronicle.gap_at < fence.gap_at() {
             chronicle.gap_at = fence.gap_at();
             let away = fence.gap_at().since(fence.away_since()).as_secs_f64();
-            let text = format!("did not run for {away:.1} s, and asks the others what it has missed");
+            let text = format!("paused for {away:.1} s; catching up on missed writes");
             outbox.say(Level::Warn, "away", text);
             chronicle.catch_up = Some(CatchUp { since: fence.gap_at(), partitions: 0, is_told: true });
         }
@@ -204,14 +204,14 @@ impl Control {
                 outbox.say(level, name, text.to_owned());
             }
         };
-        let cut_off = ["hears most members no more, and holds requests back", "hears most members again"];
+        let cut_off = ["most members are unreachable; delaying requests", "most members are reachable again"];
         change(&mut chronicle.is_cut_off, fence.defers_for().is_some(), "cut-off", cut_off);
-        let ejected = ["answers late, and takes itself out of service", "is in service again"];
+        let ejected = ["out of service: peers report this node as slow", "back in service"];
         change(&mut chronicle.is_ejected, fence.is_ejected(), "late", ejected);
-        let memory = ["memory is nearly full: new keys may be refused", "memory has room again"];
+        let memory = ["memory is nearly full: new keys may be refused", "memory is available again"];
         change(&mut chronicle.is_short, replica.is_short(), "memory", memory);
         let is_disk_full = replica.log_state().is_some_and(|log| log.is_full);
-        let disk = ["the disk is full: new keys are refused", "the disk has room again"];
+        let disk = ["the disk is full: new keys are refused", "disk space is available again"];
         change(&mut chronicle.is_disk_full, is_disk_full, "disk", disk);
         let total = |metrics: &[Metric]| metrics.iter().map(|one| self.node.metrics().total(*one)).sum();
         let mut remind = |name: &'static str, metrics: &[Metric], text: &dyn Fn(u64) -> String| {
@@ -222,12 +222,12 @@ impl Control {
                 (*told_at, *told) = (now, total);
             }
         };
-        remind("shed", SHED, &|more| format!("has more to do than it can: {more} requests were put off"));
+        remind("shed", SHED, &|more| format!("overloaded: {more} requests were shed"));
         remind("no-room", &[Metric::RefusedSpace], &|more| {
             format!("out of memory or disk space: {more} PUTs were refused")
         });
         remind("flood", &[Metric::Floods], &|_| {
-            "clients send more than this node can take: those that send most are kept apart".to_owned()
+            "overloaded: moved the heaviest clients to a separate receive buffer".to_owned()
         });
     }
 }
@@ -247,14 +247,13 @@ impl Chronicle {
         if 0 < left {
             if !catch_up.is_told && CATCH_UP_UNTOLD <= time {
                 catch_up.is_told = true;
-                let text =
-                    format!("catches up: {left} of its {owned} partitions are left to copy or compare");
+                let text = format!("syncing: {left} of {owned} partitions remaining");
                 outbox.say(Level::Info, "catching-up", text);
             }
             self.catch_up = Some(catch_up);
         } else if catch_up.is_told && 0 < owned {
             let text =
-                format!("has caught up: {} partitions in {:.1} s", catch_up.partitions, time.as_secs_f64());
+                format!("sync complete: {} partitions in {:.1} s", catch_up.partitions, time.as_secs_f64());
             outbox.say(Level::Info, "caught-up", text);
         }
     }

@@ -94,7 +94,7 @@ impl Display for Damage {
             Self::Missing { segment, damaged } => {
                 write!(f, "segment {segment} is missing")?;
                 let names: Vec<String> = damaged.iter().map(|slot| slot_name(*slot)).collect();
-                if names.is_empty() { Ok(()) } else { write!(f, "; {} cannot be told", names.join(", ")) }
+                if names.is_empty() { Ok(()) } else { write!(f, "; cannot identify {}", names.join(", ")) }
             }
             Self::Lost { slot, at } => write!(f, "{} is damaged from byte {at} on", slot_name(*slot)),
             Self::Refused { slot, why } => write!(f, "{}: {why}", slot_name(*slot)),
@@ -304,7 +304,7 @@ fn apply_segment(
                 Err(Unreadable::Unknown) => {
                     return Err(refused("an entry needs a later version of Violet".into()));
                 }
-                Err(Unreadable::Malformed) => return Err(refused("an entry contradicts itself".into())),
+                Err(Unreadable::Malformed) => return Err(refused("an entry is inconsistent".into())),
             }
         }
     }

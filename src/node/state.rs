@@ -125,26 +125,28 @@ impl Node {
     #[must_use]
     pub fn unready(&self) -> Option<String> {
         let reason = if self.is_leaving() {
-            "leaving: its data goes to the other members"
+            "leaving: handing off data to the other members"
         } else if self.replica.log_state().is_some_and(|log| log.is_detached) {
             "read-only: its data directory or a slot is missing or was replaced"
         } else if self.fence.is_refused() {
-            "refused by the members that it is to join"
+            "refused by the cluster; see this node's log for the reason"
         } else if self.fence.waits() {
             "waiting for members that may have newer data"
         } else if !self.fence.has_joined() {
-            "joining: it does not know the members yet"
+            "joining: discovering members"
         } else if self.fence.is_ejected() {
-            "standing aside: the others find it late"
+            "standing aside: peers report this node as slow"
         } else if !self.fence.is_active() {
-            "catching up: it asks the other members what it missed"
+            "catching up: fetching missed writes"
         } else {
             self.note_filled();
             let backlog = self.anti_entropy.backlog();
             match backlog.filling {
                 _ if self.was_filled() => return None,
-                0 => "joining: it has no share of the data yet",
-                left => return Some(format!("catching up: {left} of {} partitions are left", backlog.owned)),
+                0 => "joining: no partitions assigned yet",
+                left => {
+                    return Some(format!("catching up: {left} of {} partitions remaining", backlog.owned));
+                }
             }
         };
         Some(reason.to_owned())

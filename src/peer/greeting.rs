@@ -147,11 +147,11 @@ impl Accord {
     #[must_use]
     pub fn difference(&self, greeting: &Greeting) -> Option<String> {
         if !greeting.is_signed {
-            return Some("cluster-key-file: the key there is not the one here".into());
+            return Some("cluster-key-file: the cluster keys differ".into());
         }
         let (theirs, own) = (greeting.frame_versions, self.frame_versions);
         if !theirs.fit(own) {
-            return Some(format!("frames of {theirs} there and of {own} here"));
+            return Some(format!("the peer supports frame {theirs}, this node {own}"));
         }
         let theirs = |name: &str| greeting.settings.iter().find(|(other, _)| other == name);
         self.settings(self.founding.get()).find_map(|(name, here)| {
@@ -353,7 +353,10 @@ mod tests {
         let datagram = [&b"VltG\0"[..], &length.to_le_bytes(), &check, &checked].concat();
         let greeting = Greeting::open(&here, &datagram).expect("no release changes the form");
         let difference = here.difference(&greeting);
-        assert_eq!(difference.as_deref(), Some("frames of version 3 there and of versions 1 to 2 here"));
+        assert_eq!(
+            difference.as_deref(),
+            Some("the peer supports frame version 3, this node versions 1 to 2")
+        );
         assert_eq!(here.speaking(FrameVersions { oldest: 1, newest: 3 }).difference(&greeting), None);
     }
 

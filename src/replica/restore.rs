@@ -84,7 +84,7 @@ impl Replica {
             Entry::Record { key, version, value, is_set, request } => {
                 let record = Record { version, value, is_set, request };
                 if !self.engine.replay(partition, &key, &record) {
-                    return Err("the operating system has no memory for the data".into());
+                    return Err("the operating system could not allocate memory for the data".into());
                 }
             }
             Entry::Gone { key } => self.engine.undo(partition, &key, LATEST),

@@ -119,7 +119,7 @@ impl Coordinator {
             return self.finish(turn, &op);
         }
         turn.outbox.count(Metric::Delegated);
-        self.tell_watchers(turn, &op, turn.now - answered.held, "answered by the last of its holders");
+        self.tell_watchers(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
         self.shared.reply_cache.record(turn.now, op.request, Progress::Done(Status::Success));
     }
 

@@ -144,8 +144,8 @@ impl Holder {
         if self.shared.watch.is_on(turn.now) {
             let became = match outcome {
                 WriteOutcome::Applied => "stored here",
-                WriteOutcome::NoSpace => "finds no room here",
-                WriteOutcome::BelowWipe(_) => "is older than a wipe-out here",
+                WriteOutcome::NoSpace => "rejected: out of space",
+                WriteOutcome::BelowWipe(_) => "rejected: predates a wipe-out",
             };
             self.shared.watch.on_step(turn.now, &write.key, || became.to_owned());
         }

@@ -228,7 +228,7 @@ impl Coordinator {
             return self.refuse_space(turn, op.partition, &op.client, op.request);
         }
         self.shared.reply_cache.record(turn.now, op.request, Progress::Done(status));
-        self.tell_watchers(turn, op, turn.now, "answered by its coordinator, which wrote to all holders");
+        self.tell_watchers(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
         if status == Status::NoSuchKey {
             // No record tells of this request.
             self.shared.replica.note_done(

@@ -206,7 +206,7 @@ impl Shared {
         let request = wire::decode_request(arrival.datagram, Accept::Auto);
         if let Some(key) = request.ok().and_then(|request| request.operation.key().copied()) {
             let to = turn.view.member(to).address;
-            self.watch.on_step(turn.now, &key, || format!("passed on to its coordinator {to}"));
+            self.watch.on_step(turn.now, &key, || format!("forwarded to its coordinator {to}"));
         }
     }
 

@@ -116,7 +116,7 @@ impl Watch {
             Operation::Put { .. } | Operation::PutWithContext { .. } => "put",
             _ => "question",
         };
-        self.note_slow(now, key, name, waited, || "waited here until it was looked at".to_owned());
+        self.note_slow(now, key, name, waited, || "queued on this node".to_owned());
         self.on_step(now, key, || format!("{name} asked by {from}, waited {:.3} ms", millis(waited)));
     }
 

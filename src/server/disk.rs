@@ -59,7 +59,7 @@ impl Directory {
     fn open(path: &Path) -> Result<Self, String> {
         let fail = |error: io::Error| format!("{}: {error}", path.display());
         create(path).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => format!("{}: it is no directory", path.display()),
+            io::ErrorKind::AlreadyExists => format!("{}: not a directory", path.display()),
             _ => fail(error),
         })?;
         access(path, Access::WRITE_OK).map_err(|error| fail(error.into()))?;
@@ -189,7 +189,7 @@ impl NewLog {
         unfinished.push(".unfinished");
         let unfinished = PathBuf::from(unfinished);
         if let Some(known) = [&path, &unfinished].into_iter().find(|path| path.exists()) {
-            return Err(format!("{} is there already", known.display()));
+            return Err(format!("{} already exists", known.display()));
         }
         let (directory, now) = (Directory::open(&unfinished)?, Instant::from_nanos(latest));
         let log = Log::new(LOG_BYTES, 0);
@@ -333,7 +333,10 @@ impl Worker {
             let outcome = self.directory.obey(&task, !self.plane.is_ready()).unwrap_or_else(|error| {
                 fail_with(
                     &self.directory,
-                    &format!("{error}; nobody knows what the disk holds now, so this node ends"),
+                    &format!(
+                        "{error}; exiting because recent writes may not be on disk. Check the disk, \
+                        then verify the directory with `violet log`"
+                    ),
                 )
             });
             if let Task::Write { bytes, .. } = &task {
@@ -399,7 +402,7 @@ impl Worker {
             }
             if until < self.clock.now() {
                 let cause = if is_full { "the disk is full: " } else { "" };
-                let why = "the last changes are not safe yet, and the node does not wait any longer";
+                let why = "timed out flushing the log at shutdown; the latest writes may be lost";
                 fail_with(&self.directory, &format!("{cause}{why}"));
             }
             std::thread::sleep(WRITE_SOON);

@@ -37,7 +37,7 @@ pub(super) fn note_request(now: Instant, datagram: &Datagram<'_>) {
     let waited_ms = now.since(datagram.received_at).as_secs_f64() * 1_000.0;
     let what = match wire::decode_request(datagram.bytes, Accept::Auto) {
         Ok(request) => format!("{:?} {}", request.id, name_of(&request.operation)),
-        Err(_) => "without meaning".into(),
+        Err(_) => "malformed".into(),
     };
     lines::write(format!("request {what} from {}, waited {waited_ms:.3} ms\n", datagram.from));
 }
@@ -57,11 +57,11 @@ pub(super) fn note_sends(outbox: &Outbox) {
         for (_, message) in frames(bytes).filter_map(glance) {
             let (id, what) = match message {
                 Message::Forward { datagram, .. } => match wire::decode_request(datagram, Accept::Auto) {
-                    Ok(request) => (request.id, "passed on to"),
+                    Ok(request) => (request.id, "forwarded to"),
                     Err(_) => continue,
                 },
                 Message::Read { id, .. } => (id, "asked of"),
-                Message::Chained { id, .. } => (id, "stored and passed on to"),
+                Message::Chained { id, .. } => (id, "stored and forwarded to"),
                 _ => continue,
             };
             writeln!(lines, "request {id:?} {what} {to}").expect("a string takes any text");

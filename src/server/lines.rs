@@ -64,10 +64,8 @@ fn start() -> Sender<String> {
             // What cannot be written is lost; the node goes on.
             let mut stderr = std::io::stderr();
             if 0 < lost {
-                let _ = writeln!(
-                    stderr,
-                    "violet: {lost} messages are missing here: they came faster than they were read"
-                );
+                let _ =
+                    writeln!(stderr, "violet: {lost} log messages dropped: stderr was not read fast enough");
             }
             let _ = stderr.write_all(lines.as_bytes());
             DONE.fetch_add(1, Ordering::Relaxed);

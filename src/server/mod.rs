@@ -112,11 +112,11 @@ impl fmt::Display for StartError {
         match self {
             Self::Sockets(error) => error.fmt(f),
             Self::Bulk(address, error) if error.kind() == io::ErrorKind::AddrInUse => {
-                write!(f, "{address} is taken (TCP, for bulk transfers)")
+                write!(f, "{address} is already in use (TCP, for bulk transfers)")
             }
             Self::Bulk(address, error) => write!(f, "cannot listen on {address} (TCP): {error}"),
             Self::Data(why) => write!(f, "data: {why}"),
-            Self::System(error) => write!(f, "the system refused a thread or a poll: {error}"),
+            Self::System(error) => write!(f, "cannot create a thread or poller: {error}"),
         }
     }
 }
@@ -479,7 +479,7 @@ fn spawn(name: String, body: impl FnOnce() -> io::Result<()> + Send + 'static) -
     Builder::new().name(name).spawn(move || match catch_unwind(AssertUnwindSafe(body)) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            lines::write(format!("violet: thread {shown} cannot go on: {error}\n"));
+            lines::write(format!("violet: thread {shown} failed: {error}\n"));
             lines::finish();
             std::process::exit(BROKEN_STATUS);
         }

@@ -131,7 +131,7 @@ pub enum OpenError {
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Taken(address) => write!(f, "{address} is taken"),
+            Self::Taken(address) => write!(f, "{address} is already in use"),
             Self::Refused { attempt, address, error } => write!(f, "cannot {attempt} {address}: {error}"),
         }
     }
@@ -338,14 +338,14 @@ fn open_steered(plan: Plan) -> Result<Sockets, OpenError> {
     for socket in [&clients, &peers, &gossip] {
         granted.receive_bytes.push(set_receive_buffer(socket, plan.receive_bytes));
         set_send_buffer(socket, plan.send_bytes);
-        udp::ask_for_stamps(socket).map_err(refused("get time stamps on", plan.address))?;
+        udp::ask_for_stamps(socket).map_err(refused("enable receive timestamps on", plan.address))?;
     }
     set_receive_buffer(&flooders, plan.receive_bytes / FLOODERS_SHARE);
-    udp::ask_for_stamps(&flooders).map_err(refused("get time stamps on", plan.address))?;
+    udp::ask_for_stamps(&flooders).map_err(refused("enable receive timestamps on", plan.address))?;
     if plan.address.ip().is_unspecified() {
         for socket in [&clients, &flooders] {
             udp::ask_for_own_address(socket, plan.address.ip())
-                .map_err(refused("tell the addresses of", plan.address))?;
+                .map_err(refused("enable destination address reporting on", plan.address))?;
         }
     }
     let mut senders = Vec::with_capacity(plan.threads);
@@ -432,8 +432,8 @@ fn bind(socket: &Socket, address: SocketAddr) -> Result<(), OpenError> {
 }
 
 fn local_address(socket: &Socket, asked: SocketAddr) -> Result<SocketAddr, OpenError> {
-    let local = socket.local_addr().map_err(refused("find out the port of", asked))?;
-    local.as_socket().ok_or_else(|| refused("find out the port of", asked)(io::Error::other("no IP address")))
+    let local = socket.local_addr().map_err(refused("get the port of", asked))?;
+    local.as_socket().ok_or_else(|| refused("get the port of", asked)(io::Error::other("not an IP address")))
 }
 
 fn refused(attempt: &'static str, address: SocketAddr) -> impl Fn(io::Error) -> OpenError {

@@ -80,14 +80,18 @@ pub fn has_development_key(config: &Config) -> bool {
 }
 
 fn random_seed() -> Result<u64, ConfigError> {
-    SysRng.try_next_u64().map_err(|error| ConfigError(format!("no randomness from the system: {error}")))
+    SysRng
+        .try_next_u64()
+        .map_err(|error| ConfigError(format!("cannot read the system's random number generator: {error}")))
 }
 
 fn check_addresses(config: &Config) -> Result<(), ConfigError> {
     let fail = |text: String| Err(ConfigError(text));
     let address = config.address();
     if address.ip().is_unspecified() {
-        return fail(format!("listen: {address} is no address that others can reach; set advertise, too"));
+        return fail(format!(
+            "listen: {address} is not reachable by other hosts; set advertise to a specific address"
+        ));
     }
     if address.is_ipv4() != config.listen.is_ipv4() {
         return fail(format!("advertise: {address} is not of the same family as listen {}", config.listen));
@@ -106,7 +110,8 @@ fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), ConfigError
     let has_others = members.iter().any(|member| *member != own);
     let Some((name, unset)) = unset.filter(|_| has_others) else { return Ok(()) };
     Err(ConfigError(format!(
-        "{name}: {unset} leaves the port to the system; only a node without other members can do that"
+        "{name}: {unset} selects an ephemeral port, which only a standalone node can use; set a fixed \
+         port"
     )))
 }
 
@@ -119,7 +124,8 @@ fn check_advertised(config: &Config, members: &[SocketAddr]) -> Result<(), Confi
     }
     let listen = config.listen;
     Err(ConfigError(format!(
-        "advertise: {own} is another member of servers than {listen}, where this node listens"
+        "advertise: {own} and the listen address {listen} are different members in servers; list this \
+         node once"
     )))
 }
 
@@ -137,8 +143,8 @@ fn lent_port_of(port: u16, range: &str) -> Option<String> {
     let is_lent = port != 0 && (first..=last).contains(&port);
     is_lent.then(|| {
         format!(
-            "port {port} is one of those that the system gives to clients ({first} to {last}, ip_local_port_range): while this \
-             node is down another program may get it"
+            "port {port} is in the ephemeral range ({first} to {last}, ip_local_port_range): another \
+             program may bind it while this node is down"
         )
     })
 }
@@ -167,7 +173,7 @@ pub fn members(config: &Config) -> Result<Listed, ConfigError> {
     let listed = read_members(config, path)?;
     match listed.unknown.first() {
         Some(why) if listed.members.iter().all(|(address, _)| *address == own) => {
-            Err(ConfigError(format!("servers: no other member has an address: {why}")))
+            Err(ConfigError(format!("servers: cannot resolve any other member: {why}")))
         }
         _ => Ok(listed),
     }
@@ -286,7 +292,7 @@ mod tests {
         let error = |listen, advertise| check(listen, advertise).expect_err("not safe");
         assert!(error("10.0.0.1:9", None).ends_with("is not loopback, so cluster-key-file is needed"));
         assert!(error("127.0.0.1:9", Some("10.0.0.1:9")).contains("cluster-key-file is needed"));
-        assert!(error("0.0.0.0:9", None).ends_with("set advertise, too"));
+        assert!(error("0.0.0.0:9", None).ends_with("set advertise to a specific address"));
         assert!(error("127.0.0.1:9", Some("[::1]:9")).contains("same family"));
     }
 
@@ -305,9 +311,9 @@ mod tests {
         assert_eq!(check("127.0.0.1:9", None, Some(&list)), Ok(()));
         assert_eq!(check("127.0.0.1:0", Some("127.0.0.1:8"), Some(&list)), Ok(()));
         let error = |listen, advertise| check(listen, advertise, Some(&list)).expect_err("nobody finds it");
-        assert!(error("127.0.0.1:0", None).starts_with("listen: 127.0.0.1:0 leaves the port to the system"));
-        assert!(error("127.0.0.1:0", Some("127.0.0.1:9")).starts_with("listen: 127.0.0.1:0 leaves"));
-        assert!(error("127.0.0.1:9", Some("127.0.0.1:0")).starts_with("advertise: 127.0.0.1:0 leaves"));
+        assert!(error("127.0.0.1:0", None).starts_with("listen: 127.0.0.1:0 selects an ephemeral port"));
+        assert!(error("127.0.0.1:0", Some("127.0.0.1:9")).starts_with("listen: 127.0.0.1:0 selects"));
+        assert!(error("127.0.0.1:9", Some("127.0.0.1:0")).starts_with("advertise: 127.0.0.1:0 selects"));
     }
 
     #[test]
@@ -321,7 +327,12 @@ mod tests {
         assert!(check("127.0.0.1:1", "127.0.0.1:1").is_ok() && check("0.0.0.0:1", "127.0.0.1:1").is_ok());
         assert!(check("127.0.0.3:1", "127.0.0.1:1").is_ok(), "something may be between");
         let error = check("127.0.0.1:1", "127.0.0.1:2").expect_err("it is somebody else's").0;
-        assert!(error.starts_with("advertise: 127.0.0.1:2 is another member"), "{error}");
+        assert!(
+            error.starts_with(
+                "advertise: 127.0.0.1:2 and the listen address 127.0.0.1:1 are different members"
+            ),
+            "{error}"
+        );
     }
 
     #[test]

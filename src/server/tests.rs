@@ -352,7 +352,7 @@ fn a_server_starts_leaves_and_stops() {
         assert_ne!(server.address().port(), 0);
         let again = Config { listen: server.address(), ..config };
         let error = Server::start(&again, clock, boot).expect_err("the port is taken");
-        assert_eq!(error.to_string(), format!("{} is taken", again.listen));
+        assert_eq!(error.to_string(), format!("{} is already in use", again.listen));
         server.leave();
         server.stop();
     }

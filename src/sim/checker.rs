@@ -166,9 +166,12 @@ impl Judge<'_> {
         for &id in ops {
             let seen = self.op(id).seen.clone();
             match seen {
-                Seen::Invented(what) => {
-                    self.violate("nothing is invented", key, &[id], &format!("op {id} read {what}"))
-                }
+                Seen::Invented(what) => self.violate(
+                    "reads return only written values",
+                    key,
+                    &[id],
+                    &format!("op {id} read {what}"),
+                ),
                 Seen::Found(put) => self.judge_found(key, id, put, &changes),
                 Seen::Missing if !self.op(id).is_mutation() => self.judge_missing(key, id, &changes),
                 Seen::Done => self.judge_replicated(key, id),
@@ -253,7 +256,7 @@ impl Judge<'_> {
     fn judge_found(&mut self, key: usize, read: OpId, put: OpId, changes: &Changes) {
         if self.op(read).returned < Some(self.op(put).invoked) {
             return self.violate(
-                "nothing is invented",
+                "reads return only written values",
                 key,
                 &[read, put],
                 &format!("op {read} read what op {put} wrote later"),
@@ -268,8 +271,9 @@ impl Judge<'_> {
         let is_younger = |id: &OpId| self.op(*id).version.is_some_and(|newer| Some(newer) < version);
         if let Some(&first) = newer.iter().find(|id| is_younger(id)) {
             if self.claims.once && !self.were_all_away(key, self.op(first).invoked, read) {
-                let what = format!("op {read} read what op {put} wrote, younger than op {first} by version");
-                return self.violate("a write happens once", key, &[put, first, read], &what);
+                let what =
+                    format!("op {read} read what op {put} wrote, which has a newer version than op {first}");
+                return self.violate("a write executes at most once", key, &[put, first, read], &what);
             }
             self.findings.repeated_effects += 1;
         }
@@ -308,7 +312,7 @@ impl Judge<'_> {
         let is_between = |(begun, ended): &(Instant, Instant)| written < *begun && *ended < invoked;
         if self.claims.wiped && self.rounds.iter().any(is_between) {
             let what = format!("op {read} read what op {put} wrote before all nodes were wiped");
-            self.violate("what all were told to forget stays forgotten", key, &[put, read], &what);
+            self.violate("wiped data does not reappear", key, &[put, read], &what);
         }
     }
 
@@ -343,7 +347,7 @@ impl Judge<'_> {
         let acknowledged = self.op(first).returned.unwrap_or(Instant::ZERO);
         let what = format!("op {read} did not see op {first}");
         if self.probes_from <= read && self.claims.durable {
-            return self.violate("what is acknowledged stays", key, &[first, read], &what);
+            return self.violate("acknowledged writes persist", key, &[first, read], &what);
         }
         let age = self.op(read).invoked.since(acknowledged);
         self.findings.staleness.push(age);
@@ -357,16 +361,16 @@ impl Judge<'_> {
         if self.claims.fresh {
             self.violate("every read is fresh", key, &[first, read], &what);
         } else if is_mended && is_older {
-            self.violate("mended, no read misses what is not lost", key, &[first, read], &what);
+            self.violate("after faults end, reads see all surviving writes", key, &[first, read], &what);
         } else if is_older
             && !self.op(read).is_excused
             && self.claims.kept.is_some_and(|within| within <= age)
         {
-            self.violate("no read misses what is not lost", key, &[first, read], &what);
+            self.violate("reads see all surviving writes", key, &[first, read], &what);
         } else if is_older && self.is_stale_after_cut(read, first) {
-            self.violate("who was cut off serves nothing from before", key, &[first, read], &what);
+            self.violate("no stale reads after a network partition heals", key, &[first, read], &what);
         } else if self.is_stale_after_resume(read, acknowledged) {
-            self.violate("who comes back serves nothing stale", key, &[first, read], &what);
+            self.violate("no stale reads after a pause", key, &[first, read], &what);
         }
     }
 
@@ -451,8 +455,8 @@ impl Judge<'_> {
             Verdict::Linearizable => {}
             Verdict::Unknown => self.findings.undecided += 1,
             Verdict::Not(count) => {
-                let what = format!("only {count} of {} requests fit into one order", quiet.len());
-                self.violate("requests happen in one order", key, &[], &what);
+                let what = format!("only {count} of {} requests can be linearized", quiet.len());
+                self.violate("the history is linearizable", key, &[], &what);
             }
         }
         match linear::check(&self.spans(ops), SEARCH_STEPS_MAX) {
@@ -484,7 +488,7 @@ impl Judge<'_> {
             if self.claims.fresh {
                 self.findings
                     .violations
-                    .push(Violation { claim: "repeats are answered alike", story: line.clone() });
+                    .push(Violation { claim: "retries get the same reply", story: line.clone() });
             } else {
                 self.findings.contradictions += 1;
             }

@@ -32,7 +32,7 @@ pub fn command() -> Command {
     };
     let moods = Mood::ALL.map(Mood::name);
     Command::new("sim")
-        .about("Simulates clusters that fail as the seed says, and checks what clients see")
+        .about("Run deterministic cluster simulations with injected faults and check invariants")
         .arg(flag("seed", "number", "The first seed.").default_value("1").value_parser(value_parser!(u64)))
         .arg(
             flag("seeds", "runs", "How many seeds to run.")
@@ -40,21 +40,25 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(u64).range(1..)),
         )
         .arg(
-            flag("threads", "threads", "How many of them at once; the number of cores if not given.")
+            flag("threads", "threads", "Seeds to run in parallel; defaults to the number of cores.")
                 .value_parser(value_parser!(NonZeroUsize)),
         )
         .arg(
             flag(
                 "nodes",
                 "nodes",
-                "Number of nodes, 1 to 200, or a range such as 5-30, of which small ones are drawn as often \
-                 as large ones (log-uniformly); chosen by the seed if not given.",
+                "Number of nodes, 1 to 200, or a range such as 5-30, sampled log-uniformly. Chosen by the \
+                 seed by default.",
             )
             .value_parser(|text: &str| text.parse::<Size>()),
         )
-        .arg(flag("mood", "mood", "What goes wrong; chosen by the seed if not given.").value_parser(moods))
         .arg(
-            flag("seconds", "s", "For how long things go wrong, in virtual time, 1 to 3600.")
+            flag("profile", "profile", "Fault profile; chosen by the seed by default.")
+                .visible_alias("mood")
+                .value_parser(moods),
+        )
+        .arg(
+            flag("seconds", "s", "Duration of fault injection in virtual time, 1 to 3600.")
                 .default_value("10")
                 .value_parser(value_parser!(u64).range(1..=3_600)),
         )
@@ -62,46 +66,50 @@ pub fn command() -> Command {
             flag(
                 "timeline",
                 "file",
-                "Play this scenario file (of planetlab/scenarios, say): its nodes, its network, and what happens to it.",
+                "Simulate the nodes, network and faults of a scenario file (see planetlab/scenarios).",
             )
-            .conflicts_with_all(["nodes", "mood", "seconds", "count"]),
+            .conflicts_with_all(["nodes", "profile", "seconds", "count"]),
         )
         .arg(
             flag(
                 "script",
                 "file",
-                "Play this script (src/sim/scenarios has many) and print it with the answers that its commands have.",
+                "Run a script (see src/sim/scenarios) and print each command with its output.",
             )
-            .conflicts_with_all(["nodes", "mood", "seconds", "count", "timeline", "seeds", "seed", "trace"]),
+            .conflicts_with_all([
+                "nodes", "profile", "seconds", "count", "timeline", "seeds", "seed", "trace",
+            ]),
         )
         .arg(
             flag(
                 "record",
                 "file",
-                "Keep in this file which seeds are done and which failed, and pass over those that it has. Stopped at \
-                 any moment, the same command goes on. Another build of the program begins anew.",
+                "Record finished and failed seeds in this file, so that the same command resumes an \
+                 interrupted run. A different build starts over.",
             )
             .value_parser(value_parser!(PathBuf))
             .conflicts_with_all(["count", "timeline", "script", "trace"]),
         )
         .arg(
-            Arg::new("each-mood")
-                .long("each-mood")
+            Arg::new("each-profile")
+                .long("each-profile")
+                .visible_alias("each-mood")
                 .action(ArgAction::SetTrue)
-                .conflicts_with("mood")
+                .conflicts_with("profile")
                 .requires("record")
-                .help("Run that many seeds in each mood, one mood after the other."),
+                .help("Run --seeds seeds with each fault profile. Requires --record."),
         )
         .arg(
             Arg::new("trace")
                 .long("trace")
                 .action(ArgAction::SetTrue)
-                .help("Print every event; one seed after the other."),
+                .help("Print every event. Seeds run sequentially."),
         )
         .arg(
-            Arg::new("count").long("count").action(ArgAction::SetTrue).help(
-                "Print instead how many datagrams one request takes on a healthy cluster, kind by kind.",
-            ),
+            Arg::new("count")
+                .long("count")
+                .action(ArgAction::SetTrue)
+                .help("Print the datagrams per request on a healthy cluster, by type, and exit."),
         )
 }
 
@@ -133,7 +141,7 @@ pub fn record(matches: &ArgMatches) -> Option<&Path> {
 #[must_use]
 pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     let number = |name: &str| *matches.get_one::<u64>(name).expect("the flag has a default");
-    let mood = matches.get_one::<String>("mood");
+    let mood = matches.get_one::<String>("profile");
     let is_traced = matches.get_flag("trace");
     let options = Options {
         seed: number("seed"),
@@ -146,7 +154,7 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     };
     // The events of runs side by side would be mixed up.
     let threads = if is_traced { Some(NonZeroUsize::MIN) } else { matches.get_one("threads").copied() };
-    Request { options, seeds: number("seeds"), each_mood: matches.get_flag("each-mood"), threads }
+    Request { options, seeds: number("seeds"), each_mood: matches.get_flag("each-profile"), threads }
 }
 
 impl Request {
@@ -218,5 +226,13 @@ mod tests {
         assert_eq!(read("violet sim --trace --threads 4").threads, Some(NonZeroUsize::MIN));
         assert_eq!(read("violet sim --threads 4").threads, NonZeroUsize::new(4));
         assert_eq!(read("violet sim").threads, None);
+    }
+
+    #[test]
+    fn mood_is_an_alias_of_profile() {
+        for name in ["profile", "mood"] {
+            assert_eq!(read(&format!("violet sim --{name} rough")).options.mood, Some(Mood::Rough));
+            assert!(read(&format!("violet sim --each-{name} --record seeds.txt")).each_mood);
+        }
     }
 }

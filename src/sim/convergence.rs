@@ -79,7 +79,7 @@ fn misplaced(hosts: &[Host], nodes: &[usize]) -> Vec<String> {
         let placed: BTreeSet<usize> = (0..hosts.len()).filter(is_placed).collect();
         if placed != expected || !view.is_settled() {
             let settled = if view.is_settled() { "settled" } else { "not settled" };
-            lines.push(format!("n{node} places {placed:?} ({settled}), living are {expected:?}"));
+            lines.push(format!("n{node} places data on {placed:?} ({settled}), live nodes are {expected:?}"));
         }
     }
     lines
@@ -182,7 +182,7 @@ fn difference(hosts: &[Host], owners: &[usize], partition: u16) -> Option<String
     if held.is_empty() && 0 < floor {
         return None;
     }
-    let mut line = format!("owners {owners:?} of partition {partition} differ:");
+    let mut line = format!("replicas {owners:?} of partition {partition} differ:");
     for (key, marks) in &held {
         let name = String::from_utf8_lossy(key.as_bytes()).trim_end_matches('\0').to_owned();
         write!(line, " {name} {marks:?}").expect("writing to a string cannot fail");
@@ -214,7 +214,7 @@ pub fn judge(history: &History, hosts: &[Host], now: Instant, grace: Duration) -
                 name_of(history, key),
                 checker::tell(history, hosts, key, &[id])
             );
-            violations.push(Violation { claim: "what is acknowledged is at all owners", story });
+            violations.push(Violation { claim: "acknowledged writes reach all replicas", story });
         }
     }
     violations

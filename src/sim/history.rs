@@ -339,7 +339,7 @@ impl History {
         };
         let shown = || format!("{} bytes \"{}\"", bytes.len(), bytes[..bytes.len().min(40)].escape_ascii());
         let Some(&id) = self.values.get(&xxh3_64(bytes)) else {
-            return Seen::Invented(format!("{}, which nobody wrote", shown()));
+            return Seen::Invented(format!("{}, which was never written", shown()));
         };
         let (value, stored_version) = of_put(id).expect("only PUTs are noted by value");
         if value != bytes || self.ops[id].key != key {

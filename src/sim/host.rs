@@ -267,7 +267,7 @@ impl Host {
         self.state = State::Down;
         if self.process.take().is_some_and(|process| process.keeper.is_some()) {
             let kept = keeper::contents(&mut self.disk);
-            self.kept = kept.unwrap_or_else(|damage| panic!("a log that nobody damaged: {damage}"));
+            self.kept = kept.unwrap_or_else(|damage| panic!("unexpected log corruption: {damage}"));
         }
         (self.peers, self.clients, self.gossip) = <(Queue, Queue, Queue)>::default();
         self.next_client = None;

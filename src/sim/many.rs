@@ -61,7 +61,7 @@ fn run_to_its_end(options: &Options, run: impl Fn(&Options) -> Run) -> Run {
 
 fn words_of(cause: &(dyn Any + Send)) -> String {
     let fixed = cause.downcast_ref::<&str>().map(|words| (*words).to_owned());
-    fixed.or_else(|| cause.downcast_ref().cloned()).unwrap_or_else(|| "it does not say why".into())
+    fixed.or_else(|| cause.downcast_ref().cloned()).unwrap_or_else(|| "no panic message".into())
 }
 
 #[cfg(test)]

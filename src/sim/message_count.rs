@@ -114,7 +114,8 @@ fn text(rows: &[Row]) -> String {
     let random = |all: &[u64]| (all[0] + 2 * all[1] + 12 * all[2]) as f64 / (NODES as u64 * requests) as f64;
     let known = |all: &[u64]| all[0] as f64 / requests as f64;
     put(format_args!(
-        "\nA random node while it is busy: PUT {:.2}, GET {:.2}. A client that knows the table: PUT {:.2}, GET {:.2}.\n",
+        "\nVia a random busy node: PUT {:.2}, GET {:.2}. With client-side routing: PUT {:.2}, GET \
+         {:.2}.\n",
         random(&put_rows),
         random(&get_rows),
         known(&put_rows),
@@ -248,7 +249,7 @@ mod tests {
             GET to an outsider, busy          1        0        0        0        1        0        1        1      4    409
             GET to an outsider, idle          1        0        0        0        3        2        0        1      7    790
 
-            A random node while it is busy: PUT 5.83, GET 3.62. A client that knows the table: PUT 4.79, GET 2.08.
+            Via a random busy node: PUT 5.83, GET 3.62. With client-side routing: PUT 4.79, GET 2.08.
         "#]].assert_eq(&table());
     }
 }

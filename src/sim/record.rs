@@ -54,10 +54,10 @@ impl Record {
                 }
             };
             if !is_known {
-                return Err(format!("line {}: this is no record of simulated seeds", number + 1));
+                return Err(format!("line {}: not a `violet sim --record` file", number + 1));
             }
         }
-        if text.starts_with(TITLE) { Ok(record) } else { Err("this is no record of simulated seeds".into()) }
+        if text.starts_with(TITLE) { Ok(record) } else { Err("not a `violet sim --record` file".into()) }
     }
 
     /// The build that it is of.
@@ -172,7 +172,7 @@ mod tests {
             &format!("{TITLE}\nseeds: 1\n"),
         ] {
             let why = Record::parse(text).expect_err(text);
-            assert!(why.ends_with("this is no record of simulated seeds"), "{why}");
+            assert!(why.ends_with("not a `violet sim --record` file"), "{why}");
         }
     }
 }

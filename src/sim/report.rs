@@ -82,7 +82,7 @@ impl Summary {
             ages.get(place).copied().unwrap_or_default().as_secs_f64()
         };
         format!(
-            "{} of {} reads stale, by at most {:.3} s for half of them, {:.3} s for 90 % and {:.3} s for all",
+            "{} of {} reads stale (p50 {:.3} s, p90 {:.3} s, max {:.3} s)",
             ages.len(),
             self.reads,
             at(50),
@@ -101,15 +101,15 @@ impl Summary {
         format!(
             "{} runs, {} failed\n\
              {} requests, {} unanswered\n\
-             faults: {pauses} pauses, {crashes} crashes, {power_cuts} power cuts, {disks_lost} lost or damaged disks, {splits} partitions, {starved} starved and {burdened} overburdened nodes, {joins} \
+             faults: {pauses} pauses, {crashes} crashes, {power_cuts} power cuts, {disks_lost} lost or damaged disks, {splits} network partitions, {starved} starved and {burdened} overloaded nodes, {joins} \
              joins, {leaves} leaves\n\
-             network: {sent} datagrams sent, {lost} lost, {cut} cut off, {duplicated} doubled, {reordered} \
-             overtaken, {corrupted} damaged\n\
-             allowed here: {}; {} writes that happened again, {} mutations answered \
-             in two ways\n\
-             lost with all their holders: {} writes, missed by {} reads\n\
+             network: {sent} datagrams sent, {lost} lost, {cut} blocked, {duplicated} duplicated, {reordered} \
+             reordered, {corrupted} corrupted\n\
+             allowed by the fault profile: {}; {} re-executed writes, {} writes with \
+             conflicting replies\n\
+             lost with all their replicas: {} writes, missed by {} reads\n\
              calm runs: {} keys not linearizable by reads during a write, {} undecided\n\
-             {} datagrams, {:.0} s of virtual time, at rest after at most {:.2} s, trace {:016x}\n",
+             {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,
             self.failed,
             self.ops,
@@ -134,7 +134,7 @@ impl Summary {
 pub fn story_of(run: &Run, options: &Options) -> String {
     let violations = &run.findings.violations;
     let mut text = format!(
-        "seed {} failed ({}, {} nodes): {} claims broken\nrepeat it: {}\n",
+        "seed {} failed ({}, {} nodes): {} invariant violations\nreproduce with: {}\n",
         run.seed,
         run.mood.name(),
         run.nodes,
@@ -146,7 +146,7 @@ pub fn story_of(run: &Run, options: &Options) -> String {
             .expect("writing to a string cannot fail");
     }
     if !run.script.is_empty() {
-        write!(text, "the beginning of a scenario, without the other keys:\n{}", run.script)
+        write!(text, "draft scenario, limited to the failing key:\n{}", run.script)
             .expect("writing to a string cannot fail");
     }
     text

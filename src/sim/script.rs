@@ -144,10 +144,10 @@ impl Script {
             "copies" => self.copies(rest),
             "join" | "leave" => self.change_members(command, rest),
             "replicas" => {
-                let (replicas, node) = rest.split_once(" via ").ok_or("'replicas N via NODE' is wanted")?;
+                let (replicas, node) = rest.split_once(" via ").ok_or("expected 'replicas N via NODE'")?;
                 let node = self.node(node)?;
                 let is_accepted =
-                    self.world()?.change_replicas(node, replicas.parse().map_err(|_| "how many?")?);
+                    self.world()?.change_replicas(node, replicas.parse().map_err(|_| "expected a count")?);
                 Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
@@ -163,7 +163,7 @@ impl Script {
                 Ok(Vec::new())
             }
             "list" => {
-                let (node, listed) = rest.split_once(' ').ok_or("'list NODE NODES' is wanted")?;
+                let (node, listed) = rest.split_once(' ').ok_or("expected 'list NODE NODES'")?;
                 let (node, listed) = (self.node(node)?, self.nodes(listed)?);
                 let hosts = &mut self.world()?.hosts;
                 hosts[node].members = listed.iter().map(|listed| hosts[*listed].address).collect();
@@ -183,9 +183,9 @@ impl Script {
 
     fn build(&mut self, rest: &str) -> Output {
         let mut words = rest.split_whitespace();
-        let nodes: usize = words.next().and_then(|word| word.parse().ok()).ok_or("how many nodes?")?;
+        let nodes: usize = words.next().and_then(|word| word.parse().ok()).ok_or("expected a node count")?;
         let spares = rest.split_whitespace().find_map(|word| word.strip_prefix("spares="));
-        let spares: usize = spares.map_or(Ok(0), str::parse).map_err(|_| "how many spares?")?;
+        let spares: usize = spares.map_or(Ok(0), str::parse).map_err(|_| "expected spares=COUNT")?;
         if !(1..=NODES_MAX).contains(&nodes.saturating_add(spares)) {
             return Err(format!("allowed: 1 to {NODES_MAX} nodes, spares included"));
         }
@@ -195,7 +195,7 @@ impl Script {
         let mut sites = None;
         let mut own: Vec<(usize, &str, &str)> = Vec::new();
         for word in words {
-            let (name, value) = word.split_once('=').ok_or("name=value is wanted")?;
+            let (name, value) = word.split_once('=').ok_or("expected name=value")?;
             if let Some((node, name)) = name.strip_prefix('n').and_then(|name| name.split_once(':')) {
                 own.push((node.parse().map_err(|_| "no such node")?, name, value));
                 continue;
@@ -203,7 +203,7 @@ impl Script {
             match name {
                 "spares" => continue,
                 "sites" => {
-                    sites = Some(value.parse::<usize>().map_err(|_| "how many sites?")?.max(1));
+                    sites = Some(value.parse::<usize>().map_err(|_| "expected sites=COUNT")?.max(1));
                     continue;
                 }
                 "loss" | "delay" | "jitter" => {
@@ -247,8 +247,8 @@ impl Script {
         if let Some(number) = name.strip_prefix('n').and_then(|number| number.parse().ok()) {
             return if number < count { Ok(number) } else { Err(format!("there is no {name}")) };
         }
-        let (key, place) = name.rsplit_once('.').ok_or_else(|| format!("'{name}' is no node"))?;
-        let place: usize = place.parse().map_err(|_| format!("'{name}' is no node"))?;
+        let (key, place) = name.rsplit_once('.').ok_or_else(|| format!("'{name}' is not a node"))?;
+        let place: usize = place.parse().map_err(|_| format!("'{name}' is not a node"))?;
         let wanted = key_named(key)?;
         let lists = world.hosts.iter().map(|host| host.preference_list(&wanted).0);
         let list = lists.into_iter().find(|list| !list.is_empty()).ok_or("no node is up")?;
@@ -272,7 +272,7 @@ impl Script {
             let node = self.node(rest)?;
             return if self.world()?.leave(node) { Ok(Vec::new()) } else { Ok(vec!["refused".into()]) };
         }
-        let (node, via) = rest.split_once(" via ").ok_or("'join NODE via NODE' is wanted")?;
+        let (node, via) = rest.split_once(" via ").ok_or("expected 'join NODE via NODE'")?;
         let (node, via) = (self.node(node)?, self.node(via)?);
         self.world()?.join(node, via);
         Ok(Vec::new())
@@ -338,7 +338,8 @@ impl Script {
             self.world()?.network.links.heal();
             return Ok(Vec::new());
         }
-        let (some, others) = rest.split_once(['|', '>']).ok_or("two groups are wanted")?;
+        let (some, others) =
+            rest.split_once(['|', '>']).ok_or("expected two groups of nodes, separated by | or >")?;
         let (some, others) = (self.nodes(some)?, self.nodes(others)?);
         self.world()?.partition(&some, &others, command == "partition");
         Ok(Vec::new())
@@ -354,14 +355,14 @@ impl Script {
     }
 
     fn worsen(&mut self, rest: &str) -> Output {
-        let (node, change) = rest.split_once(' ').ok_or("which node, and how bad?")?;
+        let (node, change) = rest.split_once(' ').ok_or("expected a node and its fault settings")?;
         let place = Place::Node(self.node(node)?);
         self.world()?.network.worsen(place, change)?;
         Ok(Vec::new())
     }
 
     fn count(&mut self, name: &str) -> Output {
-        let metric = Metric::ALL.iter().find(|metric| metric.name() == name).ok_or("no such count")?;
+        let metric = Metric::ALL.iter().find(|metric| metric.name() == name).ok_or("no such metric")?;
         let hosts = &self.world()?.hosts;
         let processes = hosts.iter().filter_map(|host| host.process.as_ref());
         let sum: u64 = processes.map(|process| process.metrics.total(*metric)).sum();
@@ -394,9 +395,9 @@ fn short(value: &[u8]) -> String {
 
 /// `k=v` or `k=v*SIZE`.
 fn value_of(assignment: &str) -> Result<Vec<u8>, String> {
-    let (_, value) = assignment.split_once('=').ok_or("key=value is wanted")?;
+    let (_, value) = assignment.split_once('=').ok_or("expected key=value")?;
     let Some((text, size)) = value.split_once('*') else { return Ok(value.as_bytes().to_vec()) };
-    let size: usize = size.parse().map_err(|_| "a size is wanted behind *")?;
+    let size: usize = size.parse().map_err(|_| "expected a size after *")?;
     Ok(text.bytes().cycle().take(size).collect())
 }
 
@@ -411,12 +412,13 @@ fn key_named(name: &str) -> Result<Key, String> {
 
 fn time_of(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|datagram: char| !datagram.is_ascii_digit());
-    let number: u64 = digits.parse().map_err(|_| format!("'{text}' is no time"))?;
+    let number: u64 =
+        digits.parse().map_err(|_| format!("'{text}' is not a duration; use e.g. 50ms or 5s"))?;
     match &text[digits.len()..] {
         "s" => Ok(Duration::from_secs(number)),
         "ms" => Ok(Duration::from_millis(number)),
         "us" => Ok(Duration::from_micros(number)),
-        _ => Err(format!("'{text}' is no time")),
+        _ => Err(format!("'{text}' is not a duration; use e.g. 50ms or 5s")),
     }
 }
 
@@ -450,7 +452,7 @@ mod tests {
     fn what_cannot_be_obeyed_is_named() {
         let error = |text| play(text).expect_err("it is wrong");
         assert_eq!(error("run 5s"), "line 1: run 5s: 'nodes' comes first");
-        assert_eq!(error("nodes 1\n\nrun 5"), "line 3: run 5: '5' is no time");
+        assert_eq!(error("nodes 1\n\nrun 5"), "line 3: run 5: '5' is not a duration; use e.g. 50ms or 5s");
         assert_eq!(error("nodes 1\nget k via n1"), "line 2: get k via n1: there is no n1");
         assert_eq!(error("nodes 1\ndance"), "line 2: dance: no such command");
     }

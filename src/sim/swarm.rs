@@ -376,8 +376,8 @@ impl Stage {
             let lost = |host: &Host| host.process.as_ref().map(|it| it.metrics.total(Metric::MembersLost));
             let lost: Vec<u64> = self.world.hosts.iter().filter_map(lost).collect();
             if lost.iter().any(|times| 0 < *times) {
-                let story = format!("times that each node called another one down: {lost:?}");
-                self.violations.push(Violation { claim: "nobody who is well is called down", story });
+                let story = format!("members declared down, per node: {lost:?}");
+                self.violations.push(Violation { claim: "no healthy member is declared down", story });
             }
         }
         let mut claims = claims_of(self.mood, &self.config, &self.tally);

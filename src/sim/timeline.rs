@@ -82,7 +82,7 @@ impl Timeline {
                 count(&control, tally);
                 if let Err(why) = world.obey(&control) {
                     return Some(Violation {
-                        claim: "the timeline can be played",
+                        claim: "the timeline is valid",
                         story: format!("{control}: {why}"),
                     });
                 }

@@ -1,4 +1,4 @@
-# Alert rules of Violet for Prometheus: name this file under rule_files.
+# Prometheus alert rules for Violet. List this file under rule_files.
 groups:
   - name: violet
     rules:
@@ -9,15 +9,15 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} are down"
-          description: "violet-client list names them. The others have copied their share; start them again as before."
+          description: "Find them with violet-client list, then restart or replace them."
       - alert: VioletSilent
         expr: absent(violet_build_info)
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "No node of Violet tells Prometheus anything"
-          description: "They are all down, or refuse the token."
+          summary: "No Violet node is reporting metrics"
+          description: "Check that the nodes are up and that Prometheus has the right admin addresses and token."
       - alert: VioletNotReady
         expr: violet_ready == 0
         for: 10m
@@ -25,15 +25,15 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "/readyz of the node says why."
+          description: "The node's /readyz endpoint gives the reason."
       - alert: VioletCatchingUp
         expr: violet_partitions_to_copy > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} still has {{ $value }} partitions to copy"
-          description: "Until then these have a copy less. A member that cannot be reached, or has no memory left, holds it up."
+          summary: "{{ $labels.instance }} still has {{ $value }} partitions to sync"
+          description: "The node does not serve them yet. Check for members that are unreachable or out of memory."
       - alert: VioletMemoryNearlyFull
         expr: violet_memory_live_bytes / violet_memory_capacity_bytes > 0.85
         for: 5m
@@ -41,7 +41,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory"
-          description: "When it is full, PUTs are refused. Add nodes, or start them with more memory-mib."
+          description: "PUTs are refused at the limit. Add nodes or raise memory-mib."
       - alert: VioletDiskNearlyFull
         expr: violet_disk_free_bytes / violet_disk_size_bytes < 0.1 or violet_disk_full == 1
         for: 5m
@@ -49,15 +49,15 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "When it is, PUTs of new keys are refused."
+          description: "New keys are refused once the disk is full. Free some space."
       - alert: VioletRequestsShed
         expr: sum by (job, instance) (rate(violet_requests_shed_total[5m])) > 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second"
-          description: "It has too much to do. violet_requests_shed_total says by its reason what is full."
+          summary: "{{ $labels.instance }} is shedding {{ $value | humanize }} requests per second"
+          description: "The node is overloaded. The reason label of violet_requests_shed_total identifies the full queue."
       - alert: VioletUnderReplicated
         expr: max by (job) (violet_partitions_under_replicated) > 0
         for: 5m
@@ -96,4 +96,4 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot write its log"
-          description: "Its filesystem is full, or its data directory was moved or replaced. The node's log says which."
+          description: "Its filesystem is full, or its data directory was moved or replaced. See the node's log."

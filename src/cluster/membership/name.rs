@@ -37,11 +37,11 @@ impl<'de> Visitor<'de> for Parts {
     type Value = Name;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an address, a generation and perhaps a site")
+        f.write_str("an address, a generation and an optional site")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Name, A::Error> {
-        let missing = || Error::custom("a part of a name is missing");
+        let missing = || Error::custom("incomplete member name");
         let address = parts.next_element()?.ok_or_else(missing)?;
         let generation: u64 = parts.next_element()?.ok_or_else(missing)?;
         let site = if generation & HAS_SITE == 0 {
@@ -49,7 +49,7 @@ impl<'de> Visitor<'de> for Parts {
         } else {
             let text: &str = parts.next_element()?.ok_or_else(missing)?;
             let site = Site::parse(text).filter(|site| !site.is_none());
-            site.ok_or_else(|| Error::custom("no name of a site"))?
+            site.ok_or_else(|| Error::custom("invalid site name"))?
         };
         Ok(Name { address, generation: generation & !HAS_SITE, site })
     }

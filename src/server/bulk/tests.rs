@@ -382,5 +382,5 @@ fn a_server_listens_on_its_port_by_tcp_too() {
     let holder = StdTcpListener::bind(listen).expect("a port");
     let listen = holder.local_addr().expect("bound");
     let error = Server::start(&Config { listen, ..Config::default() }, clock, boot).expect_err("it is taken");
-    assert_eq!(error.to_string(), format!("{listen} is taken (TCP, for bulk transfers)"));
+    assert_eq!(error.to_string(), format!("{listen} is already in use (TCP, for bulk transfers)"));
 }

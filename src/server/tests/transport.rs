@@ -79,7 +79,7 @@ fn a_taken_port_is_an_error() {
         };
         let error = Sockets::open(plan).expect_err("somebody is there");
         assert!(matches!(error, OpenError::Taken(address) if address == first.address));
-        assert_eq!(error.to_string(), format!("{} is taken", first.address));
+        assert_eq!(error.to_string(), format!("{} is already in use", first.address));
     }
 }
 

@@ -42,7 +42,7 @@ impl Keeper {
     ) -> Option<Self> {
         let now = start.now;
         let opened = DiskPlane::open(Arc::clone(node), log, disk, start);
-        let mut plane = opened.unwrap_or_else(|damage| panic!("a log that nobody damaged: {damage}"));
+        let mut plane = opened.unwrap_or_else(|damage| panic!("unexpected log corruption: {damage}"));
         while !plane.may_serve() {
             let task = plane.next_task(now)?;
             let outcome = disk.obey(&task);

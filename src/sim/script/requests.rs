@@ -13,7 +13,7 @@ impl Script {
         let after = |word: &str| words.iter().position(|other| *other == word).map(|at| words.get(at + 1));
         let (verb, what) = (words[0], *words.get(1).ok_or("of what?")?);
         let via = match after("via") {
-            Some(node) => node.ok_or("via which node?")?,
+            Some(node) => node.ok_or("expected a node after 'via'")?,
             None => what,
         };
         let node = self.node(via)?;
@@ -51,7 +51,7 @@ impl Script {
 
     pub(super) fn name_client(&mut self, rest: &str) -> Output {
         let words: Vec<&str> = rest.split_whitespace().collect();
-        let name = (*words.first().ok_or("what is its name?")?).to_owned();
+        let name = (*words.first().ok_or("expected a client name")?).to_owned();
         let format = if words.contains(&"raw") { Format::Raw } else { Format::Protobuf };
         let needs_front_end = words.contains(&"needs-front-end");
         let client =
@@ -85,12 +85,12 @@ impl Script {
 
     pub(super) fn repeat(&mut self, rest: &str) -> Output {
         const PORT: u16 = 7000;
-        let (who, node) = rest.split_once(" via ").ok_or("'repeat last|NAME via NODE' is wanted")?;
+        let (who, node) = rest.split_once(" via ").ok_or("expected 'repeat last|NAME via NODE'")?;
         let node = self.node(node)?;
         let named = self.named.get(who).copied();
-        let client = if who == "last" { self.last } else { named }.ok_or("nothing was asked yet")?;
+        let client = if who == "last" { self.last } else { named }.ok_or("no earlier request to retry")?;
         let world = self.world()?;
-        let bytes = world.clients[client].last_sent.clone().ok_or("nothing was asked yet")?;
+        let bytes = world.clients[client].last_sent.clone().ok_or("no earlier request to retry")?;
         world.clients[client].stray = None;
         world.send_by_hand(client, PORT, node, bytes);
         let deadline = world.now + REPEAT_WAIT;
@@ -106,7 +106,7 @@ impl Script {
     /// Puts new keys until one is refused; says how many there was room for, to the next hundred.
     pub(super) fn fill(&mut self, rest: &str) -> Output {
         const KEYS_MAX: usize = 20_000;
-        let (size, node) = rest.split_once(" via ").ok_or("'fill SIZE via NODE' is wanted")?;
+        let (size, node) = rest.split_once(" via ").ok_or("expected 'fill SIZE via NODE'")?;
         for number in 0..KEYS_MAX {
             let said = self.request(&format!("put fill{number}=x*{size} via {node}"), true)?;
             if !said.concat().starts_with("ok") {
@@ -115,15 +115,15 @@ impl Script {
                 return Ok(vec![format!("{} after {} keys or more", said.concat(), number / 100 * 100)]);
             }
         }
-        Err("there is room for everything".into())
+        Err("the cluster did not fill up".into())
     }
 
     /// Sends all requests at once, so that they see the cluster at one moment, not while it mends.
     pub(super) fn request_many(&mut self, command: &str, rest: &str) -> Output {
-        let (count, node) = rest.split_once(" via ").ok_or("'COUNT via NODE' is wanted")?;
+        let (count, node) = rest.split_once(" via ").ok_or("expected 'COUNT via NODE'")?;
         let (count, value) = count.split_once('=').unwrap_or((count, ""));
         let (count, size) = count.split_once('*').map_or((count, None), |(count, size)| (count, Some(size)));
-        let count: usize = count.parse().map_err(|_| "how many?")?;
+        let count: usize = count.parse().map_err(|_| "expected a count")?;
         let size = size.map_or(String::new(), |size| format!("*{size}"));
         let first = self.open.len();
         for number in 0..count {
@@ -139,10 +139,10 @@ impl Script {
     /// Sends one read after the other for that long, keys and nodes in turn, without waiting for answers.
     pub(super) fn watch(&mut self, rest: &str) -> Output {
         const EVERY: Duration = Duration::from_millis(2);
-        let (what, time) = rest.split_once(" for ").ok_or("for how long?")?;
-        let (count, nodes) = what.split_once(" via ").ok_or("'COUNT via NODE-NODE' is wanted")?;
+        let (what, time) = rest.split_once(" for ").ok_or("expected 'for TIME'")?;
+        let (count, nodes) = what.split_once(" via ").ok_or("expected 'COUNT via NODE-NODE'")?;
         let (count, value) = count.split_once('=').unwrap_or((count, ""));
-        let count: u128 = count.parse().map_err(|_| "how many?")?;
+        let count: u128 = count.parse().map_err(|_| "expected a count")?;
         let nodes = self.nodes(nodes)?;
         let first = self.open.len();
         for number in 0..time_of(time)?.as_nanos() / EVERY.as_nanos() {
@@ -194,7 +194,7 @@ impl Script {
     }
 
     pub(super) fn copies(&mut self, rest: &str) -> Output {
-        let count: usize = rest.parse().map_err(|_| "how many?")?;
+        let count: usize = rest.parse().map_err(|_| "expected a count")?;
         let hosts = &self.world()?.hosts;
         let mut keys_with: BTreeMap<usize, usize> = BTreeMap::new();
         for number in 0..count {

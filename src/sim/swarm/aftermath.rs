@@ -114,7 +114,7 @@ impl Stage {
             self.check_settled_copies();
             if REST_WITHIN <= waited {
                 let story = restless.join("\n");
-                self.violations.push(Violation { claim: "mended, the cluster comes to rest", story });
+                self.violations.push(Violation { claim: "the cluster converges after faults end", story });
                 return waited;
             }
             self.world.run_for(STEP);
@@ -135,7 +135,7 @@ impl Stage {
         for id in &history.lost_from_disks {
             let key = history.ops[*id].key;
             let story = format!("op {id}\n{}", checker::tell(history, hosts, key, &[*id]));
-            self.violations.push(Violation { claim: "what was acknowledged is on disks soon", story });
+            self.violations.push(Violation { claim: "acknowledged writes become durable in time", story });
         }
         let lost = history.ops.iter().position(|op| op.lost_at.is_some());
         if let Some(id) = lost.filter(|_| self.mood == Mood::Rolling) {
@@ -149,7 +149,7 @@ impl Stage {
         let left = convergence::tombstones(&self.world.hosts);
         if !left.is_empty() {
             let story = format!("(node, count): {left:?}");
-            self.violations.push(Violation { claim: "marks of removals go in the end", story });
+            self.violations.push(Violation { claim: "tombstones are eventually purged", story });
         }
         let World { history, hosts, now, .. } = &self.world;
         self.violations.extend(convergence::judge(history, hosts, *now, grace));
@@ -206,7 +206,8 @@ impl Stage {
         };
         if value != held {
             let story = checker::tell(history, &self.world.hosts, history.ops[op].key, &[op]);
-            self.violations.push(Violation { claim: "at rest a read returns what is held", story });
+            self.violations
+                .push(Violation { claim: "after convergence, reads return the stored value", story });
         }
     }
 
@@ -228,7 +229,7 @@ impl Stage {
                 world.now.since(begun),
                 checker::tell(&world.history, &world.hosts, key, &[op])
             );
-            self.violations.push(Violation { claim: "mended, every request is answered", story });
+            self.violations.push(Violation { claim: "after faults end, every request is answered", story });
         }
         op
     }
