@@ -14,63 +14,60 @@ use violet_client::{Format, RetryPolicy};
 use violet_manners::manual::Print;
 
 const AFTER_HELP: &str = "\
-Which servers are asked:
-  put, get, remove,        one server of the list, chosen at random, and the
-  …-many, siblings, list   others in turn if that does not reply; for a key,
-                           with --zero-hop, the members that hold it, the one
-                           that coordinates it first
-  alive, pid, members,     every server of the list at the same time, one line
-  stats                    each
-  wipeout                  every server of the list: each forgets what it holds
-  shutdown                 the one server of the list, or all with --all
-  leave                    the one server of the list
-  dump, load, replicas,    all members of the cluster; one server of the list
-  top                      says who they are
+Server selection:
+  put, get, remove,        a random listed server, with failover to the others;
+  *-many, siblings,        with --zero-hop, the key's replicas first (for a
+  list, where              write, starting with the coordinator)
+  alive, pid, members,     all listed servers concurrently, one output line each
+  stats, wipeout
+  shutdown                 the only listed server, or all of them with --all
+  leave                    the only listed server
+  dump, load, replicas,    all cluster members, discovered through a listed
+  top, hot, slow, follow   server
 
-Concurrent values (Violet only): `siblings KEY` prints a line for each value,
-`value VERSION TEXT` or `value-hex VERSION HEX`, and then `context HEX`. `put
-KEY VALUE --context HEX` replaces the values that this context has seen and no
-others, and prints the new context; an empty context has seen nothing. A context
-has at most 1,000 bytes; it, its value and two bytes more have at most 10,000.
+Concurrent values (Violet only): `siblings KEY` prints one line per value,
+`value VERSION TEXT` or `value-hex VERSION HEX`, followed by `context HEX`.
+`put KEY VALUE --context HEX` replaces only the values that the context covers
+and prints the new context. An empty context covers nothing. A context is at
+most 1,000 bytes; context and value together are at most 9,998 bytes.
 
 Exit codes:
   0  success
-  1  there is no such key
-  2  a mistake in the arguments or the server list, or a file that cannot be
-     read or written
-  3  a server did not reply in time or cannot be reached, or one that leaves did
-     not go in time
-  4  a server refused or answered nonsense";
+  1  no such key
+  2  invalid arguments, server list or input, or a file I/O error
+  3  timeout or unreachable server, including a leave, dump, load or
+     replication change that did not finish
+  4  a server refused the request, was overloaded or sent an invalid reply";
 
-/// A client for Violet and every other server of the course protocol.
+/// A client for Violet and other servers of the UBC CPEN 431 protocol.
 #[derive(Debug, Parser)]
 #[command(name = "violet-client", version, after_help = AFTER_HELP, max_term_width = 80)]
 pub struct Arguments {
-    /// A file with one host:port a line, or HOST:PORT[,HOST:PORT...]
+    /// A file with one HOST:PORT per line, or HOST:PORT[,HOST:PORT...]
     #[arg(long, short, env = "VIOLET_SERVERS", global = true, value_name = "LIST")]
     pub servers: Option<String>,
 
-    /// The generation of the protocol: raw for 2015 and 2016, protobuf for 2017 and later
+    /// Wire format: raw for the 2015 and 2016 protocol, protobuf for 2017 and later
     #[arg(long, short, default_value = "protobuf", global = true)]
     pub format: FormatName,
 
-    /// Wait and retry as the clients of that year do: 3.6 s, 6.45 s or 3.8 s in all
+    /// Use the retry schedule of that year's course client (3.6 s, 6.45 s or 3.8 s in total)
     #[arg(long, default_value = "2019", global = true, value_name = "YEAR")]
     pub policy: PolicyName,
 
-    /// Give up on a server after this many milliseconds in all; pauses for overload come on top
+    /// Total timeout for a request and its retries, in milliseconds; failover and overload backoff add to it
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub timeout_ms: Option<u64>,
 
-    /// Ask no other server when the first one does not reply
+    /// Do not fail over when the first server does not reply
     #[arg(long, global = true)]
     pub no_second_server: bool,
 
-    /// For a key, learn which members hold it and ask them first (Violet only)
+    /// Fetch the placement table and send requests directly to the key's replicas (Violet only)
     #[arg(long, global = true)]
     pub zero_hop: bool,
 
-    /// Print one JSON object a line, errors too
+    /// Print results and errors as JSON, one object per line
     #[arg(long, global = true)]
     pub json: bool,
 
@@ -85,16 +82,17 @@ pub enum Command {
     Put {
         #[command(flatten)]
         key: KeyArguments,
-        /// The value; `-` or nothing means standard input
+        /// The value; read from standard input if omitted or `-`
         #[arg(conflicts_with = "file", allow_negative_numbers = true)]
         value: Option<OsString>,
-        /// Take the value from a file
+        /// Read the value from a file
         #[arg(long, value_name = "PATH")]
         file: Option<PathBuf>,
         /// The version stored with the value (protobuf only)
         #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true)]
         version: i32,
-        /// Replace only what this context has seen, and print the new one (Violet only); "" for nothing
+        /// Replace only the values that this causal context covers ("" for none), and print the new context
+        /// (Violet only)
         #[arg(long, value_name = "HEX")]
         context: Option<String>,
     },
@@ -113,42 +111,42 @@ pub enum Command {
         #[command(flatten)]
         key: KeyArguments,
     },
-    /// Print what stands under many keys, as lines of JSON; asks in few datagrams
+    /// Read many keys in batches and print them as JSON lines
     GetMany(KeysArguments),
-    /// Store many values in few datagrams
+    /// Store many values in batches
     ///
-    /// Each line of the file has a key and its value, as 'get-many' and 'dump' print them: {"key":"color","value":"red"}.
-    /// Nothing is stored when a line is wrong.
+    /// Each input line holds a key and its value, as printed by 'get-many' and 'dump':
+    /// {"key":"color","value":"red"}. If any line is invalid, nothing is stored.
     PutMany {
-        /// The file; `-` or nothing means standard input
+        /// The input file; standard input if omitted or `-`
         file: Option<PathBuf>,
     },
-    /// Remove many keys in few datagrams
+    /// Remove many keys in batches
     RemoveMany(KeysArguments),
-    /// Which servers answer
+    /// Check which servers respond
     Alive(Reach),
-    /// The process ids of the servers
+    /// Print each server's process ID
     Pid(Reach),
-    /// How many members each server takes for alive
+    /// Print each server's count of live members
     Members(Reach),
-    /// The members and their states, as one server sees them
+    /// List the members and their states, as one server sees them
     List,
-    /// Who answers for a key, as one server sees it (Violet only)
+    /// List the replicas of a key, as one server sees them (Violet only)
     Where {
         #[command(flatten)]
         key: KeyArguments,
     },
-    /// The counters of each server, as JSON behind its name; --json leaves out the name
+    /// Print each server's name and its statistics as JSON
     Stats(Reach),
-    /// All members with their load, memory and state, as a table that is refreshed every second (Violet only)
+    /// Show each member's load, memory and state, refreshed every second (Violet only)
     ///
-    /// `q` ends it. Where its output is no terminal it is plain text, one table after the other.
+    /// Press `q` to quit. If standard output is not a terminal, each refresh is appended as plain text.
     Top(TopArguments),
-    /// Make the servers forget everything
+    /// Delete all data on the listed servers
     Wipeout(Reach),
-    /// Make a server crash at once
+    /// Stop a server immediately, as if it had crashed
     Shutdown {
-        /// Shut down every server of the list
+        /// Shut down every listed server
         #[arg(long)]
         all: bool,
     },
@@ -156,18 +154,18 @@ pub enum Command {
     ///
     /// The node refuses if the data would not fit on the other members.
     Leave(super::leave::LeaveArguments),
-    /// The keys that clients ask for most, over some seconds (Violet only)
+    /// Measure which keys are requested most (Violet only)
     Hot(HotArguments),
-    /// Requests that take long, as they come: until Ctrl-C (Violet only)
+    /// Stream slow requests until Ctrl-C (Violet only)
     Slow(SlowArguments),
-    /// What becomes of the requests for a key, through all members, as they come: until Ctrl-C (Violet only)
+    /// Trace the requests for a key across all members until Ctrl-C (Violet only)
     Follow {
         #[command(flatten)]
         key: KeyArguments,
         #[command(flatten)]
         how: FollowArguments,
     },
-    /// Change how many members hold each key, and wait until all data is where it belongs (Violet only)
+    /// Change the replication factor and wait for rebalancing to finish (Violet only)
     Replicas(ReplicasArguments),
     /// Write all keys to standard output, as lines of JSON (Violet only)
     ///
@@ -181,7 +179,7 @@ pub enum Command {
     /// {"key":"color","value":"red"} overwrites its key, and the last such line wins. An empty, truncated or incomplete dump is
     /// loaded as far as it goes, and the exit code is 2.
     Load(LoadArguments),
-    /// Print completions for a shell, or the manual page; alone it lists them
+    /// Print shell completions or the manual page; without an argument, list the choices
     Print(Print),
 }
 
@@ -206,7 +204,7 @@ pub struct KeyArguments {
     /// The key, 1 to 32 bytes
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
-    /// KEY is written in hex
+    /// KEY is hex-encoded
     #[arg(long)]
     pub key_hex: bool,
 }
@@ -217,7 +215,7 @@ pub struct KeysArguments {
     /// The keys, each 1 to 32 bytes
     #[arg(required = true, allow_negative_numbers = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
-    /// The keys are written in hex
+    /// The keys are hex-encoded
     #[arg(long)]
     pub key_hex: bool,
 }
@@ -225,7 +223,7 @@ pub struct KeysArguments {
 /// How many servers to ask.
 #[derive(Debug, Args)]
 pub struct Reach {
-    /// Ask only one server of the list, chosen at random
+    /// Contact only one listed server, chosen at random
     #[arg(long)]
     pub one: bool,
 }

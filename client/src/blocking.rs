@@ -1,20 +1,22 @@
-//! A client that blocks: it sends requests to servers of a list and returns typed results.
+//! A synchronous client with retries and failover.
 //!
-//! Operations on keys go to a new random server each time. When it has not replied to a retry either, each further
-//! one goes to a server that has not been asked yet. Replies are matched by message id alone, on sockets that are not
-//! connected, because any member of the cluster may answer. Questions about servers name theirs, and
-//! [`Client::ask_each`] asks many at once.
+//! Each key operation goes to a random server. If the first retry also times out, later retries rotate
+//! through the other servers. Any member may reply, so the sockets are unconnected and replies are matched by
+//! message ID. Administrative requests name their server; [`Client::ask_each`] sends to several concurrently.
 //!
-//! **At most once.** All datagrams of an operation carry one id, so a server that keeps its replies
-//! executes the operation once, however often it is sent. Other servers get it *with the same id and the same
-//! bytes*, and when the policy's patience ends, they have as much again without the first. In Violet that is safe,
-//! because the record of an execution lives with the owner of the key and not with the server asked. On
-//! servers that keep their records to themselves a REMOVE may then report "no such key" for what its
-//! first execution removed, and a PUT may overwrite a later one; see [`Client::without_second_server`]. A
-//! time-out says nothing about whether the operation was executed, and an overloaded server that asks to
-//! come back later gets a new id, as the protocol wants it.
+//! # At-most-once execution
 //!
-//! Deliberately not here: caching, pipelining, threads. A `Client` is cheap; use one per thread.
+//! Every retry has the same ID and bytes, so a server's reply cache can deduplicate it. When the retry
+//! schedule is exhausted, it runs once more without the first server. Violet deduplicates at the key's
+//! replicas, so this also covers failover; `docs/guarantees.md` in the repository lists the exceptions. On
+//! servers that deduplicate only locally, failover can execute a request twice: a REMOVE may report "no such
+//! key", and a PUT may overwrite a later write. [`Client::without_second_server`] disables failover.
+//!
+//! After a timeout, the operation may or may not have been executed. A retry after an overload reply uses a
+//! new ID, as the protocol requires.
+//!
+//! The client has no value cache, pipelining or background threads. It is cheap to create; use one per
+//! thread.
 
 mod calls;
 
@@ -32,45 +34,45 @@ use calls::{Call, Sockets};
 
 /// Room for everything in a request but its value.
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
-/// The longest value that fits a datagram. Servers take less ([`Format::value_bytes_max`]).
+/// The longest value that fits in a datagram. The servers' limit is lower: [`Format::value_bytes_max`].
 pub const SENDABLE_VALUE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - REQUEST_OVERHEAD_BYTES_MAX;
 
-/// Why an operation has no result.
+/// Why an operation failed.
 #[derive(Debug)]
 pub enum Error {
     /// The client was given no servers.
     NoServers,
-    /// The key has no bytes or more than 32.
+    /// The key is empty or longer than 32 bytes.
     KeyLength(usize),
     /// The value is longer than the protocol allows.
     ValueLength(usize),
-    /// The context is longer than any server gives out.
+    /// The causal context exceeds [`CONTEXT_BYTES_MAX`].
     ContextLength(usize),
-    /// The value, its context and two bytes for the context's length are too long together.
+    /// The value, context and two-byte length prefix together exceed [`PUT_WITH_CONTEXT_BYTES_MAX`].
     ValueWithContextLength(usize),
     /// No reply to any attempt. The operation may have been executed.
     TimedOut {
-        /// The last server asked.
+        /// The last server contacted.
         server: SocketAddr,
-        /// How many datagrams it was sent.
+        /// The number of datagrams sent.
         attempts: u32,
     },
-    /// The server was overloaded each time, or told us to give up.
+    /// The server stayed overloaded through all retries, or its reply ruled out a retry.
     Overloaded(SocketAddr),
-    /// The server answered with an error.
+    /// The server returned an error status.
     Refused {
-        /// The server asked.
+        /// The server contacted.
         server: SocketAddr,
-        /// Its answer.
+        /// The status it returned.
         status: Status,
     },
-    /// The server reported success but left out what was asked for.
+    /// The server reported success, but the requested data is missing or malformed.
     Incomplete(SocketAddr),
-    /// The request could not be sent, or nothing could be received.
+    /// A socket operation failed.
     Io {
-        /// The server meant.
+        /// The destination server.
         server: SocketAddr,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -98,8 +100,8 @@ impl fmt::Display for Error {
             }
             Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
             Self::Refused { server, status } => write!(f, "{server} answered: {status}"),
-            Self::Incomplete(server) => write!(f, "{server} left out what was asked for"),
-            Self::Io { server, source } => write!(f, "cannot ask {server}: {source}"),
+            Self::Incomplete(server) => write!(f, "{server} sent an incomplete or malformed reply"),
+            Self::Io { server, source } => write!(f, "cannot reach {server}: {source}"),
         }
     }
 }
@@ -121,12 +123,12 @@ impl std::error::Error for Error {
     }
 }
 
-/// A value that a GET found.
+/// A value returned by GET.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     /// The bytes.
     pub bytes: Vec<u8>,
-    /// The version stored with them; 0 in the raw generations.
+    /// The application-defined version; 0 in the raw format.
     pub version: i32,
 }
 
@@ -174,8 +176,8 @@ pub(crate) struct Told {
 }
 
 impl Client {
-    /// A client of these servers that speaks protobuf, retries as the clients of 2019 do, and asks
-    /// others when the first does not reply. It is [patient](Self::patient) with servers that are not ready yet.
+    /// Creates a client with the defaults: protobuf, [`RetryPolicy::course_2019`], failover, and [retries on
+    /// overload](Self::patient).
     ///
     /// # Errors
     /// [`Error::NoServers`] when the list is empty.
@@ -198,29 +200,30 @@ impl Client {
         })
     }
 
-    /// Speaks this format instead.
+    /// Sets the wire format.
     #[must_use]
     pub fn with_format(mut self, format: Format) -> Self {
         self.format = format;
         self
     }
 
-    /// Retries by this policy instead, and takes the word of a server that is overloaded for an answer, as clients of the course
-    /// do.
+    /// Sets the retry policy and turns off [`Self::patient`], to match the course clients. Call `patient`
+    /// afterwards to turn it back on.
     #[must_use]
     pub fn with_policy(mut self, policy: RetryPolicy) -> Self {
         (self.policy, self.is_patient) = (policy, false);
         self
     }
 
-    /// For some seconds a server that is overloaded, or not ready yet, is no reason to give up.
+    /// Retries overloaded or starting servers for at least [`crate::exchange::OVERLOAD_PATIENCE`]. See
+    /// [`Exchange::patient`].
     #[must_use]
     pub fn patient(mut self) -> Self {
         self.is_patient = true;
         self
     }
 
-    /// Gives up when the server asked does not reply.
+    /// Disables failover: all retries go to the same server.
     #[must_use]
     pub fn without_second_server(mut self) -> Self {
         self.tries_second_server = false;
@@ -233,8 +236,8 @@ impl Client {
         &self.servers
     }
 
-    /// The servers that [`Self::ask_any`] and the calls for a key asked last, each once, in this order. After
-    /// [`Error::TimedOut`] none of them has answered.
+    /// The distinct servers contacted by the last [`Self::ask_any`] or single-key operation, in order. After
+    /// [`Error::TimedOut`], none of them replied.
     #[must_use]
     pub fn asked(&self) -> &[SocketAddr] {
         &self.asked
@@ -243,36 +246,36 @@ impl Client {
     /// Stores a value and its version (which the raw format cannot carry) under a key.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn put(&mut self, key: &[u8], value: &[u8], version: i32) -> Result<(), Error> {
         let operation = parse_put(self.format, key, value, version)?;
         let (server, reply) = self.ask_any(operation)?;
         succeed(server, &reply)
     }
 
-    /// Fetches the value of a key, `None` when there is none.
+    /// Returns the value of a key, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Stored>, Error> {
         let (server, reply) = self.ask_any(Operation::Get { key: parse_key(key)? })?;
         Stored::found(server, reply)
     }
 
-    /// Removes a key and says whether it was there.
+    /// Removes a key and returns whether it existed.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn remove(&mut self, key: &[u8]) -> Result<bool, Error> {
         let (server, reply) = self.ask_any(Operation::Remove { key: parse_key(key)? })?;
         was_there(server, &reply)
     }
 
-    /// Whether a server answers at all, be it with an error: servers of 2015 and 2016 do not know the
-    /// command, and answering so shows that they live.
+    /// Checks that a server responds. An error status counts as alive, because 2015 and 2016 servers do not
+    /// implement this command.
     ///
     /// # Errors
-    /// Any of [`Error`] but [`Error::Refused`] and [`Error::Incomplete`].
+    /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn alive(&mut self, server: SocketAddr) -> Result<(), Error> {
         self.ask(server, Operation::IsAlive).map(|_| ())
     }
@@ -280,61 +283,61 @@ impl Client {
     /// The process id of a server.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn pid(&mut self, server: SocketAddr) -> Result<i32, Error> {
         let reply = self.ask_well(server, Operation::GetPid)?;
         reply.pid.ok_or(Error::Incomplete(server))
     }
 
-    /// How many members a server takes for alive, itself included.
+    /// Returns a server's count of live members, including itself.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn membership_count(&mut self, server: SocketAddr) -> Result<i32, Error> {
         let reply = self.ask_well(server, Operation::GetMembershipCount)?;
         reply.membership_count.ok_or(Error::Incomplete(server))
     }
 
-    /// The members as a server sees them, one `address state` a line. Only Violet answers this.
+    /// Returns a server's membership list, one `address state` per line. Violet only.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn membership_list(&mut self, server: SocketAddr) -> Result<String, Error> {
         let reply = self.ask_well(server, Operation::GetMembershipList)?;
         reply.text().ok_or(Error::Incomplete(server))
     }
 
-    /// The counters of a server as JSON text. Only Violet answers this.
+    /// Returns a server's statistics as JSON. Violet only.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn stats(&mut self, server: SocketAddr) -> Result<String, Error> {
         let reply = self.ask_well(server, Operation::GetStats)?;
         reply.text().ok_or(Error::Incomplete(server))
     }
 
-    /// Makes a server forget all that it holds. It takes all servers to empty a cluster.
+    /// Deletes all data on one server. To empty a cluster, call this for every server.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn wipeout(&mut self, server: SocketAddr) -> Result<(), Error> {
         self.ask_well(server, Operation::Wipeout).map(|_| ())
     }
 
-    /// Makes a server crash at once. Not every server replies before it does.
+    /// Stops a server immediately, as if it had crashed. Some servers exit without replying.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn shutdown(&mut self, server: SocketAddr) -> Result<(), Error> {
         self.ask_well(server, Operation::Shutdown).map(|_| ())
     }
 
-    /// Asks a random server of the list, and the others in turn when it has not replied to a retry either. For a key, with
-    /// [`Self::with_zero_hop`], it asks the members that hold it. Returns the reply, whatever its status, and the
-    /// server that was asked.
+    /// Sends a request to a random server, failing over after one unanswered retry. With
+    /// [`Self::with_zero_hop`], key operations go to the key's replicas first. Returns the server contacted
+    /// and the reply, regardless of its status.
     ///
     /// # Errors
-    /// Any of [`Error`] but [`Error::Refused`] and [`Error::Incomplete`].
+    /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask_any(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
         if self.zero_hop.is_some() && operation.key().is_some() {
             return self.ask_holders(operation);
@@ -372,10 +375,10 @@ impl Client {
         }
     }
 
-    /// Asks one server and returns its reply, whatever its status.
+    /// Sends a request to one server and returns the reply, regardless of its status.
     ///
     /// # Errors
-    /// Any of [`Error`] but [`Error::Refused`] and [`Error::Incomplete`].
+    /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
         let mut call = self.call(server, operation);
         self.sockets.run(std::slice::from_mut(&mut call));
@@ -470,7 +473,7 @@ impl Client {
         self.tries_second_server
     }
 
-    /// Asks many servers at the same time. The results are in the order of the servers.
+    /// Sends a request to several servers concurrently. Results are in the order of `servers`.
     pub fn ask_each(
         &mut self,
         servers: &[SocketAddr],
@@ -497,7 +500,7 @@ impl Client {
         if self.is_patient { Exchange::patient } else { std::convert::identity }
     }
 
-    /// A random server of the list.
+    /// Picks a random server from the list.
     pub fn random_server(&mut self) -> SocketAddr {
         let place = self.random_below(self.servers.len());
         self.servers[place]

@@ -24,10 +24,10 @@ const THREADS: usize = 4;
 /// Which keys to dump, and how.
 #[derive(Debug, clap::Args)]
 pub struct DumpArguments {
-    /// Only keys that begin with this text
+    /// Dump only keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// Only the keys, without their values; such lines cannot be loaded
+    /// Dump keys without values; the output cannot be loaded
     #[arg(long)]
     keys: bool,
     #[command(flatten)]
@@ -37,9 +37,9 @@ pub struct DumpArguments {
 /// What to load, and how.
 #[derive(Debug, clap::Args)]
 pub struct LoadArguments {
-    /// The dump; `-` or nothing means standard input
+    /// The dump file; standard input if omitted or `-`
     file: Option<PathBuf>,
-    /// Replace also what was written after the dump
+    /// Also overwrite keys that were written after the dump
     #[arg(long)]
     replace: bool,
     /// Restore only keys that have no value now, including deleted keys
@@ -52,7 +52,7 @@ pub struct LoadArguments {
 /// The options of both commands.
 #[derive(Debug, clap::Args)]
 struct Options {
-    /// At most so many keys a second
+    /// Rate limit in keys per second
     #[arg(long, value_name = "KEYS/S", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
     /// Give up after retrying for this many seconds without progress
@@ -65,8 +65,8 @@ struct Options {
 /// Where the cluster's key is.
 #[derive(Debug, clap::Args)]
 pub struct KeyFile {
-    /// The file with the cluster's key, as the nodes have it. Without it 'cluster.key' beside the list of servers is taken, if
-    /// there is one
+    /// The cluster key file that the nodes use. Defaults to 'cluster.key' in the directory of the server
+    /// list, if it exists
     #[arg(long, env = "VIOLET_CLUSTER_KEY_FILE", value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
 }
@@ -87,9 +87,9 @@ pub fn not_reached(error: &io::Error, cluster_key: &[u8; 32]) -> Failure {
     Failure::NotReached(match error.kind() {
         ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
             if *cluster_key == key::development() {
-                format!("{error}: this takes the cluster's key, and none was given; give --cluster-key-file")
+                format!("{error}: this command requires the cluster key; pass --cluster-key-file")
             } else {
-                format!("{error}: is --cluster-key-file the file that its nodes have?")
+                format!("{error}: check that --cluster-key-file matches the nodes' key file")
             }
         }
         _ => error.to_string(),
@@ -107,7 +107,7 @@ mod tests {
             Failure::NotReached(why) => why,
             other => panic!("{other:?}"),
         };
-        assert!(why(&key::development()).ends_with("and none was given; give --cluster-key-file"));
-        assert!(why(&[1; 32]).ends_with("is --cluster-key-file the file that its nodes have?"));
+        assert!(why(&key::development()).ends_with("requires the cluster key; pass --cluster-key-file"));
+        assert!(why(&[1; 32]).ends_with("check that --cluster-key-file matches the nodes' key file"));
     }
 }

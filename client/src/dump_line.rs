@@ -113,7 +113,7 @@ fn push_hex(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
 /// What is wrong with it.
 pub fn parse(line: &[u8]) -> Result<Line, String> {
     let text = std::str::from_utf8(line).map_err(|error| {
-        format!("byte {} is no UTF-8: the file was saved in another encoding", error.valid_up_to() + 1)
+        format!("byte {} is not valid UTF-8; save the file as UTF-8", error.valid_up_to() + 1)
     })?;
     parse_plain(text).map_or_else(|| parse_json(text), |record| Ok(Line::Record(Box::new(record))))
 }
@@ -160,17 +160,17 @@ fn parse_json(text: &str) -> Result<Line, String> {
         return Err("it is a JSON array; write one object per line, for example with jq -c '.[]'".into());
     }
     let json: Json = serde_json::from_str(text).map_err(|error| match error.classify() {
-        serde_json::error::Category::Eof => "it ends in the middle".to_owned(),
-        _ => format!("it is no JSON at character {}", error.column()),
+        serde_json::error::Category::Eof => "truncated JSON".to_owned(),
+        _ => format!("invalid JSON at column {}", error.column()),
     })?;
-    let Json::Object(fields) = json else { return Err("it is no JSON object".into()) };
+    let Json::Object(fields) = json else { return Err("expected a JSON object".into()) };
     let is_record = ["key", "key_hex", "value", "value_hex", "siblings_hex"]
         .iter()
         .any(|name| fields.contains_key(*name));
     if !is_record && let Some(form) = fields.get("violet_dump") {
         return match form.as_u64() {
             Some(..=FORM) => Ok(Line::Begin),
-            Some(_) => Err("a later release of Violet has made this dump".into()),
+            Some(_) => Err("the dump format is too new; upgrade violet-client".into()),
             None => Err(format!("violet_dump: expected the integer {FORM}")),
         };
     }
@@ -192,24 +192,24 @@ fn parse_json(text: &str) -> Result<Line, String> {
             "siblings_hex" => content = Some((bytes()?, true)),
             "version" => {
                 let number = field.as_i64().and_then(|number| i32::try_from(number).ok());
-                version = number.ok_or("version: allowed: a whole number of 32 bits")?;
+                version = number.ok_or("version: expected a signed 32-bit integer")?;
             }
             "written" => {
                 written = Some(
                     field
                         .as_str()
                         .and_then(written_of)
-                        .ok_or("written: allowed: \"TIME.WRITER\", as it was dumped")?,
+                        .ok_or("written: expected \"TIME.WRITER\", as it was dumped")?,
                 )
             }
             _ => {
                 return Err(format!(
-                    "\"{name}\" is no field; allowed: key, value, version, written, siblings_hex"
+                    "\"{name}\" is not a known field; allowed: key, value, version, written, siblings_hex"
                 ));
             }
         }
     }
-    let key = Key::parse(&key.ok_or("it has no key")?).map_err(|_| "key: allowed: 1 to 32 bytes")?;
+    let key = Key::parse(&key.ok_or("it has no key")?).map_err(|_| "key: must be 1 to 32 bytes")?;
     let (value, is_set) = content.ok_or("it has no value")?;
     let value_bytes_max = if is_set { SET_BYTES_MAX } else { violet_client::wire::VALUE_BYTES_MAX };
     if value_bytes_max < value.len() {
@@ -222,11 +222,11 @@ fn parse_json(text: &str) -> Result<Line, String> {
 const SET_BYTES_MAX: usize = u16::MAX as usize;
 
 fn bytes_of(name: &str, field: &Json) -> Result<Vec<u8>, String> {
-    let text = field.as_str().ok_or_else(|| format!("{name}: allowed: a text in quotes"))?;
+    let text = field.as_str().ok_or_else(|| format!("{name}: expected a JSON string"))?;
     if !name.ends_with("_hex") {
         return Ok(text.as_bytes().to_vec());
     }
-    super::from_hex(text.as_bytes()).ok_or_else(|| format!("{name}: it is no hex"))
+    super::from_hex(text.as_bytes()).ok_or_else(|| format!("{name}: invalid hex"))
 }
 
 fn trailer_of(fields: &Map<String, Json>) -> Option<Line> {
@@ -301,18 +301,18 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         for (line, wrong) in [
-            (&br#"{"key":"a","val"#[..], "it ends in the middle"),
-            (b"key,value", "it is no JSON at character 1"),
-            (b"{\"key\":\"caf\xe9\"}", "byte 12 is no UTF-8: the file was saved in another encoding"),
-            (br#"{"violet_dump":2}"#, "a later release of Violet has made this dump"),
-            (br#"{"key":"a","valu":"b"}"#, "\"valu\" is no field"),
+            (&br#"{"key":"a","val"#[..], "truncated JSON"),
+            (b"key,value", "invalid JSON at column 1"),
+            (b"{\"key\":\"caf\xe9\"}", "byte 12 is not valid UTF-8; save the file as UTF-8"),
+            (br#"{"violet_dump":2}"#, "the dump format is too new; upgrade violet-client"),
+            (br#"{"key":"a","valu":"b"}"#, "\"valu\" is not a known field"),
             (br#"{"key":"a"}"#, "it has no value"),
             (br#"{"value":"a"}"#, "it has no key"),
-            (br#"{"key":"","value":"a"}"#, "key: allowed: 1 to 32 bytes"),
-            (br#"{"key":"a","value":5}"#, "value: allowed: a text in quotes"),
-            (br#"{"key":"a","value_hex":"0"}"#, "value_hex: it is no hex"),
-            (br#"{"key":"a","value":"b","written":"1"}"#, "written: allowed"),
-            (b"5", "it is no JSON object"),
+            (br#"{"key":"","value":"a"}"#, "key: must be 1 to 32 bytes"),
+            (br#"{"key":"a","value":5}"#, "value: expected a JSON string"),
+            (br#"{"key":"a","value_hex":"0"}"#, "value_hex: invalid hex"),
+            (br#"{"key":"a","value":"b","written":"1"}"#, "written: expected"),
+            (b"5", "expected a JSON object"),
             (b"[", "it is a JSON array"),
             (br#"{"violet_dump":"1"}"#, "violet_dump: expected"),
         ] {

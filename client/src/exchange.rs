@@ -1,64 +1,63 @@
-//! One logical request with its retries, as a state machine without a socket and without a clock.
+//! A sans-I/O state machine for one request and its retries.
 //!
-//! The caller hands in `now` (time since any fixed start) and obeys [`Step`]: send the datagram, wait
-//! for a datagram or a moment, or stop. All retries carry the same id and the same bytes, so a server
-//! that keeps its replies executes the request once. A datagram that does not answer this request is
-//! ignored and does not shorten the wait.
+//! The caller supplies `now`, measured from any fixed origin, and performs each returned [`Step`]. All
+//! retries have the same ID and bytes, so a server's reply cache can deduplicate them. Unrelated datagrams
+//! are ignored and do not affect the timeout.
 //!
-//! An overloaded server may name a time to wait. The exchange then pauses and starts over with a *new*
-//! id, as the clients of 2019 do: the old one is by then answered ("overloaded") in the server's reply
-//! cache. The new id cannot be drawn here, it is derived from the old one (see [`successor`]).
+//! An overloaded server may specify a backoff. The exchange waits and then restarts with a *new* ID, as the
+//! 2019 course client does, because the reply cache may hold the overload reply under the old one.
+//! [`successor`] derives the new ID.
 //!
-//! Deliberately not here: choosing a server, and sending; see [`crate::blocking`].
+//! For server selection and sockets, see [`crate::blocking`].
 
 use std::time::Duration;
 
 use crate::wire::batch::{self, Batch};
 use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Request, Response, Status};
 
-/// How patient a client is.
+/// Timeouts and retry limits for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// How long to wait for a reply after each attempt. As many attempts as waits.
+    /// The timeout of each attempt. The length is the number of attempts.
     pub waits: Vec<Duration>,
-    /// The longest pause that an overloaded server can impose; a longer one is cut to this.
+    /// The cap on the backoff that an overloaded server can request.
     pub overload_wait_max: Duration,
-    /// How often to start over because of overload before giving up.
+    /// The maximum number of restarts after overload replies.
     pub overload_rounds_max: u32,
 }
 
 impl RetryPolicy {
-    /// The longest pause that the named policies let a server impose. Real servers ask for 2.5 s.
+    /// The backoff cap of the predefined policies. Course servers request 2.5 s.
     pub const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(5);
-    /// How often the named policies start over because of overload.
+    /// The overload restart limit of the course policies.
     pub const OVERLOAD_ROUNDS_MAX: u32 = 10;
 
-    /// PUT, GET and REMOVE of the clients of 2016: 3 attempts in 3.6 s.
+    /// The 2016 course client's schedule for PUT, GET and REMOVE: 3 attempts in 3.6 s.
     #[must_use]
     pub fn course_2016() -> Self {
         Self::of_millis(&[600, 1000, 2000])
     }
 
-    /// Everything of the clients of 2019: 5 attempts in 6.45 s.
+    /// The 2019 course client's schedule: 5 attempts in 6.45 s.
     #[must_use]
     pub fn course_2019() -> Self {
         Self::of_millis(&[150, 450, 1350, 2500, 2000])
     }
 
-    /// The client of 2021: 4 attempts in 3.8 s.
+    /// The 2021 course client's schedule: 4 attempts in 3.8 s.
     #[must_use]
     pub fn course_2021() -> Self {
         Self::of_millis(&[400, 1000, 800, 1600])
     }
 
-    /// One attempt, no retry, and an overloaded server is not asked again.
+    /// A single attempt, with no retry on timeout or overload.
     #[must_use]
     pub fn once(wait: Duration) -> Self {
         Self { waits: vec![wait], overload_wait_max: Self::OVERLOAD_WAIT_MAX, overload_rounds_max: 0 }
     }
 
-    /// The same attempts, but all waits together last exactly this long: late attempts are left out or
-    /// cut short, or the last one is made longer. Pauses for overload come on top.
+    /// Makes the timeouts sum to `total` by truncating the schedule or extending its last attempt. Overload
+    /// backoff is not included.
     #[must_use]
     pub fn lasting(mut self, total: Duration) -> Self {
         let mut left = total;
@@ -88,14 +87,14 @@ impl RetryPolicy {
 }
 
 impl Default for RetryPolicy {
-    /// [`RetryPolicy::course_2019`]: the quickest first retry, and the longest patience in all.
+    /// [`RetryPolicy::course_2019`], which has the earliest first retry and the longest total timeout.
     fn default() -> Self {
         Self::course_2019()
     }
 }
 
-/// How long a [patient](Exchange::patient) exchange goes on because of overload. Nodes that start with their data are seldom
-/// longer without each other.
+/// The minimum time for which a [patient](Exchange::patient) exchange retries on overload. It usually covers
+/// the time that restarted nodes need to find their peers.
 pub const OVERLOAD_PATIENCE: Duration = Duration::from_secs(5);
 /// How long to wait for a server that is overloaded and does not say for how long.
 const UNNAMED_WAIT_MS: i32 = 250;
@@ -105,37 +104,37 @@ const UNNAMED_WAIT_MS: i32 = 250;
 pub enum Step {
     /// Send [`Exchange::datagram`] now, then poll again.
     Send,
-    /// Nothing to do before this time, unless a datagram comes.
+    /// Wait for a datagram until this time, then poll again.
     WaitUntil(Duration),
     /// Finished; see [`Exchange::outcome`].
     Done,
 }
 
-/// What a received datagram was.
+/// The classification of a received datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// A reply to this request. Poll for what follows from it.
+    /// A reply to this request. Poll for the next step.
     Accepted,
-    /// Not a reply to this request: another id, a wrong checksum, or no reply at all. Ignored.
+    /// Ignored: it has another ID or a bad checksum, or is malformed.
     Foreign,
-    /// Another copy of a reply that was already acted upon. Ignored.
+    /// Ignored: a duplicate, or a reply that arrived after the exchange ended.
     Late,
 }
 
-/// A reply that outlives its datagram.
+/// An owned copy of a [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// How the operation ended.
+    /// The result status.
     pub status: Status,
-    /// The value, where the reply has one. Some writers leave an empty value out.
+    /// The value, if any. Some servers omit an empty value.
     pub value: Option<Vec<u8>>,
-    /// The version stored with the value; 0 where the reply has none.
+    /// The version stored with the value, or 0 if absent.
     pub version: i32,
     /// The process id, for GETPID.
     pub pid: Option<i32>,
     /// The number of live members, for GETMEMBERSHIPCOUNT.
     pub membership_count: Option<i32>,
-    /// How long an overloaded server asks to wait, in milliseconds.
+    /// The backoff requested by an overloaded server, in milliseconds.
     pub overload_wait_ms: Option<i32>,
 }
 
@@ -153,7 +152,7 @@ impl From<&Response<'_>> for Reply {
 }
 
 impl Reply {
-    /// The value as text, where the reply has one; what is not UTF-8 is replaced.
+    /// The value, if any, decoded as UTF-8 with invalid sequences replaced.
     #[must_use]
     pub fn text(&self) -> Option<String> {
         self.value.as_deref().map(|bytes| String::from_utf8_lossy(bytes).into_owned())
@@ -163,11 +162,12 @@ impl Reply {
 /// How an exchange ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A server answered. An overload reply that names no time to wait is an answer too, unless the exchange is [patient](Exchange::patient).
+    /// A server replied. This includes an overload reply without a backoff, unless the exchange is
+    /// [patient](Exchange::patient).
     Answered(Reply),
-    /// No attempt got a reply. Whether the request was executed is not known.
+    /// Every attempt timed out. The request may have been executed.
     TimedOut,
-    /// Every server asked was overloaded, more often than the policy allows, or one said to give up.
+    /// The overload retry limit was reached, or a server returned a negative backoff.
     Overloaded,
 }
 
@@ -206,8 +206,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Prepares a request; nothing happens before the first [`Self::poll`]. A policy without waits
-    /// times out at once.
+    /// Prepares a request; call [`Self::poll`] to start it. A policy with no attempts times out immediately.
     ///
     /// # Panics
     /// When a raw request's value is longer than any datagram.
@@ -218,7 +217,7 @@ impl Exchange {
         Self::of_datagram(request.format, request.operation.command(), request.id, datagram, policy)
     }
 
-    /// Prepares a batch as if it were one request. Its reply has those of its requests in its value ([`batch::replies`]).
+    /// Prepares a batch as a single request. Decode the reply's value with [`batch::replies`].
     #[must_use]
     pub fn of_batch(batch: &Batch, format: Format, id: MessageId, policy: &RetryPolicy) -> Self {
         let mut datagram = Vec::new();
@@ -226,8 +225,8 @@ impl Exchange {
         Self::of_datagram(format, batch::COMMAND, id, datagram, policy)
     }
 
-    /// For some seconds a server that is overloaded, or not ready yet, is no reason to give up. Clients of the course take such
-    /// a reply for an answer, if it names no time to wait.
+    /// Retries on overload for at least [`OVERLOAD_PATIENCE`], even beyond the policy's limit. A reply
+    /// without a backoff, which the course clients treat as final, is retried after 250 ms.
     #[must_use]
     pub fn patient(mut self) -> Self {
         self.is_patient = true;
@@ -255,7 +254,7 @@ impl Exchange {
         }
     }
 
-    /// What to do at this time. [`Step::Send`] is returned once per attempt.
+    /// Advances to `now` and returns the next step. [`Step::Send`] is returned once per attempt.
     pub fn poll(&mut self, now: Duration) -> Step {
         match self.state {
             State::Sending { attempt } => self.send_attempt(attempt, now),
@@ -281,7 +280,7 @@ impl Exchange {
         Step::Send
     }
 
-    /// The bytes to send: the same for each retry, until overload makes the exchange start over.
+    /// The datagram to send. It changes only when the exchange restarts after overload.
     #[must_use]
     pub fn datagram(&self) -> &[u8] {
         &self.datagram
@@ -293,7 +292,7 @@ impl Exchange {
         self.id
     }
 
-    /// Takes a datagram that arrived. The sender does not matter: any member may answer.
+    /// Handles a received datagram. The source address is irrelevant, because any member may reply.
     pub fn on_datagram(&mut self, now: Duration, bytes: &[u8]) -> Verdict {
         let Ok(response) = wire::decode_response(self.format, self.command, bytes) else {
             return Verdict::Foreign;
@@ -348,13 +347,13 @@ impl Exchange {
         State::Pausing { until: now.saturating_add(wait) }
     }
 
-    /// How many datagrams were sent, in all rounds together.
+    /// The number of datagrams sent, across all restarts.
     #[must_use]
     pub fn attempts(&self) -> u32 {
         self.attempts
     }
 
-    /// How it ended; `None` while it runs.
+    /// The outcome, or `None` while the request is in flight.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         match &self.state {
@@ -364,12 +363,11 @@ impl Exchange {
     }
 }
 
-/// The id that follows another one when an overloaded server makes a request start over.
+/// Derives the ID for a restart after overload, without needing randomness.
 ///
-/// Derived, not drawn, so that an exchange needs no randomness: the two halves go through a Feistel
-/// network whose round function is the finalizer of SplitMix64. That is a bijection, so requests with
-/// different ids never get the same successor, and it scatters, so a successor does not meet an id
-/// that a neighbour counted up to.
+/// It applies a Feistel network with the SplitMix64 finalizer as its round function. The mapping is a
+/// bijection, so distinct IDs have distinct successors. It also mixes well, so a successor is unlikely to
+/// collide with a sequentially generated ID.
 #[must_use]
 pub fn successor(id: MessageId) -> MessageId {
     const ROUNDS: u64 = 4;

@@ -1,11 +1,8 @@
-//! What only Violet answers, as methods of the blocking [`Client`]: concurrent values with causal contexts,
-//! and the planned leave of a node.
+//! Violet-specific [`Client`] methods: siblings with causal contexts, and decommissioning.
 //!
-//! A PUT of the course protocol replaces whatever is there. [`Client::put_with_context`] replaces only what
-//! its caller has seen. Values that others stored meanwhile stay beside the new one, as siblings, until a client reads
-//! them all ([`Client::get_siblings`]) and writes again with the context that came along.
-//!
-//! Deliberately not here: merging siblings into one value; only the application knows how.
+//! A plain PUT overwrites the key. [`Client::put_with_context`] replaces only the values that its context
+//! covers, and concurrent writes remain as siblings. To resolve them, read them with
+//! [`Client::get_siblings`], merge them in the application, and write the result with the returned context.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -27,17 +24,17 @@ const PROBE_WAITS: [Duration; 3] =
 pub struct SiblingValues {
     /// The values.
     pub values: Vec<Stored>,
-    /// What to hand to [`Client::put_with_context`] with the value that replaces all of these.
+    /// The causal context. Pass it to [`Client::put_with_context`] to replace all of these values.
     pub context: Vec<u8>,
 }
 
 impl Client {
-    /// Stores a value that replaces what `context` has seen and nothing else; an empty context has seen
-    /// nothing. The context comes from [`Self::get_siblings`], or from an earlier call of this. Returns the
-    /// context to replace this value with. The raw format cannot carry a version.
+    /// Stores a value, replacing only the siblings that `context` covers. The context comes from
+    /// [`Self::get_siblings`] or an earlier call of this method; an empty one replaces nothing. Returns a
+    /// context that covers the new value. The raw format cannot carry a version.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn put_with_context(
         &mut self,
         key: &[u8],
@@ -56,10 +53,10 @@ impl Client {
         Ok(sibling_values(server, &reply)?.context)
     }
 
-    /// All concurrent values of a key with their context, `None` when there is none.
+    /// Returns a key's siblings and causal context, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn get_siblings(&mut self, key: &[u8]) -> Result<Option<SiblingValues>, Error> {
         let (server, reply) = self.ask_any(Operation::GetSiblings { key: parse_key(key)? })?;
         if reply.status == Status::NoSuchKey {
@@ -68,20 +65,20 @@ impl Client {
         sibling_values(server, &reply).map(Some)
     }
 
-    /// Tells a server to hand its data to the others and then leave. It goes on answering meanwhile; see
+    /// Starts decommissioning a server. It keeps serving while it hands off its data, then exits; see
     /// [`Self::wait_until_gone`].
     ///
     /// # Errors
-    /// Any of [`Error`].
+    /// Any [`Error`].
     pub fn leave(&mut self, server: SocketAddr) -> Result<(), Error> {
         succeed(server, &self.ask(server, Operation::Leave)?)
     }
 
-    /// Waits until a server answers no more, at most about this long, and says whether that is so. Each
-    /// time that it still answers, `on_answer` gets the time since the start.
+    /// Polls a server until it stops responding (`true`) or about `limit` has elapsed (`false`). Calls
+    /// `on_answer` with the elapsed time after each reply.
     ///
     /// # Errors
-    /// [`Error::Io`] when it cannot be asked, which says nothing about it.
+    /// [`Error::Io`] if a socket operation fails. The server's state is then unknown.
     pub fn wait_until_gone(
         &mut self,
         server: SocketAddr,

@@ -1,8 +1,7 @@
-//! Message ids that never repeat: half of each is random for this process and this sequence, the other
-//! half counts.
+//! Unique message IDs: a random 64-bit prefix per sequence, followed by a 64-bit counter.
 //!
-//! The randomness is what the standard library seeds its hash maps with, mixed with the time and the
-//! process id. It is no secret-grade randomness: ids must be unique, not unguessable.
+//! The randomness comes from the standard library's hash seed, the time and the process ID. It is not
+//! cryptographically secure: IDs must be unique, but may be predictable.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::SystemTime;
@@ -21,7 +20,7 @@ pub struct MessageIds {
 }
 
 impl MessageIds {
-    /// A sequence of its own: two sequences meet with a chance of about one in 2^64.
+    /// Starts a new sequence. Two sequences share a prefix with a probability of about 2^-64.
     #[must_use]
     pub fn new() -> Self {
         let mut start = random_number().to_be_bytes();
@@ -31,7 +30,7 @@ impl MessageIds {
         Self { start: u64::from_be_bytes(start), count: random_number() }
     }
 
-    /// The next id, different from all before it.
+    /// Returns the next unique ID.
     pub fn draw(&mut self) -> MessageId {
         self.count = self.count.wrapping_add(1);
         let mut bytes = [0; MESSAGE_ID_BYTES];

@@ -1,8 +1,9 @@
-//! The course protocol on the wire, and a client for it.
+//! A client for Violet, and a codec for the UBC CPEN 431 key-value protocol.
 //!
-//! Three layers, each usable without the one above: [`wire`] reads and writes datagrams, [`exchange`]
-//! is one request with its retries as a state machine, [`blocking`] is a client over sockets, with what
-//! only Violet answers in [`extensions`], [`zero_hop`] and [`overview`]. The command line is the binary of this package.
+//! There are three layers, each usable without the next. [`wire`] encodes and decodes datagrams. [`exchange`]
+//! is a sans-I/O state machine for one request and its retries. [`blocking`] is a synchronous UDP client.
+//! Violet-specific features are in [`extensions`], [`zero_hop`], [`overview`] and [`members`]. The package
+//! also builds the `violet-client` command.
 //!
 //! ```no_run
 //! use violet_client::{Client, servers};

@@ -56,7 +56,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     if let (Command::Put { version, .. }, FormatName::Raw) = (&arguments.command, arguments.format)
         && *version != 0
     {
-        return Err(Failure::Usage("the raw format has no versions; leave --version out".into()));
+        return Err(Failure::Usage("the raw format has no versions; omit --version".into()));
     }
     let mut client =
         Client::new(addresses)?.with_format(arguments.format.into()).with_policy(policy).patient();
@@ -67,7 +67,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         client = client.with_zero_hop();
     }
     if !arguments.command.asks_each() {
-        unknown.iter().for_each(|error| report.hint(&format!("{error}; it is left out")));
+        unknown.iter().for_each(|error| report.hint(&format!("{error}; skipping this server")));
     }
     let mut session = Session { client, format: arguments.format, servers, unknown, report };
     match arguments.command {
@@ -144,7 +144,7 @@ impl Session<'_> {
     ) -> Result<(), Failure> {
         let key = key_bytes(key)?;
         let context = from_hex(context.as_bytes())
-            .ok_or_else(|| Failure::Usage(format!("\"{context}\" is no context in hex")))?;
+            .ok_or_else(|| Failure::Usage(format!("\"{context}\" is not a valid hex context")))?;
         let context = self.ask(|client| client.put_with_context(&key, value, version, &context))?;
         self.report.done_with_context(&key, &context)
     }
@@ -185,7 +185,7 @@ impl Session<'_> {
             .and_then(|mut client| client.get(other));
         if matches!(found, Ok(Some(_))) {
             let name = if is_raw { "raw" } else { "protobuf" };
-            self.report.hint(&format!("it is there in the other format: --format {name}"));
+            self.report.hint(&format!("the key exists in the other wire format; use --format {name}"));
         }
     }
 
@@ -222,7 +222,7 @@ impl Session<'_> {
         if !all && 1 < count {
             return Err(Failure::Usage(format!(
                 "the list has {count} servers; name the one to shut down with --servers HOST:PORT, \
-                 or say --all"
+                 or pass --all"
             )));
         }
         self.each(&Reach { one: false }, Operation::Shutdown)
@@ -232,7 +232,7 @@ impl Session<'_> {
         let ([server], true) = (&self.servers[..], self.unknown.is_empty()) else {
             let count = self.listed();
             return Err(Failure::Usage(format!(
-                "the list has {count} servers; name the one that is to leave with --servers HOST:PORT"
+                "the list has {count} servers; name the one to decommission with --servers HOST:PORT"
             )));
         };
         leave::run(&mut self.client, self.report, list, server, arguments)
@@ -293,7 +293,8 @@ fn bytes_of_key(key: &OsStr, is_hex: bool) -> Result<Vec<u8>, Failure> {
     if !is_hex {
         return Ok(written.to_vec());
     }
-    from_hex(written).ok_or_else(|| Failure::Usage(format!("\"{}\" is no key in hex", key.to_string_lossy())))
+    from_hex(written)
+        .ok_or_else(|| Failure::Usage(format!("\"{}\" is not a valid hex key", key.to_string_lossy())))
 }
 
 fn from_hex(text: &[u8]) -> Option<Vec<u8>> {

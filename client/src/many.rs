@@ -1,11 +1,11 @@
-//! Many keys at once: requests to the same member travel together in one datagram ([`crate::wire::batch`]).
+//! Multi-key operations. Requests for the same member share a datagram ([`crate::wire::batch`]).
 //!
-//! Each request has an id of its own and keeps it. What a reply leaves out, because it did not fit or was not ready, goes into
-//! the next batch. Once batches bring nothing more, the rest is asked for one by one, side by side, as every client does: that
-//! works with all servers of the protocol, and tells what is wrong with each. Of one key a single request is under way at a
-//! time, so requests for it are carried out in the order given.
+//! Each request keeps its own ID. If its reply is omitted from a batch, it is retried in the next one. When
+//! batches stop making progress, the remaining requests are sent individually and concurrently, which works
+//! with any server and yields an error per key. At most one request per key is in flight, which preserves
+//! their order.
 //!
-//! Deliberately not here: anything atomic. Some of the requests may be carried out and others not.
+//! These operations are not atomic: some requests may succeed while others fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -40,31 +40,31 @@ struct Parcel {
 }
 
 impl Client {
-    /// The values of many keys, in the order of the keys; `None` where there is none. A client that knows the members
-    /// ([`Client::with_zero_hop`]) asks each for what it holds.
+    /// Reads many keys in batches. Results are in the order of `keys`, with `None` for a missing key. With
+    /// [`Client::with_zero_hop`], batches go directly to the replicas.
     ///
     /// # Errors
-    /// For each key those of [`Client::get`].
+    /// Per key, as for [`Client::get`].
     pub fn get_many(&mut self, keys: &[&[u8]]) -> Vec<Result<Option<Stored>, Error>> {
         let get = |key: &&[u8]| Ok(Operation::Get { key: parse_key(key)? });
         self.ask_many(keys.iter().map(get).collect(), Stored::found)
     }
 
-    /// Stores many values: each a key, its value, and the version that is stored with it. Of those with the same key the last
-    /// one stays.
+    /// Stores `(key, value, version)` entries in batches, not atomically. If a key is repeated, the last
+    /// entry wins.
     ///
     /// # Errors
-    /// For each key those of [`Client::put`].
+    /// Per key, as for [`Client::put`].
     pub fn put_many(&mut self, values: &[(&[u8], &[u8], i32)]) -> Vec<Result<(), Error>> {
         let format = self.format();
         let put = |&(key, bytes, version): &_| parse_put(format, key, bytes, version);
         self.ask_many(values.iter().map(put).collect(), |server, reply| succeed(server, &reply))
     }
 
-    /// Removes many keys, and says of each whether it was there.
+    /// Removes many keys in batches, not atomically, and returns whether each existed.
     ///
     /// # Errors
-    /// For each key those of [`Client::remove`].
+    /// Per key, as for [`Client::remove`].
     pub fn remove_many(&mut self, keys: &[&[u8]]) -> Vec<Result<bool, Error>> {
         let remove = |key: &&[u8]| Ok(Operation::Remove { key: parse_key(key)? });
         self.ask_many(keys.iter().map(remove).collect(), |server, reply| was_there(server, &reply))

@@ -1,11 +1,10 @@
-//! Which members hold which key: the table of a Violet cluster, as any of its members tells it, and how to look keys up
-//! in it.
+//! The placement table, which maps keys to partitions and partitions to replicas.
 //!
-//! [`Pages`] puts the pages of a table together, [`Placement`] is a whole table. Both are pure: bytes in, members out.
-//! The table says which member to ask *first*. Every member takes every request, so an old table is never wrong, only
-//! slower. What a page looks like is in [`crate::wire::placement`].
+//! [`Pages`] assembles a [`Placement`] from the pages defined in [`crate::wire::placement`]. Neither does
+//! I/O. The table is only a routing hint: every member accepts every request, so a stale table affects
+//! latency but not correctness.
 //!
-//! Deliberately not here: asking for pages, and when to ask again; see [`crate::zero_hop`].
+//! For fetching and refreshing the table, see [`crate::zero_hop`].
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::wire::placement::{Page, Table, TableMember};
 use crate::wire::{Format, KEY_BYTES_MAX, Key, Status};
 
-/// A key as it stands in the store: raw keys always have all their bytes, zeros if they have no others.
+/// Returns a key as the server stores it. Raw keys are zero-padded to 32 bytes.
 #[must_use]
 pub fn stored_key(format: Format, key: &Key) -> Key {
     match format {
@@ -28,7 +27,7 @@ pub fn stored_key(format: Format, key: &Key) -> Key {
     }
 }
 
-/// A table that is being read, page by page.
+/// Assembles a placement table from pages.
 #[derive(Clone, Debug, Default)]
 pub struct Pages {
     version: u64,
@@ -42,12 +41,11 @@ impl Pages {
         u32::try_from(self.bytes.len()).unwrap_or(u32::MAX)
     }
 
-    /// Takes the next page, and returns the table when it was the last. A page that is not the one wanted is left
-    /// aside.
+    /// Adds a page, and returns the table once it is complete. A page at an unexpected offset is ignored.
     ///
     /// # Errors
-    /// [`Status::Malformed`] when the pages are of different tables, because the placement has changed meanwhile, or
-    /// when they do not make up a table. Then the next page wanted is the first again.
+    /// [`Status::Malformed`] if the placement changed between pages or the table is invalid. Assembly then
+    /// restarts at offset 0.
     pub fn take(&mut self, page: &Page<'_>) -> Result<Option<Placement>, Status> {
         if page.offset != self.wanted() {
             return Ok(None);
@@ -68,7 +66,7 @@ impl Pages {
     }
 }
 
-/// Which members hold which key.
+/// A mapping from keys to replicas.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Placement {
     version: u64,
@@ -76,55 +74,55 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Stands for which members hold what: two tables of one version differ at most in which members are alive.
+    /// Identifies the replica assignment. Tables with the same version differ only in member liveness.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The members, which [`Self::replicas`] counts from 0.
+    /// The members. [`Self::replicas`] returns indices into this slice.
     #[must_use]
     pub fn members(&self) -> &[TableMember] {
         &self.table.members
     }
 
-    /// How many partitions there are.
+    /// The number of partitions.
     #[must_use]
     pub fn partitions(&self) -> usize {
         1 << self.table.shape.partitions_log2
     }
 
-    /// The partition of a key. The key is what stands in the store ([`stored_key`]).
+    /// The partition of a key, which must be in its stored form ([`stored_key`]).
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> usize {
         // By no bits at all: one partition. A shift by all 64 would be none.
         xxh3_64(key).checked_shr(64 - u32::from(self.table.shape.partitions_log2)).unwrap_or(0) as usize
     }
 
-    /// The members that hold a partition, by their numbers: the one that coordinates its writes first.
+    /// A partition's replicas as indices into [`Self::members`], with the write coordinator first.
     ///
     /// # Panics
-    /// When there are fewer partitions.
+    /// If `partition` is out of range.
     #[must_use]
     pub fn replicas_of(&self, partition: usize) -> &[u16] {
         let replicas = usize::from(self.table.shape.replicas);
         &self.table.replicas[partition * replicas..][..replicas]
     }
 
-    /// The members that hold a key, as [`Self::replicas_of`] has them.
+    /// A key's replicas, as returned by [`Self::replicas_of`].
     #[must_use]
     pub fn replicas(&self, key: &[u8]) -> &[u16] {
         self.replicas_of(self.partition_of(key))
     }
 
-    /// The addresses of the members that hold a key, in the same order.
+    /// The addresses of a key's replicas, with the write coordinator first.
     pub fn holders(&self, key: &[u8]) -> impl ExactSizeIterator<Item = SocketAddr> {
         self.replicas(key).iter().map(|number| self.table.members[usize::from(*number)].address)
     }
 }
 
 impl fmt::Debug for Placement {
-    /// Version, shape and members: thousands of numbers would bury whatever is printed next to them.
+    /// Prints the version, shape and members. The replica lists are omitted because of their size.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let members = self.table.members.iter().map(|member| (member.address, member.is_alive));
         f.debug_struct("Placement")

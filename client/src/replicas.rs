@@ -20,7 +20,7 @@ const FULL_FOR_MAX: Duration = Duration::from_secs(30);
 /// How many, and for how long to wait.
 #[derive(Debug, clap::Args)]
 pub struct ReplicasArguments {
-    /// Members that hold each key from now on
+    /// The new number of replicas per key
     #[arg(value_parser = clap::value_parser!(u8).range(1..=7))]
     count: u8,
     /// Wait this many seconds for the data to be copied
@@ -49,7 +49,7 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
     while calm < LOOKS {
         if Duration::from_secs(arguments.wait_seconds) <= begun.elapsed() {
             return Err(Failure::NotReached(format!(
-                "after {} s data is still being copied; it goes on without this program",
+                "rebalancing did not finish within {} s; it continues in the background (check `top`)",
                 arguments.wait_seconds
             )));
         }
@@ -77,7 +77,8 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
         }
     }
     let seconds = begun.elapsed().as_secs_f64();
-    let _ = writeln!(io::stderr(), "violet-client: {wanted} members hold each key, after {seconds:.1} s");
+    let _ =
+        writeln!(io::stderr(), "violet-client: rebalanced to replication factor {wanted} in {seconds:.1} s");
     Ok(())
 }
 

@@ -87,7 +87,7 @@ impl Failure {
             Self::Server(error @ Error::TimedOut { .. }) => format!("{error}; is it running?"),
             Self::Server(error) => error.to_string(),
             Self::NoReply(servers) => {
-                format!("no reply from {}; is one running?", servers.join(", nor from "))
+                format!("no reply from {}; check that the servers are running", servers.join(", "))
             }
             Self::NotReady => "the servers are overloaded or not ready yet".into(),
             Self::StillThere(server, seconds) => format!(
@@ -95,7 +95,7 @@ impl Failure {
             ),
             Self::LastMember(server) => {
                 format!(
-                    "{server} is the last member: nobody is there to take its data ('shutdown' ends it all the same)"
+                    "{server} is the last member and cannot hand off its data; use 'shutdown' to stop it anyway"
                 )
             }
         }

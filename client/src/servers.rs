@@ -1,16 +1,12 @@
-//! Lists of servers: a file (`-` is standard input) with one `host:port` a line (and a site behind it, if there is one), or
-//! `HOST:PORT[,HOST:PORT...]` on a command line.
+//! Parses server lists: either `HOST:PORT[,HOST:PORT...]`, or a file (`-` for standard input) with one
+//! `HOST:PORT` and an optional site per line.
 //!
-//! Where no line of a file has a port, as in the lists of testbeds, all have [`DEFAULT_PORT`].
+//! If no line in a file has a port, all servers use [`DEFAULT_PORT`]. CRLF, trailing whitespace, blank lines
+//! and `#` comments are allowed. An invalid line is an error that gives the line number. Entries keep their
+//! order and spelling, and are not deduplicated.
 //!
-//! Files come from many hands, so lines may end in CR LF or blanks, be empty, or start a comment with
-//! `#`. Anything else that is not a server is an error that names the line: a node left out in silence
-//! would be found much later. Entries keep their order and their spelling, and are not merged.
-//!
-//! A host that has no address now may have been taken away, or its name server is. [`find`] and [`find_in_file`] go on
-//! without it and say so; [`load`] and the other functions refuse the whole list.
-//!
-//! Deliberately not here: asking a name server again later; an address is looked up once.
+//! Host names are resolved once. [`find`] and [`find_in_file`] skip and report hosts that do not resolve;
+//! [`load`] and the other parsers reject the whole list.
 
 use std::fmt;
 use std::io;
@@ -19,28 +15,28 @@ use std::path::Path;
 
 use violet_manners::text;
 
-/// The port of servers in a list that names none.
+/// The port used when a server file specifies none.
 pub const DEFAULT_PORT: u16 = 4410;
 /// Longest file: thousands of servers with long names.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// One server of a list.
+/// An entry in a server list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// As the list spells it.
+    /// The name as written in the list.
     pub name: String,
-    /// Where it is.
+    /// The resolved address.
     pub address: SocketAddr,
-    /// Its site, if a file names one behind it.
+    /// The site from the file's second column, if any.
     pub site: Option<String>,
 }
 
-/// A list of servers of which some may have no address now.
+/// A server list in which some hosts may be unresolved.
 #[derive(Debug)]
 pub struct Found {
-    /// Those that have one; never empty.
+    /// The resolved servers; never empty.
     pub servers: Vec<Server>,
-    /// The others, as [`ServersError::Entry`].
+    /// One [`ServersError::Entry`] per unresolved host.
     pub unknown: Vec<ServersError>,
 }
 
@@ -64,24 +60,24 @@ impl fmt::Display for Server {
     }
 }
 
-/// Why there is no list of servers.
+/// Why a server list could not be loaded.
 #[derive(Debug)]
 pub enum ServersError {
     /// The file cannot be read.
     Unreadable {
         /// The file's path.
         path: String,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
     /// There is no such file, and it does not look like `HOST:PORT` either.
     NeitherFileNorServer(String),
-    /// There are no servers in it.
+    /// The list is empty.
     Empty {
         /// The file's path; `None` for a list on the command line.
         path: Option<String>,
     },
-    /// An entry is no server.
+    /// An entry is invalid or does not resolve.
     Entry {
         /// The file's path and the line's number, counted from 1; `None` on the command line.
         place: Option<(String, usize)>,
@@ -118,18 +114,18 @@ impl std::error::Error for ServersError {
     }
 }
 
-/// Reads what a user gave: the path of a file if there is one, else `HOST:PORT[,HOST:PORT...]`.
+/// Loads a non-empty server list. `given` is an existing file, `-`, or `HOST:PORT[,HOST:PORT...]`.
 ///
 /// # Errors
-/// [`ServersError`] says what is wrong and where. The list is never empty.
+/// A [`ServersError`] with the cause and location.
 pub fn load(given: &str) -> Result<Vec<Server>, ServersError> {
     all(find(given)?)
 }
 
-/// As [`load`], but goes on without hosts that have no address now.
+/// Like [`load`], but skips hosts that do not resolve.
 ///
 /// # Errors
-/// As [`load`], also when no host has one.
+/// If the list is unreadable, invalid or empty, or no host resolves.
 pub fn find(given: &str) -> Result<Found, ServersError> {
     if Path::new(given).exists() || text::is_input(Path::new(given)) {
         return find_in_file(given, &read_file(Path::new(given))?);
@@ -145,10 +141,10 @@ fn all(found: Found) -> Result<Vec<Server>, ServersError> {
     found.unknown.into_iter().next().map_or(Ok(found.servers), Err)
 }
 
-/// Reads a server file. What is no UTF-8 in it can only be in a comment, or is an error of its line.
+/// Reads a server file. Invalid UTF-8 is replaced, so it is harmless in comments.
 ///
 /// # Errors
-/// [`ServersError::Unreadable`], also when it is far too long to be a list of servers.
+/// [`ServersError::Unreadable`] if the file cannot be read or exceeds 4 MiB.
 pub fn read_file(path: &Path) -> Result<String, ServersError> {
     let unreadable = |source| ServersError::Unreadable { path: path.display().to_string(), source };
     let bytes = text::read_bytes(path, FILE_BYTES_MAX).map_err(unreadable)?;
@@ -164,10 +160,10 @@ pub fn parse_file(path: &str, text: &str) -> Result<Vec<Server>, ServersError> {
     all(find_in_file(path, text)?)
 }
 
-/// As [`parse_file`], but goes on without hosts that have no address now.
+/// Like [`parse_file`], but skips hosts that do not resolve.
 ///
 /// # Errors
-/// As [`parse_file`], also when no host has one.
+/// If the list is invalid or empty, or no host resolves.
 pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // One line without a port among others is a mistake.
@@ -257,7 +253,7 @@ fn resolve(entry: &str) -> Result<Server, Fault> {
         && ip.octets()[0] == 0
         && !ip.is_unspecified()
     {
-        return Err(Fault::Wrong(format!("\"{host}\" is no host")));
+        return Err(Fault::Wrong(format!("\"{host}\" is not a valid host")));
     }
     Ok(Server { name: entry.to_owned(), address, site: None })
 }
@@ -372,7 +368,7 @@ mod tests {
             list.txt line 3: ":4001": no host; write one HOST:PORT
             list.txt line 3: "::1:4001": an IPv6 address needs brackets: [ADDRESS]:PORT
             list.txt line 3: "a b:4001": write one HOST:PORT and at most one SITE (without a colon)
-            list.txt line 3: "1:4001": "1" is no host
+            list.txt line 3: "1:4001": "1" is not a valid host
             list.txt line 3: "127.0.0.1:4001 127.0.0.1:4002": write one HOST:PORT and at most one SITE (without a colon)
         "#]]
         .assert_eq(&all);

@@ -22,7 +22,7 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How to show it.
 #[derive(Debug, clap::Args)]
 pub struct TopArguments {
-    /// Print one table and end
+    /// Print one table and exit
     #[arg(long)]
     once: bool,
 }

@@ -27,7 +27,7 @@ pub struct HotArguments {
     /// Count for this many seconds
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// Print so many keys
+    /// Number of keys to print
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     keys: u16,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub struct HotArguments {
 /// Which requests take long.
 #[derive(Debug, clap::Args)]
 pub struct SlowArguments {
-    /// Those that take at least so long
+    /// Show requests that take at least this many milliseconds
     #[arg(long, default_value_t = 50, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=600_000))]
     over_ms: u64,
     /// Watch for this many seconds instead of until Ctrl-C

@@ -1,17 +1,14 @@
-//! Asking the right member first: a client that knows which members hold a key saves the hop from one that does not.
+//! Zero-hop (token-aware) routing: sends requests directly to a key's replicas. Enable it with
+//! [`Client::with_zero_hop`].
 //!
-//! [`ZeroHop`] is what such a client remembers, without sockets and clocks: the table ([`Placement`]), which members
-//! have been silent lately, and whether the table is in doubt. Writes go to the first replica, which coordinates them;
-//! reads to any. Members that are down or silent come last, and each retry goes to the next, with the same id and the
-//! same bytes. Every member takes every request, and the record of its execution lives with the key's owners, so
-//! nothing depends on the table being right. The table is in doubt when a member answers that was not asked, or when
-//! one that was asked is silent. Then it is asked for again, after a pause that doubles as long as the answer brings
-//! nothing new.
+//! [`ZeroHop`] holds the routing state and does no I/O. Writes go to the first replica, which coordinates
+//! them, and reads go to any replica. Replicas that are down or recently timed out are tried last. Each retry
+//! goes to the next replica with the same ID and bytes. Every member accepts every request, and the key's
+//! replicas deduplicate retries, so correctness does not depend on a current [`Placement`].
 //!
-//! The rest of this file is the part of the blocking [`Client`] that uses it ([`Client::with_zero_hop`]).
-//!
-//! Deliberately not here: a background thread. A table is asked for before a request, which then takes a few round
-//! trips longer.
+//! A timeout, or a reply from a member that was not contacted, marks the table as stale. It is then
+//! refetched, with exponential backoff while it stays unchanged. There is no background thread: a refresh
+//! adds a few round trips to the request that triggers it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,7 +36,7 @@ const PAGE_WAITS: [Duration; 3] =
 /// Pages that are asked of one server: more than twice those of the largest table.
 const PAGES_MAX: usize = 768;
 
-/// What a client knows of the way to the members.
+/// Routing state: the cached placement, its refresh schedule and recent timeouts.
 #[derive(Clone, Debug)]
 pub struct ZeroHop {
     placement: Option<Placement>,
@@ -64,20 +61,20 @@ impl Default for ZeroHop {
 }
 
 impl ZeroHop {
-    /// The table, once it is known.
+    /// The cached placement, if any.
     #[must_use]
     pub fn placement(&self) -> Option<&Placement> {
         self.placement.as_ref()
     }
 
-    /// Whether the table should be asked for now.
+    /// Whether the placement should be refetched now.
     #[must_use]
     pub fn is_due(&self, now: Duration) -> bool {
         let wait = if self.is_doubted || self.placement.is_none() { self.pause } else { AGE_MAX };
         self.asked_at.is_none_or(|asked_at| asked_at + wait <= now)
     }
 
-    /// The table, as it was just told.
+    /// Records a successful fetch.
     pub fn on_learned(&mut self, now: Duration, placement: Placement) {
         let is_news = self.placement.as_ref() != Some(&placement);
         self.note_asked(now, is_news);
@@ -85,7 +82,7 @@ impl ZeroHop {
         self.placement = Some(placement);
     }
 
-    /// No server has told a table. The old one stays in use.
+    /// Records a failed fetch. The cached placement stays in use.
     pub fn on_untold(&mut self, now: Duration) {
         self.note_asked(now, false);
     }
@@ -96,8 +93,8 @@ impl ZeroHop {
         self.asked_at = Some(now);
     }
 
-    /// The members to ask for a key (as it stands in the store), in this order; none while no table is known. `draw`
-    /// is a random number: reads are spread by it.
+    /// The replicas to try for a key in its stored form ([`stored_key`]), in order; empty without a
+    /// placement. `draw` is a random number that balances reads.
     #[must_use]
     pub fn targets(&self, now: Duration, key: &[u8], is_write: bool, draw: usize) -> Vec<SocketAddr> {
         let Some(placement) = &self.placement else { return Vec::new() };
@@ -117,7 +114,7 @@ impl ZeroHop {
         self.silent_until.get(&member).is_some_and(|until| now < *until)
     }
 
-    /// A request is over, for which these members were asked, one after the other, and this one has answered.
+    /// Records a finished request: the members contacted, in order, and the one that replied.
     pub fn on_end(&mut self, now: Duration, asked: &[SocketAddr], answered_by: Option<SocketAddr>) {
         // The last one asked has had no time to be silent when another has answered.
         let silent = if answered_by.is_some() { asked.len().saturating_sub(1) } else { asked.len() };
@@ -134,25 +131,25 @@ impl ZeroHop {
 }
 
 impl Client {
-    /// Learns which members hold which key, and asks the right one first instead of a random server of the list. Only
-    /// Violet tells this; with other servers everything stays as it was. A table costs some round trips now and then,
-    /// so this is for clients that ask more than a few times.
+    /// Enables routing directly to each key's replicas. With servers other than Violet, the client falls back
+    /// to a random server. Fetching the placement occasionally costs a few round trips, so this suits
+    /// long-lived clients.
     #[must_use]
     pub fn with_zero_hop(mut self) -> Self {
         self.zero_hop = Some(ZeroHop::default());
         self
     }
 
-    /// The table in use, if any.
+    /// The cached placement, if any.
     #[must_use]
     pub fn placement(&self) -> Option<&Placement> {
         self.zero_hop.as_ref().and_then(ZeroHop::placement)
     }
 
-    /// Asks a server which members hold which key.
+    /// Fetches the placement table from a server.
     ///
     /// # Errors
-    /// Any of [`Error`]; [`Error::Incomplete`] also when what it says is no table, or changes all the time.
+    /// Any [`Error`]; [`Error::Incomplete`] if the table is invalid or keeps changing between pages.
     pub fn fetch_placement(&mut self, server: SocketAddr) -> Result<Placement, Error> {
         let policy = RetryPolicy { waits: PAGE_WAITS.to_vec(), ..RetryPolicy::once(Duration::ZERO) };
         let mut pages = Pages::default();

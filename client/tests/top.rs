@@ -169,7 +169,7 @@ fn a_terminal_is_left_as_it_was() {
         .unwrap();
     let (mut seen, mut part) = (Vec::new(), [0; 1024]);
     let mut output = terminal.stdout.take().unwrap();
-    while !String::from_utf8_lossy(&seen).contains("q ends") {
+    while !String::from_utf8_lossy(&seen).contains("q quits") {
         let length = output.read(&mut part).unwrap();
         assert_ne!(length, 0, "{}", String::from_utf8_lossy(&seen));
         seen.extend_from_slice(&part[..length]);

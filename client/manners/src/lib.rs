@@ -1,6 +1,5 @@
-//! How all programs of violet behave towards the machine that they run on. Whatever happens to their output, they go
-//! on. Signals that they were started to ignore stay ignored. They know which ports are lent to clients. They take a text however it was
-//! saved, and answer a wrong command line in one line.
+//! Command-line support shared by Violet's programs: printing that survives write errors, signal
+//! dispositions, ephemeral port checks, text decoding and one-line usage errors.
 
 pub mod child;
 #[cfg(feature = "cli")]

@@ -32,9 +32,9 @@ impl Print {
 /// What can be printed.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum Page {
-    /// Completions for a shell
+    /// Shell completions
     Completions {
-        /// Which shell
+        /// The shell to generate completions for
         shell: Shell,
     },
     /// The manual page

@@ -22,8 +22,8 @@ fn notice_of(ports: &RangeInclusive<u16>, lent: &str, reserved: &str) -> Option<
     };
     let port = ports.clone().find(is_lent)?;
     Some(format!(
-        "port {port} is one of those that this system lends to clients ({first} to {last}): while its node is down, a \
-         client may get it"
+        "port {port} is in the ephemeral port range ({first} to {last}): while its node is down, a \
+         client may take it. Use a port outside the range, or add it to net.ipv4.ip_local_reserved_ports"
     ))
 }
 

@@ -36,7 +36,7 @@ pub fn read_bytes(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     if is_input(path) {
         // A second reader would find nothing, and take that for an empty file.
         if WAS_INPUT_READ.swap(true, Ordering::Relaxed) {
-            return Err(io::Error::other("it was read already, for something else"));
+            return Err(io::Error::other("already read for another argument; use a file for one of them"));
         }
         return up_to(io::stdin().lock(), most);
     }
@@ -54,7 +54,7 @@ fn up_to(source: impl Read, most: usize) -> io::Result<Vec<u8>> {
 }
 
 fn too_long(most: usize) -> io::Error {
-    io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {}", size(most)))
+    io::Error::new(io::ErrorKind::FileTooLarge, format!("exceeds the size limit of {}", size(most)))
 }
 
 /// The text that these bytes are.
@@ -65,7 +65,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let utf16 = |rest: &[u8], number: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks::<2>().0.iter().map(|pair| number(*pair)).collect();
         String::from_utf16(&units)
-            .map_err(|_| "it says that it is UTF-16, and is not; save it as UTF-8".to_owned())
+            .map_err(|_| "invalid UTF-16 after a UTF-16 byte-order mark; save the file as UTF-8".to_owned())
     };
     let text = match *bytes {
         [0xff, 0xfe, ref rest @ ..] => utf16(rest, u16::from_le_bytes)?,
@@ -79,7 +79,7 @@ fn decode_utf8(bytes: Vec<u8>) -> Result<String, String> {
     let mut text = String::from_utf8(bytes).map_err(|error| {
         let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
-        format!("line {line} is no UTF-8: the file was saved in another encoding")
+        format!("line {line} is not valid UTF-8; save the file as UTF-8")
     })?;
     if text.starts_with('\u{feff}') {
         text.remove(0);
@@ -140,7 +140,7 @@ mod tests {
             assert_eq!(decode(saved).as_deref(), Ok(text));
         }
         let latin = b"one\ngr\xf6\xdfe".to_vec();
-        assert!(decode(latin).expect_err("another encoding").starts_with("line 2 is no UTF-8"));
+        assert!(decode(latin).expect_err("another encoding").starts_with("line 2 is not valid UTF-8"));
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("violet-manners-{}", std::process::id()));
         std::fs::write(&path, [b'x'; 100]).expect("a file");
         assert_eq!(read(&path, 100).map(|text| text.len()), Ok(100));
-        assert!(read(&path, 99).expect_err("too long").ends_with("it has more than 99 bytes"));
+        assert!(read(&path, 99).expect_err("too long").ends_with("exceeds the size limit of 99 bytes"));
         std::fs::remove_file(&path).expect("it was there");
         if cfg!(target_os = "linux") {
             assert!(read(Path::new("/dev/zero"), 2_048).expect_err("no end").ends_with("more than 2 KiB"));

@@ -1,42 +1,42 @@
-//! The protocol of bulk transfers between members: greeting, frames and their proof, without any I/O.
+//! The handshake and authenticated framing of bulk connections, without I/O.
 //!
 //! ```text
 //! asker    ─▶ hello: magic(4) newest(1) key(4) sender(8) receiver(8) generation(8) nonce(16)
 //! answerer ◀─ hello
-//! asker    ─▶ frame: length(4) tag(16) body      the first is empty: it only proves the asker
+//! asker    ─▶ frame: length(4) tag(16) body      the first is empty and authenticates the asker
 //! asker    ─▶ frame: a request
-//! answerer ◀─ frame: its response                and so on, strictly in turn
+//! answerer ◀─ frame: its response                requests and responses strictly alternate
 //! ```
 //!
-//! A hello has this form in every release. `newest` is the newest version of frames and questions that the sender speaks: what is
-//! said in the session is of the newest that both know. `key` tells which of the accepted keys the asker has.
+//! The asker is the initiator and the answerer is the responder. The hello has the same format in every
+//! release. `newest` is the sender's highest protocol version; the session uses the highest that both
+//! support. `key` identifies the initiator's key.
 //!
-//! Both hellos, under a key derived from the cluster's, make the session's key. The tag is a keyed
-//! BLAKE3 hash, cut to 16 bytes, over direction, frame number and body. Both sides contribute a nonce,
-//! so a recorded session opens nothing again. Both names are in the hellos, so one that was meant for
-//! another member opens nothing here. Numbers and direction make a frame good for one place only.
+//! The session key is a keyed hash of both hellos under a key derived from the cluster key. A frame's tag is
+//! a keyed BLAKE3 hash of its direction, sequence number and body, truncated to 16 bytes. The nonces prevent
+//! session replay, the member IDs prevent redirection to another member, and the direction and sequence
+//! number prevent reflection and reordering.
 //!
-//! A [`Conversation`] is one end. It says how many bytes it [wants](Conversation::wanted) and is fed
-//! no more than that, so its driver stops reading simply by not asking. What a stranger says takes no
-//! memory: its hello is short, and so is the empty frame by which it stops being one. From a member a
-//! length is checked first, and memory grows with what has come, not with what was announced.
+//! A [`Conversation`] is one endpoint. The caller feeds it at most [`Conversation::wanted`] bytes at a time,
+//! and applies backpressure by not reading. No frame buffer is allocated for an unauthenticated initiator.
+//! Frame lengths are validated first, and the buffer grows only as bytes arrive.
 //!
-//! Deliberately not here: encryption (nothing between members is secret), deadlines and limits on
-//! connections (the node's and the program's), what requests mean.
+//! Traffic is not encrypted. Timeouts, connection limits and request handling are the caller's
+//! responsibility.
 
 use super::fields::Reader;
 use super::{Generation, MemberId};
 
 const TAG_BYTES: usize = 16;
-/// First bytes of both sides.
+/// The magic number that starts a hello.
 pub const BULK_MAGIC: [u8; 4] = *b"VltB";
-/// Random bytes that each side puts into the session's key.
+/// The length of each side's nonce.
 pub const NONCE_BYTES: usize = 16;
-/// A hello.
+/// The length of an encoded hello.
 pub const HELLO_BYTES: usize = BULK_MAGIC.len() + 1 + KEY_NAME_BYTES + 3 * 8 + NONCE_BYTES;
-/// What goes before a frame's body.
+/// The length of a frame header.
 pub const FRAME_HEAD_BYTES: usize = LENGTH_BYTES + TAG_BYTES;
-/// Longest body of a frame: 256 KiB of entries, and 1 KiB for what is said about them.
+/// The maximum length of a frame body: 256 KiB of entries plus 1 KiB of metadata.
 pub const FRAME_BYTES_MAX: usize = 257 * 1024;
 
 const LENGTH_BYTES: usize = 4;
@@ -44,7 +44,7 @@ const KEY_NAME_BYTES: usize = 4;
 const _: () = assert!(FRAME_HEAD_BYTES <= HELLO_BYTES, "hellos and heads are gathered in one place");
 const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);
 
-/// The keys that sessions may start from.
+/// The keys from which session keys are derived.
 #[derive(Clone)]
 pub struct BulkKey {
     newest: u8,
@@ -53,13 +53,13 @@ pub struct BulkKey {
 }
 
 impl BulkKey {
-    /// For a side that speaks up to this version, and has this key.
+    /// Creates a key set from this endpoint's highest protocol version and its own key.
     #[must_use]
     pub fn new(newest: u8, key: &[u8; 32]) -> Self {
         Self { newest, keys: vec![blake3::derive_key("violet bulk session", key)] }
     }
 
-    /// The same; askers may have this key, too.
+    /// Also accepts initiators that use `key`.
     #[must_use]
     pub fn accepting(mut self, key: &[u8; 32]) -> Self {
         self.keys.push(blake3::derive_key("violet bulk session", key));
@@ -94,20 +94,20 @@ impl std::fmt::Debug for BulkKey {
     }
 }
 
-/// What a side says of itself before it has proven anything.
+/// The unauthenticated handshake message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The newest version that it speaks.
+    /// The sender's highest protocol version.
     pub newest: u8,
-    /// Which key it has. A [`Conversation`] fills this and the version in.
+    /// The key's fingerprint. [`Conversation`] sets this field and `newest`.
     pub key: [u8; KEY_NAME_BYTES],
     /// The sender.
     pub sender: MemberId,
-    /// The member that it is for.
+    /// The intended recipient.
     pub receiver: MemberId,
-    /// Which start of the sender.
+    /// The sender's process generation.
     pub generation: Generation,
-    /// Never the same twice.
+    /// A random value, unique to the connection.
     pub nonce: [u8; NONCE_BYTES],
 }
 
@@ -145,9 +145,9 @@ impl Hello {
 /// Which end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The one that connects, and asks.
+    /// The initiator, which sends requests.
     Asker,
-    /// The one that answers.
+    /// The responder.
     Answerer,
 }
 
@@ -168,25 +168,25 @@ impl Side {
     }
 }
 
-/// What has come with the bytes that were fed.
+/// The result of [`Conversation::feed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// A part of something.
+    /// The message is incomplete.
     Part,
-    /// The other side's hello, which proves nothing yet. Send [`Conversation::greet`].
+    /// The peer's hello arrived, still unauthenticated. Send the output of [`Conversation::greet`].
     Hello,
-    /// The asker has proven that it has the key (only the answerer hears this).
+    /// The initiator has authenticated. Only the responder gets this result.
     Proof,
-    /// A frame of a proven sender; [`Conversation::take_frame`] has its body.
+    /// An authenticated frame arrived. [`Conversation::take_frame`] returns its body.
     Frame,
 }
 
-/// Why a conversation is over. The caller then closes the connection.
+/// A fatal protocol error. The caller must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// What was said is not of a member, or not for this one, or has been changed.
+    /// Authentication failed: wrong key, wrong recipient or corrupted data.
     Forged,
-    /// A frame is, or would be, longer than [`FRAME_BYTES_MAX`].
+    /// A frame body exceeds [`FRAME_BYTES_MAX`].
     TooLarge,
 }
 
@@ -221,13 +221,13 @@ impl std::fmt::Debug for Session {
 }
 
 impl Conversation {
-    /// The asking end of a new connection; it begins by sending [`Conversation::hello`].
+    /// Creates the initiator's endpoint. Send [`Conversation::hello`] first.
     #[must_use]
     pub fn ask(key: BulkKey, hello: Hello) -> Self {
         Self::new(key, Side::Asker, hello)
     }
 
-    /// The answering end of a new connection; the asker's hello will tell which member it talks to.
+    /// Creates the responder's endpoint. The initiator's hello identifies the peer.
     #[must_use]
     pub fn answer(key: BulkKey, me: MemberId, generation: Generation, nonce: [u8; NONCE_BYTES]) -> Self {
         let hello =
@@ -259,13 +259,14 @@ impl Conversation {
         self.own.encode()
     }
 
-    /// The other side, as it has said itself.
+    /// The peer's hello, once received.
     #[must_use]
     pub fn peer(&self) -> Option<&Hello> {
         self.peer.as_ref()
     }
 
-    /// Appends what is due after [`Heard::Hello`]: the answerer's hello, or the asker's proof.
+    /// Appends the response to [`Heard::Hello`]: the responder's hello, or the initiator's authentication
+    /// frame.
     pub fn greet(&mut self, out: &mut Vec<u8>) {
         match self.side {
             Side::Answerer => out.extend_from_slice(&self.hello()),
@@ -273,10 +274,10 @@ impl Conversation {
         }
     }
 
-    /// Appends a frame with this body.
+    /// Appends an authenticated frame with this body.
     ///
     /// # Errors
-    /// [`Fault::TooLarge`], and then nothing was appended.
+    /// [`Fault::TooLarge`]; `out` is unchanged.
     pub fn seal(&mut self, body: &[u8], out: &mut Vec<u8>) -> Result<(), Fault> {
         if FRAME_BYTES_MAX < body.len() {
             return Err(Fault::TooLarge);
@@ -295,7 +296,7 @@ impl Conversation {
         out.extend_from_slice(body);
     }
 
-    /// How many more bytes complete what comes next; never zero.
+    /// The number of bytes needed to complete the next hello, header or body; never zero.
     #[must_use]
     pub fn wanted(&self) -> usize {
         match self.announced {
@@ -305,13 +306,13 @@ impl Conversation {
         }
     }
 
-    /// Takes in at most [`Conversation::wanted`] bytes.
+    /// Consumes at most [`Conversation::wanted`] bytes.
     ///
     /// # Errors
-    /// [`Fault`]: the connection is to be closed.
+    /// Any [`Fault`]. The caller must close the connection.
     ///
     /// # Panics
-    /// When it is fed more.
+    /// If `bytes` is longer than [`Conversation::wanted`].
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Heard, Fault> {
         assert!(bytes.len() <= self.wanted(), "no more than is wanted");
         if let Some(announced) = self.announced {
@@ -330,7 +331,7 @@ impl Conversation {
         if self.wanted() == 0 { self.open() } else { Ok(Heard::Part) }
     }
 
-    /// The body of the frame that was just heard.
+    /// Takes the body of the frame just received.
     pub fn take_frame(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.body)
     }

@@ -1,7 +1,7 @@
-//! What members' messages and answers are made of, and how it is written.
+//! Field encodings for messages between nodes.
 //!
-//! Numbers are little endian; a length goes before what varies, except for a datagram at the end. Nodes read millions of these a
-//! second, so the functions may be taken over into their code.
+//! Integers are little-endian. Variable-length fields have a length prefix, except for a trailing datagram.
+//! The functions are `#[inline]` because they are on the server's hot path.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -36,7 +36,7 @@ pub fn push_value(out: &mut Vec<u8>, value: Value<'_>) {
     out.extend_from_slice(value.bytes);
 }
 
-/// What is kept under a key: nothing (a removal), a value, or a set.
+/// Appends a record's content: a tombstone (`None`), a value or a sibling set.
 #[inline]
 pub fn push_content(out: &mut Vec<u8>, value: Option<Value<'_>>, is_set: bool) {
     out.push(u8::from(value.is_some()) + u8::from(value.is_some() && is_set));
@@ -68,12 +68,12 @@ pub fn push_members<'l>(out: &mut Vec<u8>, members: impl Iterator<Item = &'l Mem
     members.for_each(|member| push_u64(out, member.0));
 }
 
-/// Takes bytes off the front; `None` when there are too few.
+/// A cursor over encoded fields. Its methods return `None` on truncated or invalid input.
 #[derive(Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// So many bytes.
+    /// Reads `N` bytes.
     #[inline]
     pub fn take<const N: usize>(&mut self) -> Option<&'a [u8; N]> {
         let (chunk, rest) = self.0.split_first_chunk()?;
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
         Some(chunk)
     }
 
-    /// So many bytes, as a slice.
+    /// Reads `count` bytes.
     #[inline]
     pub fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
         let (bytes, rest) = self.0.split_at_checked(count)?;
@@ -89,19 +89,19 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    /// All that is left.
+    /// Reads all remaining bytes.
     #[inline]
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
-    /// A byte.
+    /// Reads a byte.
     #[inline]
     pub fn u8(&mut self) -> Option<u8> {
         self.take::<1>().map(|bytes| bytes[0])
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a boolean, encoded as 0 or 1.
     #[inline]
     pub fn flag(&mut self) -> Option<bool> {
         match self.u8()? {
@@ -111,38 +111,38 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A number of two bytes.
+    /// Reads a `u16`.
     #[inline]
     pub fn u16(&mut self) -> Option<u16> {
         self.take().map(|bytes| u16::from_le_bytes(*bytes))
     }
 
-    /// One of four.
+    /// Reads a `u32`.
     #[inline]
     pub fn u32(&mut self) -> Option<u32> {
         self.take().map(|bytes| u32::from_le_bytes(*bytes))
     }
 
-    /// One of eight.
+    /// Reads a `u64`.
     #[inline]
     pub fn u64(&mut self) -> Option<u64> {
         self.take().map(|bytes| u64::from_le_bytes(*bytes))
     }
 
-    /// The version of a write.
+    /// Reads the version of a write.
     #[inline]
     pub fn version(&mut self) -> Option<Version> {
         Some(Version { time: self.u64()?, writer: self.u64()? })
     }
 
-    /// A key.
+    /// Reads a key.
     #[inline]
     pub fn key(&mut self) -> Option<Key> {
         let length = self.u8()?;
         Key::parse(self.bytes(usize::from(length))?).ok()
     }
 
-    /// A list of members.
+    /// Reads a list of member IDs.
     #[inline]
     pub fn members(&mut self) -> Option<Vec<MemberId>> {
         let count = usize::from(self.u16()?);
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
         Some(std::iter::from_fn(|| members.u64().map(MemberId)).collect())
     }
 
-    /// A value.
+    /// Reads a value.
     #[inline]
     pub fn value(&mut self) -> Option<Value<'a>> {
         let version = i32::from_le_bytes(*self.take()?);
@@ -158,7 +158,7 @@ impl<'a> Reader<'a> {
         Some(Value { version, bytes: self.bytes(length as usize)? })
     }
 
-    /// What is kept under a key, and whether it is a set.
+    /// Reads a record's value (`None` for a tombstone) and whether it is a sibling set.
     #[inline]
     pub fn content(&mut self) -> Option<(Option<Value<'a>>, bool)> {
         Some(match self.u8()? {
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// An address.
+    /// Reads a socket address.
     #[inline]
     pub fn address(&mut self) -> Option<SocketAddr> {
         let ip = match self.u8()? {

@@ -1,4 +1,4 @@
-//! The key of a cluster: a file that all members have, and whoever may ask them what only members ask.
+//! The cluster key: a shared secret that authenticates nodes and administrative clients.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -12,10 +12,10 @@ const CONTEXT: &str = "violet cluster key, version 1";
 /// The key of clusters on loopback that were given none. It is no secret.
 const DEVELOPMENT_KEY: &[u8] = b"development only, loopback only";
 
-/// Reads the key in a file.
+/// Derives the cluster key from a key file.
 ///
 /// # Errors
-/// One line with the file's name.
+/// A one-line message naming the file, if it is unreadable or not 16 to 4,096 bytes long.
 pub fn read(path: &Path) -> Result<[u8; 32], String> {
     let read = text::read_bytes(path, *FILE_BYTES.end());
     let bytes = read.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -26,13 +26,14 @@ pub fn read(path: &Path) -> Result<[u8; 32], String> {
     Err(format!("{} has {} bytes; allowed: {min} to {max}", path.display(), bytes.len()))
 }
 
-/// The key of clusters on loopback that were given none.
+/// The default key of loopback clusters. It is not secret.
 #[must_use]
 pub fn development() -> [u8; 32] {
     blake3::derive_key(CONTEXT, DEVELOPMENT_KEY)
 }
 
-/// What programs that are no members prove themselves with. Unlike a member's key it does not depend on settings.
+/// Derives the key with which administrative clients authenticate. Unlike the nodes' key, it does not depend
+/// on cluster settings.
 #[must_use]
 pub fn for_programs(cluster_key: &[u8; 32]) -> [u8; 32] {
     blake3::derive_key("violet programs", cluster_key)

@@ -1,4 +1,4 @@
-//! A connection to a member, for programs that may wait for it.
+//! A blocking, authenticated TCP connection to a node.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ const NEWEST: u8 = 1;
 /// How long a member may take for anything.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// An open connection. After an error it is of no more use.
+/// An open bulk connection. Drop it after an error.
 #[derive(Debug)]
 pub struct Line {
     stream: TcpStream,
@@ -24,10 +24,10 @@ pub struct Line {
 }
 
 impl Line {
-    /// Connects to the member at this address, and proves to have the cluster's key.
+    /// Connects to a node's advertised address and authenticates with the cluster key.
     ///
     /// # Errors
-    /// It cannot be reached. A member that has another key closes the connection.
+    /// If the node is unreachable or closes the connection, as it does on a key mismatch.
     pub fn open(member: SocketAddr, cluster_key: &[u8; 32]) -> io::Result<Self> {
         let mut nonce = [0; NONCE_BYTES];
         nonce.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random_number().to_le_bytes()));
@@ -53,10 +53,10 @@ impl Line {
         Ok(line)
     }
 
-    /// Asks a question ([`super::questions`]) and waits for the answer.
+    /// Sends a request ([`super::questions`]) and waits for the response.
     ///
     /// # Errors
-    /// The member is gone, has another key, or does not know the question.
+    /// If the connection fails or times out, the key is wrong, or the node does not support the request.
     pub fn ask(&mut self, question: &[u8]) -> io::Result<Vec<u8>> {
         self.talk.seal(question, &mut self.out).map_err(nonsense)?;
         self.send()?;

@@ -1,8 +1,8 @@
-//! What members of a Violet cluster say to each other over TCP, as far as other programs may ask it, too: those that have the
-//! cluster's key.
+//! The bulk TCP protocol, used between nodes and by clients that have the cluster key.
 //!
-//! [`conversation`] proves both sides, [`questions`] are what is asked; nodes use these two themselves. [`line`] is a connection for
-//! programs that may wait, and [`whole`] reads whole partitions by it, and brings them back. Deliberately not here: frames between members over UDP, which only nodes speak.
+//! [`conversation`] implements mutual authentication and framing, and [`questions`] defines the basic
+//! requests; the server uses both. [`mod@line`] is a blocking connection, over which [`whole`] reads and
+//! restores partitions. The UDP protocol between nodes is not part of this crate.
 
 pub mod conversation;
 pub mod fields;
@@ -20,16 +20,16 @@ use std::net::{SocketAddr, SocketAddrV4};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A member's stable name: a hash of its advertised address, the same on every machine and after
-/// every restart. Placement depends on it; what changes at a restart is the [`Generation`].
+/// A member's stable ID: the hash of its advertised address. Placement depends on it. A restart changes only
+/// the [`Generation`].
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
 impl MemberId {
-    /// A program that is no member and has the cluster's key.
+    /// The ID used by administrative clients.
     pub const PROGRAM: Self = Self(0);
 
-    /// The name of the member at this address.
+    /// The ID of the member at this address.
     #[must_use]
     #[inline]
     pub fn of(address: SocketAddr) -> Self {
@@ -78,16 +78,17 @@ impl fmt::Debug for MemberId {
     }
 }
 
-/// Which start of a member's process: milliseconds since the epoch, larger at every start.
+/// Identifies one run of a member's process, in milliseconds since the Unix epoch. It increases on every
+/// restart.
 pub type Generation = u64;
 
-/// When a value was written: a hybrid logical clock (Kulkarni et al. 2014), here one number of
-/// nanoseconds that never repeats on a node, and the writer, new at every start. The larger wins.
+/// The version of a write: a hybrid logical clock timestamp (Kulkarni et al. 2014), unique per node, with the
+/// writer's ID as tie-breaker. The greater version wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version {
-    /// Nanoseconds since the epoch, pushed ahead of every version its writer has seen.
+    /// Nanoseconds since the Unix epoch, advanced past every version that the writer has observed.
     pub time: u64,
-    /// The process that assigned it; a random number drawn at its start.
+    /// The ID of the writing process, chosen at random on startup.
     pub writer: u64,
 }
 

@@ -1,9 +1,8 @@
-//! What one member asks of another over the bulk channel, to compare and copy partitions.
+//! Bulk requests for comparing and copying partitions.
 //!
-//! Three questions, each answered in one piece: the digests of partitions, the keys in some leaves of
-//! them, the records under some keys. An answer that would be too long stops early and says how far it
-//! came; the asker goes on from there. Programs that bring records back ([`store`]) also ask for the time ([`TIME`]).
-//! Numbers are little endian. A request that is not one to the last byte is none.
+//! A [`Request`] fetches partition digests, the keys in digest leaves, or records. A response that reaches
+//! the size limit reports how many items it covers, and the caller requests the rest. Restore tools also use
+//! [`store`] and [`TIME`]. Integers are little-endian. Truncated requests and trailing bytes are invalid.
 
 use super::Version;
 use super::conversation::FRAME_BYTES_MAX;
@@ -11,36 +10,36 @@ use super::fields::{Reader, push_content, push_key, push_u64, push_version};
 use crate::wire::siblings::SIBLINGS_BYTES_MAX;
 use crate::wire::{Key, Value};
 
-/// Bytes after which an answer takes nothing more in.
+/// The size at which a response stops accepting entries.
 pub const ANSWER_BYTES: usize = 160 * 1024;
 const _: () = assert!(
     ANSWER_BYTES + SIBLINGS_BYTES_MAX + 1_024 <= FRAME_BYTES_MAX,
     "the largest record still fits when one byte more would have been too much"
 );
-/// Sums per digest.
+/// The number of leaf checksums in a partition digest.
 pub const DIGEST_LEAVES: usize = 32;
 
 /// Requests cluster time, as eight bytes. Nodes up to release `5895255` return the time of the last write they saw.
 pub const TIME: [u8; 1] = [4];
 const STORE: u8 = 5;
-/// Tells how many members are to hold each key from now on, in another byte. The answer is empty.
+/// Sets the replication factor to the next byte. The response is empty.
 pub const REPLICAS: u8 = 6;
-/// Watches requests; behind it an object of JSON says which, and the answer is one.
+/// Polls request monitoring. A JSON object follows and selects what to monitor; the response is also JSON.
 pub const WATCH: u8 = 7;
 
-/// What became of a record that a member was given.
+/// The result of storing one record on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kept {
-    /// It stands there now.
+    /// The record was stored.
     Stored,
-    /// Something newer stands there.
+    /// The node has a newer version.
     Newer,
-    /// There was no room for it.
+    /// The node is out of space.
     Refused,
 }
 
 impl Kept {
-    /// As it stands in the answer to [`store`]: a byte for each record.
+    /// The wire code. The response to [`store`] has one per record.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -50,19 +49,19 @@ impl Kept {
         }
     }
 
-    /// Reads a byte of the answer.
+    /// Decodes a wire code.
     #[must_use]
     pub fn of_code(code: u8) -> Option<Self> {
         [Self::Stored, Self::Newer, Self::Refused].into_iter().find(|kept| kept.code() == code)
     }
 }
 
-/// Begins the question to keep records, whose [`push_record`]s follow.
+/// Starts a store request. Add records with [`push_record`].
 pub fn store(out: &mut Vec<u8>) {
     out.push(STORE);
 }
 
-/// Hands over the records that a question brings to be kept; `None` when it is another one, or has something else in it.
+/// Visits each record of a store request. Returns `None` for any other or an invalid request.
 #[must_use]
 pub fn stored(question: &[u8], each: impl FnMut(&Copied<'_>)) -> Option<()> {
     each_record(Reader(question.strip_prefix(&[STORE])?), each)
@@ -76,7 +75,7 @@ pub fn push_record(out: &mut Vec<u8>, copied: &Copied<'_>) {
     push_content(out, copied.value, copied.is_set);
 }
 
-/// A question.
+/// A bulk read request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// The digests of these partitions.
@@ -88,7 +87,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Appends the question.
+    /// Appends the encoded request.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Digests(partitions) => {
@@ -112,7 +111,7 @@ impl Request {
         }
     }
 
-    /// Reads a question; `None` when it is none.
+    /// Decodes a request; `None` if it is invalid.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
@@ -137,7 +136,7 @@ fn push_u16(out: &mut Vec<u8>, number: u16) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-/// A key as it stands in an answer to [`Request::Keys`].
+/// An entry in the response to [`Request::Keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
     /// Its partition.
@@ -148,11 +147,11 @@ pub struct Listed {
     pub version: Version,
     /// It is a tombstone.
     pub removed: bool,
-    /// Stands for what it holds if it is a set of siblings; 0 if it is none.
+    /// A hash of the sibling set, or 0 if the record is not one.
     pub contents: u64,
 }
 
-/// A record as it stands in an answer to [`Request::Records`].
+/// A record in the response to [`Request::Records`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copied<'a> {
     /// Its partition.
@@ -163,16 +162,16 @@ pub struct Copied<'a> {
     pub version: Version,
     /// The value; `None` is a tombstone.
     pub value: Option<Value<'a>>,
-    /// The value's bytes are those of a set of siblings.
+    /// The value is an encoded sibling set.
     pub is_set: bool,
 }
 
-/// Appends the answer to [`Request::Digests`]: the sums of each partition, in the order asked.
+/// Appends one partition's digest to the response to [`Request::Digests`]. Call it in request order.
 pub fn push_digest(out: &mut Vec<u8>, leaves: &[u64; DIGEST_LEAVES]) {
     leaves.iter().for_each(|sum| push_u64(out, *sum));
 }
 
-/// Reads the answer to [`Request::Digests`].
+/// Decodes the response to [`Request::Digests`].
 #[must_use]
 pub fn digests(bytes: &[u8]) -> Option<Vec<[u64; DIGEST_LEAVES]>> {
     all(Reader(bytes), |reader| {
@@ -184,7 +183,7 @@ pub fn digests(bytes: &[u8]) -> Option<Vec<[u64; DIGEST_LEAVES]>> {
     })
 }
 
-/// An answer that may have stopped early: how many of the things asked for it covers, then the things.
+/// Builds a possibly partial response: the number of requested items covered, then the entries.
 #[derive(Debug)]
 pub struct Answer<'a> {
     out: &'a mut Vec<u8>,
@@ -193,20 +192,20 @@ pub struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    /// An answer that covers nothing yet.
+    /// Starts an empty response.
     pub fn new(out: &'a mut Vec<u8>) -> Self {
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
         Self { out, start, covered: 0 }
     }
 
-    /// Whether nothing more should go in.
+    /// Whether the response has reached [`ANSWER_BYTES`].
     #[must_use]
     pub fn is_full(&self) -> bool {
         ANSWER_BYTES <= self.out.len() - self.start
     }
 
-    /// One more of the things asked for is covered.
+    /// Marks one more requested item as covered.
     pub fn cover(&mut self) {
         self.covered += 1;
         self.out[self.start..self.start + 4].copy_from_slice(&self.covered.to_le_bytes());
@@ -233,7 +232,7 @@ impl<'a> Answer<'a> {
     }
 }
 
-/// Reads the answer to [`Request::Keys`]: how many leaves it covers, and the keys.
+/// Decodes the response to [`Request::Keys`] into the number of requested items covered and the keys.
 #[must_use]
 pub fn keys(bytes: &[u8]) -> Option<(usize, Vec<Listed>)> {
     let mut reader = Reader(bytes);
@@ -252,7 +251,7 @@ pub fn keys(bytes: &[u8]) -> Option<(usize, Vec<Listed>)> {
     Some((covered, all(reader, one)?))
 }
 
-/// Reads the answer to [`Request::Records`]: how many keys it covers; `each` is given the records.
+/// Visits each record in the response to [`Request::Records`], and returns the number of keys covered.
 #[must_use]
 pub fn records(bytes: &[u8], each: impl FnMut(&Copied<'_>)) -> Option<usize> {
     let mut reader = Reader(bytes);

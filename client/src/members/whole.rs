@@ -1,11 +1,12 @@
-//! Whole partitions, read from their members and brought back to them.
+//! Reads and restores whole partitions.
 //!
-//! What all members of a partition agree on is read from one of them. Where their sums differ, one of them has not yet seen a late write:
-//! there all are asked, and the newest counts. A record that is brought back goes to all members that hold its key, and replaces
-//! nothing newer there. Members that are away get it from the others when they are back.
+//! Where the replicas' digests match, one replica is read. Where they differ, the newest version wins. A
+//! restored record goes to all live replicas and never overwrites a newer version. Unavailable replicas
+//! receive it by anti-entropy when they return.
 //!
-//! [`Members`] uses one fixed placement and does not check that a copy is complete, so it suits only a settled cluster with
-//! all nodes up. `violet-client dump` and `load` use [`super::paging`] and [`super::import`] instead.
+//! [`Members`] uses one fixed placement and does not check that a copy is complete, so it suits only a
+//! settled cluster with all nodes up. `violet-client dump` and `load` use [`super::paging`] and
+//! [`super::import`] instead.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,16 +51,16 @@ struct Found {
 }
 
 impl Members {
-    /// The members that this table has.
+    /// Uses the members of this placement. Connections are opened on demand.
     #[must_use]
     pub fn new(placement: Arc<Placement>, cluster_key: [u8; 32]) -> Self {
         Self { placement, cluster_key, lines: BTreeMap::new() }
     }
 
-    /// The latest time of any version that a living member knows of.
+    /// Returns the latest cluster time reported by any live member.
     ///
     /// # Errors
-    /// Why a member that should be there does not answer: it may have another key.
+    /// If a live member is unreachable or rejects the cluster key.
     pub fn latest(&mut self) -> io::Result<u64> {
         let mut latest = 0;
         let members = Arc::clone(&self.placement);
@@ -73,7 +74,8 @@ impl Members {
         Ok(latest)
     }
 
-    /// Reads the values in these partitions whose keys are `wanted`, and returns how many partitions could not be read whole.
+    /// Visits the values in these partitions whose keys match `wanted`. Returns the number of partitions that
+    /// could not be read in full.
     pub fn read(
         &mut self,
         partitions: &[u16],
@@ -193,8 +195,8 @@ impl Members {
         Vec::new()
     }
 
-    /// Brings records back, and says what became of each: at the member with the least luck. `None` when nobody who holds one of
-    /// them answers.
+    /// Restores records and returns each one's worst result across its replicas. Returns `None` if no replica
+    /// responded for some record.
     pub fn store(&mut self, records: &[Copied<'_>]) -> Option<Vec<Kept>> {
         self.lines.retain(|_, line| line.is_some());
         let mut by_member: BTreeMap<u16, Vec<usize>> = BTreeMap::new();

@@ -1,9 +1,9 @@
-//! The whole cluster at one look: who is a member, and what each one says of itself, put together.
+//! A cluster overview, aggregated from the membership list and each member's statistics.
 //!
-//! [`Sheet`] is pure: a list of members and their answers to GetStats go in, a [`Cluster`] comes out. It remembers what each
-//! member has counted, because a rate is a difference, and when it was heard. [`Watcher`] asks, and needs one address.
+//! [`Sheet`] builds a [`Cluster`] from GetStats replies without I/O. Between polls it keeps counters, to
+//! compute rates, and last-seen times. [`Watcher`] does the polling and needs only one seed address.
 //!
-//! Deliberately not here: showing it. The name of a site is what a member says, so whoever shows it takes it for text.
+//! Site names and event texts come from the network. Escape them before display.
 
 mod health;
 mod watcher;
@@ -32,49 +32,50 @@ const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 /// Characters of a site's name that are shown: the most that a node takes. Other programs may claim any name.
 const SITE_CHARS_MAX: usize = 32;
 
-/// A member as another one lists it.
+/// An entry in a node's membership list.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Listed {
-    /// Where it is.
+    /// The member's address.
     pub address: SocketAddr,
-    /// Whether it is taken for alive there.
+    /// Whether the reporting node considers it alive.
     pub is_alive: bool,
-    /// Whether it is gone because somebody had it leave.
+    /// Whether it was decommissioned.
     pub has_left: bool,
-    /// Its share of all copies, if the other one knows it: what a silent member cannot say itself.
+    /// Its share of all partition replicas, if the reporting node knows it. Available even if the member is
+    /// unresponsive.
     pub owned_share: Option<f64>,
 }
 
-/// What a member answers to GetStats.
+/// A member's reply to GetStats.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The JSON text.
     pub stats: String,
-    /// How long it took; `None` when nothing was sent for it.
+    /// The response time, or `None` if the statistics were read locally.
     pub after: Option<Duration>,
 }
 
-/// How a member does.
+/// A member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It takes its part.
+    /// Serving normally.
     Alive,
-    /// It may have missed something, and does not answer for its keys before it has that.
+    /// Syncing writes that it may have missed. It does not serve its keys until that completes.
     CatchingUp,
-    /// It was late too often, and lets others answer.
+    /// Degraded: it stalled too often and defers to other replicas.
     Aside,
-    /// It hands its data over.
+    /// Handing off its data before it leaves.
     Leaving,
-    /// The others take it for alive, and it does not answer.
+    /// Listed as alive, but it did not reply to this poll.
     Silent,
-    /// The others have given it up.
+    /// Declared down by the failure detector.
     Down,
-    /// It has handed its data over and is gone, as planned.
+    /// Decommissioned after handing off its data.
     Left,
 }
 
 impl State {
-    /// For people and programs.
+    /// The state's stable name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -88,66 +89,66 @@ impl State {
         }
     }
 
-    /// Whether the others do without it.
+    /// Whether the member is down or has left.
     #[must_use]
     pub fn is_gone(self) -> bool {
         matches!(self, Self::Down | Self::Left)
     }
 }
 
-/// The numbers that a member gives.
+/// A member's statistics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures {
-    /// GETs, PUTs and REMOVEs that clients sent to it; `None` before it was asked twice.
+    /// The rate of client GETs, PUTs and REMOVEs; `None` until there are two polls to compare.
     pub requests_per_second: Option<f64>,
-    /// How long it took to answer.
+    /// The response time of the poll.
     pub reply: Option<Duration>,
     /// Memory in use for data.
     pub memory_used_bytes: u64,
-    /// Memory that there is for data.
+    /// The memory budget for data.
     pub memory_budget_bytes: u64,
-    /// Keys that it holds a copy of.
+    /// The number of keys that it stores.
     pub keys: u64,
-    /// Writes that it keeps for absent members.
+    /// The number of writes held for hinted handoff.
     pub hints: u64,
-    /// Partitions that it holds copies of, of how many; `None` from nodes that do not say so.
+    /// The number of partitions that it replicates, and the total; `None` if not reported.
     pub owned_partitions: Option<(u64, u64)>,
-    /// Nothing is left to copy, as far as it knows.
+    /// It reports no pending repair or rebalancing, and no missing copies.
     pub is_settled: bool,
 }
 
-/// A member at one look.
+/// One member in a poll.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
-    /// Where it is.
+    /// The member's address.
     pub address: SocketAddr,
     /// Its site; empty for none, and for a member that has not answered yet.
     pub site: String,
-    /// How it does.
+    /// Its state.
     pub state: State,
     /// How long it has been silent or down.
     pub state_for: Option<Duration>,
-    /// Its share of all copies of keys.
+    /// Its share of all partition replicas.
     pub owned_share: Option<f64>,
-    /// What it says; `None` when it does not answer.
+    /// Its statistics, or `None` without a valid reply.
     pub figures: Option<Figures>,
 }
 
-/// How much an event matters.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// Something is lost, or will not come right by itself.
+    /// Data loss, or a failure that needs an operator.
     Error,
-    /// Something is wrong, and the cluster does without it.
+    /// A fault that the cluster tolerates.
     Warn,
-    /// Something has changed.
+    /// A normal state change.
     Info,
 }
 
 impl Level {
     const ALL: [Self; 3] = [Self::Error, Self::Warn, Self::Info];
 
-    /// For people and programs.
+    /// The level's stable name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -158,35 +159,35 @@ impl Level {
     }
 }
 
-/// Something that members have told their users of.
+/// An event logged by one or more members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// When, in milliseconds since 1970, by the clock of the member.
+    /// Unix time in milliseconds, by the reporting member's clock.
     pub unix_ms: u64,
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
-    /// Which kind of event it is.
+    /// The event's stable name.
     pub name: String,
-    /// Who said it first.
+    /// The first member to report it.
     pub member: SocketAddr,
-    /// How many others said the same.
+    /// The number of matching reports from other members.
     pub others: usize,
-    /// A sentence.
+    /// The log message.
     pub text: String,
 }
 
-/// All members at one look.
+/// The result of one poll of the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cluster {
-    /// The member whose list this is.
+    /// The node that supplied the membership list.
     pub seen_by: SocketAddr,
-    /// By address.
+    /// The members, sorted by address.
     pub members: Vec<Member>,
-    /// What happened last, the newest first.
+    /// Recent events, newest first.
     pub events: Vec<Event>,
 }
 
-/// What is remembered between two looks.
+/// Aggregates polls and keeps the state needed between them.
 #[derive(Debug, Default)]
 pub struct Sheet {
     seen: BTreeMap<SocketAddr, Seen>,
@@ -202,7 +203,7 @@ struct Seen {
 }
 
 impl Sheet {
-    /// Puts a look together. `now` is when the members were asked, on a clock that never goes back.
+    /// Aggregates one poll. `now` is the time of the poll on a monotonic clock.
     pub fn add(
         &mut self,
         now: Duration,
@@ -375,19 +376,20 @@ fn rate((then, before): (Duration, u64), (now, counted): (Duration, u64)) -> Opt
 }
 
 impl Cluster {
-    /// How many members live, as the list says.
+    /// The number of members that are neither down nor decommissioned.
     #[must_use]
     pub fn alive(&self) -> usize {
         self.members.iter().filter(|member| !member.state.is_gone()).count()
     }
 
-    /// How many members there are, the dead included. Those that left as planned are none any more.
+    /// The number of members, including those that are down but excluding decommissioned ones.
     #[must_use]
     pub fn expected(&self) -> usize {
         self.members.iter().filter(|member| member.state != State::Left).count()
     }
 
-    /// Whether all data is where it belongs: every member that lives answers, none has anything left to copy, none catches up.
+    /// Whether every live member replied, is serving normally, and has no pending repair, rebalancing or
+    /// hints.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let is_calm = |figures: &Figures| figures.is_settled && figures.hints == 0;
@@ -397,14 +399,15 @@ impl Cluster {
         })
     }
 
-    /// Of all members that say so.
+    /// The total request rate of the members for which it is known.
     #[must_use]
     pub fn requests_per_second(&self) -> Option<f64> {
         let rates: Vec<f64> = self.figures().filter_map(|figures| figures.requests_per_second).collect();
         (!rates.is_empty()).then(|| rates.iter().sum())
     }
 
-    /// Keys, each counted once: as many as there are on the partitions of which a member has told. `None` when none has.
+    /// The estimated number of distinct keys, extrapolated from the members that report their partitions;
+    /// `None` if none does.
     #[must_use]
     pub fn keys(&self) -> Option<u64> {
         let known = self.figures().filter_map(|figures| Some((figures.keys, figures.owned_partitions?)));
@@ -415,7 +418,7 @@ impl Cluster {
         (0.0 < owned).then(|| (copies / owned * partitions).round() as u64)
     }
 
-    /// Bytes in use and bytes there are, of the members that answer.
+    /// Used and budgeted bytes, summed over the members that replied.
     #[must_use]
     pub fn memory_bytes(&self) -> (u64, u64) {
         self.figures().fold((0, 0), |(used, budget), figures| {
@@ -426,7 +429,7 @@ impl Cluster {
         })
     }
 
-    /// Writes that are kept for absent members.
+    /// The total number of writes held for hinted handoff.
     #[must_use]
     pub fn hints(&self) -> u64 {
         self.figures().fold(0, |sum, figures| sum.saturating_add(figures.hints))
@@ -436,7 +439,7 @@ impl Cluster {
         self.members.iter().filter_map(|member| member.figures.as_ref())
     }
 
-    /// The same as an object. What is not known is null.
+    /// The overview as a JSON object. Unknown values are null.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let (used, budget) = self.memory_bytes();

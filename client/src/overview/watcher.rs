@@ -1,7 +1,7 @@
-//! Asks for a look at the cluster: one member for the list, then all that live for their statistics, at the same time.
+//! Polls a cluster: fetches the membership list, then all live members' statistics concurrently.
 //!
-//! A member that is silent costs a look [`WAITS`] and no more; one that is down is not asked. When the member that gave the
-//! list goes away, others are asked for it, and as long as none answers the last list stands.
+//! A request to an unresponsive member times out after [`WAITS`]; members that are down are skipped. If the
+//! source of the list fails, other members supply it. If none replies, the previous list is reused.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const TELLERS_MAX: usize = 3;
 /// Members that are asked at all: several times as many as a cluster has.
 const MEMBERS_MAX: usize = 2_000;
 
-/// Looks at a cluster again and again.
+/// Polls a cluster repeatedly.
 #[derive(Debug)]
 pub struct Watcher {
     started: Instant,
@@ -36,10 +36,10 @@ impl Default for Watcher {
 }
 
 impl Watcher {
-    /// Looks once. The first time the client asks one of its servers who the members are, with its own patience.
+    /// Polls once. The first call fetches the membership list using the client's servers and retry policy.
     ///
     /// # Errors
-    /// Any of [`Error`], the first time: no server has told who the members are.
+    /// Any [`Error`], if the initial membership list cannot be fetched.
     pub fn look(&mut self, client: &mut Client) -> Result<Cluster, Error> {
         let (seen_by, members) = match self.list.take() {
             None => {
@@ -82,7 +82,7 @@ impl Watcher {
     }
 }
 
-/// Asks members for their statistics, all at the same time; `None` for those that do not answer.
+/// Fetches the members' statistics concurrently, with `None` for each member that does not reply.
 pub fn ask(client: &mut Client, members: &[SocketAddr]) -> Vec<Option<Answer>> {
     let replies = client.ask_side_by_side(members, Operation::GetStats, &patience());
     let answer = |(reply, after): (Reply, Duration)| Answer {

@@ -186,8 +186,8 @@ fn picture(
     *at = (*at).min(members.len().saturating_sub(room));
     let shown = &members[*at..members.len().min(*at + room)];
     let help = match shown.len() < members.len() {
-        true => format!("{} to {} of {}; arrows move, q ends", *at + 1, *at + shown.len(), members.len()),
-        false => "q ends".to_owned(),
+        true => format!("{} to {} of {}; arrows scroll, q quits", *at + 1, *at + shown.len(), members.len()),
+        false => "q quits".to_owned(),
     };
     let line = |text: &str| Line { text: table::cut(text, width), tone: Tone::Plain };
     let (help, gap) = (line(&help), line(""));
@@ -239,11 +239,11 @@ mod tests {
     #[test]
     fn members_move_and_the_headings_stay() {
         let mut at = 0;
-        assert_eq!(shown(2, 9, &mut at), "\x1b[Hsummary|headings|m0|m1||e0|e1||\x1b[Jq ends");
-        assert_eq!(shown(2, 8, &mut at), "\x1b[Hsummary|headings|m0|m1||e0||\x1b[Jq ends");
-        assert_eq!(shown(2, 7, &mut at), "\x1b[Hsummary|headings|m0|m1|\x1b[Jq ends");
+        assert_eq!(shown(2, 9, &mut at), "\x1b[Hsummary|headings|m0|m1||e0|e1||\x1b[Jq quits");
+        assert_eq!(shown(2, 8, &mut at), "\x1b[Hsummary|headings|m0|m1||e0||\x1b[Jq quits");
+        assert_eq!(shown(2, 7, &mut at), "\x1b[Hsummary|headings|m0|m1|\x1b[Jq quits");
         at = 1;
-        let middle = "\x1b[Hsummary|headings|m1|m2|\x1b[J2 to 3 of 5; arrows move, q ends";
+        let middle = "\x1b[Hsummary|headings|m1|m2|\x1b[J2 to 3 of 5; arrows scroll, q quits";
         assert_eq!(shown(5, 5, &mut at), middle);
         at = 1_000;
         assert!(shown(5, 5, &mut at).contains("|m3|m4|\x1b[J4 to 5 of 5;"));
@@ -259,7 +259,7 @@ mod tests {
         let screen = picture((&lines(9), &warnings, &[]), (80, 6), &mut 3, true);
         assert_eq!(
             screen.replace("\x1b[K", "").replace("\r\n", "|"),
-            "\x1b[Hsummary|headings|m3|m4|warning|\x1b[J4 to 5 of 9; arrows move, q ends"
+            "\x1b[Hsummary|headings|m3|m4|warning|\x1b[J4 to 5 of 9; arrows scroll, q quits"
         );
     }
 

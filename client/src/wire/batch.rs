@@ -1,32 +1,32 @@
-//! Many requests in one datagram, and their replies in one: command 0x29 of the private range.
+//! Batches: several requests or replies in one datagram (private command 0x29).
 //!
 //! ```text
 //! value of the request   for each request: length(2, little endian) datagram(length)
 //! value of the reply     for each request: place(1) length(2, little endian) datagram(length)
 //! ```
 //!
-//! What stands in a batch are whole datagrams, each with an id and a format of its own. A server takes each as if it had come
-//! alone, so it is executed at most once also when it comes again alone or in another batch. Replies stand in the order in
-//! which they were ready, each with the place of its request. A length of 0 says that a reply was left out, because it did
-//! not fit or was not ready in time: that request has to be sent again. GET, PUT and REMOVE may be in a batch, and nothing
-//! else.
+//! Each entry is a complete datagram with its own ID and format. The server handles it independently, so a
+//! retry is deduplicated whether it arrives alone or in another batch. Only GET, PUT and REMOVE are allowed.
 //!
-//! Deliberately not here: which requests go together (`crate::many`).
+//! Replies are in completion order, and `place` is the index of the request. A length of 0 means that the
+//! reply did not fit or was not ready in time; retry that request.
+//!
+//! [`crate::Client::get_many`] and the other multi-key methods build batches automatically.
 
 use super::{Format, MessageId, Operation, Request, Status, protobuf, raw};
 
 /// The command number.
 pub const COMMAND: u32 = 0x29;
-/// Most requests of a batch.
+/// The maximum number of requests in a batch.
 pub const REQUESTS_MAX: usize = 64;
-/// Longest value of a request and of a reply.
+/// The maximum length of the value field in a batch request or reply.
 pub const BYTES_MAX: usize = 59_000;
 /// Before each datagram of a request.
 const LENGTH_BYTES: usize = 2;
-/// Before each datagram of a reply: its place and its length.
+/// The length of a reply entry's header: index and length.
 pub const REPLY_HEAD_BYTES: usize = 1 + LENGTH_BYTES;
 
-/// A batch that is being put together.
+/// A batch builder.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     value: Vec<u8>,
@@ -34,7 +34,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Adds a request, if there is room for it.
+    /// Adds an encoded request. Returns `false` if it does not fit.
     pub fn push(&mut self, datagram: &[u8]) -> bool {
         let Ok(length) = u16::try_from(datagram.len()) else { return false };
         if self.count == REQUESTS_MAX || BYTES_MAX < self.value.len() + LENGTH_BYTES + datagram.len() {
@@ -46,19 +46,19 @@ impl Batch {
         true
     }
 
-    /// How many requests it has.
+    /// The number of requests.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// How long it is.
+    /// The length of the value field in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.value.len()
     }
 
-    /// Whether it has none.
+    /// Whether the batch has no requests.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -74,10 +74,10 @@ impl Batch {
     }
 }
 
-/// The requests of a batch that came in this format.
+/// Iterates over the requests in a batch datagram.
 ///
 /// # Errors
-/// [`Status::Malformed`] when it has none, too many, or bytes that are none.
+/// [`Status::Malformed`] if the batch is empty, exceeds a limit or has invalid framing.
 pub fn requests(format: Format, datagram: &[u8]) -> Result<impl Iterator<Item = &[u8]> + Clone, Status> {
     let value = match format {
         Format::Raw => raw::value_behind_key(datagram),
@@ -111,8 +111,8 @@ impl<'a> Iterator for Datagrams<'a> {
     }
 }
 
-/// The replies in the value of a batch's reply, with the places of their requests; `None` for what was left out, and for
-/// everything behind bytes that are no reply.
+/// Iterates over the value of a batch reply, yielding each request's index and its reply (`None` if omitted).
+/// Stops at the first truncated entry.
 pub fn replies(value: &[u8]) -> impl Iterator<Item = (usize, Option<&[u8]>)> {
     let mut rest = value;
     std::iter::from_fn(move || {

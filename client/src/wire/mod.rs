@@ -1,14 +1,13 @@
-//! The public protocol: what a request and a response mean, whatever generation wrote them.
+//! The client protocol: request and response types, and codecs for both wire formats.
 //!
-//! Two formats share one meaning. [`raw`] is the raw format of 2015 and 2016; [`protobuf`] is the
-//! checksummed envelope of 2017 to 2025. [`decode_request`] tells them apart the way a server on one
-//! port must. What parses as the envelope is protobuf. A wrong checksum then means *drop*, never "try the
-//! other format" (the 17th byte of a damaged envelope would be run as a command). Damage that leaves no
-//! envelope at all cannot be told from raw, so on such a port a raw SHUTDOWN, WIPEOUT or Leave must also
-//! be clean: nothing, or only zeros, behind its command.
+//! [`raw`] is the format of 2015 and 2016; [`protobuf`] is the checksummed envelope of 2017 to 2025.
+//! [`decode_request`] detects the format, so one port can serve both. A datagram that parses as an envelope
+//! is protobuf. If its checksum is wrong it is dropped, because decoding it as raw would execute its 17th
+//! byte as a command. A badly corrupted envelope is indistinguishable from raw, so a shared port accepts a
+//! raw SHUTDOWN, WIPEOUT or Leave only if all bytes after the command are zero.
 //!
-//! Deliberately not here: sockets, clocks, retries (see [`crate::exchange`]), and any allocation
-//! while decoding: a decoded request borrows from its datagram.
+//! Decoded requests borrow from the datagram and do not allocate. This module does no I/O; for retries, see
+//! [`crate::exchange`].
 
 pub mod batch;
 pub mod placement;
@@ -20,24 +19,23 @@ use std::fmt;
 
 pub use siblings::{Context, Siblings};
 
-/// Bytes in a [`MessageId`]: 16 in every generation since 2015.
+/// The length of a [`MessageId`] in every protocol version.
 pub const MESSAGE_ID_BYTES: usize = 16;
-/// Longest key: 32 bytes in every generation.
+/// The maximum key length in every protocol version.
 pub const KEY_BYTES_MAX: usize = 32;
-/// Longest value that the protobuf generations may store (course hand-outs 2017 to 2025).
+/// The maximum value length in the protobuf format (course specifications of 2017 to 2025).
 pub const PROTOBUF_VALUE_BYTES_MAX: usize = 10_000;
-/// Longest value that the raw generations may store: 10,000 in 2016, 15,000 in 2015.
+/// The maximum value length in the raw format. This is the 2015 limit; 2016 specified 10,000.
 pub const RAW_VALUE_BYTES_MAX: usize = 15_000;
-/// Longest value of any generation.
+/// The maximum value length in any format.
 pub const VALUE_BYTES_MAX: usize = RAW_VALUE_BYTES_MAX;
 /// Longest payload of a UDP datagram over IPv4.
 pub const DATAGRAM_BYTES_MAX: usize = 65_507;
-/// Longest request that a server takes, padding and unknown fields included. Four times what a legal one
-/// needs. A server that passes a request on must fit it, with a header of its own, into one datagram.
-/// Without this limit the answer would depend on which server was asked.
+/// The maximum request length, including padding and unknown fields. It leaves space for a forwarding header,
+/// so every node can accept and forward the same requests.
 pub const REQUEST_BYTES_MAX: usize = 60_000;
-/// Longest datagram that a legal request needs, and any response but that to GetSiblings, with room for
-/// unknown fields. See [`siblings::SIBLINGS_BYTES_MAX`] for the other.
+/// A buffer size for a message with the largest value, with headroom for unknown fields. Batches
+/// ([`batch::BYTES_MAX`]) and GetSiblings responses ([`siblings::SIBLINGS_BYTES_MAX`]) can be larger.
 pub const MESSAGE_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
 
 const PUT_WITH_CONTEXT_COMMAND: u32 = 0x25;
@@ -55,7 +53,7 @@ impl fmt::Debug for MessageId {
     }
 }
 
-/// Which format a datagram has. A reply uses the format of its request.
+/// A wire format. A reply uses the format of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Format {
     /// The raw format of 2015 and 2016.
@@ -65,7 +63,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Longest value that its generations may store.
+    /// The maximum value length in this format.
     #[must_use]
     pub fn value_bytes_max(self) -> usize {
         match self {
@@ -96,7 +94,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Takes a key as it stands on the wire.
+    /// Validates and copies a key.
     ///
     /// # Errors
     /// [`Status::InvalidKey`] when it is empty or longer than [`KEY_BYTES_MAX`].
@@ -122,13 +120,13 @@ impl fmt::Debug for Key {
     }
 }
 
-/// A stored value: its bytes and the opaque number that protobuf clients keep beside them.
-/// The number is no clock: a smaller one may overwrite a larger one.
+/// A value and its application-defined version. The version does not order writes: a lower one can overwrite
+/// a higher one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Value<'a> {
     /// The bytes, at most [`VALUE_BYTES_MAX`].
     pub bytes: &'a [u8],
-    /// The client's `version`; 0 in the raw generations.
+    /// The client's `version`; 0 in the raw format.
     pub version: i32,
 }
 
@@ -139,7 +137,7 @@ impl fmt::Debug for Value<'_> {
     }
 }
 
-/// What a client asks for.
+/// A command and its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation<'a> {
     /// 1: store a value under a key.
@@ -151,35 +149,35 @@ pub enum Operation<'a> {
     },
     /// 2: return the value of a key.
     Get {
-        /// The key asked for.
+        /// The key to read.
         key: Key,
     },
-    /// 3: forget a key.
+    /// 3: delete a key.
     Remove {
-        /// The key asked for.
+        /// The key to delete.
         key: Key,
     },
-    /// 4: crash this node at once.
+    /// 4: stop this node immediately, as if it had crashed.
     Shutdown,
-    /// 5: forget everything that this node holds.
+    /// 5: delete all data on this node.
     Wipeout,
-    /// 6: answer success.
+    /// 6: health check; returns success.
     IsAlive,
     /// 7: return the operating system's process id.
     GetPid,
     /// 8: return the number of live members, this one included.
     GetMembershipCount,
-    /// 0x22 (private range): return the member list as text, one `address state` a line.
+    /// 0x22 (private range): return the membership list as text, one `address state` per line.
     GetMembershipList,
-    /// 0x23 (private range): return the counters and the loss ledger as JSON text.
+    /// 0x23 (private range): return statistics, including drop counters, as JSON.
     GetStats,
-    /// 0x24 (private range): hand this node's data to the others, then leave the cluster.
+    /// 0x24 (private range): hand off this node's data, then leave the cluster.
     Leave,
-    /// 0x25 (private range): store a value that replaces what its writer has seen, and nothing else.
+    /// 0x25 (private range): store a value, replacing only the siblings that the context covers.
     PutWithContext {
         /// The key to store it under.
         key: Key,
-        /// What the writer has seen of the key.
+        /// The causal context from an earlier read or write.
         context: Context<'a>,
         /// What to store; its length and the context's are limited together, see
         /// [`siblings::PUT_WITH_CONTEXT_BYTES_MAX`].
@@ -187,17 +185,17 @@ pub enum Operation<'a> {
     },
     /// 0x26 (private range): return all concurrent values of a key, and their context.
     GetSiblings {
-        /// The key asked for.
+        /// The key to read.
         key: Key,
     },
-    /// 0x27 (private range): return the members that answer for a key as text, one `address role` a line.
+    /// 0x27 (private range): return a key's replicas as text, one `address role` per line.
     Locate {
-        /// The key asked for.
+        /// The key to locate.
         key: Key,
     },
-    /// 0x28 (private range): return a page of the table that says which members hold which key ([`placement`]).
+    /// 0x28 (private range): return a page of the [`placement`] table.
     GetPlacement {
-        /// The first byte of the table that is wanted.
+        /// The page's byte offset in the table.
         offset: u32,
     },
     /// Anything else; answered with [`Status::UnknownCommand`].
@@ -205,8 +203,8 @@ pub enum Operation<'a> {
 }
 
 impl<'a> Operation<'a> {
-    /// The change that is asked for: a key and its new value, none to remove it; `None` for what changes
-    /// no key.
+    /// The key and new value of a PUT, or the key and `None` of a REMOVE. Returns `None` for all other
+    /// operations.
     #[must_use]
     pub fn as_mutation(&self) -> Option<(Key, Option<Value<'a>>)> {
         match *self {
@@ -216,7 +214,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The command number on the wire, the same in all generations.
+    /// The command number, which is the same in both formats.
     #[must_use]
     pub fn command(&self) -> u32 {
         match self {
@@ -239,7 +237,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The key that is asked for; `None` for what concerns no key.
+    /// The operation's key, if it has one.
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         match self {
@@ -289,24 +287,24 @@ impl<'a> Operation<'a> {
 /// One request, decoded; borrows from its datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// The format it came in, and its reply must leave in.
+    /// The wire format, which the reply must also use.
     pub format: Format,
-    /// The client's id for it.
+    /// The ID chosen by the client.
     pub id: MessageId,
-    /// What is asked.
+    /// The requested operation.
     pub operation: Operation<'a>,
 }
 
-/// How an operation ended. Numbers differ by generation; see [`Status::code`].
+/// The result status of an operation. Wire codes depend on the format; see [`Status::code`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// Done.
+    /// The operation succeeded.
     Success,
     /// GET or REMOVE of a key that does not exist.
     NoSuchKey,
-    /// PUT refused: no memory left.
+    /// The write was refused because the node is out of space.
     OutOfSpace,
-    /// Try again later.
+    /// The server is overloaded or not ready. Retry later.
     Overload,
     /// The server failed.
     InternalFailure,
@@ -314,17 +312,17 @@ pub enum Status {
     UnknownCommand,
     /// The key is empty or too long (protobuf only).
     InvalidKey,
-    /// The value is too long, or empty in the raw generations.
+    /// The value is too long, or is empty in the raw format.
     InvalidValue,
-    /// The message can be answered but not understood (a private code, 0x21).
+    /// The request has a readable ID but is otherwise invalid (private code 0x21).
     Malformed,
     /// A code that this client does not know.
     Other(u32),
 }
 
 impl Status {
-    /// The error code on the wire: 0 to 5 in all generations, 6 = bad value length in raw,
-    /// 6 = bad key and 7 = bad value in protobuf, 0x21 = malformed (private range of both).
+    /// The wire code. Both formats share 0 to 5 and the private code 0x21 (malformed). In raw, 6 is an
+    /// invalid value; in protobuf, 6 is an invalid key and 7 an invalid value.
     #[must_use]
     pub fn code(self, format: Format) -> u32 {
         match (self, format) {
@@ -341,7 +339,7 @@ impl Status {
         }
     }
 
-    /// The meaning of a code in a generation.
+    /// Decodes a wire code of the given format.
     #[must_use]
     pub fn from_code(code: u32, format: Format) -> Self {
         match (code, format) {
@@ -381,7 +379,7 @@ impl fmt::Display for Status {
 pub struct Response<'a> {
     /// The id of the request that it answers.
     pub id: MessageId,
-    /// How it ended.
+    /// The result status.
     pub status: Status,
     /// The value, for a successful GET and for the private commands that return text, [`Siblings`] or a
     /// [`placement::Page`].
@@ -395,14 +393,14 @@ pub struct Response<'a> {
 }
 
 impl Response<'_> {
-    /// A response that carries nothing but its status.
+    /// Creates a response with only a status.
     #[must_use]
     pub fn of_status(id: MessageId, status: Status) -> Self {
         Self { id, status, value: None, pid: None, overload_wait_ms: None, membership_count: None }
     }
 }
 
-/// Why a datagram got no answer at all.
+/// Why a datagram was dropped without a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DropReason {
     /// Shorter than the smallest request of the accepted formats.
@@ -413,28 +411,27 @@ pub enum DropReason {
     NotProtobuf,
 }
 
-/// A datagram that is no request.
+/// How to handle an invalid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejected {
-    /// Nothing can or should be answered.
+    /// Drop it without a reply.
     Drop(DropReason),
-    /// The sender can be told what is wrong.
+    /// Reply with an error status.
     Answer {
-        /// The format to answer in.
+        /// The reply's format.
         format: Format,
-        /// The id to answer to.
+        /// The request's ID.
         id: MessageId,
-        /// What is wrong.
+        /// The error status.
         status: Status,
     },
 }
 
-/// Decodes a request of whatever generation the datagram has.
+/// Decodes a request in any accepted format.
 ///
 /// # Errors
-/// [`Rejected`] says whether the sender gets an answer and which. What would be a good request but for
-/// more than [`REQUEST_BYTES_MAX`] bytes is [`Status::Malformed`]; whatever else is wrong with a long
-/// datagram is said as usual.
+/// [`Rejected`] specifies whether and how to reply. An otherwise valid request longer than
+/// [`REQUEST_BYTES_MAX`] is [`Status::Malformed`]; other errors take precedence.
 pub fn decode_request(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Rejected> {
     let request = decode_of_any_length(datagram, accept)?;
     if REQUEST_BYTES_MAX < datagram.len() {
@@ -491,10 +488,10 @@ pub fn encode_response(format: Format, response: &Response<'_>, out: &mut Vec<u8
     }
 }
 
-/// Why a datagram is no response.
+/// Why a response could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseError {
-    /// It ends too early or has no envelope.
+    /// It is truncated or has an invalid structure.
     Malformed,
     /// Its checksum is wrong.
     Checksum,
@@ -511,8 +508,8 @@ impl fmt::Display for ResponseError {
 
 impl std::error::Error for ResponseError {}
 
-/// Decodes a response. `command` is the command of the request it answers: a raw reply does not say
-/// whether its trailing bytes are a value, a process id or a count.
+/// Decodes a response. The request's `command` is needed because a raw reply does not indicate whether it
+/// holds a value, a process ID or a count.
 ///
 /// # Errors
 /// [`ResponseError`] when it is not a response of that format.

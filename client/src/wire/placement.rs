@@ -1,7 +1,7 @@
-//! What the private command GetPlacement (0x28) carries: the table that says which members hold which key, in pages.
+//! The paged encoding of the placement table, returned by GetPlacement (private command 0x28).
 //!
 //! ```text
-//! request   the place of the key holds the first byte of the table that is wanted: offset(4)
+//! request   the key field holds the byte offset into the table: offset(4)
 //!           raw format: the other 28 bytes of the key are zero; envelope: a key of four bytes
 //! response  the value field is a page:  version(8) table_bytes(4) offset(4) bytes(1 …)
 //!
@@ -10,28 +10,28 @@
 //!           partitions × { replicas × member(2) }
 //! ```
 //!
-//! All numbers are little endian; an IPv4 address stands as IPv6 does it (`::ffff:a.b.c.d`). `hash` is 1: the partition
-//! of a key is the top `partitions_log2` bits of its XXH3 (64 bits, seed 0), over all 32 bytes in the fixed format.
-//! `member` counts members from 0; the coordinator of the partition comes first. `state` is 1 for a member that was
-//! alive when the page was written, 0 for one that was down. `version` stands for which members hold what: pages of one
-//! version belong together, and states may differ between them.
+//! Integers are little-endian, and IPv4 addresses are IPv4-mapped (`::ffff:a.b.c.d`). `hash` is 1: a key's
+//! partition is the top `partitions_log2` bits of its XXH3 hash (64 bits, seed 0). Raw keys are hashed with
+//! their padding. `member` is a zero-based index, and each partition lists its coordinator first. `state` is
+//! 1 for alive and 0 for down, as of when the page was encoded. `version` identifies the replica assignment;
+//! pages with the same version can be combined even if liveness changed between them.
 //!
-//! Deliberately not here: stand-ins and former holders. A member that does not hold a key passes the request on, so an
-//! old table costs a detour and nothing else.
+//! The table omits fallback replicas and previous replicas. Nodes forward requests for keys that they do not
+//! hold, so a stale table costs only an extra hop.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::Status;
 
-/// Longest page, its head included.
+/// The maximum page length, including the header.
 pub const PAGE_BYTES_MAX: usize = 8_000;
-/// Bytes of a page before the table's.
+/// The length of a page header.
 pub const PAGE_HEAD_BYTES: usize = 16;
-/// Most members that a table can have.
+/// The maximum number of members in a table.
 pub const TABLE_MEMBERS_MAX: usize = 4_096;
-/// Most replicas of a key that a table can have.
+/// The maximum number of replicas per partition.
 pub const TABLE_REPLICAS_MAX: usize = 16;
-/// Most partitions that a table can have, as a power of two.
+/// The base-2 logarithm of the maximum partition count.
 pub const TABLE_PARTITIONS_LOG2_MAX: u8 = 16;
 /// The only way to write a table so far.
 const TABLE_FORMAT: u8 = 1;
@@ -40,7 +40,7 @@ const HASH_XXH3: u8 = 1;
 const TABLE_HEAD_BYTES: usize = 8;
 const MEMBER_BYTES: usize = 19;
 const INDEX_BYTES: usize = 2;
-/// Longest table.
+/// The maximum length of an encoded table.
 pub const TABLE_BYTES_MAX: usize = TABLE_HEAD_BYTES
     + TABLE_MEMBERS_MAX * MEMBER_BYTES
     + (TABLE_REPLICAS_MAX << TABLE_PARTITIONS_LOG2_MAX) * INDEX_BYTES;
@@ -48,28 +48,28 @@ const _: () = assert!(TABLE_BYTES_MAX <= u32::MAX as usize);
 const _: () = assert!(TABLE_MEMBERS_MAX <= u16::MAX as usize);
 const _: () = assert!(PAGE_BYTES_MAX <= super::PROTOBUF_VALUE_BYTES_MAX);
 
-/// A member as a table tells of it.
+/// A member entry in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableMember {
-    /// Where it takes requests.
+    /// The address on which it serves requests.
     pub address: SocketAddr,
     /// It was alive when the page was written.
     pub is_alive: bool,
 }
 
-/// How large a table is.
+/// The dimensions of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableShape {
-    /// Members.
+    /// The number of members.
     pub members: u16,
-    /// Replicas of each partition.
+    /// The number of replicas per partition.
     pub replicas: u8,
-    /// Partitions, as a power of two.
+    /// The base-2 logarithm of the partition count.
     pub partitions_log2: u8,
 }
 
 impl TableShape {
-    /// Bytes of the whole table; `None` when it is larger than a table may be.
+    /// The encoded length of the table, or `None` if a dimension is out of range.
     #[must_use]
     pub fn table_bytes(&self) -> Option<usize> {
         let members = usize::from(self.members);
@@ -97,22 +97,22 @@ impl TableShape {
 /// A page of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page<'a> {
-    /// Stands for which members hold what.
+    /// Identifies the replica assignment.
     pub version: u64,
-    /// Bytes of the whole table.
+    /// The length of the whole table.
     pub table_bytes: u32,
-    /// Where in the table these bytes stand.
+    /// This page's byte offset in the table.
     pub offset: u32,
-    /// At least one byte.
+    /// The page's data; never empty.
     pub bytes: &'a [u8],
 }
 
 impl<'a> Page<'a> {
-    /// Reads a value field.
+    /// Decodes a page from a reply's value field.
     ///
     /// # Errors
-    /// [`Status::Malformed`] for what is no page: too short or too long, of a table that is too large, or beyond the
-    /// table's end.
+    /// [`Status::Malformed`] if the page is empty, truncated, too long or extends past the table, or if the
+    /// table is too large.
     pub fn decode(field: &'a [u8]) -> Result<Self, Status> {
         let take = || {
             let (version, rest) = field.split_first_chunk()?;
@@ -131,12 +131,12 @@ impl<'a> Page<'a> {
     }
 }
 
-/// Appends the page of a table that begins at `offset`. `member` tells of a member by its number, `replica` which
-/// member holds a partition in which place.
+/// Appends the page that starts at `offset`. `member(index)` returns a member, and `replica(partition,
+/// position)` returns a replica's member index.
 ///
 /// # Errors
-/// [`Status::Malformed`] when the table has no such byte, [`Status::InternalFailure`] when it is larger than
-/// a table may be; `out` is then as it was.
+/// [`Status::Malformed`] if `offset` is out of range, or [`Status::InternalFailure`] if `shape` is invalid.
+/// `out` is unchanged.
 pub fn encode_page(
     version: u64,
     shape: TableShape,
@@ -204,23 +204,23 @@ fn member_of(bytes: &[u8; MEMBER_BYTES]) -> Result<TableMember, Status> {
     Ok(TableMember { address: SocketAddr::new(ip, port), is_alive: state == 1 })
 }
 
-/// A whole table, read and found to be one.
+/// A decoded and validated table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
-    /// How large it is.
+    /// The dimensions.
     pub shape: TableShape,
     /// The members.
     pub members: Vec<TableMember>,
-    /// The members of each partition, one partition after the other.
+    /// The member indices of each partition's replicas, concatenated in partition order.
     pub replicas: Vec<u16>,
 }
 
 impl Table {
-    /// Reads a table to its end.
+    /// Decodes a complete table.
     ///
     /// # Errors
-    /// [`Status::Malformed`] for anything that is not exactly one table whose partitions are held by members of
-    /// its own, each by different ones.
+    /// [`Status::Malformed`] if the header, the length or a member is invalid, or a partition has an
+    /// out-of-range or duplicate replica.
     pub fn decode(bytes: &[u8]) -> Result<Self, Status> {
         let (head, rest) = bytes.split_first_chunk().ok_or(Status::Malformed)?;
         let shape = TableShape::of_head(head)?;

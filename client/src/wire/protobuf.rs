@@ -1,4 +1,4 @@
-//! The checksummed envelope of 2017 to 2025, read and written by hand.
+//! The checksummed protobuf envelope of 2017 to 2025.
 //!
 //! ```text
 //! Msg        { bytes messageID = 1; bytes payload = 2; fixed64 checkSum = 3; }
@@ -7,13 +7,14 @@
 //!              int32 overloadWaitTime = 5; int32 membershipCount = 6; }
 //! ```
 //!
-//! The checksum is CRC-32 (IEEE) over id and payload as they stand in the datagram. Fields may come in any order, the
-//! last of a kind wins, unknown fields are skipped. Readers of proto2 insist on `errCode`, `payload` and `checkSum`, so
-//! all three are always written, zeros too; a GET reply always says its version. Some writers of proto3 leave an empty
-//! payload out of their replies, so a *reply* without one is read as success with nothing to say. They also leave out a
-//! checksum of 0. A datagram without one is an envelope only if 0 is right, because much of the raw format would pass
-//! for an envelope otherwise. The code is written by hand, not generated: decoding borrows from the datagram and
-//! allocates nothing.
+//! The checksum is the CRC-32 (IEEE) of the ID and payload bytes. Fields may appear in any order, the last
+//! occurrence wins, and unknown fields are skipped. The codec uses no generated code, so decoding borrows
+//! from the datagram and does not allocate.
+//!
+//! proto2 decoders require `errCode`, `payload` and `checkSum`, so these are always encoded, even when zero.
+//! A value in a reply always includes its version. proto3 encoders may omit default values, so a *reply*
+//! without a payload decodes as success. A missing checksum is accepted only if the correct checksum is 0;
+//! otherwise many raw datagrams would parse as envelopes.
 
 use super::{
     DropReason, Format, GET_PLACEMENT_COMMAND, GET_SIBLINGS_COMMAND, Key, LOCATE_COMMAND, MESSAGE_ID_BYTES,
@@ -52,8 +53,8 @@ pub fn checksum(id: &[u8], payload: &[u8]) -> u64 {
     u64::from(hasher.finalize())
 }
 
-/// A datagram that parses as `Msg`: all three fields with their wire types, an id of 16 bytes,
-/// nothing left over. Its checksum has not been looked at, unless it was left out.
+/// A well-formed `Msg` with a 16-byte ID and no trailing bytes. Parsing verifies the checksum only if the
+/// field is absent; use [`Self::is_intact`].
 #[derive(Clone, Copy, Debug)]
 pub struct Envelope<'a> {
     /// The message id.
@@ -65,7 +66,7 @@ pub struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// Parses the outer message; `None` when the datagram is something else.
+    /// Parses the outer message; `None` if the datagram is not an envelope.
     #[must_use]
     pub fn parse(datagram: &'a [u8]) -> Option<Self> {
         let (envelope, has_payload) = Self::parse_loosely(datagram)?;
@@ -106,7 +107,7 @@ impl<'a> Envelope<'a> {
         (sum.is_some() || envelope.is_intact()).then_some((envelope, payload.is_some()))
     }
 
-    /// Whether the checksum fits the id and payload.
+    /// Whether the checksum matches the ID and payload.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.checksum == checksum(&self.id.0, self.payload)
@@ -115,7 +116,7 @@ impl<'a> Envelope<'a> {
     /// Decodes the payload as a request.
     ///
     /// # Errors
-    /// A wrong checksum is dropped; anything else can be answered.
+    /// [`Rejected::Drop`] for a bad checksum, or [`Rejected::Answer`] for an invalid payload.
     pub fn decode_request(&self) -> Result<Request<'a>, Rejected> {
         if !self.is_intact() {
             return Err(Rejected::Drop(DropReason::Checksum));
@@ -163,8 +164,8 @@ fn decode_operation(payload: &[u8]) -> Result<Operation<'_>, Status> {
     }
 }
 
-/// Appends a request of this format. A PUT always says its version, as the 2019 clients do, and so does a
-/// PutWithContext.
+/// Appends a protobuf request. PUT and PutWithContext always include the version, as the 2019 course client
+/// does for PUT.
 pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
     let mut payload = Vec::with_capacity(64);
     push_operation(&request.operation, &mut payload);
@@ -212,7 +213,7 @@ fn push_operation(operation: &Operation<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a response of this format.
+/// Appends a protobuf response.
 pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     let code = u64::from(response.status.code(Format::Protobuf));
     let optional = |number: Option<i32>| number.map_or(0, i32_bytes);
@@ -271,10 +272,10 @@ pub(super) fn replace_id(datagram: &mut [u8], id: MessageId) {
     datagram[tail..].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Decodes a response of this format.
+/// Decodes a protobuf response.
 ///
 /// # Errors
-/// [`ResponseError`] when there is no envelope, its checksum is wrong, or the payload ends early.
+/// [`ResponseError`] if the envelope, checksum or payload is invalid.
 pub fn decode_response(datagram: &[u8]) -> Result<Response<'_>, ResponseError> {
     let (envelope, _) = Envelope::parse_loosely(datagram).ok_or(ResponseError::Malformed)?;
     if !envelope.is_intact() {

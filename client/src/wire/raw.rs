@@ -5,11 +5,10 @@
 //! response  id(16) code(1) [length(2, little endian) value(length)]                GET, GETPID, lists ...
 //! ```
 //!
-//! Clients differ in what they leave out and what they add: management requests come with 17 bytes
-//! (2015) or 49 (2016), and a small PUT may be padded to 83 bytes. So a request must be *at least*
-//! as long as its fields say, never exactly.
+//! Trailing bytes are allowed, because clients pad differently: administrative requests are 17 bytes (2015)
+//! or 49 bytes (2016), and a small PUT may be padded to 83 bytes.
 //!
-//! Deliberately not here: telling this format from the other (see [`super::decode_request`]).
+//! For format detection, see [`super::decode_request`].
 
 use super::{
     DropReason, Format, GET_PLACEMENT_COMMAND, GET_SIBLINGS_COMMAND, KEY_BYTES_MAX, Key, LOCATE_COMMAND,
@@ -22,12 +21,12 @@ use super::{
 const VALUED_COMMANDS: [u32; 5] =
     [2, PUT_WITH_CONTEXT_COMMAND, GET_SIBLINGS_COMMAND, LOCATE_COMMAND, GET_PLACEMENT_COMMAND];
 
-/// Decodes a request of this format.
+/// Decodes a raw request.
 ///
 /// # Errors
-/// Too short to hold an id and a command: dropped. Otherwise the sender is told: a value length of 0
-/// or beyond its limit is [`Status::InvalidValue`] (tested before truncation, as the
-/// 2016 graders expect), missing bytes are [`Status::Malformed`].
+/// A datagram too short for an ID and a command is dropped. A value length of 0 or above the limit is
+/// [`Status::InvalidValue`]; this is checked first, as the 2016 graders expect. A truncated request is
+/// [`Status::Malformed`].
 pub fn decode_request(datagram: &[u8]) -> Result<Request<'_>, Rejected> {
     let Some((id, rest)) = datagram.split_first_chunk::<MESSAGE_ID_BYTES>() else {
         return Err(Rejected::Drop(DropReason::TooShort));
@@ -80,11 +79,11 @@ fn decode_value(rest: &[u8], bytes_max: usize) -> Result<&[u8], Status> {
     rest.get(..length).ok_or(Status::Malformed)
 }
 
-/// Whether a datagram could be a SHUTDOWN, WIPEOUT or Leave of this format but carries more than a clean
-/// one does: real clients send these bare (17 bytes, 2015) or with an all-zero key (49 bytes, 2016).
+/// Whether a datagram looks like a raw SHUTDOWN, WIPEOUT or Leave but has non-zero bytes after the command.
+/// Real clients send no key (17 bytes, 2015) or an all-zero key (49 bytes, 2016).
 ///
-/// A server that also accepts envelopes uses this to keep the commands that cannot be undone away
-/// from damaged envelopes and from garbage, in which one byte in 85 at that place means one of them.
+/// A server that accepts both formats rejects such datagrams. Otherwise about 1 in 85 random datagrams would
+/// execute a destructive command.
 #[must_use]
 pub fn is_doubtful_destruction(datagram: &[u8]) -> bool {
     match datagram.get(MESSAGE_ID_BYTES..) {
@@ -93,12 +92,11 @@ pub fn is_doubtful_destruction(datagram: &[u8]) -> bool {
     }
 }
 
-/// Appends a request of this format, in the 49 bytes of the 2016 clients plus a PUT's value.
-/// Shorter keys are padded with zeros; a command that does not fit its byte becomes 255, which no server
-/// knows, rather than one of the low numbers that every server obeys.
+/// Appends a raw request: the 49 bytes of the 2016 layout, plus the value of a PUT. Keys are zero-padded. A
+/// command above 255 is encoded as the unassigned 255, so it cannot wrap to a valid command.
 ///
 /// # Panics
-/// When the value is longer than its length field can say, which is longer than any datagram.
+/// If the value field exceeds 65,535 bytes.
 pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&request.id.0);
     out.push(u8::try_from(request.operation.command()).unwrap_or(u8::MAX));
@@ -129,12 +127,11 @@ pub(super) fn value_behind_key(datagram: &[u8]) -> Option<&[u8]> {
     rest.get(..usize::from(u16::from_le_bytes(*length)))
 }
 
-/// Appends a response of this format. Only a success carries anything behind its code, and there is
-/// room for one thing: the value, else the process id, else the count. A code that does not fit its
-/// byte becomes 255.
+/// Appends a raw response. Only a success has a payload: the value, process ID or member count, whichever is
+/// present first. A status code above 255 is encoded as 255.
 ///
 /// # Panics
-/// When the value is longer than its length field can say, which is longer than any datagram.
+/// If the value exceeds 65,535 bytes.
 pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&response.id.0);
     out.push(u8::try_from(response.status.code(Format::Raw)).unwrap_or(u8::MAX));
@@ -158,9 +155,8 @@ fn push_length(length: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&length.to_le_bytes());
 }
 
-/// Decodes a response of this format to a request with this command number. What follows the code is
-/// read only where the format puts something there (a success of a command that returns anything);
-/// elsewhere it is padding.
+/// Decodes the raw response to `command`. Bytes after the status code are treated as padding unless the
+/// command succeeded and returns data.
 ///
 /// # Errors
 /// [`ResponseError::Malformed`] when bytes are missing, or a number is not four bytes long.

@@ -1,5 +1,4 @@
-//! What the two private commands for concurrent values carry in their value fields, the same in both
-//! formats.
+//! The value fields of PutWithContext and GetSiblings, which are the same in both formats.
 //!
 //! ```text
 //! PutWithContext  request   context_length(2) context value(the rest)
@@ -7,23 +6,21 @@
 //! GetSiblings     response  context_length(2) context count(1) count × { length(2) version(4) value(length) }
 //! ```
 //!
-//! All numbers are little endian. A context is opaque to clients: a server hands it out with the values
-//! that it stands for, and a client that hands it back says "I have seen those". An empty context has
-//! seen nothing. The request's value is what is left of its field, so it may be empty in the raw format
-//! too; its version travels in the envelope and is 0 in the raw format.
-//!
-//! Deliberately not here: what a context says; only servers know.
+//! Integers are little-endian. The causal context is opaque to clients. A server returns it with the values
+//! that it covers, and a client sends it back to replace those values. An empty context covers nothing. The
+//! request's value fills the rest of the field, so it may be empty even in the raw format. Its version is a
+//! protobuf field, and is 0 in the raw format.
 
 use super::{Status, Value};
 
-/// Longest context. Servers bound what they remember of a key so that it always fits.
+/// The maximum context length. Servers bound each key's causal history to fit.
 pub const CONTEXT_BYTES_MAX: usize = 1_000;
-/// Longest value field of a PutWithContext: the context, its length of two bytes, and the value.
+/// The maximum length of a PutWithContext value field: two-byte prefix, context and value.
 pub const PUT_WITH_CONTEXT_BYTES_MAX: usize = 10_000;
-/// Most values in a response to GetSiblings. What a server keeps beyond them, it forgets, oldest first.
+/// The maximum number of siblings per key. Beyond it, the server discards the oldest.
 pub const SIBLINGS_MAX: usize = 16;
-/// Longest value field of a response to GetSiblings: the raw format can say 65,535, and a datagram also
-/// has to hold the envelope.
+/// The maximum length of a GetSiblings value field. It fits the raw format's 16-bit length and leaves space
+/// for the envelope.
 pub const SIBLINGS_BYTES_MAX: usize = 60_000;
 
 const LENGTH_BYTES: usize = size_of::<u16>();
@@ -31,12 +28,13 @@ const _: () = assert!(CONTEXT_BYTES_MAX + LENGTH_BYTES < PUT_WITH_CONTEXT_BYTES_
 const _: () = assert!(SIBLINGS_BYTES_MAX <= u16::MAX as usize);
 const _: () = assert!(SIBLINGS_BYTES_MAX + 1_024 <= super::DATAGRAM_BYTES_MAX);
 
-/// What a client has seen of a key, in a server's words; at most [`CONTEXT_BYTES_MAX`] bytes.
+/// An opaque causal context that identifies the values a client has observed; at most [`CONTEXT_BYTES_MAX`]
+/// bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Context<'a>(&'a [u8]);
 
 impl<'a> Context<'a> {
-    /// Takes a context as a server gave it.
+    /// Wraps a context returned by a server.
     ///
     /// # Errors
     /// [`Status::InvalidValue`] when it is longer than [`CONTEXT_BYTES_MAX`].
@@ -71,21 +69,21 @@ impl std::fmt::Debug for Context<'_> {
     }
 }
 
-/// The concurrent values of a key, and the context that has seen them all.
+/// The concurrent values of a key, and the context that covers them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Siblings<'a> {
-    /// What to hand back with the value that is to replace these.
+    /// The context to send with a write that replaces these values.
     pub context: Context<'a>,
     /// The values, at most [`SIBLINGS_MAX`].
     pub values: Vec<Value<'a>>,
 }
 
 impl<'a> Siblings<'a> {
-    /// Appends the value field that says this.
+    /// Appends the encoded value field.
     ///
     /// # Errors
-    /// [`Status::InvalidValue`] when it is more than [`SIBLINGS_MAX`] values or [`SIBLINGS_BYTES_MAX`]
-    /// bytes; `out` is then as it was.
+    /// [`Status::InvalidValue`] above [`SIBLINGS_MAX`] values or [`SIBLINGS_BYTES_MAX`] bytes. `out` is
+    /// unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Status> {
         if SIBLINGS_MAX < self.values.len() || SIBLINGS_BYTES_MAX < self.encoded_bytes() {
             return Err(Status::InvalidValue);
@@ -107,10 +105,11 @@ impl<'a> Siblings<'a> {
         LENGTH_BYTES + self.context.0.len() + 1 + values.sum::<usize>()
     }
 
-    /// Reads a value field to its end.
+    /// Decodes a complete value field.
     ///
     /// # Errors
-    /// [`Status::InvalidValue`] beyond a limit, [`Status::Malformed`] when bytes are missing or left over.
+    /// [`Status::InvalidValue`] if a limit is exceeded, or [`Status::Malformed`] if the field is truncated or
+    /// has trailing bytes.
     pub fn decode(field: &'a [u8]) -> Result<Self, Status> {
         if SIBLINGS_BYTES_MAX < field.len() {
             return Err(Status::InvalidValue);
@@ -141,7 +140,7 @@ pub(super) fn push_with_context(context: &Context<'_>, value: &[u8], out: &mut V
     out.extend_from_slice(value);
 }
 
-/// How long the value field of a PutWithContext is; [`PUT_WITH_CONTEXT_BYTES_MAX`] is allowed.
+/// The length of a PutWithContext value field. The limit is [`PUT_WITH_CONTEXT_BYTES_MAX`].
 #[must_use]
 pub fn put_with_context_bytes(context: &Context<'_>, value: &[u8]) -> usize {
     LENGTH_BYTES + context.0.len() + value.len()

@@ -108,7 +108,7 @@ fn who_mixes_up_the_formats_is_told() {
         other_format,
         expect![[r#"
             out: ""
-            err: "violet-client: it is there in the other format: --format raw\nviolet-client: no such key\n"
+            err: "violet-client: the key exists in the other wire format; use --format raw\nviolet-client: no such key\n"
             exit: 1
         "#]],
     );

@@ -80,7 +80,10 @@ fn who_waits_is_told_and_hears_who_was_asked() {
         said.contains("err: \"violet-client: no reply yet, still trying …\\nviolet-client: no reply from "),
         "{said}"
     );
-    assert!(said.contains(&one) && said.contains(&other) && said.contains("is one running?"), "{said}");
+    assert!(
+        said.contains(&one) && said.contains(&other) && said.contains("check that the servers are running"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -102,9 +105,12 @@ fn a_list_and_a_value_may_come_from_standard_input() {
     assert!(said.starts_with("out: \"SERVER alive"), "{said}");
     script.end();
     let said = run("none", &["--servers", "-", "put", "key"], address.as_bytes());
-    assert!(said.contains("standard input: it was read already") && said.ends_with("exit: 2\n"), "{said}");
+    assert!(
+        said.contains("standard input: already read for another argument") && said.ends_with("exit: 2\n"),
+        "{said}"
+    );
     let said = run("none", &["--servers", &address, "put", "key", "--file", "/dev/zero"], b"");
-    assert!(said.contains("/dev/zero: it has more than ") && said.ends_with("exit: 2\n"), "{said}");
+    assert!(said.contains("/dev/zero: exceeds the size limit of ") && said.ends_with("exit: 2\n"), "{said}");
 }
 
 #[test]
@@ -159,19 +165,19 @@ fn mistakes_are_2_and_one_clear_line() {
         err: "violet-client: the key has 33 bytes; 1 to 32 are allowed\n"
         exit: 2
         out: ""
-        err: "violet-client: \"6b6\" is no key in hex\n"
+        err: "violet-client: \"6b6\" is not a valid hex key\n"
         exit: 2
         out: ""
         err: "violet-client: cannot read no-such-file: No such file or directory (os error 2)\n"
         exit: 2
         out: ""
-        err: "violet-client: \"0g\" is no context in hex\n"
+        err: "violet-client: \"0g\" is not a valid hex context\n"
         exit: 2
         out: ""
-        err: "violet-client: the list has 2 servers; name the one that is to leave with --servers HOST:PORT\n"
+        err: "violet-client: the list has 2 servers; name the one to decommission with --servers HOST:PORT\n"
         exit: 2
         out: ""
-        err: "violet-client: the raw format has no versions; leave --version out\n"
+        err: "violet-client: the raw format has no versions; omit --version\n"
         exit: 2
     "#]]
     .assert_eq(&shown);

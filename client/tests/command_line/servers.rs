@@ -22,7 +22,7 @@ fn a_list_of_which_one_name_is_gone_is_used_all_the_same() {
         run(&address, &[&["--servers", &servers, "--timeout-ms", "60000"], command].concat(), b"")
     };
     let put = all(&["put", "key", "value"]);
-    assert!(put.ends_with("; it is left out\\n\"\nexit: 0\n") && put.contains(gone), "{put}");
+    assert!(put.ends_with("; skipping this server\\n\"\nexit: 0\n") && put.contains(gone), "{put}");
     let alive = all(&["alive"]);
     assert!(alive.starts_with("out: \"SERVER alive\\n\"\nerr: \"violet-client: server \\\"gone"), "{alive}");
     assert!(alive.ends_with("exit: 3\n"), "{alive}");
@@ -187,7 +187,7 @@ fn many_servers_are_not_shut_down_by_accident() {
     let list = "--servers=SERVER,SERVER";
     expect![[r#"
         out: ""
-        err: "violet-client: the list has 2 servers; name the one to shut down with --servers HOST:PORT, or say --all\n"
+        err: "violet-client: the list has 2 servers; name the one to shut down with --servers HOST:PORT, or pass --all\n"
         exit: 2
     "#]]
     .assert_eq(&run(&server.address().to_string(), &[list, "shutdown"], b""));
@@ -245,7 +245,7 @@ fn a_server_that_left_is_0_and_one_that_stays_is_3() {
         answers(Status::InternalFailure),
         expect![[r#"
             out: ""
-            err: "violet-client: SERVER is the last member: nobody is there to take its data ('shutdown' ends it all the same)\n"
+            err: "violet-client: SERVER is the last member and cannot hand off its data; use 'shutdown' to stop it anyway\n"
             exit: 4
         "#]],
     );
