@@ -515,7 +515,7 @@ mod tests {
         let line = line(&scene(12), &history(12).rates);
         assert_eq!(
             line,
-            "R16 (3 of 9), 12 s, answered 11,000 /s of 12,000 /s offered, p50 400 µs, p99 2.50 ms, 37 under way, \
+            "R16 (3 of 9), 12 s, answered 11,000 /s of 12,000 /s offered, p50 400 µs, p99 2.50 ms, 37 in flight, \
              4 timed out, 2 WRONG, 48 s left, about 10 min overall"
         );
     }
