@@ -151,7 +151,11 @@ mod tests {
         assert!(read(&path, 99).expect_err("too long").ends_with("exceeds the size limit of 99 bytes"));
         std::fs::remove_file(&path).expect("it was there");
         if cfg!(target_os = "linux") {
-            assert!(read(Path::new("/dev/zero"), 2_048).expect_err("no end").ends_with("more than 2 KiB"));
+            assert!(
+                read(Path::new("/dev/zero"), 2_048)
+                    .expect_err("no end")
+                    .ends_with("exceeds the size limit of 2 KiB")
+            );
         }
     }
 
