@@ -169,10 +169,8 @@ mod tests {
         assert_eq!(findings(&format!("{path};node::Node::handle 900\nv-control;mi_malloc 100\n")), [""; 0]);
         assert_eq!(
             findings(&format!("{path};node::Node::handle 900\n{path};server::SingleUse::open;bind 100\n")),
-            [
-                "FORBIDDEN where requests are worked on: socket set-up in 10.00 % of all samples (at most 0.5 %) \
-              server::Runner::run_batch 10.00 %"
-            ]
+            ["FORBIDDEN on the request path: socket set-up in 10.00 % of all samples (at most 0.5 %) \
+              server::Runner::run_batch 10.00 %"]
         );
         let wrong = findings("v-listener;x 90\nv-listener;[unknown] 10\n");
         assert!(wrong[0].starts_with("TOO FEW SAMPLES: 0 of 100"));

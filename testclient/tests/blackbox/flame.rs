@@ -104,7 +104,7 @@ fn the_index_says_first_what_came_of_the_episodes() {
     ends_with(&format!("flame index --out {}", folder.0.display()), 0, "");
     let page = fs::read_to_string(folder.0.join("index.html")).unwrap();
     let at = |text: &str| page.find(text).unwrap_or_else(|| panic!("{text}: {page}"));
-    let verdict = "Processor time per request in 2 episodes: 1 took less (replication-sockets -60 %), 0 took more, \
+    let verdict = "CPU time per request in 2 episodes: 1 took less (replication-sockets -60 %), 0 took more, \
                    1 made no clear difference.";
     assert!(at(verdict) < at("<table").min(at("<img")));
     assert!(at("<meta name=\"viewport\"") < at("prefers-color-scheme: dark"));
