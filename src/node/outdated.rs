@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 /// A replica that counts as in sync may still lack a delete for this long, until anti-entropy repairs it.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
+const REPAIRED_WITHIN: Duration = Duration::from_secs(330);
 
 /// After a late discard, other outdated nodes get this long to start theirs before this node copies from them.
 const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);

@@ -136,6 +136,8 @@ struct State {
     housekept_at: Instant,
     /// When the owners of leftover partitions were asked for the last time whether they hold what may go then.
     dropping_since: Instant,
+    /// How long a partition that keeps changing may differ before it is pulled.
+    repair_delay: Duration,
     next_ticket: u64,
     /// Pulls that are waiting to start.
     pulls_waiting: usize,
@@ -185,6 +187,8 @@ struct Item {
     covered: Option<(u64, Instant)>,
     /// With these roots (here, there) there was nothing to copy.
     nothing_new: Option<(u64, u64)>,
+    /// The roots (here, there) when they last differed.
+    differed: (u64, u64),
 }
 
 impl AntiEntropy {
@@ -241,6 +245,7 @@ impl AntiEntropy {
         if HOUSEKEEPING_EVERY <= turn.now.since(state.housekept_at) {
             state.housekept_at = turn.now;
             state.find_leftovers(local, turn);
+            state.repair_delay = pulling::repair_delay(&local.replica.usage());
             state.agree(local, turn);
             state.review_uncopied(local, turn);
             if local.fence.has_joined() {
@@ -272,6 +277,7 @@ impl AntiEntropy {
         }
         let mut state = self.state.lock();
         let member = turn.view.member(from);
+        let repair_delay = state.repair_delay;
         let partner = state.partners.entry(member.id).or_default();
         partner.follow(member.peer.generation());
         partner.tombstones_from = since.tombstones_from;
@@ -295,6 +301,13 @@ impl AntiEntropy {
                     }
                     continue;
                 }
+                let is_routine = serves && turn.view.is_settled();
+                if is_routine
+                    && mine != theirs
+                    && item.postpones_repair(turn.now, repair_delay, (mine, theirs))
+                {
+                    continue;
+                }
             }
             if owns && mine == theirs && !turn.view.primaries(partition).contains(&from) {
                 Roots::push(&mut covered, partition, theirs);
@@ -314,7 +327,7 @@ impl AntiEntropy {
     pub fn on_compared(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
         let local = &self.local;
         let mut state = self.state.lock();
-        let State { partners, owned, since: counts_since, .. } = &mut *state;
+        let State { partners, owned, since: counts_since, repair_delay, .. } = &mut *state;
         let Some(partner) = partner_of(partners, turn, from) else { return };
         partner.unanswered_since = None;
         partner.tombstones_from = since.tombstones_from;
@@ -341,7 +354,10 @@ impl AntiEntropy {
             if theirs == item.asked_root || theirs == 0 || is_known {
                 item.verified_at = asked_at;
             } else if owned.contains(&partition) {
-                partner.wanted.insert(partition);
+                let is_routine = local.fence.serves(partition) && turn.view.is_settled();
+                if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
+                    partner.wanted.insert(partition);
+                }
             }
             // What does not count yet is asked again soon.
             let counts =

@@ -96,6 +96,12 @@ impl Pull {
         &self.partitions
     }
 
+    /// The partition of which a part has been streamed.
+    #[must_use]
+    pub fn half_streamed(&self) -> Option<u16> {
+        self.to_stream.front().filter(|_| self.cursor != 0).map(|(partition, _)| *partition)
+    }
+
     /// Processes the response to the last request.
     pub fn on_answer(&mut self, replica: &Replica, bytes: &[u8]) -> Step {
         let taken = match self.stage {

@@ -7,7 +7,7 @@ use crate::time::{Duration, Instant};
 
 impl State {
     pub(super) fn send_compares(&mut self, local: &Local, turn: &mut Turn<'_>) {
-        let mut messages = 0;
+        let (mut messages, skipped) = (0, self.half_streamed(turn.now));
         // The most overdue first, so that the limit starves no member.
         let mut due: Vec<_> =
             self.partners.iter_mut().filter(|(_, partner)| partner.due <= turn.now).collect();
@@ -17,7 +17,7 @@ impl State {
                 continue;
             };
             while partner.due <= turn.now && messages < local.replica.limits().compares_per_tick {
-                let asked = partner.send_compare(local, turn, index);
+                let asked = partner.send_compare(local, turn, index, &skipped);
                 messages += usize::from(0 < asked);
                 if asked < local.replica.limits().roots_per_message {
                     let earliest = partner.items.values().map(|item| item.due).min();
@@ -53,11 +53,14 @@ impl Partner {
     }
 
     /// Asks about the items that are due, as many as fit a datagram; returns how many.
-    fn send_compare(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16) -> usize {
+    fn send_compare(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, skipped: &[u16]) -> usize {
         let takes = self.takes(turn, index);
         let mut roots = Vec::new();
         let mut asked = 0;
-        let due = self.items.iter_mut().filter(|(_, item)| item.due <= turn.now);
+        let due = self
+            .items
+            .iter_mut()
+            .filter(|(partition, item)| item.due <= turn.now && !skipped.contains(partition));
         for (&partition, item) in due.take(local.replica.limits().roots_per_message) {
             item.asked_at = turn.now;
             item.asked_root = local.replica.digest(partition).root();

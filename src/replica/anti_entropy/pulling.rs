@@ -3,12 +3,13 @@
 //! Invariant: a source is told that a partition is covered only after a complete transfer. Any other partition stays
 //! marked as lacking, and is retried, until a transfer completes or the digests match.
 
-use super::{AntiEntropy, Local, Partner, State};
+use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::peer::{NOTICES_SINCE, Roots};
 use crate::replica::transfer::{Outcome, Pull, Step};
+use crate::storage::Usage;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
@@ -19,6 +20,24 @@ const RETRY_EVERY: Duration = Duration::from_secs(10);
 /// A pull without a response for this long no longer keeps other sources from its partitions.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
+/// Writes in flight make digests differ, and a pull then lists keys in vain. So the repair of partitions that keep changing
+/// is spread out, to about 100,000 listed keys a second per peer.
+const REPAIR_DELAY_PER_RECORD: Duration = Duration::from_micros(10);
+const REPAIR_DELAY_MAX: Duration = Duration::from_secs(300);
+
+pub(super) fn repair_delay(usage: &Usage) -> Duration {
+    let records = u32::try_from(usage.keys + usage.tombstones).unwrap_or(u32::MAX);
+    (REPAIR_DELAY_PER_RECORD * records).min(REPAIR_DELAY_MAX)
+}
+
+impl Item {
+    /// Whether differing roots need no pull yet. A difference that is seen twice is not caused by writes in flight.
+    pub(super) fn postpones_repair(&mut self, now: Instant, delay: Duration, roots: (u64, u64)) -> bool {
+        std::mem::replace(&mut self.differed, roots) != roots
+            && now.since(self.verified_at.max(self.equal_at)) < delay
+    }
+}
+
 /// A pull in progress.
 #[derive(Debug)]
 pub(super) struct Running {
@@ -28,6 +47,12 @@ pub(super) struct Running {
     /// When the request in flight was sent; `None` while the pull waits for the disk.
     asked_at: Option<Instant>,
     pull: Pull,
+}
+
+impl Running {
+    fn is_active(&self, now: Instant) -> bool {
+        self.asked_at.is_none_or(|at| now.since(at) < STALLED_AFTER)
+    }
 }
 
 impl AntiEntropy {
@@ -47,6 +72,15 @@ impl AntiEntropy {
 }
 
 impl State {
+    /// Partitions that are half streamed. Comparing one would only make its replicas list what they have just sent.
+    pub(super) fn half_streamed(&self, now: Instant) -> Vec<u16> {
+        let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
+        running
+            .filter(|running| running.is_active(now))
+            .filter_map(|running| running.pull.half_streamed())
+            .collect()
+    }
+
     /// Continues the pulls that wait for the disk.
     pub(super) fn resume_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
         for (member, partner) in &mut self.partners {
@@ -63,8 +97,7 @@ impl State {
         let limits = local.replica.limits();
         let all_running = || self.partners.values().filter_map(|partner| partner.running.as_ref());
         let mut count = all_running().count();
-        let active = all_running()
-            .filter(|running| running.asked_at.is_none_or(|at| turn.now.since(at) < STALLED_AFTER));
+        let active = all_running().filter(|running| running.is_active(turn.now));
         let mut in_transfer: BTreeSet<u16> =
             active.flat_map(|running| running.pull.partitions().keys().copied()).collect();
         let mut sources: Vec<_> = self
@@ -205,4 +238,18 @@ impl Partner {
 
 fn usable_index(turn: &Turn<'_>, member: MemberId) -> Option<u16> {
     turn.view.index_of(member).filter(|index| turn.is_usable(*index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repair_waits_only_while_the_difference_keeps_changing_and_for_a_bounded_time() {
+        let delay = repair_delay(&Usage { keys: 1 << 40, ..Usage::default() });
+        let (mut item, soon) = (Item::default(), Instant::ZERO + Duration::from_secs(10));
+        assert!(item.postpones_repair(soon, delay, (1, 2)) && item.postpones_repair(soon, delay, (3, 4)));
+        assert!(!item.postpones_repair(soon, delay, (3, 4)));
+        assert!(!item.postpones_repair(Instant::ZERO + REPAIR_DELAY_MAX, delay, (5, 6)));
+    }
 }
