@@ -101,7 +101,7 @@ test-long: test build ## Run `make test` plus docs-check, long simulations, faul
 	$(call stage,wide-area trial,$(MAKE) --no-print-directory testbed)
 
 docs-check: ## Check the documentation, including its slow shell examples
-	VIOLET_DOCS=slow $(CARGO) test --workspace --locked --test docs
+	VIOLET_DOCS=slow $(TESTS) --test docs
 
 cluster: build ## Run NODES nodes on ports from PORT until Ctrl-C; data persists across runs
 	$(CLUSTER) --data

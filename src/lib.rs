@@ -1,4 +1,4 @@
-//! Violet: a key-value cluster that speaks UDP. See `docs/internals/architecture.md` for an overview.
+//! Violet: a replicated key-value store over UDP. See `docs/internals/architecture.md` for an overview.
 
 #[macro_use]
 extern crate violet_manners;

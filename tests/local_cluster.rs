@@ -190,10 +190,7 @@ fn a_port_that_the_system_lends_to_clients_is_named() {
     violet.args(["cluster", "--nodes", "1", "--port", &port.to_string(), "--dir"]).arg(directory.path());
     let output = violet.args(["--", "true"]).output().expect("the binary runs");
     let errors = String::from_utf8(output.stderr).expect("text");
-    assert!(
-        errors.starts_with(&format!("violet: port {port} is one of those that this system lends")),
-        "{errors}"
-    );
+    assert!(errors.starts_with(&format!("violet: port {port} is in the ephemeral port range")), "{errors}");
 }
 
 /// The request in `bytes` bytes: with zeros behind it, or a field that nobody knows.

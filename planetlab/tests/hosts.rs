@@ -432,7 +432,7 @@ fn measuring(world: &World) {
     let only = ["--only", "good1,good2", "--program", client];
     let (status, said) = world.run(&[&["run", "waits", "--limit", "1"], &only[..]].concat());
     assert_eq!(status, 1);
-    has(&said, &["good1: was ended: timed out after 1 s, see --limit", "result.json is no result"]);
+    has(&said, &["good1: was ended: timed out after 1 s, see --limit", "result.json is not a result file"]);
     let (status, said) = world.run(&["fetch"]);
     assert_eq!(status, 0);
     has(&said, &["Nothing to fetch"]);

@@ -174,7 +174,7 @@ mod tests {
     fn a_wrong_file_is_named_on_one_line() {
         let error =
             Timeline::read("x.toml", "nodes = 3\ntimeline = [\"1s isolate n4\"]").expect_err("it is wrong");
-        let start = "x.toml: timeline, entry 1: isolate: 'n4' is nobody; allowed: *, n1 to n3";
+        let start = "x.toml: timeline, entry 1: isolate: unknown target 'n4'; allowed: *, n1 to n3";
         assert!(error.starts_with(start) && !error.contains('\n'), "{error}");
     }
 }

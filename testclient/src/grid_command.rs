@@ -281,6 +281,7 @@ fn print_results(
     progress: &mut Progress,
 ) {
     progress.line(&format!("\n{}\n", grid::table(results).text()));
+    progress.line("The 2015 figures were measured on other hardware and are not directly comparable.");
     progress.line(CLOSED_LOOP_NOTE);
     let granted =
         results.iter().filter_map(|result| result.ran.tally.receive_buffer_bytes).min().unwrap_or(0);
