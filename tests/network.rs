@@ -27,6 +27,9 @@ const BURST: u64 = 16;
 /// Reached only when something is broken.
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// A child that is forked while a server probes its port holds the probe socket until its exec, and the server's bind fails.
+static FORK_OR_BIND: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 /// Two namespaces, a cable between them, and a tunnel in it whose end packs whatever comes within 20 ms: the kernel packs
 /// nothing that stays on one machine.
 struct Network {
@@ -74,6 +77,7 @@ fn ip(commands: &str) -> Result<(), String> {
 fn run(command: &mut Command, input: &str) -> Result<(), String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let talk = || {
+        let _guard = FORK_OR_BIND.lock();
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         child.stdin.take().expect("it is piped").write_all(input.as_bytes())?;
         child.wait_with_output()
@@ -97,6 +101,7 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
         large_pages: false,
         sites: std::collections::BTreeMap::new(),
     };
+    let _guard = FORK_OR_BIND.lock();
     Server::start(&config, clock, boot).expect("it starts")
 }
 
