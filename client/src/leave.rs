@@ -36,11 +36,8 @@ pub fn run(
     arguments: &LeaveArguments,
 ) -> Result<(), Failure> {
     let (name, address) = (&server.name, server.address);
-    // Members know a node, and it accepts bulk connections, under its advertised address.
-    let advertised = stats_of(&client.ask(address, Operation::GetStats)?)["address"]
-        .as_str()
-        .and_then(|text| text.parse().ok());
     if arguments.cancel {
+        let advertised = advertised_address(client, address)?;
         if !operate(advertised.unwrap_or(address), &arguments.key.read(list)?, &[CANCEL_LEAVE])? {
             return Err(Failure::Refused(format!(
                 "{name} runs a release that cannot cancel a leave; restart it instead"
@@ -48,13 +45,23 @@ pub fn run(
         }
         return report.stays(name);
     }
-    let placement = advertised.and_then(|_| client.fetch_placement(address).ok());
+    begin(client, server)?;
+    let interrupted = || {
+        Failure::NotReached(format!(
+            "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
+        ))
+    };
+    // Even the leave of an empty node takes longer than these two requests.
+    let advertised = advertised_address(client, address).map_err(|_| interrupted())?;
+    let placement = match advertised.map(|_| client.fetch_placement(address)) {
+        Some(Err(Error::TimedOut { .. })) => return Err(interrupted()),
+        result => result.and_then(Result::ok),
+    };
     let members = placement.iter().flat_map(|placement| placement.members());
     let others: Vec<SocketAddr> = members
         .filter(|member| member.is_alive && Some(member.address) != advertised)
         .map(|member| member.address)
         .collect();
-    begin(client, server)?;
     let (begun, limit) = (Instant::now(), Duration::from_secs(arguments.wait_seconds));
     while !client.wait_until_gone(
         address,
@@ -72,11 +79,16 @@ pub fn run(
         }
     }
     if advertised.is_some_and(|advertised| has_failed(client, advertised, &others)) {
-        return Err(Failure::NotReached(format!(
-            "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
-        )));
+        return Err(interrupted());
     }
     report.left(name)
+}
+
+/// The address under which members know the node and under which it accepts bulk connections.
+fn advertised_address(client: &mut Client, node: SocketAddr) -> Result<Option<SocketAddr>, Error> {
+    Ok(stats_of(&client.ask(node, Operation::GetStats)?)["address"]
+        .as_str()
+        .and_then(|text| text.parse().ok()))
 }
 
 fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {

@@ -268,7 +268,7 @@ fn a_server_that_left_is_0_and_one_that_stays_is_3() {
     script.end();
     expect![[r#"
         out: ""
-        err: "violet-client: SERVER still answers after 1 s\n"
+        err: "violet-client: SERVER still answers after 1 s; its leave continues (see its log, or run `leave --cancel`)\n"
         exit: 3
     "#]]
     .assert_eq(&shown);
