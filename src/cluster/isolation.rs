@@ -228,4 +228,16 @@ mod tests {
         hear(&view, others[1], 2, at(3_100));
         assert!(!peer(1).take_lost(), "another process knows nothing of the time between");
     }
+
+    #[test]
+    fn excess_members_do_not_affect_the_isolation_check() {
+        let view = view(80);
+        others(&view).iter().for_each(|member| hear(&view, *member, 1, at(0)));
+        assert!(look(&view, at(2_000)).is_cut_off);
+        let sample = monitored(&view);
+        sample.iter().for_each(|member| hear(&view, *member, 1, at(2_000)));
+        assert_eq!((sample.len(), look(&view, at(2_000)).is_cut_off), (MONITORED_MAX, false));
+        others(&view).iter().for_each(|member| view.member(*member).peer.mark_lost());
+        assert_eq!(to_be_asked(&view, at(3_000)).count(), ASKED_PER_REQUEST);
+    }
 }

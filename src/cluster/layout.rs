@@ -498,4 +498,14 @@ mod tests {
             assert_eq!(MemberStatus::unpack(member_status.pack()), member_status);
         }
     }
+
+    #[test]
+    fn excess_retired_layouts_drop_the_oldest() {
+        let (mut layouts, last) = (Layouts::new(layout(&[0])), PREVIOUS_MAX as u64 + 3);
+        for id in 1..=last {
+            layouts.replace(layout(&[id]));
+            layouts.retire();
+        }
+        assert!(layouts.retired().iter().map(|layout| layout.ids()[0].0).eq(3..last));
+    }
 }

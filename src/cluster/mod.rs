@@ -578,4 +578,32 @@ mod tests {
             "as who stands in"
         );
     }
+
+    #[test]
+    fn excess_holders_never_displace_the_current_or_oldest_replicas() {
+        let all: Vec<Member> = (1..=(HOLDERS_MAX + REPLICAS_MAX) as u16).map(member).collect();
+        let mut disjoint = all
+            .chunks(REPLICAS_MAX)
+            .map(|some| Layout::new(some.iter().map(|member| member.id).collect(), REPLICAS_MAX, 6));
+        let mut layouts = Layouts::new(disjoint.next().unwrap());
+        layouts.found();
+        disjoint.for_each(|layout| layouts.replace(layout));
+        let view = ClusterView::new(all.clone(), all[0].id, &layouts);
+        let holders = view.holders(0, at(2), Duration::from_millis(350)).list;
+        assert_eq!(holders.len(), HOLDERS_MAX);
+        assert_eq!(holders.iter().filter(|holder| holder.primary || holder.oldest).count(), 2 * REPLICAS_MAX);
+    }
+
+    #[test]
+    fn excess_settled_layouts_are_not_sent() {
+        let all: Vec<Member> = (1..=SETTLED_TOLD_MAX as u16 + 4).map(member).collect();
+        let mut layouts = Layouts::new(Layout::new([all[0].id].into(), 1, 6));
+        for member in &all[1..] {
+            layouts.replace(Layout::new([member.id].into(), 1, 6));
+            layouts.settle(at(1));
+        }
+        let view = ClusterView::new(all.clone(), all[0].id, &layouts);
+        let newest: Vec<_> = all.iter().rev().take(1 + SETTLED_TOLD_MAX).map(|member| [member.id]).collect();
+        assert_eq!(MemberLists::over(view.layout_lists()).to_vecs(), newest);
+    }
 }

@@ -332,4 +332,15 @@ mod tests {
         }
         assert_eq!(sent, BTreeMap::from([(address(2), ASKS_MAX as usize), (address(3), 10)]));
     }
+
+    #[test]
+    fn excess_unadmitted_processes_are_ignored_until_others_expire() {
+        let (mut here, extra) = (node(9_000, "3"), REMEMBERED_MAX as u16);
+        let mut is_handled = |now, port| {
+            let is_challenged = !here.doubt(now, address(port), (address(port), 9), 0).greetings.is_empty();
+            [is_challenged, here.refuse(now, address(port), String::new()).is_some()]
+        };
+        (0..=extra).for_each(|port| assert_eq!(is_handled(at(0), port), [port < extra; 2]));
+        assert_eq!(is_handled(at(0) + DOUBT_AGAIN_AFTER, extra), [true; 2]);
+    }
 }

@@ -377,3 +377,24 @@ fn planted_bugs_are_found() {
         assert!((0..20).any(is_found), "{bugs:?}");
     }
 }
+
+#[test]
+fn excess_epochs_wait_for_compaction() {
+    let (mut disk, mut now) = (Disk::default(), Instant::ZERO);
+    let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
+    node.writer =
+        Writer::begin(&node.log, (1, 0), now, Times { keep_for: Duration::from_secs(600), ..times(100) });
+    node.record(0, Some(1));
+    let mut epoch_after = |pause: u64, segments: usize| {
+        now = now + Duration::from_secs(pause);
+        for _ in 0..segments * SEGMENT_BYTES / 60_000 {
+            now = now + Duration::from_millis(100);
+            node.record(1, Some(60_000));
+            while node.work(now, &mut disk, false) {}
+        }
+        node.contents[&1].2
+    };
+    assert_eq!(epoch_after(0, EPOCHS_MAX as usize + 4), EPOCHS_MAX - 1);
+    assert!(EPOCHS_MAX < epoch_after(600, 4));
+    assert_eq!(without_epochs(&node.restart(&mut disk, now).contents)[0], (0, 1, Some(1)));
+}

@@ -350,4 +350,16 @@ mod tests {
         }
         assert!(reassembly.wholes.is_empty());
     }
+
+    #[test]
+    fn excess_frames_evict_the_oldest() {
+        let (mut reassembly, bytes) = (Reassembly::default(), contents(PIECE_BYTES_MAX + 1));
+        assert_eq!(send(&mut reassembly, 0, &bytes, &[0, 1]), None);
+        // Completed frames keep their entry but no bytes, so only the count limits them.
+        for whole in 1..=WHOLES_MAX {
+            assert!(send(&mut reassembly, whole as u64, &bytes, &[]).is_some());
+            assert_eq!(reassembly.take_given_up(), u64::from(whole == WHOLES_MAX));
+        }
+        assert_eq!((reassembly.wholes.len(), reassembly.bytes), (WHOLES_MAX, 0));
+    }
 }

@@ -191,3 +191,23 @@ impl Witnesses {
         due
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excess_witnessed_writes_are_refused() {
+        let witnesses = Witnesses::new(Arc::new(Budget::new(FREE_SHARE * RECORD_BYTES)), 1);
+        let (key, value) = (Key::parse(b"k").unwrap(), Some(Value::default()));
+        let keep = |number: usize| {
+            let request = RequestKey(number as u128);
+            let write = Write { key, version: Version::default(), value, is_set: false, request };
+            witnesses.keep(Witnessed::new(&write, (MemberId(1), 1), Instant::FAR, Instant::FAR).unwrap())
+        };
+        assert!((1..FREE_SHARE).all(keep) && !keep(FREE_SHARE));
+        assert_eq!(witnesses.len(), FREE_SHARE - 1);
+        witnesses.release(&key, RequestKey(1));
+        assert!(keep(FREE_SHARE));
+    }
+}

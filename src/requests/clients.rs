@@ -271,4 +271,19 @@ mod tests {
         assert!(!clients.is_repeated_read(later, RequestKey(6), from));
         assert!(clients.is_forwarded(later, RequestKey(6), from));
     }
+
+    #[test]
+    fn excess_clients_are_not_remembered_until_others_expire() {
+        let (clients, now, extra) = (Clients::new(1), Instant::from_nanos(1 << 60), CLIENTS_MAX as u16 + 1);
+        (1..=extra).for_each(|port| clients.remember(now, client(port)));
+        assert!((1..=extra).all(|port| clients.needs_proxy(now, client(port)) == (port < extra)));
+        assert!(check_of(&clients, now + REMEMBERED_FOR, client(extra), 4, 4));
+    }
+
+    #[test]
+    fn excess_tracked_requests_replace_older_ones() {
+        let (recent, now) = (Recent::default(), Instant::ZERO);
+        (1..=REQUESTS as u64 + 1).for_each(|digest| recent.note(now, digest));
+        assert!((1..=REQUESTS as u64 + 1).all(|digest| recent.age(now, digest).is_some() == (1 < digest)));
+    }
 }

@@ -218,4 +218,14 @@ mod tests {
         assert_eq!(drained, (0..40u8).map(char::from).collect::<String>());
         assert_eq!((pending.earliest(), pending.is_empty()), (Instant::FAR, true));
     }
+
+    #[test]
+    fn excess_timeouts_wait_for_the_next_tick() {
+        let pending = Pending::new(2 * DUE_MAX, 1);
+        (0..DUE_MAX + 5).for_each(|_| pending.insert(pending.token(), Instant::ZERO, ()));
+        for left in [(5, Instant::ZERO), (0, Instant::FAR)] {
+            pending.each_due(Instant::ZERO, |token| _ = pending.update(token, |()| (Next::Remove, ())));
+            assert_eq!((pending.len(), pending.earliest()), left);
+        }
+    }
 }

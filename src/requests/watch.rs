@@ -255,4 +255,19 @@ mod tests {
         assert_eq!(told["steps"][0]["what"], "put by n1 after 7.000 ms");
         assert_eq!(watch.ask(at(3), &question)["steps"], json!([]));
     }
+
+    #[test]
+    fn excess_slow_requests_and_steps_drop_the_oldest() {
+        let (watch, key) = (Watch::default(), Key::parse(b"k").unwrap());
+        let question = json!({ "over_ms": 0, "key": to_hex(b"k") });
+        let _ = watch.ask(at(0), &question);
+        (0..2_000).for_each(|time| watch.on_answered(at(time), &key, "put", Duration::ZERO, String::new));
+        let answer = watch.ask(at(2_000), &question);
+        assert_eq!(
+            ["slow", "steps"].map(|list| answer[list].as_array().unwrap().len()),
+            [SLOW_MAX, STEPS_MAX]
+        );
+        assert_eq!(answer["slow"][0]["at_ms"], 2_000 - SLOW_MAX);
+        assert_eq!(answer["steps"][0]["at_us"], (2_000 - STEPS_MAX) * 1_000);
+    }
 }

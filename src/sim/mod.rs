@@ -40,6 +40,8 @@ mod bad_node_tests;
 #[cfg(test)]
 mod disk_tests;
 #[cfg(test)]
+mod limit_tests;
+#[cfg(test)]
 mod siblings_tests;
 #[cfg(test)]
 mod tests;

@@ -354,3 +354,16 @@ fn an_answerer_with_a_wrong_hello_hears_no_request() {
     }
     assert_eq!(host.counts(), "bulk_forged 3, bulk_asked 3, bulk_failed 3");
 }
+
+#[test]
+fn excess_client_connections_are_closed() {
+    let host = host_that_knows_the_stranger(PATIENT);
+    host.plane.members.lock().insert(MemberId::PROGRAM);
+    let mut clients = Vec::new();
+    for number in 0..=24 {
+        clients.push(Foe::proven(&host, MemberId::PROGRAM));
+        assert_eq!(clients[number].exchange(b"ab").is_some(), number < 24);
+    }
+    assert!(Foe::proven(&host, STRANGER).exchange(b"ab").is_some() && clients[0].exchange(b"ab").is_some());
+    assert_eq!(host.total(Metric::BulkRefusedFull), 1);
+}

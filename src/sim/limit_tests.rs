@@ -1,0 +1,245 @@
+//! Exceeds the request path's limits at their production values, as listed in `docs/reference/limits.md`.
+//!
+//! Datagrams are handed to the nodes directly while virtual time stands still, so that nothing expires.
+
+use super::Bugs;
+use super::client::key_of;
+use super::host::Plan;
+use super::network::quiet;
+use super::world::World;
+use crate::config::Config;
+use crate::ids::{OwnAddress, RequestKey, Version};
+use crate::metrics::Metric;
+use crate::node::Node;
+use crate::outbox::{Datagram, Outbox};
+use crate::peer::{ClientAddress, Message, Write, WriteOutcome, frames, glance};
+use crate::time::Duration;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use violet_client::wire::{self, batch::Batch};
+use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
+
+const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7_000);
+const VALUE: Value<'static> = Value { bytes: b"v", version: 0 };
+
+/// Datagrams and their destinations.
+type Sent = Vec<(SocketAddr, Vec<u8>)>;
+
+struct Cluster(World);
+
+impl Cluster {
+    fn new(nodes: usize, settings: &[(&str, &str)]) -> Self {
+        let settings = [settings, &[("partitions-log2", "6")]].concat();
+        let flag =
+            |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+        let config = Config::load(None, |_| None, flag).unwrap();
+        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+        let mut world = World::new(1, vec![plan; nodes], nodes, quiet());
+        (0..nodes).for_each(|node| world.start(node));
+        // Past the reply window, in which a new coordinator asks the replicas about retries first.
+        world.run_for(Duration::from_secs(14));
+        Self(world)
+    }
+
+    fn node(&self, node: usize) -> Arc<Node> {
+        Arc::clone(&self.0.hosts[node].process.as_ref().unwrap().node)
+    }
+
+    fn count(&self, node: usize, metric: Metric) -> u64 {
+        self.node(node).metrics().total(metric)
+    }
+
+    fn key_coordinated_by(&self, node: usize) -> Key {
+        let host = &self.0.hosts[node];
+        let mut keys = (0..1_000).map(|number| key_of(&format!("k{number}")));
+        keys.find(|key| host.preference_list(key).0[0] == host.address).unwrap()
+    }
+
+    /// Returns what an action sends, instead of delivering it.
+    fn capture(&mut self, node: usize, action: impl FnOnce(&Node, &mut Outbox)) -> Sent {
+        let process = self.0.hosts[node].process.as_mut().unwrap();
+        let outbox = &mut process.outbox;
+        action(&process.node, outbox);
+        let sent = outbox.sends().iter().map(|send| (send.to, outbox.bytes(send).to_vec())).collect();
+        outbox.clear();
+        sent
+    }
+
+    fn handle(&mut self, node: usize, from: SocketAddr, bytes: &[u8]) -> Sent {
+        let datagram = Datagram { from, to: OwnAddress::default(), received_at: self.0.now, bytes };
+        self.capture(node, |node, outbox| node.handle(datagram.received_at, &datagram, outbox))
+    }
+
+    /// Delivers datagrams and all that they cause. Returns the replies to the client.
+    fn deliver(&mut self, from: SocketAddr, sent: Sent) -> Sent {
+        let mut replies = Sent::new();
+        for (to, bytes) in sent {
+            if let Some(node) = self.0.hosts.iter().position(|host| host.address == to) {
+                let caused = self.handle(node, from, &bytes);
+                replies.extend(self.deliver(to, caused));
+            } else {
+                replies.push((to, bytes));
+            }
+        }
+        replies
+    }
+
+    /// Node 0 handles a message from node 1.
+    fn handle_message(&mut self, message: &Message<'_>) -> Sent {
+        let (now, view) = (self.0.now, self.node(1).view());
+        let to = view.index_of(self.node(0).me()).unwrap();
+        let sent = self.capture(1, |node, outbox| node.link().send(now, &view, to, message, outbox));
+        self.handle(0, self.0.hosts[1].address, &sent[0].1)
+    }
+
+    /// Node 0 holds `limit` requests and sheds the next. It accepts that one after the others have ended.
+    fn assert_sheds_above(&mut self, limit: u128, request: impl Fn(u128) -> Vec<u8>) {
+        for number in 0..limit {
+            assert_eq!(status(&self.handle(0, CLIENT, &request(number))), None, "request {number}");
+        }
+        assert_eq!(status(&self.handle(0, CLIENT, &request(limit))), Some(Status::Overload));
+        assert_eq!(self.count(0, Metric::ShedPending), 1);
+        self.0.run_for(Duration::from_secs(2));
+        assert_eq!(status(&self.handle(0, CLIENT, &request(limit))), None);
+    }
+}
+
+fn request(number: u128, operation: Operation<'_>) -> Vec<u8> {
+    let (id, mut bytes) = (MessageId(number.to_be_bytes()), Vec::new());
+    wire::encode_request(&Request { format: Format::Protobuf, id, operation }, &mut bytes);
+    bytes
+}
+
+fn put(number: u128, key: Key) -> Vec<u8> {
+    request(number, Operation::Put { key, value: VALUE })
+}
+
+fn status(sent: &Sent) -> Option<Status> {
+    let (_, bytes) = sent.iter().find(|(to, _)| *to == CLIENT)?;
+    Some(wire::decode_response(Format::Protobuf, Operation::IsAlive.command(), bytes).unwrap().status)
+}
+
+fn messages(sent: &Sent) -> Vec<Message<'_>> {
+    let frames = sent.iter().filter(|(to, _)| *to != CLIENT).flat_map(|(_, bytes)| frames(bytes));
+    frames.map(|frame| glance(frame).unwrap().1).collect()
+}
+
+#[test]
+fn excess_batches_are_shed() {
+    let mut cluster = Cluster::new(2, &[]);
+    let key = cluster.key_coordinated_by(1);
+    cluster.assert_sheds_above(4_096, |number| {
+        let (mut batch, mut bytes) = (Batch::default(), Vec::new());
+        assert!(batch.push(&put(number, key)));
+        batch.encode(Format::Protobuf, MessageId(number.to_be_bytes()), &mut bytes);
+        bytes
+    });
+}
+
+#[test]
+fn excess_sibling_reads_are_shed() {
+    Cluster::new(2, &[])
+        .assert_sheds_above(64, |number| request(number, Operation::GetSiblings { key: key_of("k") }));
+}
+
+#[test]
+fn an_isolated_node_sheds_excess_requests() {
+    let mut cluster = Cluster::new(3, &[]);
+    cluster.0.partition(&[0], &[1, 2], true);
+    cluster.0.run_for(Duration::from_secs(3));
+    cluster.assert_sheds_above(1_024, |number| request(number, Operation::Get { key: key_of("k") }));
+    assert_eq!(cluster.count(0, Metric::RequestsHeld), 1_025);
+}
+
+#[test]
+fn a_request_is_dropped_after_eight_forwards() {
+    let mut cluster = Cluster::new(2, &[("replicas", "1")]);
+    let (datagram, front_end) = (&put(0, cluster.key_coordinated_by(1)), cluster.node(1).me());
+    let client = ClientAddress { address: CLIENT, needs_proxy: false, asked: OwnAddress::default() };
+    let forward =
+        |hops| Message::Forward { client, front_end, waited_ms: 0, hops, fast_path: None, datagram };
+    assert_eq!(messages(&cluster.handle_message(&forward(7))), [forward(8)]);
+    for hops in [8, u8::MAX] {
+        assert_eq!(cluster.handle_message(&forward(hops)), []);
+    }
+    assert_eq!(cluster.count(0, Metric::DroppedHops), 2);
+}
+
+#[test]
+fn more_replicas_than_a_chain_takes_are_written_directly() {
+    for (replicas, direct_writes) in [(3, 0), (4, 3)] {
+        let mut cluster = Cluster::new(replicas, &[("replicas", &replicas.to_string())]);
+        let key = cluster.key_coordinated_by(0);
+        let sent = cluster.handle(0, CLIENT, &put(0, key));
+        let writes =
+            messages(&sent).iter().filter(|message| matches!(message, Message::Write { .. })).count();
+        assert_eq!(writes, direct_writes);
+        assert_eq!(status(&cluster.deliver(cluster.0.hosts[0].address, sent)), Some(Status::Success));
+        assert!(cluster.0.hosts.iter().all(|host| host.record(&key).is_some()));
+    }
+}
+
+#[test]
+fn a_write_that_keeps_racing_with_wipeouts_is_acknowledged() {
+    let mut cluster = Cluster::new(2, &[("reply-mode", "proxy")]);
+    let key = cluster.key_coordinated_by(0);
+    let (mut sent, mut floor) = (cluster.handle(0, CLIENT, &put(0, key)), 0);
+    for _ in 0..=4 {
+        let [Message::Write { token, write, .. }] = messages(&sent)[..] else {
+            panic!("{:?}", messages(&sent))
+        };
+        assert!(floor < write.version.time && status(&sent).is_none());
+        floor = write.version.time + 1_000;
+        sent = cluster.handle_message(&Message::Stored {
+            token,
+            outcome: WriteOutcome::BelowWipe(floor),
+            existed: false,
+        });
+    }
+    assert_eq!((status(&sent), sent.len()), (Some(Status::Success), 1));
+    assert!(cluster.0.hosts[0].record(&key).is_some());
+}
+
+#[test]
+fn the_coordinator_keeps_the_hints_after_32_recipients() {
+    let mut cluster = Cluster::new(35, &[("replicas", "7"), ("suspect-after-ms", "2000")]);
+    let node = (0..35)
+        .find(|node| cluster.0.hosts[*node].address == cluster.0.hosts[0].preference_list(&key_of("k")).0[0])
+        .unwrap();
+    let others: Vec<usize> = (0..35).filter(|other| *other != node).collect();
+    // The others receive, but can neither acknowledge nor hand off.
+    cluster.0.partition(&others, &(0..35).collect::<Vec<_>>(), false);
+    let direct = cluster.handle(node, CLIENT, &put(0, key_of("k")));
+    assert_eq!(direct.len(), 6);
+    cluster.0.run_for(Duration::from_millis(1_500));
+    let copies = others.iter().filter(|other| cluster.0.hosts[**other].record(&key_of("k")).is_some());
+    assert_eq!(copies.count(), 32);
+    assert!(direct.iter().all(|(replica, _)| cluster.0.hosts[node].hints_for(*replica) == 1));
+}
+
+#[test]
+fn excess_read_repairs_are_left_to_anti_entropy() {
+    let mut cluster = Cluster::new(2, &[("read-rule", "quorum")]);
+    let (node, address) = (cluster.node(0), cluster.0.hosts[0].address);
+    let key = |number: u128| key_of(&format!("k{number}"));
+    // The burst, and then what 100 ms add.
+    for (numbers, expected) in [(0..30, (20, 10)), (30..60, (30, 30))] {
+        for number in numbers {
+            let (key, version) = (key(number), Version { time: cluster.0.now.as_nanos(), writer: 1 });
+            let write = Write { key, version, value: Some(VALUE), is_set: false, request: RequestKey(0) };
+            assert_eq!(
+                node.replica().replace(node.view().partition_of(key.as_bytes()), &write),
+                WriteOutcome::Applied
+            );
+            let replies = cluster.deliver(CLIENT, vec![(address, request(number, Operation::Get { key }))]);
+            assert_eq!(status(&replies), Some(Status::Success));
+        }
+        assert_eq!(
+            (cluster.count(0, Metric::ReadRepairs), cluster.count(0, Metric::ReadRepairsSkipped)),
+            expected
+        );
+        cluster.0.run_for(Duration::from_millis(100));
+    }
+    cluster.0.run_for(Duration::from_secs(30));
+    assert!((0..60).all(|number| cluster.0.hosts[1].record(&key(number)).is_some()));
+}
