@@ -343,4 +343,14 @@ mod tests {
         (0..=extra).for_each(|port| assert_eq!(is_handled(at(0), port), [port < extra; 2]));
         assert_eq!(is_handled(at(0) + DOUBT_AGAIN_AFTER, extra), [true; 2]);
     }
+
+    #[test]
+    fn excess_setting_length_invalidates_a_greeting() {
+        for length in [64, 65] {
+            let (accord, mut datagram) =
+                (Accord::new([1; 32], vec![("name", "x".repeat(length))]), Vec::new());
+            Greeting::new(address(1), 1).seal(&accord, &mut datagram);
+            assert_eq!(Greeting::open(&accord, &datagram).is_some(), length == 64);
+        }
+    }
 }

@@ -365,4 +365,12 @@ mod tests {
         health.on_round(at(200), SECOND);
         assert_eq!(health.verdict_at(at(100), 4 * SECOND), at(132), "not for ever");
     }
+
+    #[test]
+    fn excess_suspects_are_not_tracked_but_their_failures_count() {
+        let mut health = Health::new(SECOND / 4);
+        (2..BLAMED_MAX as u16 + 5)
+            .for_each(|target| assert_eq!(probe(&mut health, target, 1, false), Outcome::Stands));
+        assert_eq!(health.blamed.len(), BLAMED_MAX);
+    }
 }

@@ -100,3 +100,17 @@ impl Pace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excess_round_trip_time_stretches_timeouts_no_further() {
+        let mut pace = Pace::new(GossipPreset::Lan);
+        for round_trip in [Duration::from_secs(60), Duration::MAX] {
+            pace.allow_for(round_trip);
+            assert_eq!(pace.stretched(Duration::from_secs(1)), Duration::from_secs(6));
+        }
+    }
+}

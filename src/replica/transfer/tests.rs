@@ -99,3 +99,30 @@ fn a_request_for_too_many_digests_is_rejected() {
     assert!(respond(&source, &Summary::request(&[0; SUMMARIES_MAX])).unwrap().len() <= FRAME_BYTES_MAX);
     assert_eq!(respond(&source, &Summary::request(&[0; SUMMARIES_MAX + 1])), None);
 }
+
+#[test]
+fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
+    use crate::storage::siblings::{CausalContext, Siblings};
+    let (source, target, key) = (replica(8, 0), replica(4, 0), Key::parse(b"set").unwrap());
+    let write = |replica: &Replica, key, time, bytes: &[u8], is_set| {
+        let (version, value) = (Version { time, writer: 1 }, Some(Value { bytes, version: 0 }));
+        replica.replace(0, &Write { key, version, value, is_set, request: RequestKey(0) })
+    };
+    let add_sibling = |replica: &Replica, time| {
+        let (context, mut bytes) = (CausalContext::decode(b"").unwrap(), Vec::new());
+        let value = Value { bytes: &[7; 9_000], version: 0 };
+        Siblings::default().update(&context, value, time, time).unwrap().siblings.encode(&mut bytes);
+        write(replica, key, time, &bytes, true)
+    };
+    assert_eq!([add_sibling(&target, 10), add_sibling(&source, 20)], [WriteOutcome::Applied; 2]);
+    let held = || {
+        Siblings::of_record(&target.read_record(0, &key, &mut Vec::new()).unwrap()).unwrap().values().len()
+    };
+    let fillers = (0..5_000_u32).map(|number| Key::parse(&number.to_le_bytes()).unwrap());
+    fillers.clone().for_each(|filler| _ = write(&target, filler, 1, &[0; 1_000], false));
+    assert_eq!(add_sibling(&target, 20), WriteOutcome::NoSpace);
+    let outcome = || pull(&target, true, |request| respond(&source, request)).unwrap().0;
+    assert_eq!((outcome(), held()), (Outcome::Unverified, 1));
+    fillers.for_each(|filler| target.forget_record(0, &filler, Version { time: 1, writer: 1 }));
+    assert_eq!((outcome(), held()), (Outcome::Complete, 2));
+}
