@@ -281,7 +281,7 @@ impl Node {
             }
             Some((client, NodeRequest::Leave)) => match self.begin_leaving() {
                 Ok(()) => self.roles.shared.answer_status(&mut turn, &client, Status::Success),
-                Err(refusal @ Refusal::NoCapacity(_)) => {
+                Err(refusal @ (Refusal::NoCapacity(_) | Refusal::Wiped(_))) => {
                     self.roles.shared.answer_with_text(
                         &mut turn,
                         &client,

@@ -175,7 +175,7 @@ pub enum Command {
     Dump(DumpArguments),
     /// Restore the keys of a dump (Violet only)
     ///
-    /// Keys that were written or deleted after the dump are left alone; see --replace and --missing. A hand-written line such as
+    /// Keys written after the dump are left alone, and so are deleted keys that still have a tombstone; see --replace and --missing. A hand-written line such as
     /// {"key":"color","value":"red"} overwrites its key, and the last such line wins. An empty, truncated or incomplete dump is
     /// loaded as far as it goes, and the exit code is 2.
     Load(LoadArguments),

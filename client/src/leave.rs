@@ -98,7 +98,7 @@ fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
         Status::InternalFailure => Err(Failure::LastMember(server.name.clone())),
         Status::OutOfSpace => {
             let reason =
-                reply.text().unwrap_or_else(|| "the data would not fit; its log has the figures".into());
+                reply.text().unwrap_or_else(|| "the other members cannot take its data; see its log".into());
             Err(Failure::Refused(format!("{} cannot leave: {reason}", server.name)))
         }
         status => Err(Error::Refused { server: server.address, status }.into()),

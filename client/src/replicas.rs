@@ -1,5 +1,6 @@
 //! `violet-client replicas`: changes how many members hold each key, while the cluster serves.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use super::report::Failure;
 use violet_client::members::line::Line;
 use violet_client::members::operations::CHANGE_REPLICAS;
 use violet_client::members::questions::{REPLICAS, TIME};
-use violet_client::{Client, Operation, Reply};
+use violet_client::{Client, Error, Operation, Placement, Reply};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// So many looks in a row have to find all data where it belongs: right after a change no member knows of it yet.
@@ -33,17 +34,30 @@ pub struct ReplicasArguments {
 /// Tells one member, which tells the others, and waits until all are settled.
 pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) -> Result<(), Failure> {
     let cluster_key = arguments.key.read(list)?;
-    let server = client.random_server();
-    let members = client.fetch_placement(server)?.members().to_vec();
-    let alive: Vec<_> =
-        members.iter().filter(|member| member.is_alive).map(|member| member.address).collect();
-    let told = alive.first().ok_or_else(|| Failure::NotReached("no member is alive".into()))?;
+    let mut servers = client.servers().to_vec();
+    let placement = fetch_placement(client, &mut servers)?;
+    let (mut alive, count) = (live_members(&placement), usize::from(arguments.count));
+    let answers = client.ask_each(&alive, Operation::IsAlive);
+    let reachable: Vec<_> =
+        alive.iter().zip(answers).filter(|(_, answer)| answer.is_ok()).map(|(address, _)| *address).collect();
+    let told = reachable.first().ok_or_else(|| Failure::NotReached("no member is alive".into()))?;
+    let placed: BTreeSet<u16> =
+        (0..placement.partitions()).flat_map(|partition| placement.replicas_of(partition)).copied().collect();
+    let down = placed
+        .iter()
+        .filter(|member| !reachable.contains(&placement.members()[usize::from(**member)].address))
+        .count();
+    if count < placement.replicas_of(0).len() && count <= down {
+        return Err(Failure::Refused(format!(
+            "{down} of {} members are unreachable, so some keys would have no live replica; retry when they are back or evicted",
+            placed.len()
+        )));
+    }
     if !operate(*told, &cluster_key, &[CHANGE_REPLICAS, arguments.count])?
         && !operate(*told, &cluster_key, &[REPLICAS, arguments.count])?
     {
         return Err(Failure::NotReached(format!("{told} closed the connection; check `top` and retry")));
     }
-    let wanted = usize::from(arguments.count).min(alive.len());
     let (begun, mut calm, mut said) = (Instant::now(), 0, usize::MAX);
     let mut full_since: Option<Instant> = None;
     while calm < LOOKS {
@@ -54,6 +68,9 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
             )));
         }
         std::thread::sleep(LOOK_EVERY);
+        // Members may fail or join meanwhile.
+        let Ok(placement) = fetch_placement(client, &mut servers) else { continue };
+        alive = live_members(&placement);
         let answers = client.ask_each(&alive, Operation::GetStats);
         let stats: Vec<_> = answers.iter().flatten().map(stats_of).collect();
         let settled = stats.iter().filter(|stats| is_settled(stats)).count();
@@ -68,8 +85,7 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
                 stats["address"].as_str().unwrap_or("a node")
             )));
         }
-        let has_changed =
-            client.fetch_placement(server).is_ok_and(|table| table.replicas_of(0).len() == wanted);
+        let has_changed = placement.replicas_of(0).len() == count.min(alive.len());
         calm = if has_changed && settled == alive.len() { calm + 1 } else { 0 };
         if settled != said && calm == 0 {
             said = settled;
@@ -77,9 +93,33 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
         }
     }
     let seconds = begun.elapsed().as_secs_f64();
-    let _ =
-        writeln!(io::stderr(), "violet-client: rebalanced to replication factor {wanted} in {seconds:.1} s");
+    let capped = if alive.len() < count {
+        format!("; it is capped at the member count, {}", alive.len())
+    } else {
+        String::new()
+    };
+    let _ = writeln!(
+        io::stderr(),
+        "violet-client: rebalanced to replication factor {count} in {seconds:.1} s{capped}"
+    );
     Ok(())
+}
+
+/// The placement according to the first listed server that answers.
+fn fetch_placement(client: &mut Client, servers: &mut [SocketAddr]) -> Result<Placement, Error> {
+    let mut result = Err(Error::NoServers);
+    for _ in 0..servers.len() {
+        result = client.fetch_placement(servers[0]);
+        if result.is_ok() {
+            break;
+        }
+        servers.rotate_left(1);
+    }
+    result
+}
+
+fn live_members(placement: &Placement) -> Vec<SocketAddr> {
+    placement.members().iter().filter(|member| member.is_alive).map(|member| member.address).collect()
 }
 
 /// Sends an operator command. Returns `false` if the node does not know it.
@@ -104,5 +144,6 @@ fn is_settled(stats: &serde_json::Value) -> bool {
     let repair = &stats["repair"];
     repair["layout_settled"] == true
         && repair["filling_partitions"] == 0
+        && repair["stray_partitions"] == 0
         && repair["under_replicated_partitions"].as_u64().unwrap_or(0) == 0
 }

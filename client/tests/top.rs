@@ -110,7 +110,7 @@ fn health_problems_appear_in_the_table_and_in_json() {
         "error: clock offset over the limit: NODE (-9000 ms)",
         "warn: orphaned partitions (all replicas lost): 1",
         "warn: under-replicated partitions: 7",
-        "warn: too little capacity to take over from: NODE",
+        "warn: the remaining nodes could not absorb the failure of: NODE",
     ];
     assert_eq!(lines[3..], warnings);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();

@@ -139,7 +139,7 @@ impl Control {
         {
             let text = format!(
                 "data: the directory is older than deletes whose tombstones are gone; discarded {records} records \
-                 and copying the current ones from other replicas"
+                 and will copy the current ones from other replicas"
             );
             outbox.say(Level::Warn, "data", text);
         }

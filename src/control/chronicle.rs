@@ -224,7 +224,7 @@ impl Control {
         };
         remind("shed", SHED, &|more| format!("overloaded: {more} requests were shed"));
         remind("no-room", &[Metric::RefusedSpace], &|more| {
-            format!("out of memory or disk space: {more} PUTs were refused")
+            format!("out of memory or disk space: {more} writes or repairs were refused")
         });
         remind("flood", &[Metric::Floods], &|_| {
             "overloaded: moved the heaviest clients to a separate receive buffer".to_owned()

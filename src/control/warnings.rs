@@ -2,6 +2,7 @@
 
 use super::Control;
 use crate::events::Level;
+use crate::node::operations::Refusal;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ impl Control {
         };
         let incomplete =
             "are incomplete on this node; check its free memory and disk, add nodes or delete keys";
-        let orphaned = "lost all their replicas and miss keys; restart the members that are down";
+        let orphaned = "lost all their replicas and are missing keys; restart the members that are down";
         let no_capacity = self.node.check_failover().map(|shortfall| match self.node.is_leaving() {
             true => format!("the leave cannot finish: {shortfall}, or run `violet-client leave --cancel`"),
             false => format!("if this node fails its data will not fit on the others: {shortfall}"),
@@ -51,7 +52,9 @@ impl Control {
                     .to_owned(),
                 false => "read-only: the filesystem has no space for any write; free some".to_owned(),
             });
+        let wiped = self.node.wiped_replica().map(|member| Refusal::Wiped(member).to_string());
         let conditions = [
+            ("wiped", CHECK_EVERY, wiped, "no replica refuses keys because of a wipeout"),
             ("read-only", Duration::ZERO, read_only, "the log is writable again"),
             (
                 "under-replicated",

@@ -10,6 +10,7 @@ use crate::peer::notice::{Notice, Report};
 use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 /// The shortest interval between two reports, and the time per member that a large cluster takes instead.
@@ -90,7 +91,8 @@ impl Node {
             return;
         }
         self.review_orphans(turn);
-        let report = self.own_report(turn.view);
+        let wiped_replica = self.anti_entropy.wiped_replica(turn.view).map(|member| member.0);
+        let report = Report { wiped_replica, ..self.own_report(turn.view) };
         let mut reports = self.reports.lock();
         reports.sent_at = turn.now;
         let has_moved =
@@ -129,6 +131,7 @@ impl Node {
             syncing: (0..view.partitions()).filter(is_syncing).collect(),
             lacking: self.replica.completeness.lacking(),
             orphaned: self.replica.completeness.orphans().partitions,
+            wiped_replica: None,
         }
     }
 
@@ -155,7 +158,7 @@ impl Node {
         let reports = self.reports.lock();
         let report_of = |(index, member): (u16, &Member)| {
             if index == view.me() {
-                return Some(own.clone());
+                return Some(Report { wiped_replica: reports.own.wiped_replica, ..own.clone() });
             }
             let mut report = reports.of(member.id).cloned().unwrap_or_default();
             // The status travels in every frame, so it is newer than the report.
@@ -200,6 +203,13 @@ impl Node {
             incomplete: self.replica.completeness.lacking().iter().count(),
             orphaned: orphaned.iter().count(),
         }
+    }
+
+    /// A member that was wiped alone, and so lacks values that the other replicas still have.
+    pub(crate) fn wiped_replica(&self) -> Option<SocketAddr> {
+        let view = self.view.load();
+        let wiped = self.reports(&view).iter().flatten().find_map(|report| report.wiped_replica)?;
+        Some(view.member(view.index_of(MemberId(wiped))?).address)
     }
 
     /// Whether this node or a reachable member saw all replicas of the partition fail.

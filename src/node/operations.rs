@@ -3,8 +3,10 @@
 use super::Node;
 use super::capacity::Shortfall;
 use crate::cluster::REPLICAS_MAX;
+use crate::ids::MemberId;
 use crate::time::Instant;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 /// The progress of a planned leave.
@@ -24,6 +26,8 @@ pub enum Refusal {
     LastMember,
     /// The data would not fit.
     NoCapacity(Shortfall),
+    /// This member was wiped alone and would not accept the data.
+    Wiped(SocketAddr),
     /// The node has not joined a cluster yet.
     NotJoined,
     /// The replica count is out of range.
@@ -39,6 +43,10 @@ impl fmt::Display for Refusal {
         match self {
             Self::LastMember => f.write_str("no other member can take the data"),
             Self::NoCapacity(shortfall) => write!(f, "the data would not fit: {shortfall}"),
+            Self::Wiped(member) => write!(
+                f,
+                "{member} was wiped and refuses older keys that other nodes still hold; restart it with no data to refill it, or wipe all nodes"
+            ),
             Self::NotJoined => f.write_str("the node has not joined the cluster yet; retry when it is ready"),
             Self::InvalidCount => write!(f, "the replica count must be 1 to {REPLICAS_MAX}"),
             Self::NotLeaving => f.write_str("the node is not leaving"),
@@ -83,6 +91,9 @@ impl Node {
         {
             return Err(Refusal::NoCapacity(shortfall));
         }
+        if let Some(member) = self.wiped_replica() {
+            return Err(Refusal::Wiped(member));
+        }
         // Ordered by time, so that it also supersedes changes that only absent members know.
         let time =
             self.clock().latest(Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed))).as_millis();
@@ -104,6 +115,10 @@ impl Node {
         };
         if !(0..view.members().len() as u16).any(stays) {
             return Err(Refusal::LastMember);
+        }
+        let is_obstacle = |member: &SocketAddr| MemberId::of(*member) != self.me && !self.is_leaving();
+        if let Some(member) = self.wiped_replica().filter(is_obstacle) {
+            return Err(Refusal::Wiped(member));
         }
         if !self.is_leaving()
             && let Some(shortfall) = self.shortfall(Some(self.me), view.primaries(0).len())

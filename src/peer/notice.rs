@@ -44,6 +44,8 @@ pub struct Report {
     pub lacking: PartitionSet,
     /// Partitions whose replicas it saw fail all at once.
     pub orphaned: PartitionSet,
+    /// A member that was wiped and refuses older values of this node.
+    pub wiped_replica: Option<u64>,
 }
 
 /// What a member knows of the deletes that a returning node may have missed.

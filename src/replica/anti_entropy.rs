@@ -19,6 +19,7 @@ mod asking;
 mod dropping;
 mod filling;
 mod pulling;
+mod wipeouts;
 
 use super::Replica;
 use super::claims::Claim;

@@ -9,7 +9,7 @@ fn stats(nodes: &mut Nodes, index: usize) -> serde_json::Value {
 #[test]
 fn what_would_not_fit_is_refused_until_keys_are_deleted() {
     const KEYS: usize = 2_600;
-    let mut nodes = Nodes::with_memory(2, 1, 32);
+    let mut nodes = Nodes::with_settings(2, 1, "--memory-mib 32");
     let leaver = nodes.addresses[1].to_string();
     nodes.check("load", &lines(0..KEYS, &"x".repeat(9_000)), 0, "");
     wait_until(|| (0..2).all(|index| stats(&mut nodes, index)["memory"]["failover_fits"] == false));
@@ -39,4 +39,12 @@ fn a_crash_during_a_leave_is_not_a_success() {
     wait_until(|| stats(&mut nodes, 1)["leaving"] == true);
     nodes.kill(1);
     finish(leave, "", 3, "before it had handed off");
+}
+
+#[test]
+fn the_replica_count_is_not_lowered_if_keys_would_depend_on_a_dead_member() {
+    let mut nodes = Nodes::with_settings(3, 3, "--forget-after-ms 600000");
+    nodes.kill(2);
+    nodes.check("--timeout-ms 1000 replicas 1", "", 4, "no live replica");
+    assert_eq!(nodes.placement().replicas_of(0).len(), 3);
 }

@@ -21,20 +21,20 @@ struct Nodes {
     processes: Vec<Child>,
     addresses: Vec<SocketAddr>,
     replicas: u8,
-    memory_mib: u32,
+    settings: &'static str,
     /// A client of the first node.
     client: Client,
 }
 
 impl Nodes {
     fn start(count: usize, replicas: u8) -> Self {
-        Self::with_memory(count, replicas, 160)
+        Self::with_settings(count, replicas, "")
     }
 
-    fn with_memory(count: usize, replicas: u8, memory_mib: u32) -> Self {
+    fn with_settings(count: usize, replicas: u8, settings: &'static str) -> Self {
         let addresses: Vec<_> = (0..count).map(|_| free_address()).collect();
         let client = Client::new(vec![addresses[0]]).unwrap().patient();
-        let mut nodes = Self { processes: Vec::new(), addresses, replicas, memory_mib, client };
+        let mut nodes = Self { processes: Vec::new(), addresses, replicas, settings, client };
         nodes.spawn();
         nodes
     }
@@ -50,7 +50,7 @@ impl Nodes {
             let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
             command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
             command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
-            command.args(["--memory-mib", &self.memory_mib.to_string()]);
+            command.args(self.settings.split_whitespace());
             self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         }
         let is_settled = |client: &mut Client, node| {

@@ -75,7 +75,7 @@ impl Copies {
         let cause = self
             .last_error
             .as_ref()
-            .map_or("its replicas are down, syncing or full".into(), io::Error::to_string);
+            .map_or("its replicas are down, syncing or full, or it is orphaned".into(), io::Error::to_string);
         Err(io::Error::other(format!("found no complete copy of partition {partition} ({cause})")))
     }
 

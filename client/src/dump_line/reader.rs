@@ -105,7 +105,7 @@ impl<R: BufRead> Reader<R> {
 }
 
 fn partial(problem: &str) -> String {
-    format!("{problem}. Use a complete dump, or delete the header and trailer lines to accept this one")
+    format!("{problem}. Use a complete dump, or delete its header and any trailer line to accept this one")
 }
 
 #[cfg(test)]

@@ -111,7 +111,12 @@ impl Health {
             ("orphaned", Level::Warn, "orphaned partitions (all replicas lost)", orphaned),
             ("under-replicated", Level::Warn, "under-replicated partitions", under_replicated),
             ("memory-full", Level::Warn, "memory nearly full", full),
-            ("failover-capacity", Level::Warn, "too little capacity to take over from", irreplaceable),
+            (
+                "failover-capacity",
+                Level::Warn,
+                "the remaining nodes could not absorb the failure of",
+                irreplaceable,
+            ),
         ]
         .into_iter()
         .filter_map(|(name, level, what, detail)| {

@@ -132,6 +132,7 @@ fn samples_3() -> Vec<Message<'static>> {
         syncing: set(1),
         lacking: set(9),
         orphaned: set(3),
+        wiped_replica: Some(4),
     };
     let notices = [
         Notice::Report(1, report),
