@@ -27,8 +27,9 @@ fn options(seed: u64, mood: Option<Mood>) -> Options {
 fn the_same_seed_is_the_same_run_to_the_byte() {
     for mood in Mood::ALL {
         let hash = |seed| swarm::run(&options(seed, Some(mood))).trace_hash;
-        assert_eq!(hash(7), hash(7), "{mood:?}");
-        assert_ne!(hash(7), hash(8), "{mood:?}");
+        let first = hash(7);
+        assert_eq!(first, hash(7), "{mood:?}");
+        assert_ne!(first, hash(8), "{mood:?}");
     }
 }
 
