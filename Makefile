@@ -76,7 +76,13 @@ test: ## Everything that CI runs: format, lints, unit tests, simulation, real pr
 # programs are started without it.
 test-computing:
 	$(call stage,lint and build of unit tests,$(call keep_program,--lib,violet) && $(call keep_program,--bench instructions,instructions))
+	@$(MAKE) --no-print-directory -j2 --output-sync test-simulator test-instructions
+
+.PHONY: test-simulator test-instructions
+test-simulator:
 	$(call stage,simulator,$(DIR)/test/violet sim::)
+
+test-instructions:
 	$(call stage,instructions,$(call with_valgrind,$(DIR)/test/instructions --bench))
 
 test-waiting:

@@ -59,70 +59,70 @@ fn check(mood: Mood, seeds: u64) -> Summary {
     summary
 }
 
-// Some five hundred seeds in all. Each test is a thread of its own.
+// About three hundred seeds in all; `make sim-long` runs the rest. Each test is a thread of its own.
 
 #[test]
 fn calm_clusters_are_fresh_and_orderly() {
-    check(Mood::Calm, 40);
-    check(Mood::Skewed, 40);
+    check(Mood::Calm, 16);
+    check(Mood::Skewed, 16);
 }
 
 #[test]
 fn bad_networks_lose_nothing_for_good() {
-    check(Mood::Rough, 45);
-    check(Mood::Split, 45);
+    check(Mood::Rough, 18);
+    check(Mood::Split, 18);
 }
 
 #[test]
 fn long_ways_lose_nothing() {
-    check(Mood::Far, 30);
-    check(Mood::FarCrashes, 30);
+    check(Mood::Far, 12);
+    check(Mood::FarCrashes, 12);
 }
 
 #[test]
 fn what_is_on_disks_outlives_power_cuts() {
-    check(Mood::Power, 40);
+    check(Mood::Power, 16);
 }
 
 #[test]
 fn overburdened_nodes_tell_nothing_old() {
-    check(Mood::Busy, 40);
+    check(Mood::Busy, 16);
 }
 
 #[test]
 fn pauses_lose_nothing_for_good() {
-    check(Mood::Pauses, 50);
-    check(Mood::Guests, 40);
+    check(Mood::Pauses, 20);
+    check(Mood::Guests, 16);
 }
 
 #[test]
 fn crashes_take_only_what_all_holders_lost() {
-    check(Mood::Crashes, 60);
+    check(Mood::Crashes, 24);
 }
 
 #[test]
 fn two_releases_are_one_cluster() {
-    check(Mood::Upgrades, 40);
+    check(Mood::Upgrades, 16);
     check_is_found(Bugs { old_frames_are_forgotten: true, ..Bugs::default() }, Mood::Upgrades, 5);
     check_is_found(Bugs { replicas_are_not_told: true, ..Bugs::default() }, Mood::Upgrades, 20);
 }
 
 #[test]
 fn nodes_that_come_and_go_take_nothing_with_them() {
-    check(Mood::Churn, 50);
-    let rolling = check(Mood::Rolling, 30);
+    check(Mood::Churn, 20);
+    let rolling = check(Mood::Rolling, 12);
     assert!(!rolling.text().contains(" 0 leaves"), "{}", rolling.text());
 }
 
 #[test]
 fn who_was_forgotten_brings_nothing_back() {
-    check(Mood::Forget, 50);
-    check(Mood::Tombstones, 40);
+    check(Mood::Forget, 20);
+    check(Mood::Tombstones, 16);
 }
 
 #[test]
 fn everything_at_once_is_survived() {
-    check(Mood::Everything, 50);
+    check(Mood::Everything, 20);
 }
 
 /// Here the answer of a member to a comparison is lost, and there is nothing else to compare with that member. It must
@@ -288,9 +288,9 @@ fn bugs_of_repair_are_found() {
 
 #[test]
 fn operations_lose_and_revive_nothing() {
-    check(Mood::Full, 12);
-    check(Mood::Restores, 12);
-    check(Mood::Clocks, 12);
+    check(Mood::Full, 8);
+    check(Mood::Restores, 8);
+    check(Mood::Clocks, 8);
 }
 
 #[test]
