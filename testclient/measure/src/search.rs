@@ -111,14 +111,15 @@ pub fn search_with(plan: &SearchPlan, make: Make<'_>, settle: Settle<'_>) -> Res
         served_up_to: 0.0,
         too_much: Vec::new(),
     };
-    search.climb()?;
-    if !search.too_much.is_empty() && search.found.unfinished.is_none() {
+    while search.too_much.is_empty() && search.found.unfinished.is_none() {
+        search.climb()?;
         // The neighbours of the peak are a factor away; the middle is worth a look on both sides.
-        let middle = plan.factor.sqrt();
-        let peak = search.found.peak_rate;
+        let (middle, peak) = (plan.factor.sqrt(), search.found.peak_rate);
         for rate in [peak / middle, peak * middle] {
             search.step(rate)?;
         }
+        // A failure below a rate that was served well was transient, and the climb continues.
+        search.too_much.retain(|(rate, _)| search.served_up_to < *rate);
     }
     Ok(search.end())
 }
@@ -150,7 +151,7 @@ enum Judgement {
 impl Search<'_> {
     /// Raises the rate until it is too much.
     fn climb(&mut self) -> Result<(), String> {
-        let mut rate = self.plan.from_rate;
+        let mut rate = self.plan.from_rate.max(self.served_up_to * self.plan.factor);
         while self.too_much.is_empty() && self.found.unfinished.is_none() {
             if self.plan.to_rate < rate {
                 self.found.unfinished =
@@ -244,9 +245,8 @@ impl Search<'_> {
     }
 
     fn end(self) -> Found {
-        let Self { mut found, served_up_to, too_much, .. } = self;
-        let above = too_much.into_iter().filter(|(rate, _)| served_up_to < *rate);
-        found.overwhelmed = above.min_by(|(one, _), (other, _)| one.total_cmp(other));
+        let Self { mut found, too_much, .. } = self;
+        found.overwhelmed = too_much.into_iter().min_by(|(one, _), (other, _)| one.total_cmp(other));
         found.phases.sort_by(|one, other| rate_of(one).total_cmp(&rate_of(other)));
         found
     }
@@ -381,6 +381,16 @@ mod tests {
             why.starts_with("at 600/s the generator was the bottleneck: it sent 600 requests/s"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn the_search_continues_after_a_transient_failure() {
+        let found = search_changed(|rate, _, phase| {
+            if rate == 600.0 {
+                *phase = fake::phase(rate, 550, 50);
+            }
+        });
+        assert!(1_000.0 < found.overwhelmed.unwrap().0);
     }
 
     #[test]

@@ -94,8 +94,11 @@ mod tests {
     #[test]
     fn own_switches_are_counted() {
         let own = [std::process::id()];
-        let before = Counters::look(&own);
-        std::thread::sleep(Duration::from_millis(5));
-        assert!(0 < Counters::look(&own).since(&before).switches);
+        // A thread of another test that exits between two samples takes its count with it.
+        assert!((0..1_000).any(|_| {
+            let before = Counters::look(&own);
+            std::thread::sleep(Duration::from_millis(5));
+            0 < Counters::look(&own).since(&before).switches
+        }));
     }
 }
