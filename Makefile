@@ -97,7 +97,7 @@ test-waiting:
 	$(call stage,programs,tests/run-programs $(DIR)/test/programs.json $(DIR)/test/programs --test-threads 6)
 	$(call stage,libraries,$(TESTS) --lib -- --skip sim::)
 	$(call stage,examples in the documentation,$(TESTS) --doc)
-	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-manners -p violet-client)
+	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
 
 test-long: test build ## Run `make test` plus docs-check, long simulations, fault scenarios and the wide-area trial (2.5 hours); excludes upgrade and dist-check
 	$(call stage,documentation,$(MAKE) --no-print-directory docs-check)

@@ -10,7 +10,7 @@ use crate::ids::Site;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use violet_manners::words::nearest;
+use violet_cli_support::words::nearest;
 
 macro_rules! choices {
     ($( $(#[doc = $doc:literal])+ $name:ident { $( $(#[doc = $variant_doc:literal])+ $variant:ident $text:literal )* } )*) => { $(

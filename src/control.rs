@@ -4,21 +4,21 @@
 //! new [`ClusterView`], drives catching up after a gap in time and anti-entropy, and delivers hints. It
 //! sends gossip frames under their own key, by its own lane, and never waits behind requests.
 
+mod admission;
 mod awaiting;
-mod chronicle;
-mod door;
+mod event_log;
 mod layouts;
 mod replica_count;
 mod timekeeping;
 mod warnings;
 
+use crate::cluster::admission::Applicants;
 use crate::cluster::ejection;
 use crate::cluster::fence::Pursuit;
 use crate::cluster::isolation;
 use crate::cluster::layout::{Layout, Layouts};
 use crate::cluster::membership::Membership;
-use crate::cluster::membership::kin::Acquaintance;
-use crate::cluster::strangers::Strangers;
+use crate::cluster::membership::cluster_id::ClusterTag;
 use crate::cluster::{FrameLane, Member, MemberState, Peer, Turn};
 use crate::config::Config;
 use crate::ids::{Generation, MemberId};
@@ -29,7 +29,7 @@ use crate::peer::{Envelope, FrameKey, MemberStatus, Message};
 use crate::replica::anti_entropy::Verdict;
 use crate::time::{Duration, Instant};
 use awaiting::Awaited;
-use chronicle::Chronicle;
+use event_log::EventLog;
 use layouts::{site_numbers, view_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -58,9 +58,9 @@ pub struct Control {
     me: Member,
     generation: u64,
     membership: Membership,
-    strangers: Strangers,
+    applicants: Applicants,
     /// Which start of each member was found to be of this cluster.
-    kin: BTreeMap<MemberId, Generation>,
+    admitted: BTreeMap<MemberId, Generation>,
     peers: BTreeMap<SocketAddr, Arc<Peer>>,
     published: BTreeMap<SocketAddr, MemberState>,
     layouts: Layouts,
@@ -90,7 +90,7 @@ pub struct Control {
     probed_at: Instant,
     farewell_until: Option<Instant>,
     persisted_at: Instant,
-    chronicle: Chronicle,
+    event_log: EventLog,
     timekeeping: Timekeeping,
     warnings: Warnings,
 }
@@ -146,8 +146,8 @@ impl Control {
         let control = Self {
             node: Arc::clone(&node),
             key: FrameKey::gossip(&boot.accord),
-            kin: BTreeMap::new(),
-            strangers: Strangers::new(boot.accord.clone(), address, boot.generation(), boot.seed),
+            admitted: BTreeMap::new(),
+            applicants: Applicants::new(boot.accord.clone(), address, boot.generation(), boot.seed),
             me,
             generation: boot.generation(),
             published: membership.known().clone(),
@@ -172,7 +172,7 @@ impl Control {
             probed_at: Instant::ZERO,
             farewell_until: None,
             persisted_at: Instant::ZERO,
-            chronicle: Chronicle::default(),
+            event_log: EventLog::default(),
             timekeeping: Timekeeping::default(),
             warnings: Warnings::default(),
         };
@@ -189,11 +189,11 @@ impl Control {
         let Some((envelope, packet)) = self.key.open(self.me.id, datagram.bytes) else {
             return self.on_unopened(now, datagram, outbox);
         };
-        let Some((theirs, packet)) = Acquaintance::split(packet) else {
+        let Some((theirs, packet)) = ClusterTag::split(packet) else {
             return outbox.count(Metric::GossipRejected);
         };
         if !self.is_proven(now, datagram, &envelope, packet, outbox)
-            || !self.is_kin(now, datagram, &envelope, theirs, packet, outbox)
+            || !self.is_same_cluster(now, datagram, &envelope, theirs, packet, outbox)
         {
             return outbox.count(Metric::PeerUnknown);
         }
@@ -214,7 +214,7 @@ impl Control {
                 self.node.rejoin(now, heard_at, outbox);
             }
         }
-        self.strangers.welcome(datagram.from);
+        self.applicants.welcome(datagram.from);
         self.membership.hear_name(theirs.cluster);
         self.node.hear_replicas(theirs.replicas);
         let mut sends = Vec::new();
@@ -233,7 +233,7 @@ impl Control {
     pub fn tick(&mut self, now: Instant, outbox: &mut Outbox) {
         self.node.notice_gap(now, outbox);
         self.node.fence().beat(now);
-        self.membership.dials_alone = self.node.replica().planted().all_look_for_the_dead;
+        self.membership.dials_alone = inject!(self.node.replica(), all_look_for_the_dead);
         let mut sends = Vec::new();
         self.membership.tick(now, &mut sends);
         let is_due = TICK_EVERY <= now.since(self.ticked_at);
@@ -289,7 +289,7 @@ impl Control {
     /// Keeps in touch with the others, and notes when most of them cannot be heard.
     fn note_isolation(&mut self, now: Instant, outbox: &mut Outbox) {
         let (view, fence) = (self.node.view(), self.node.fence());
-        if self.node.replica().planted().cut_offs_are_not_noticed {
+        if inject!(self.node.replica(), cut_offs_are_not_noticed) {
             return;
         }
         let review = isolation::review(&view, now, fence.gap_at(), self.node.suspect_after(now));
@@ -369,7 +369,7 @@ impl Control {
             self.publish(now, outbox);
         }
         let everyone_knows = verdict.everyone_knows
-            || (verdict.everyone_full && self.node.replica().planted().layouts_settle_in_one_step);
+            || (verdict.everyone_full && inject!(self.node.replica(), layouts_settle_in_one_step));
         if everyone_knows && !self.layouts.retired().is_empty() {
             self.layouts.settle(now);
             self.publish(now, outbox);
@@ -398,7 +398,7 @@ impl Control {
             settled: self.layouts.previous().is_empty() && self.layouts.retired().is_empty(),
             ejected: self.node.fence().is_ejected(),
             cut_off: now < cut_off_until && round == self.node.fence().round().0,
-            stood_still: self.node.fence().stood_still(),
+            paused: self.node.fence().paused(),
             joined: self.node.fence().has_joined() && self.farewell_until.is_none(),
             short: self.node.replica().is_short(),
             all_full: self.layouts.is_all_full(),
@@ -460,11 +460,11 @@ impl Control {
             };
             let newest = peer.newest_frames();
             let replicas = self.node.replicas_change();
-            let acquaintance = Acquaintance { replicas, ..self.membership.acquaintance(to) }.encode();
+            let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
             let key = &self.key;
             outbox.send(Lane::Gossip, to, |out| {
                 key.seal((MemberId::of(to), newest), &envelope, out, |out| {
-                    out.extend_from_slice(&acquaintance);
+                    out.extend_from_slice(&cluster_tag);
                     out.extend_from_slice(&packet);
                 });
             });

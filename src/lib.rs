@@ -1,7 +1,10 @@
 //! Violet: a replicated key-value store over UDP. See `docs/internals/architecture.md` for an overview.
 
 #[macro_use]
-extern crate violet_manners;
+extern crate violet_cli_support;
+
+#[macro_use]
+pub mod inject;
 
 pub mod admin;
 pub mod clock;
@@ -17,7 +20,6 @@ pub mod metrics;
 pub mod node;
 pub mod outbox;
 pub mod peer;
-pub mod planted;
 pub mod replica;
 pub mod requests;
 pub mod server;

@@ -80,7 +80,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ConfigError> {
     let addresses = addresses(plan)?;
     check_ports(&addresses)?;
     let ports = addresses[0].port()..=addresses[plan.nodes - 1].port();
-    violet_manners::ports::notice(&ports).iter().for_each(|notice| eprintln!("violet: {notice}"));
+    violet_cli_support::ports::notice(&ports).iter().for_each(|notice| eprintln!("violet: {notice}"));
     let files = Files::write(plan, &addresses)?;
     // From here on, whatever happens, dropping the cluster stops what was started.
     let stop_time_max = if plan.keeps_data { DATA_STOP_TIME_MAX } else { STOP_TIME_MAX };

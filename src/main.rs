@@ -3,14 +3,12 @@
 //! Everything that can be wrong with a start ends it with status 2 and one line on stderr.
 
 #[macro_use]
-extern crate violet_manners;
+extern crate violet_cli_support;
 
-mod log_command;
-mod notify;
-mod print_command;
-mod recorded;
+mod cli;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use cli::{log_command, notify, print_command, recorded};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::env::VarError;
@@ -27,11 +25,12 @@ use violet::admin::{Admin, Options, profile as profiles};
 use violet::config::{Config, SETTINGS, Setting};
 use violet::local_cluster;
 use violet::node::Admission;
-use violet::server::{Clock, IS_LOADING, Server, journal, lines, pages, startup, voice};
+use violet::server::logging::{log_format, request_log, stderr};
+use violet::server::{Clock, IS_LOADING, Server, huge_pages, startup};
 use violet::sim::timeline::Timeline;
 use violet::sim::{command, many, message_count, report, script};
-use violet_manners::signals::heeded;
-use violet_manners::{text, usage, words};
+use violet_cli_support::signals::heeded;
+use violet_cli_support::{text, usage, words};
 
 /// Puts values on large memory pages, which matters more than any other single choice here.
 #[global_allocator]
@@ -138,10 +137,10 @@ fn setting_flag(setting: &Setting) -> Arg {
 
 fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let mut config = load_config(matches)?;
-    config.memory_mib -= pages::keep_for_values();
-    lines::take_panics();
-    voice::set(config.log, config.log_level);
-    journal::set(config.log_requests);
+    config.memory_mib -= huge_pages::keep_for_values();
+    stderr::take_panics();
+    log_format::set(config.log, config.log_level);
+    request_log::set(config.log_requests);
     let clock = Clock::start();
     let (boot, unknown) = startup::boot(&config, clock.now())?;
     let members = boot.members.clone();
@@ -262,14 +261,14 @@ fn is_end(signal: i32, matches: &ArgMatches) -> bool {
     }
     match load_config(matches) {
         Ok(config) => {
-            voice::set(config.log, config.log_level);
-            journal::set(config.log_requests);
+            log_format::set(config.log, config.log_level);
+            request_log::set(config.log_requests);
             let line = "violet: settings reloaded: applied log, log-level and log-requests\n";
-            lines::write(line.to_owned());
+            stderr::write(line.to_owned());
         }
         Err(why) => {
             let why = why.to_string().replace('\n', " ");
-            lines::write(format!("violet: reload failed, settings unchanged: {}\n", text::shown(&why)));
+            stderr::write(format!("violet: reload failed, settings unchanged: {}\n", text::shown(&why)));
         }
     }
     false
@@ -316,7 +315,7 @@ fn exit_with_parent(parent: u32) -> Result<(), Failure> {
         while std::os::unix::process::parent_id() == parent {
             std::thread::sleep(PARENT_CHECK_INTERVAL);
         }
-        lines::write("violet: the parent process exited; shutting down\n".to_owned());
+        stderr::write("violet: the parent process exited; shutting down\n".to_owned());
         // In order, so that the last changes reach the disk.
         let _ = signal_hook::low_level::raise(SIGTERM);
         std::thread::sleep(ORPHAN_TIME_MAX);

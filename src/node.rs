@@ -8,12 +8,12 @@ pub mod capacity;
 mod catch_up;
 pub mod disk;
 mod frames;
-mod gaps;
 pub mod health;
 mod import;
 pub mod operations;
 mod outdated;
-pub mod past;
+mod pauses;
+pub mod persisted_state;
 pub mod state;
 mod statistics;
 mod sweep;
@@ -29,15 +29,15 @@ use crate::ids::{Generation, MemberId, Site};
 use crate::log::Log;
 use crate::metrics::{Metric, Metrics};
 use crate::outbox::{Datagram, Outbox};
+use crate::peer::fragments::Reassembly;
 use crate::peer::greeting::Accord;
-use crate::peer::pieces::Reassembly;
 use crate::peer::transfer::{REPLICAS, WATCH};
 use crate::peer::{FrameKey, Message, frames};
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::hint::Hints;
 use crate::replica::witness::Witnesses;
 use crate::replica::{Replica, listing};
-use crate::requests::reply_cache::ReplyCache;
+use crate::requests::shared::reply_cache::ReplyCache;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
 use crate::storage::Budget;
 use crate::storage::chunks::Chunks;
@@ -48,7 +48,7 @@ use health::Reports;
 use operations::{Leave, Refusal};
 use outdated::DirectoryCheck;
 use parking_lot::Mutex;
-use past::Past;
+use persisted_state::PersistedState;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ pub struct Boot {
     pub log: Option<Arc<Log>>,
     /// Values go on large memory pages. Not where many nodes share a process and each holds little: to
     /// clear the pages takes longer than anything else then.
-    pub large_pages: bool,
+    pub huge_pages: bool,
 }
 
 impl Boot {
@@ -141,7 +141,7 @@ pub struct Node {
     horizon_held_until: AtomicU64,
     /// The newest tombstone that other members or earlier processes have collected.
     purged_elsewhere: AtomicU64,
-    /// Locked before `past`.
+    /// Locked before `persisted`.
     directory_check: Mutex<DirectoryCheck>,
     /// Only leaf locks are taken while it is held.
     reports: Mutex<Reports>,
@@ -152,7 +152,7 @@ pub struct Node {
     /// After which gap it last had all its data ([`Fence::round`]); 0 = it never had.
     filled_in: AtomicU64,
     /// Written down for the next process. Locked before the engine and the log.
-    past: Mutex<Past>,
+    persisted: Mutex<PersistedState>,
     /// [`Node::replicas_change`].
     replicas: AtomicU64,
     /// Layouts of other members that the controller has not seen yet. A leaf lock.
@@ -187,7 +187,7 @@ impl Node {
         let budget = Arc::new(Budget::new(memory_bytes - PROCESS_BYTES - log_bytes));
         let share = |mib: u64, part: usize| (mib as usize * 1024 * 1024).min(memory_bytes / part);
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
-        let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.large_pages);
+        let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);
         let engine = Ram::new(chunks, boot.seed, boot.log.clone());
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
         let replica = Arc::new(Replica::new(Box::new(engine), hints, witnesses, boot.log.clone()));
@@ -247,7 +247,7 @@ impl Node {
             last_plan: Mutex::default(),
             failover_fits: AtomicBool::new(true),
             filled_in: AtomicU64::new(0),
-            past: Mutex::default(),
+            persisted: Mutex::default(),
             replicas: AtomicU64::new(0),
             heard_layouts: Mutex::default(),
             reassembly: Mutex::default(),
@@ -481,7 +481,7 @@ impl Node {
 
     /// Plants bugs, for proving that the simulator finds them.
     #[cfg(test)]
-    pub(crate) fn plant(&mut self, bugs: crate::sim::Bugs) {
+    pub(crate) fn inject(&mut self, bugs: crate::sim::Bugs) {
         if bugs.reused_writer {
             self.roles.shared.clock.reuse(crate::sim::world::BEGIN.as_nanos(), self.me.0);
         }

@@ -98,7 +98,7 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
         accord: Accord::new([7; 32], config.shared()),
         members: members.to_vec(),
         log: None,
-        large_pages: false,
+        huge_pages: false,
         sites: std::collections::BTreeMap::new(),
     };
     let _guard = FORK_OR_BIND.lock();

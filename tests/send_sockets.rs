@@ -31,7 +31,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
             accord: Accord::new([7; 32], config.shared()),
             members: members.clone(),
             log: None,
-            large_pages: false,
+            huge_pages: false,
             sites: std::collections::BTreeMap::new(),
         };
         Server::start(&Config { listen: *listen, ..config.clone() }, clock, boot).expect("it starts")

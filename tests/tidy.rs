@@ -15,15 +15,15 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("outbox", &["events", "ids", "metrics", "time"]),
     ("peer", &["ids", "time"]),
-    ("planted", &[]),
+    ("inject", &[]),
     ("time", &[]),
     ("cluster", &["clock", "config", "ids", "metrics", "outbox", "peer", "time"]),
-    ("log", &["ids", "planted", "time"]),
+    ("log", &["ids", "inject", "time"]),
     ("storage", &["ids", "log", "time"]),
     (
         "replica",
         &[
-            "clock", "cluster", "ids", "limits", "log", "metrics", "outbox", "peer", "planted", "storage",
+            "clock", "cluster", "ids", "inject", "limits", "log", "metrics", "outbox", "peer", "storage",
             "time",
         ],
     ),
@@ -46,10 +46,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("server", &["config", "control", "events", "ids", "log", "metrics", "node", "outbox", "peer", "time"]),
     ("admin", &["metrics", "node"]),
     ("local_cluster", &["config"]),
-    ("log_command", &["cluster", "log", "server"]),
-    ("notify", &[]),
-    ("print_command", &[]),
-    ("recorded", &[]),
+    ("cli", &[]),
 ];
 
 /// The top-level modules of the other packages, from below: each may import those of the lines above it. Those that stand on
@@ -82,7 +79,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "planetlab/link/src",
         &[
-            "dice",
+            "rng",
             "units",
             "settings",
             "roster",
@@ -204,8 +201,7 @@ const IMPURE: &[&str] = &[
 const THREADED: &str = "sim/many.rs";
 
 /// The shell.
-const SHELL: &[&str] =
-    &["server", "admin", "local_cluster", "log_command", "main", "notify", "print_command", "recorded"];
+const SHELL: &[&str] = &["server", "admin", "local_cluster", "cli", "main"];
 
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
@@ -369,7 +365,7 @@ fn files_open_with_what_they_are() {
     for folder in [
         "src",
         "client/src",
-        "client/manners/src",
+        "client/cli-support/src",
         "testclient/src",
         "testclient/measure/src",
         "testclient/results/src",

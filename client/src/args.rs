@@ -10,8 +10,8 @@ use super::dump::{DumpArguments, LoadArguments};
 use super::replicas::ReplicasArguments;
 use super::top::TopArguments;
 use super::watch::{FollowArguments, HotArguments, SlowArguments};
+use violet_cli_support::manual::Print;
 use violet_client::{Format, RetryPolicy};
-use violet_manners::manual::Print;
 
 const AFTER_HELP: &str = "\
 Server selection:

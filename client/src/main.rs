@@ -21,11 +21,11 @@ use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach};
 use clap::{CommandFactory, Parser};
 use report::{Failure, Report};
 use top::TopArguments;
+use violet_cli_support::{text, usage};
 use violet_client::overview::Watcher;
 use violet_client::servers::{self, Found};
 use violet_client::wire::KEY_BYTES_MAX;
 use violet_client::{Client, Error, Format, Operation, Server, ServersError};
-use violet_manners::{text, usage};
 
 /// A longer file is the wrong one. Other values that are too long are refused with their length.
 const VALUE_FILE_BYTES_MAX: usize = 1024 * 1024;

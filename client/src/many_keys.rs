@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::dump_line::{Reader, Record};
 use super::report::{Failure, Report};
+use violet_cli_support::text;
 use violet_client::{Client, Error, Format};
-use violet_manners::text;
 
 /// Longest file that `put-many` takes. Longer ones are for `load`, which reads as it goes.
 const FILE_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::dump_line;
 use serde_json::{Map, Value, json};
+use violet_cli_support::text::{lines_shown, shown as in_one_line};
 use violet_client::{Error, Operation, Reply, ServersError, SiblingValues, Status, Stored};
-use violet_manners::text::{lines_shown, shown as in_one_line};
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
 const EXIT_USAGE: u8 = 2;

@@ -13,7 +13,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
-use violet_manners::text;
+use violet_cli_support::text;
 
 /// The port used when a server file specifies none.
 pub const DEFAULT_PORT: u16 = 4410;

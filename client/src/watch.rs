@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use super::dump::{KeyFile, not_reached};
 use super::report::Failure;
+use violet_cli_support::text;
 use violet_client::Client;
 use violet_client::members::line::Line;
 use violet_client::members::questions::WATCH;
-use violet_manners::text;
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Steps of a key's requests are told after this: by then all members have said what came before.

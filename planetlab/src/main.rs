@@ -5,7 +5,7 @@
 //! 2 bad input, told in one line on stderr. It knows violet's programs only as processes.
 
 #[macro_use]
-extern crate violet_manners;
+extern crate violet_cli_support;
 
 mod campaign;
 mod deploy;
@@ -25,8 +25,8 @@ mod when;
 use std::process::ExitCode;
 
 use clap::{Args as _, FromArgMatches as _};
-use violet_manners::manual::Print;
-use violet_manners::{text, usage};
+use violet_cli_support::manual::Print;
+use violet_cli_support::{text, usage};
 
 /// What ends a sub-command that cannot do what it was asked to: one line that names the place and what would be right.
 pub type Failure = Box<dyn std::error::Error>;
@@ -102,7 +102,7 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use violet_manners::manual::Page;
+    use violet_cli_support::manual::Page;
 
     use super::*;
 

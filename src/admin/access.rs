@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use violet_manners::text;
+use violet_cli_support::text;
 
 /// Longest token: it has to fit into a request with everything else.
 const TOKEN_BYTES_MAX: usize = 4_096;

@@ -10,13 +10,13 @@
 //!                                         &system=on to see system calls (see `profile`)
 //! ```
 //!
-//! A connection waits at the `door` until its request is there. Then one of a few threads answers it, one request per
+//! A connection waits at the `acceptor` until its request is there. Then one of a few threads answers it, one request per
 //! connection, with time-outs, so that a stuck client can cost no more than one of them. They answer before there is a node,
 //! which may take long to load its data. Who may ask: `access`. Deliberately not here: keep-alive, TLS, anything that changes
 //! the node.
 
+mod acceptor;
 pub mod access;
-mod door;
 pub mod page;
 pub mod print;
 pub mod profile;
@@ -24,8 +24,8 @@ mod prometheus;
 
 use crate::metrics::Metric;
 use crate::node::Node;
+use acceptor::{Call, Head};
 use access::{Token, field};
-use door::{Call, Head};
 use profile::{Profiles, Refusal};
 use std::fmt::{self, Write as _};
 use std::io::{self, Read, Write};
@@ -133,7 +133,7 @@ impl Admin {
         listener.set_nonblocking(true).map_err(refused)?;
         let (desk, stop) = (OnceLock::new(), AtomicBool::new(false));
         let reception = Arc::new(Reception { options, desk, stop });
-        let (sender, calls) = flume::bounded(door::WAITING_MAX);
+        let (sender, calls) = flume::bounded(acceptor::WAITING_MAX);
         let mut threads = Vec::with_capacity(THREADS + 1);
         let mut start = |run: Box<dyn FnOnce() + Send>| {
             Builder::new().name("v-admin".into()).spawn(run).map(|thread| threads.push(thread))
@@ -142,8 +142,8 @@ impl Admin {
             let (reception, calls) = (Arc::clone(&reception), calls.clone());
             start(Box::new(move || reception.run(&calls))).map_err(refused)?;
         }
-        let doorkeeper = Arc::clone(&reception);
-        start(Box::new(move || door::watch(&listener, &sender, &doorkeeper.stop))).map_err(refused)?;
+        let shared = Arc::clone(&reception);
+        start(Box::new(move || acceptor::watch(&listener, &sender, &shared.stop))).map_err(refused)?;
         Ok(Self { address, reception, threads })
     }
 
@@ -170,7 +170,7 @@ impl Admin {
         }
         // A connection is what wakes the thread at the door. When that ends the others have nothing to wait for. Where none can
         // be made, because the address is gone or no descriptor is left, it looks by itself.
-        let _ = TcpStream::connect_timeout(&self.address, door::SLEEP_MAX);
+        let _ = TcpStream::connect_timeout(&self.address, acceptor::SLEEP_MAX);
         for thread in self.threads {
             // A thread that panicked has said so itself; there is nothing to save.
             let _ = thread.join();
@@ -271,7 +271,7 @@ impl Desk {
                 (
                     "unsafe_bytes",
                     "Log bytes not yet fsynced, which a power failure could lose.",
-                    log.unsafe_bytes,
+                    log.unsynced_bytes,
                 ),
                 ("full", "1 while the disk is too full for the log to grow.", log.is_full.into()),
                 ("read_only", "1 while the log cannot be written at all.", log.is_read_only.into()),
@@ -390,7 +390,7 @@ mod tests {
             accord: crate::peer::greeting::Accord::new([1; 32], Vec::new()),
             members: vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()],
             log,
-            large_pages: false,
+            huge_pages: false,
             sites: BTreeMap::new(),
         };
         let config = Config::default();

@@ -76,7 +76,7 @@ fn look(node: &Node, sheet: &mut Sheet, now: Duration) -> serde_json::Value {
     let view = node.view();
     let mut owned = vec![0_u32; view.members().len()];
     for partition in 0..view.partitions() {
-        view.primaries(partition).iter().for_each(|member| owned[usize::from(*member)] += 1);
+        view.replicas_of(partition).iter().for_each(|member| owned[usize::from(*member)] += 1);
     }
     let all: u32 = owned.iter().sum();
     let listed = (0..).zip(view.members()).zip(owned).map(|((number, member), owned)| Listed {
@@ -162,7 +162,7 @@ mod tests {
             accord: crate::peer::greeting::Accord::new([1; 32], Vec::new()),
             members: vec![address],
             log: None,
-            large_pages: false,
+            huge_pages: false,
             sites: std::collections::BTreeMap::new(),
         };
         let node =

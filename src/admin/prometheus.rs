@@ -180,11 +180,11 @@ impl Page<'_> {
             ("hints_bytes", "Memory used by hints.", state.hints.1),
             ("writes_in_progress", "In-flight writes waiting for other members.", state.in_progress.0),
             ("reads_in_progress", "In-flight reads waiting for other members.", state.in_progress.1),
-            ("partitions", "Partitions for which this node is a replica.", state.filling.1),
+            ("partitions", "Partitions for which this node is a replica.", state.syncing.1),
             (
                 "partitions_to_copy",
                 "Partitions that this node is syncing and does not serve yet.",
-                state.filling.0,
+                state.syncing.0,
             ),
             (
                 "partitions_to_hand_over",

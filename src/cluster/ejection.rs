@@ -160,7 +160,7 @@ pub fn unmeasured(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16>
     let round = now.as_nanos() / PROBE_EVERY.as_nanos() as u64;
     let is_due = move |to: &u16| {
         let peer = &view.member(*to).peer;
-        let is_new = peer.way.samples() < MEASURED_MIN;
+        let is_new = peer.min_rtt.samples() < MEASURED_MIN;
         *to != view.me()
             && !peer.lateness.is_accused()
             && view.is_up(*to)
@@ -308,11 +308,11 @@ mod tests {
     fn who_stands_aside_holds_nothing_and_can_be_asked() {
         let view = view(8);
         let late = Duration::from_millis(350);
-        let ejected = view.primaries(0)[0];
+        let ejected = view.replicas_of(0)[0];
         view.member(ejected).peer.say(MemberStatus { ejected: true, ..MemberStatus::default() });
         let holders = view.holders(0, at(0), late);
         assert!(holders.as_slice().iter().all(|holder| holder.member != ejected));
-        assert!(holders.as_slice().iter().any(|holder| holder.stands_in_for == Some(ejected)));
+        assert!(holders.as_slice().iter().any(|holder| holder.fallback_for == Some(ejected)));
         assert!(view.is_usable(ejected, at(0), late));
     }
 }

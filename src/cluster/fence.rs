@@ -40,7 +40,7 @@ pub struct Fence {
     active: AtomicBool,
     /// The node knows the cluster well enough to take part.
     joined: AtomicBool,
-    /// It is new, and those that it was told to join refuse it ([`super::strangers`]).
+    /// It is new, and those that it was told to join refuse it ([`super::admission`]).
     refused: AtomicBool,
     /// It does not take part before others are there that may have newer data.
     waits: AtomicBool,
@@ -61,7 +61,7 @@ pub struct Fence {
     /// What it took up may be so old that others have forgotten what was removed since.
     is_dubious: AtomicBool,
     /// One bit for each partition that is filling.
-    filling: Vec<AtomicU64>,
+    syncing: Vec<AtomicU64>,
     /// One bit for each partition that this node owns and could copy from no member: all its owners were given up at
     /// once, and may come back.
     orphans: Vec<AtomicU64>,
@@ -112,7 +112,7 @@ impl Fence {
             recalled_at: AtomicU64::new(0),
             recalled_until: AtomicU64::new(0),
             is_dubious: AtomicBool::new(false),
-            filling: (0..PARTITION_WORDS).map(|_| AtomicU64::new(u64::MAX)).collect(),
+            syncing: (0..PARTITION_WORDS).map(|_| AtomicU64::new(u64::MAX)).collect(),
             orphans: (0..PARTITION_WORDS).map(|_| AtomicU64::new(0)).collect(),
             catch_up: Mutex::default(),
         };
@@ -129,7 +129,7 @@ impl Fence {
     /// Whether what this node holds of a partition may be served.
     #[must_use]
     pub fn serves(&self, partition: u16) -> bool {
-        self.has_joined() && self.is_active() && !self.is_ejected() && !self.is_filling(partition)
+        self.has_joined() && self.is_active() && !self.is_ejected() && !self.is_syncing(partition)
     }
 
     /// The node takes part from now on.
@@ -228,30 +228,30 @@ impl Fence {
     /// Whether this node is catching up because it stood still, and not because it was cut off: then it has served
     /// nothing since.
     #[must_use]
-    pub fn stood_still(&self) -> bool {
+    pub fn paused(&self) -> bool {
         !self.is_active() && self.gap_at.load(Ordering::Relaxed) == self.floor.load(Ordering::Relaxed)
     }
 
     /// Whether a partition has not been compared with its other owners yet.
     #[must_use]
-    pub fn is_filling(&self, partition: u16) -> bool {
+    pub fn is_syncing(&self, partition: u16) -> bool {
         let (word, bit) = Self::place(partition);
-        self.filling[word].load(Ordering::Acquire) & bit != 0
+        self.syncing[word].load(Ordering::Acquire) & bit != 0
     }
 
     /// This node has become an owner of a partition.
-    pub fn begin_filling(&self, partition: u16) {
+    pub fn begin_sync(&self, partition: u16) {
         let (word, bit) = Self::place(partition);
-        self.filling[word].fetch_or(bit, Ordering::AcqRel);
+        self.syncing[word].fetch_or(bit, Ordering::AcqRel);
     }
 
     /// A partition was compared with all other owners, or has no need to be, as of this round
     /// ([`Fence::round`]); does nothing when there was another gap since.
-    pub fn end_filling(&self, round: u64, partition: u16) {
+    pub fn end_sync(&self, round: u64, partition: u16) {
         let catch_up = self.catch_up.lock();
         if catch_up.round == round && catch_up.skipped_at.is_none() {
             let (word, bit) = Self::place(partition);
-            self.filling[word].fetch_and(!bit, Ordering::AcqRel);
+            self.syncing[word].fetch_and(!bit, Ordering::AcqRel);
         }
     }
 
@@ -260,7 +260,7 @@ impl Fence {
     pub fn note_skipped_write(&self, now: Instant, partition: u16) {
         let mut catch_up = self.catch_up.lock();
         catch_up.skipped_at.get_or_insert(now);
-        self.begin_filling(partition);
+        self.begin_sync(partition);
     }
 
     /// When this node first skipped a write, if no catch-up has started since.
@@ -355,7 +355,7 @@ impl Fence {
     /// and no member that was there meanwhile has told yet which ones are.
     #[must_use]
     pub fn asks_the_absent(&self) -> bool {
-        self.has_joined() && self.stood_still() && !self.catch_up.lock().is_told
+        self.has_joined() && self.paused() && !self.catch_up.lock().is_told
     }
 
     /// Looks for a gap; returns `true` when this call raised the fence.
@@ -422,7 +422,7 @@ impl Fence {
         let mut catch_up = self.catch_up.lock();
         let was_active = self.active.swap(false, Ordering::AcqRel);
         self.floor.store(now.as_nanos(), Ordering::Relaxed);
-        self.filling.iter().for_each(|word| word.store(u64::MAX, Ordering::Release));
+        self.syncing.iter().for_each(|word| word.store(u64::MAX, Ordering::Release));
         let since = if was_active { now } else { catch_up.since };
         let round = catch_up.round + 1;
         self.missed.store(true, Ordering::Relaxed);
@@ -553,16 +553,16 @@ mod tests {
             fence.pursue(at(5), std::iter::empty(), &BTreeSet::new()),
             Pursuit::CaughtUp(Duration::from_millis(5))
         );
-        fence.end_filling(round, 7);
+        fence.end_sync(round, 7);
         assert!(!fence.serves(7), "it does not know the cluster");
         fence.join();
         assert!(fence.serves(7) && !fence.serves(8));
-        fence.begin_filling(7);
+        fence.begin_sync(7);
         assert!(!fence.serves(7));
-        fence.end_filling(round, 7);
+        fence.end_sync(round, 7);
         assert!(fence.check(at(1_000)));
-        fence.end_filling(round, 7);
-        assert!(fence.is_filling(7), "that was before the gap");
+        fence.end_sync(round, 7);
+        assert!(fence.is_syncing(7), "that was before the gap");
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl Inbound {
         }
     }
 
-    /// How old a frame is, or nothing if it was on its way for longer than `stale_after`. `stood_still`: the sender says with
+    /// How old a frame is, or nothing if it was on its way for longer than `stale_after`. `paused`: the sender says with
     /// it that it stood still, for the first time if `is_news`. Its clock may have, too, and its frames are not late for
     /// that. It may stand still again before it has caught up, and then only their lateness shows it.
     pub fn age(
@@ -135,7 +135,7 @@ impl Inbound {
         received_at: Instant,
         now: Instant,
         stale_after: Duration,
-        stood_still: bool,
+        paused: bool,
         is_news: bool,
     ) -> Option<Age> {
         let (mut lag, ahead) = self.lag(sent_at, received_at, now);
@@ -143,7 +143,7 @@ impl Inbound {
         if !is_late {
             self.stale_since = None;
         }
-        if stood_still && (is_news || is_late) {
+        if paused && (is_news || is_late) {
             self.follow_clock(difference(received_at, sent_at), received_at);
             lag = now.since(received_at);
         } else if is_late {

@@ -489,7 +489,7 @@ mod tests {
                 settled: flag(2),
                 ejected: flag(3),
                 cut_off: flag(4),
-                stood_still: flag(5),
+                paused: flag(5),
                 joined: flag(6),
                 short: flag(7),
                 all_full: flag(8),

@@ -5,8 +5,8 @@ use crate::config::CutFrames;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::outbox::{Lane, Outbox};
+use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
 use crate::peer::message::answered::push_answered;
-use crate::peer::pieces::{self, PIECE_BYTES_MAX};
 use crate::peer::{Envelope, FrameKey, MemberStatus, Message};
 use crate::time::Instant;
 use std::sync::Arc;
@@ -102,7 +102,7 @@ impl Link {
             | Message::Notice(_)
             | Message::Ping
             | Message::Pong
-            | Message::Piece(_)
+            | Message::Fragment(_)
             | Message::Probe { .. }
             | Message::Echo { .. } => Lane::Replication,
         };
@@ -116,14 +116,14 @@ impl Link {
         }
         let mut body = Vec::new();
         write(&mut body);
-        if body.len() <= PIECE_BYTES_MAX {
+        if body.len() <= FRAGMENT_BYTES_MAX {
             return self.seal(now, member, lane, outbox, |out| out.extend_from_slice(&body));
         }
         outbox.count(Metric::FramesCut);
-        pieces::cut(member.peer.next_sequence(FrameLane::Peer), &body, |piece| {
+        fragments::cut(member.peer.next_sequence(FrameLane::Peer), &body, |fragment| {
             self.seal(now, member, lane, outbox, |out| {
                 push_answered(out, [].into_iter());
-                Message::Piece(piece).encode(out);
+                Message::Fragment(fragment).encode(out);
             });
         });
     }

@@ -5,6 +5,7 @@
 //! a member.
 
 mod addresses;
+pub mod admission;
 pub mod ejection;
 pub mod fence;
 mod inbound;
@@ -14,7 +15,6 @@ pub mod link;
 pub mod membership;
 pub mod peer;
 pub mod placement;
-pub mod strangers;
 mod turn;
 
 use crate::ids::MemberId;
@@ -112,7 +112,7 @@ pub struct HolderInfo {
     /// It is a replica in the oldest layout that is being replaced, which every member has.
     pub oldest: bool,
     /// The absent replica that it stands in for.
-    pub stands_in_for: Option<u16>,
+    pub fallback_for: Option<u16>,
 }
 
 impl Holders {
@@ -230,8 +230,8 @@ impl ClusterView {
 
     /// Members that own a partition in a layout that is being replaced (not this one); each may come more than once.
     /// Those that this node asks come first: should there be too many, these must be among the holders.
-    pub fn former_owners(&self, partition: u16) -> impl Iterator<Item = u16> + '_ {
-        let primaries = self.primaries(partition);
+    pub fn former_replicas(&self, partition: u16) -> impl Iterator<Item = u16> + '_ {
+        let primaries = self.replicas_of(partition);
         let replaced = self.previous.iter().take(1).chain(&self.retired).chain(self.previous.iter().skip(1));
         let all = replaced.flat_map(move |table| table.replicas_of(partition));
         all.copied().filter(move |member| !primaries.contains(member))
@@ -239,16 +239,17 @@ impl ClusterView {
 
     /// Whether a member owns a partition, in the layout in force or in one that is being replaced.
     #[must_use]
-    pub fn is_owner(&self, partition: u16, member: u16) -> bool {
-        self.primaries(partition).contains(&member) || self.former_owners(partition).any(|one| one == member)
+    pub fn is_replica_of(&self, partition: u16, member: u16) -> bool {
+        self.replicas_of(partition).contains(&member)
+            || self.former_replicas(partition).any(|one| one == member)
     }
 
     /// Whether a member may answer for a partition: it owns it in the layout in force, or in the oldest one whose
     /// owners are asked. Every member writes to these. Not every member has seen the layouts between the two.
     #[must_use]
-    pub fn is_sure_owner(&self, partition: u16, member: u16) -> bool {
+    pub fn is_read_replica(&self, partition: u16, member: u16) -> bool {
         let is_in = |table: &PartitionTable| table.replicas_of(partition).contains(&member);
-        self.primaries(partition).contains(&member) || self.previous.first().is_some_and(is_in)
+        self.replicas_of(partition).contains(&member) || self.previous.first().is_some_and(is_in)
     }
 
     /// Whether every member writes to this node what it holds of a partition: this node owns it in the layout in force,
@@ -258,7 +259,7 @@ impl ClusterView {
     /// still and is catching up, begins no writes.)
     #[must_use]
     pub fn is_written_here(&self, partition: u16) -> bool {
-        if self.is_settled() || !self.former_owners(partition).any(|owner| owner == self.me) {
+        if self.is_settled() || !self.former_replicas(partition).any(|owner| owner == self.me) {
             return true;
         }
         let oldest = self.oldest;
@@ -268,7 +269,7 @@ impl ClusterView {
             let is_replacing = member_status.layout == self.layout && !member_status.settled;
             let knows = (is_replacing && peer.shares(self.common)) || member_status.layout == oldest;
             let has_spoken = member_status.layout != 0;
-            knows || (has_spoken && (member_status.stood_still || !member_status.joined))
+            knows || (has_spoken && (member_status.paused || !member_status.joined))
         };
         let members = 0..self.members.len() as u16;
         members.filter(|member| *member != self.me && self.is_up(*member)).all(has_it_in_mind)
@@ -279,20 +280,20 @@ impl ClusterView {
     #[must_use]
     pub fn is_written_past(&self, partition: u16) -> bool {
         let mut members = self.members.iter();
-        self.former_owners(partition).any(|owner| owner == self.me)
+        self.former_replicas(partition).any(|owner| owner == self.me)
             && members.any(|member| member.peer.has_settled(self.layout))
     }
 
     /// The owners of a partition in the oldest layout that is being replaced; none when no layout is being replaced.
     #[must_use]
-    pub fn oldest_owners(&self, partition: u16) -> &[u16] {
+    pub fn oldest_replicas(&self, partition: u16) -> &[u16] {
         self.previous.first().map_or(&[], |table| table.replicas_of(partition))
     }
 
     /// Whether none of a partition's owners in the oldest layout that is being replaced can be asked.
     #[must_use]
     pub fn was_given_up(&self, partition: u16, is_usable: impl Fn(u16) -> bool) -> bool {
-        let owners = self.oldest_owners(partition);
+        let owners = self.oldest_replicas(partition);
         !owners.is_empty() && !owners.iter().any(|owner| is_usable(*owner))
     }
 
@@ -308,7 +309,7 @@ impl ClusterView {
     #[must_use]
     pub fn rememberers(&self, partition: u16) -> Vec<u16> {
         let recent = self.recent.iter().flat_map(|table| table.replicas_of(partition)).copied();
-        let mut all: Vec<u16> = self.former_owners(partition).chain(recent).collect();
+        let mut all: Vec<u16> = self.former_replicas(partition).chain(recent).collect();
         all.sort_unstable();
         all.dedup();
         all
@@ -358,7 +359,7 @@ impl ClusterView {
 
     /// The replicas of a partition, reachable or not, in preference order.
     #[must_use]
-    pub fn primaries(&self, partition: u16) -> &[u16] {
+    pub fn replicas_of(&self, partition: u16) -> &[u16] {
         let list = self.table.preference_list(partition);
         &list[..self.table.replicas().min(list.len())]
     }
@@ -425,8 +426,8 @@ impl ClusterView {
                 break;
             }
             if self.may_hold(member, now, suspect_after) {
-                let stands_in_for = absent.next().copied();
-                holders.push(HolderInfo { member, stands_in_for, ..HolderInfo::default() });
+                let fallback_for = absent.next().copied();
+                holders.push(HolderInfo { member, fallback_for, ..HolderInfo::default() });
             }
         }
         if !self.is_settled() {
@@ -438,11 +439,11 @@ impl ClusterView {
     /// Former owners go on being written to and asked until their successors are filled. One that stands
     /// in already is a holder as it is.
     fn add_former(&self, partition: u16, holders: &mut Holders, now: Instant, suspect_after: Duration) {
-        let oldest = self.oldest_owners(partition);
+        let oldest = self.oldest_replicas(partition);
         for held in &mut holders.list {
             held.oldest = oldest.contains(&held.member);
         }
-        for member in self.former_owners(partition) {
+        for member in self.former_replicas(partition) {
             if let Some(held) = holders.list.iter_mut().find(|held| held.member == member) {
                 held.former |= !held.primary;
             } else if self.may_hold(member, now, suspect_after) {
@@ -509,7 +510,7 @@ mod tests {
         for partition in 0..view.partitions() {
             let holders = view.holders(partition, at(2), Duration::from_millis(350));
             let is_holder = |member: u16| holders.as_slice().iter().any(|holder| holder.member == member);
-            assert!(view.former_owners(partition).all(is_holder), "partition {partition}");
+            assert!(view.former_replicas(partition).all(is_holder), "partition {partition}");
         }
     }
 
@@ -546,7 +547,7 @@ mod tests {
         layouts.settle(at(1));
         layouts.replace(new.clone());
         let view = ClusterView::new(all.clone(), all[0].id, &layouts);
-        let owned = (0..view.partitions()).find(|partition| view.is_owner(*partition, view.me()));
+        let owned = (0..view.partitions()).find(|partition| view.is_replica_of(*partition, view.me()));
         let owned = owned.expect("a quarter of all are");
         let say = |of: usize, layout: &Layout, settled: bool| {
             let member_status =
@@ -570,7 +571,7 @@ mod tests {
         let member_status = all[2].peer.member_status();
         all[2].peer.say(MemberStatus { joined: false, ..member_status });
         assert!(view.is_written_here(owned), "it takes no part yet");
-        all[2].peer.say(MemberStatus { stood_still: true, ..member_status });
+        all[2].peer.say(MemberStatus { paused: true, ..member_status });
         assert!(view.is_written_here(owned), "it takes no part again yet");
         layouts.settle(at(2));
         assert!(

@@ -47,7 +47,7 @@ pub struct Peer {
     /// Within which time, beyond the way to it and back, it answers nearly all reads.
     pub read_tail: TailDuration,
     /// The way to it and back, as probes measure it. What waits for this member waits for so much longer.
-    pub way: LeastDuration,
+    pub min_rtt: LeastDuration,
     /// Whether its answers are late too often.
     pub lateness: Lateness,
     /// What it last said of itself ([`MemberStatus`], packed).
@@ -65,14 +65,14 @@ pub struct Peer {
     /// Lock order: a leaf; nothing else is locked while it is held.
     inbound: Mutex<Inbound>,
     /// Since when it is to be told of the first of `answered`; 0 = there is none.
-    untold_since: AtomicU64,
+    ack_queued_at: AtomicU64,
     /// Its reads that this node has answered. A leaf, too.
-    answered: Mutex<SmallVec<[Untold; ANSWERED_MAX]>>,
+    answered: Mutex<SmallVec<[QueuedAck; ANSWERED_MAX]>>,
 }
 
 /// A read of a front end that this node has answered, and when.
 #[derive(Clone, Copy, Debug)]
-struct Untold {
+struct QueuedAck {
     token: Token,
     version: Version,
     at: Instant,
@@ -156,10 +156,10 @@ impl Peer {
         }
         // Frames may overtake each other; what was said last counts.
         let is_newest = inbound.member_status_at <= envelope.sent_at;
-        let stood_still = is_newest && envelope.member_status.stood_still;
-        let is_news = !self.member_status().stood_still;
+        let paused = is_newest && envelope.member_status.paused;
+        let is_news = !self.member_status().paused;
         let age = inbound
-            .age(envelope.sent_at, received_at, now, stale_after, stood_still, is_news)
+            .age(envelope.sent_at, received_at, now, stale_after, paused, is_news)
             .ok_or(Metric::PeerStale)?;
         if age.was_away {
             self.note_apart(now);
@@ -323,14 +323,14 @@ impl Peer {
     /// until it was measured.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
-        let least = self.way.get();
+        let least = self.min_rtt.get();
         least + least / 8
     }
 
     /// Whether it is so far away that there is more than one room between: packets get lost there.
     #[must_use]
     pub fn is_far(&self) -> bool {
-        FAR_FROM <= self.way.get()
+        FAR_FROM <= self.min_rtt.get()
     }
 
     /// Whether it has been silent for longer than a healthy member would be, a ping included: it may answer other questions to
@@ -376,16 +376,16 @@ impl Peer {
     pub fn note_answered(&self, now: Instant, token: Token, version: Version) -> bool {
         let mut answered = self.answered.lock();
         if answered.is_empty() {
-            self.untold_since.store(now.as_nanos(), Ordering::Relaxed);
+            self.ack_queued_at.store(now.as_nanos(), Ordering::Relaxed);
         }
-        answered.push(Untold { token, version, at: now });
+        answered.push(QueuedAck { token, version, at: now });
         ANSWERED_MAX <= answered.len()
     }
 
     /// Since when it has to be told of an answered read.
     #[must_use]
-    pub fn untold_since(&self) -> Option<Instant> {
-        match self.untold_since.load(Ordering::Relaxed) {
+    pub fn ack_queued_at(&self) -> Option<Instant> {
+        match self.ack_queued_at.load(Ordering::Relaxed) {
             0 => None,
             since => Some(Instant::from_nanos(since)),
         }
@@ -393,16 +393,16 @@ impl Peer {
 
     /// Takes out what it is to be told of, as much as one frame takes.
     pub fn take_answered(&self, now: Instant) -> SmallVec<[Answered; ANSWERED_MAX]> {
-        if self.untold_since().is_none() {
+        if self.ack_queued_at().is_none() {
             return SmallVec::new();
         }
         let mut answered = self.answered.lock();
-        let told = |Untold { token, version, at }| Answered { token, version, held: now.since(at) };
+        let told = |QueuedAck { token, version, at }| Answered { token, version, held: now.since(at) };
         // Other threads may have added more before this one came to send.
         let count = answered.len().min(ANSWERED_MAX);
         let taken = answered.drain(..count).map(told).collect();
         let since = answered.first().map_or(0, |untold| untold.at.as_nanos());
-        self.untold_since.store(since, Ordering::Relaxed);
+        self.ack_queued_at.store(since, Ordering::Relaxed);
         taken
     }
 
@@ -541,8 +541,8 @@ mod tests {
     #[test]
     fn who_says_that_it_stood_still_is_heard_at_once() {
         let peer = Peer::default();
-        let hear = |sequence, sent: u64, received, stood_still| {
-            let member_status = MemberStatus { stood_still, ..MemberStatus::default() };
+        let hear = |sequence, sent: u64, received, paused| {
+            let member_status = MemberStatus { paused, ..MemberStatus::default() };
             let envelope =
                 Envelope { generation: 1, sequence, sent_at: at(sent), member_status, ..Envelope::default() };
             let (received_at, now) = (at(received), at(received + 2));
@@ -583,19 +583,19 @@ mod tests {
             let is_full = peer.note_answered(at(10 + token), token, Version::default());
             assert_eq!(is_full, ANSWERED_MAX as u64 <= token + 1, "{token}");
         }
-        assert_eq!(peer.untold_since(), Some(at(10)));
+        assert_eq!(peer.ack_queued_at(), Some(at(10)));
         let tokens = |now| peer.take_answered(now).iter().map(|one| one.token).collect::<Vec<_>>();
         assert_eq!(tokens(at(40)), (0..16).collect::<Vec<_>>());
-        assert_eq!(peer.untold_since(), Some(at(26)), "more than one frame takes is told with the next");
+        assert_eq!(peer.ack_queued_at(), Some(at(26)), "more than one frame takes is told with the next");
         assert_eq!(peer.take_answered(at(40))[0].held, Duration::from_millis(14));
-        assert_eq!((tokens(at(41)), peer.untold_since()), (vec![], None));
+        assert_eq!((tokens(at(41)), peer.ack_queued_at()), (vec![], None));
     }
 
     #[test]
     fn who_is_far_away_is_not_silent() {
         let peer = Peer::default();
         let suspect_after = Duration::from_millis(80);
-        peer.way.note(at(1), Duration::from_millis(200));
+        peer.min_rtt.note(at(1), Duration::from_millis(200));
         peer.note_asked(at(10));
         assert!(peer.take_ping(at(30), suspect_after / 4));
         assert!(!peer.is_silent(at(315), suspect_after) && peer.is_silent(at(316), suspect_after));

@@ -10,7 +10,7 @@ use crate::cluster::{MemberState, Turn};
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
-use crate::node::past::Past;
+use crate::node::persisted_state::PersistedState;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
@@ -33,24 +33,24 @@ impl Control {
     /// Takes up what the last process of this node knew, and awaits those that held data then; after a new log the members
     /// of the first list. Call it before the first tick.
     pub fn recall(&mut self, now: Instant) {
-        let past = self.node.past();
-        let layouts = past.layouts();
+        let persisted = self.node.persisted();
+        let layouts = persisted.layouts();
         let listed = || self.membership.known().keys().map(|address| MemberId::of(*address)).collect();
         let mut members: BTreeSet<MemberId> =
             if layouts.is_empty() { listed() } else { layouts.into_iter().flatten().collect() };
-        self.recall_replica_count(&past);
+        self.recall_replica_count(&persisted);
         members.retain(|member| replicas_in(&[*member]).is_none());
         members.remove(&self.me.id);
-        members.remove(&past.me);
-        if self.node.replica().planted().nobody_is_awaited {
+        members.remove(&persisted.me);
+        if inject!(self.node.replica(), nobody_is_awaited) {
             members.clear();
         }
         let (until, say_at) = (now + self.await_for, now + SAY_AFTER);
-        self.awaited = Awaited { members, until, has_data: past != Past::default(), say_at };
+        self.awaited = Awaited { members, until, has_data: persisted != PersistedState::default(), say_at };
         self.node.fence().note_waiting(!self.awaited.members.is_empty());
-        if past != Past::default() {
-            self.membership.hear_name(past.cluster);
-            self.membership.look_for(&past.addresses().collect::<Vec<_>>());
+        if persisted != PersistedState::default() {
+            self.membership.hear_name(persisted.cluster);
+            self.membership.look_for(&persisted.addresses().collect::<Vec<_>>());
             self.node.recall(now);
         }
     }
@@ -105,7 +105,7 @@ impl Control {
 
     /// Records the partitions that only these members held when the cluster stopped.
     fn note_orphans(&self, now: Instant, missing: &BTreeSet<MemberId>) {
-        let layouts = self.node.past().layouts();
+        let layouts = self.node.persisted().layouts();
         // The oldest layout in use had all the data.
         let Some(list) = layouts.get(1).or(layouts.first()) else { return };
         let layout = Layout::on_sites(
@@ -155,7 +155,7 @@ impl Control {
     pub(super) fn others_await(&self, now: Instant) -> bool {
         if self.node.fence().has_joined()
             || self.awaited.until <= now
-            || self.node.replica().planted().newcomers_make_a_cluster
+            || inject!(self.node.replica(), newcomers_make_a_cluster)
         {
             return false;
         }

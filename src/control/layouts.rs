@@ -91,7 +91,7 @@ impl Control {
 
     /// The sites of those members that are on one.
     pub(super) fn sites(&self) -> BTreeMap<MemberId, u64> {
-        if self.node.replica().planted().sites_are_ignored {
+        if inject!(self.node.replica(), sites_are_ignored) {
             return BTreeMap::new();
         }
         site_numbers(&self.membership)
@@ -109,7 +109,7 @@ impl Control {
             }
             let after_gap = heard.after_gap.unwrap_or_default();
             let after_gap =
-                if self.node.replica().planted().layouts_outlive_standing_still { 0 } else { after_gap };
+                if inject!(self.node.replica(), layouts_outlive_standing_still) { 0 } else { after_gap };
             if self.learned_after < after_gap {
                 self.learned_after = after_gap;
                 is_news |= self.layouts.start_over();
@@ -157,7 +157,7 @@ impl Control {
     /// layouts as this node. Others that are heard may come from another cluster. When it has been replaced, who uses it may
     /// have come back to it.
     pub(super) fn note_who_shares(&self) {
-        let is_assumed = self.node.replica().planted().all_have_one_past;
+        let is_assumed = inject!(self.node.replica(), all_have_one_past);
         if !self.layouts.is_all_full() && !is_assumed {
             return;
         }

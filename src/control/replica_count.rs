@@ -4,7 +4,7 @@
 
 use super::Control;
 use crate::cluster::layout::replicas_in;
-use crate::node::past::Past;
+use crate::node::persisted_state::PersistedState;
 use crate::outbox::Outbox;
 use crate::peer::NOTICES_SINCE;
 use crate::peer::greeting::{FoundingCount, Greeting};
@@ -13,12 +13,14 @@ use std::net::SocketAddr;
 
 impl Control {
     /// Restores the last change of the count. After a change the setting has no effect on a node with data.
-    pub(super) fn recall_replica_count(&mut self, past: &Past) {
+    pub(super) fn recall_replica_count(&mut self, persisted: &PersistedState) {
         // Release `5895255` persisted the count only as part of the layout.
-        if let Some(replicas) = past.layouts().first().and_then(|list| replicas_in(list)) {
+        if let Some(replicas) = persisted.layouts().first().and_then(|list| replicas_in(list)) {
             self.node.hear_replicas(1 << 8 | replicas as u64);
         }
-        if let Some(extension) = past.extension.as_ref().filter(|extension| extension.replicas_change != 0) {
+        if let Some(extension) =
+            persisted.extension.as_ref().filter(|extension| extension.replicas_change != 0)
+        {
             self.adopt_counts(extension.founding_count, extension.replicas_change);
         }
     }
@@ -60,7 +62,7 @@ impl Control {
 
     fn adopt_counts(&mut self, founding: usize, change: u64) {
         self.replicas = founding;
-        self.strangers.accord().founding().set(founding);
+        self.applicants.accord().founding().set(founding);
         self.node.hear_replicas(change);
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct Timekeeping {
 impl Control {
     pub(super) fn keep_time(&mut self, now: Instant) {
         let (clock, has_joined) = (self.node.clock(), self.node.fence().has_joined());
-        if self.node.replica().planted().own_clocks_are_trusted {
+        if inject!(self.node.replica(), own_clocks_are_trusted) {
             return;
         }
         let newest_version = std::mem::replace(&mut self.timekeeping.newest_version, clock.last());

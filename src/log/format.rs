@@ -125,7 +125,7 @@ impl Page {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BatchHead {
     /// Everything before this position was safe when the batch was written.
-    pub(super) safe: u64,
+    pub(super) durable: u64,
     /// The oldest segment that is needed.
     pub(super) first: u64,
     /// The entries' epoch ([`super::Log::begin_epoch`]).
@@ -146,7 +146,7 @@ impl BatchHead {
         head.extend_from_slice(&[0; 8]);
         head.extend_from_slice(&BATCH_MAGIC);
         head.extend_from_slice(&entry_bytes.to_le_bytes());
-        for number in [self.safe, self.first, self.epoch, self.latest, self.wiped_at] {
+        for number in [self.durable, self.first, self.epoch, self.latest, self.wiped_at] {
             head.extend_from_slice(&number.to_le_bytes());
         }
         head.extend_from_slice(&[if self.is_last { IS_LAST } else { 0 }, 0, 0, 0, 0, 0, 0, 0]);
@@ -157,7 +157,7 @@ impl BatchHead {
     }
 
     /// Whether a page, of whichever log, begins with a batch behind something that was safe.
-    pub(super) fn had_something_safe(page: &[u8]) -> bool {
+    pub(super) fn had_durable_data(page: &[u8]) -> bool {
         page.get(8..12) == Some(&BATCH_MAGIC) && position(1, PAGE_BYTES) < u64_at(page, 16)
     }
 
@@ -174,7 +174,7 @@ impl BatchHead {
         }
         let number = |index: usize| u64_at(head, 16 + 8 * index);
         let said = Self {
-            safe: number(0),
+            durable: number(0),
             first: number(1),
             epoch: number(2),
             latest: number(3),
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_read_only_where_it_was_written_and_whole() {
-        let said = BatchHead { safe: 1, first: 2, epoch: 3, latest: 4, wiped_at: 5, is_last: true };
+        let said = BatchHead { durable: 1, first: 2, epoch: 3, latest: 4, wiped_at: 5, is_last: true };
         let place = Place { log: 77, generation: 8, position: position(3, PAGE_BYTES) };
         let entries = vec![6; 5_000];
         let mut batch = [&[0; BATCH_HEAD_BYTES][..], &entries].concat();

@@ -204,7 +204,7 @@ impl Segment {
     /// Whether a batch behind `end` says that something was safe that cannot be read.
     fn has_lost(&self, end: usize) -> bool {
         let mut later = (end..self.bytes.len()).step_by(PAGE_BYTES).filter_map(|at| self.batch(at));
-        later.any(|(head, _)| self.position(end) < head.safe)
+        later.any(|(head, _)| self.position(end) < head.durable)
     }
 }
 
@@ -252,8 +252,8 @@ pub fn load(slots: &mut dyn Slots, log: &Log, apply: Apply<'_>) -> Result<Option
         if is_alone { Segment { slot, head, bytes } } else { read_segment(slots, (slot, head), bytes)? };
     apply_segment(&newest, log, &mut loaded, apply)?;
     // Nothing was written to a segment before all earlier ones were safe.
-    let safe = said.safe.saturating_sub(newest.position(0)) as usize;
-    loaded.tail = (safe, newest.bytes[safe..end].to_vec());
+    let durable = said.durable.saturating_sub(newest.position(0)) as usize;
+    loaded.tail = (durable, newest.bytes[durable..end].to_vec());
     Ok(Some(loaded))
 }
 
@@ -343,7 +343,7 @@ impl Catalogue {
                 slots
                     .read(slot, SEGMENT_BYTES, &mut bytes)
                     .map_err(|why| Damage::Unreadable { slot, why })?;
-                if !damaged.contains(&slot) && bytes.chunks(PAGE_BYTES).any(BatchHead::had_something_safe) {
+                if !damaged.contains(&slot) && bytes.chunks(PAGE_BYTES).any(BatchHead::had_durable_data) {
                     damaged.push(slot);
                 }
             }

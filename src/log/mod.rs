@@ -51,7 +51,7 @@ pub struct Log {
     waiting_bytes: AtomicUsize,
     /// Everything that was appended up to here is written, and safe ([`Log::end`]).
     written: AtomicU64,
-    safe: AtomicU64,
+    durable: AtomicU64,
     /// The disk has no room for a longer log.
     is_full: AtomicBool,
     /// And what is free is needed to make the log shorter.
@@ -74,7 +74,7 @@ pub struct LogState {
     /// Bytes of entries that are not written yet.
     pub waiting_bytes: u64,
     /// Bytes of entries that a power cut would take, those that wait included.
-    pub unsafe_bytes: u64,
+    pub unsynced_bytes: u64,
     /// The disk has no room for a longer log.
     pub is_full: bool,
     /// All writes are refused; see [`Log::is_read_only`].
@@ -135,7 +135,7 @@ impl Log {
             limit_bytes,
             waiting_bytes: AtomicUsize::new(0),
             written: AtomicU64::new(0),
-            safe: AtomicU64::new(0),
+            durable: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             is_stuck: AtomicBool::new(false),
             is_compacting: AtomicBool::new(false),
@@ -201,7 +201,7 @@ impl Log {
         buffer.latest = buffer.latest.max(time);
     }
 
-    /// The end of what was appended so far, to be compared with [`Log::safe`].
+    /// The end of what was appended so far, to be compared with [`Log::durable`].
     #[must_use]
     pub fn end(&self) -> u64 {
         self.buffer.lock().end
@@ -209,8 +209,8 @@ impl Log {
 
     /// Up to where everything is on the disk.
     #[must_use]
-    pub fn safe(&self) -> u64 {
-        self.safe.load(Ordering::Acquire)
+    pub fn durable_offset(&self) -> u64 {
+        self.durable.load(Ordering::Acquire)
     }
 
     /// Up to where everything is written. It is not safe yet, but outlives the process.
@@ -256,8 +256,8 @@ impl Log {
 
     /// Whether every change of a record is fsynced.
     #[must_use]
-    pub fn is_data_safe(&self) -> bool {
-        self.buffer.lock().data_end <= self.safe()
+    pub fn is_data_durable(&self) -> bool {
+        self.buffer.lock().data_end <= self.durable_offset()
     }
 
     /// Records whether compaction is under way.
@@ -272,7 +272,7 @@ impl Log {
 
     fn note_read_only(&self, cause: &AtomicBool, applies: bool) {
         if !cause.swap(applies, Ordering::Relaxed) && applies {
-            // Even old entries may not be durable now. This no-op keeps `safe` below `end`, so that no member is told
+            // Even old entries may not be durable now. This no-op keeps `durable` below `end`, so that no member is told
             // that it may drop its copy.
             self.append(&Entry::Done { request: RequestKey(0), time: 0, status: 0 });
         }
@@ -290,7 +290,7 @@ impl Log {
         LogState {
             held_bytes: self.held_bytes.load(Ordering::Relaxed),
             waiting_bytes: self.waiting_bytes.load(Ordering::Relaxed) as u64,
-            unsafe_bytes: self.end().saturating_sub(self.safe()),
+            unsynced_bytes: self.end().saturating_sub(self.durable_offset()),
             is_full: self.is_full(),
             is_read_only: self.is_read_only(),
             is_detached: self.is_detached.load(Ordering::Relaxed),
@@ -337,8 +337,8 @@ impl Log {
         self.written.fetch_add(bytes as u64, Ordering::Release);
     }
 
-    fn note_safe(&self, end: u64) {
-        self.safe.store(end, Ordering::Release);
+    fn note_durable(&self, end: u64) {
+        self.durable.store(end, Ordering::Release);
     }
 
     fn note_full(&self, is_full: bool, is_stuck: bool) {

@@ -3,12 +3,12 @@
 
 use super::*;
 use crate::ids::{RequestKey, Version};
-use crate::planted::Bugs;
+use crate::inject::Bugs;
 use crate::sim::disk::Disk;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 use violet_client::{Key, Value};
-use violet_link::Dice;
+use violet_link::Rng;
 
 fn times(flush_ms: u64) -> Times {
     Times { flush_after: Duration::from_millis(flush_ms), keep_for: Duration::from_secs(1) }
@@ -119,10 +119,10 @@ impl Node {
             Outcome::Done => self.writer.on_done(now, &self.log, Outcome::Done),
             Outcome::NoRoom => self.writer.retry(now, &self.log, task),
         }
-        let safe = self.log.safe();
+        let durable = self.log.durable_offset();
         // What is older than the newest safe state cannot come back.
         if self.writer.is_ready() {
-            let kept = self.history.iter().rposition(|(end, _)| *end <= safe).unwrap_or_default();
+            let kept = self.history.iter().rposition(|(end, _)| *end <= durable).unwrap_or_default();
             self.history.drain(..kept);
         }
         true
@@ -150,28 +150,28 @@ impl Node {
 
 /// A node that works and is cut off again and again, with keys that come, change and go.
 fn live(seed: u64, steps: usize, bugs: Bugs) {
-    let mut dice = Dice::new(seed);
-    let slots_max = if dice.chance(300_000) { 12 + dice.below(8) as u32 } else { 0 };
+    let mut rng = Rng::new(seed);
+    let slots_max = if rng.chance(300_000) { 12 + rng.below(8) as u32 } else { 0 };
     let mut disk = Disk::with_slots(slots_max);
     let mut now = Instant::ZERO;
-    let mut node = Node::start(&mut disk, now, [5, 100, 2_000][dice.index(3)], bugs).expect("a new disk");
+    let mut node = Node::start(&mut disk, now, [5, 100, 2_000][rng.index(3)], bugs).expect("a new disk");
     let (mut first, mut looks) = (1, 0);
-    let (keys, value_bytes) = (1 + dice.below(40) as u32, [200, 20_000, 60_000][dice.index(3)]);
+    let (keys, value_bytes) = (1 + rng.below(40) as u32, [200, 20_000, 60_000][rng.index(3)]);
     for _ in 0..steps {
-        now = now + Duration::from_millis(dice.below(20));
-        for _ in 0..dice.below(12) {
-            let number = dice.below(u64::from(keys)) as u32;
+        now = now + Duration::from_millis(rng.below(20));
+        for _ in 0..rng.below(12) {
+            let number = rng.below(u64::from(keys)) as u32;
             if node.log.is_behind() || (node.log.is_full() && !node.contents.contains_key(&number)) {
                 continue;
             }
-            match dice.below(20) {
+            match rng.below(20) {
                 0 => node.append(&Entry::Forgotten { partitions_log2: 0, partition: 0 }),
                 1 | 2 => node.append(&Entry::Gone { key: key(number) }),
                 3..=6 => node.record(number, None),
-                _ => node.record(number, Some(dice.below(value_bytes) as usize)),
+                _ => node.record(number, Some(rng.below(value_bytes) as usize)),
             }
         }
-        for _ in 0..dice.below(6) {
+        for _ in 0..rng.below(6) {
             if node.writer.first != first {
                 (first, looks) = (node.writer.first, 8);
             }
@@ -179,14 +179,14 @@ fn live(seed: u64, steps: usize, bugs: Bugs) {
                 // Segments were let go lately. What if the power failed now?
                 looks -= 1;
                 let mut disk = disk.clone();
-                disk.lose_power(&mut dice);
+                disk.lose_power(&mut rng);
                 node.restart(&mut disk, now);
             }
-            let fails = dice.chance(10_000);
+            let fails = rng.chance(10_000);
             let goes_on = node.work(now, &mut disk, fails);
-            if (fails && !goes_on) || dice.chance(10_000) {
-                if dice.chance(500_000) {
-                    disk.lose_power(&mut dice);
+            if (fails && !goes_on) || rng.chance(10_000) {
+                if rng.chance(500_000) {
+                    disk.lose_power(&mut rng);
                 }
                 node = node.restart(&mut disk, now);
             }
@@ -344,14 +344,14 @@ fn a_full_disk_takes_what_replaces_something() {
 
 #[test]
 fn a_log_survives_running_out_of_space_at_any_page() {
-    let (mut disk, mut now, mut dice) = (Disk::default(), Instant::ZERO, Dice::new(1));
+    let (mut disk, mut now, mut rng) = (Disk::default(), Instant::ZERO, Rng::new(1));
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     let mut blocked = 0;
     for round in 0..300 {
-        node.record(round % 9, Some(dice.index(60_000)));
-        for pages in [Some(dice.index(12)), Some(dice.index(4)), None] {
-            if pages.is_some() && dice.chance(100_000) {
-                disk.lose_power(&mut dice);
+        node.record(round % 9, Some(rng.index(60_000)));
+        for pages in [Some(rng.index(12)), Some(rng.index(4)), None] {
+            if pages.is_some() && rng.chance(100_000) {
+                disk.lose_power(&mut rng);
                 node = node.restart(&mut disk, now);
             }
             disk.limit_writes(pages);

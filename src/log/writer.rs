@@ -12,7 +12,7 @@ use super::format::{
 use super::load::{Epoch, Loaded};
 use super::{Batch, EPOCHS_MAX, Log};
 use crate::ids::Generation;
-use crate::planted::Bugs;
+use crate::inject::Bugs;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 
@@ -73,7 +73,7 @@ enum Then {
     /// The slot can be used.
     Made(u32),
     /// Everything that was written is safe.
-    Safe,
+    Durable,
     /// Everything is safe, and the next segment begins in this slot.
     Next(u32),
     /// This process may go on in the segment that it has found.
@@ -131,7 +131,7 @@ pub struct Writer {
     said: BatchHead,
     /// How much of the log is written, as [`Log::end`] counts.
     written: u64,
-    unsafe_since: Option<Instant>,
+    unsynced_since: Option<Instant>,
     /// Tasks that follow each other in any case.
     tasks: VecDeque<(Task, Then)>,
     running: Option<Then>,
@@ -216,7 +216,7 @@ impl Writer {
             is_followed: false,
             said: BatchHead::default(),
             written: 0,
-            unsafe_since: None,
+            unsynced_since: None,
             tasks: VecDeque::new(),
             running: None,
             next: None,
@@ -232,7 +232,7 @@ impl Writer {
         }
     }
 
-    fn planted(&self) -> Bugs {
+    fn injected(&self) -> Bugs {
         #[cfg(test)]
         return self.bugs;
         #[cfg(not(test))]
@@ -269,7 +269,7 @@ impl Writer {
     /// Whether everything that was written is safe.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        !self.is_closing && self.unsafe_since.is_none()
+        !self.is_closing && self.unsynced_since.is_none()
     }
 
     /// The next thing to do, if there is one now. Tell [`Writer::on_done`] what came of it before you ask again.
@@ -298,17 +298,17 @@ impl Writer {
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);
             }
-            (Outcome::Done, Then::Safe) => self.note_safe(log),
+            (Outcome::Done, Then::Durable) => self.note_durable(log),
             (Outcome::Done, Then::Ready) => {
                 self.is_new = false;
-                self.note_safe(log);
+                self.note_durable(log);
             }
             (Outcome::Done, Then::Next(slot)) => {
                 self.segments.push_back(slot);
                 self.filled.push_back(0);
                 self.begun_by = self.generation;
                 (self.at, self.is_new, self.is_followed) = (PAGE_BYTES, false, false);
-                self.note_safe(log);
+                self.note_durable(log);
                 self.follow_epochs(now, log);
             }
         }
@@ -324,12 +324,12 @@ impl Writer {
         if self.is_new {
             return if self.has_room_left() { self.clear_rest() } else { self.turn(now) };
         }
-        if self.unsafe_since.is_some_and(|since| self.times.flush_after <= now.since(since)) {
+        if self.unsynced_since.is_some_and(|since| self.times.flush_after <= now.since(since)) {
             let slot = *self.segments.back().expect("something was written to it");
-            return self.tasks.push_back((Task::Sync { slot }, Then::Safe));
+            return self.tasks.push_back((Task::Sync { slot }, Then::Durable));
         }
         let is_released = self.release.is_some_and(|(_, after)| after <= self.written);
-        let must = is_released || (self.is_closing && self.unsafe_since.is_none());
+        let must = is_released || (self.is_closing && self.unsynced_since.is_none());
         if let Some(batch) = self.next.take().or_else(|| log.take(must)) {
             return self.write(now, batch);
         }
@@ -351,13 +351,13 @@ impl Writer {
         let Batch { epoch, latest, wiped_at, bytes, end: log_end } = batch;
         self.written = log_end;
         // Entries need another batch behind them that says that they are safe.
-        self.is_closing &= self.unsafe_since.is_some() || 0 < written;
+        self.is_closing &= self.unsynced_since.is_some() || 0 < written;
         self.let_go();
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
         let head = BatchHead { first: self.first, epoch, latest, wiped_at, is_last: false, ..self.said };
         self.push_batch(head, bytes, Then::Written(written));
         self.at = end;
-        self.unsafe_since.get_or_insert(now);
+        self.unsynced_since.get_or_insert(now);
     }
 
     fn push_batch(&mut self, head: BatchHead, mut bytes: Vec<u8>, then: Then) {
@@ -389,7 +389,7 @@ impl Writer {
     /// What the last pages say is free may be used again only when they are safe.
     fn write_tail(&mut self) {
         if let Some(Task::Write { slot, at, bytes }) = self.tail.take()
-            && !self.planted().last_pages_are_believed
+            && !inject!(self, last_pages_are_believed)
         {
             self.tasks.push_back((Task::Write { slot, at, bytes }, Then::Nothing));
             self.tasks.push_back((Task::Sync { slot }, Then::Nothing));
@@ -411,7 +411,7 @@ impl Writer {
             let head = BatchHead { is_last: true, ..self.said };
             self.push_batch(head, vec![0; BATCH_HEAD_BYTES], Then::Nothing);
         }
-        let last = if self.planted().segments_do_not_wait { slot } else { old };
+        let last = if inject!(self, segments_do_not_wait) { slot } else { old };
         self.tasks.push_back((Task::Sync { slot: last }, Then::Next(slot)));
     }
 
@@ -433,11 +433,11 @@ impl Writer {
         SPARE_SLOTS + self.segments.len() / SPARE_SHARE + self.oldest_segments()
     }
 
-    fn note_safe(&mut self, log: &Log) {
-        self.unsafe_since = None;
+    fn note_durable(&mut self, log: &Log) {
+        self.unsynced_since = None;
         self.free.append(&mut self.leaving);
-        self.said.safe = position(self.newest(), self.at);
-        log.note_safe(self.written);
+        self.said.durable = position(self.newest(), self.at);
+        log.note_durable(self.written);
     }
 
     /// After a new segment was begun: begins a new epoch, if the last one is long enough.
@@ -487,7 +487,7 @@ impl Writer {
         self.leaving.extend(self.segments.drain(..count));
         self.filled.drain(..count);
         self.first += count as u64;
-        if self.planted().slots_are_free_too_soon {
+        if inject!(self, slots_are_free_too_soon) {
             self.free.append(&mut self.leaving);
         }
     }

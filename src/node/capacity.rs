@@ -48,7 +48,7 @@ impl Node {
             };
             Some(id) != without && view.index_of(id).is_some_and(is_staying)
         };
-        if !view.current().ids().iter().copied().any(stays) || self.replica.planted().capacity_is_not_checked
+        if !view.current().ids().iter().copied().any(stays) || inject!(self.replica, capacity_is_not_checked)
         {
             return None;
         }
@@ -63,14 +63,15 @@ impl Node {
         let (view, own_bytes) = (self.view.load(), self.replica.usage().live_bytes as u64);
         let is_tight = |report: &Report| usable_bytes(report) < report.live_bytes + own_bytes;
         let needs_plan = self.reports(&view).iter().flatten().any(is_tight);
-        let shortfall = needs_plan.then(|| self.shortfall(Some(self.me), view.primaries(0).len())).flatten();
+        let shortfall =
+            needs_plan.then(|| self.shortfall(Some(self.me), view.replicas_of(0).len())).flatten();
         self.failover_fits.store(shortfall.is_none(), Ordering::Relaxed);
         shortfall
     }
 
     fn partition_bytes(&self, view: &ClusterView, reports: &[Option<Report>]) -> Vec<u64> {
-        let holders = |partition| match view.oldest_owners(partition) {
-            [] => view.primaries(partition),
+        let holders = |partition| match view.oldest_replicas(partition) {
+            [] => view.replicas_of(partition),
             oldest => oldest,
         };
         let exact: Vec<Option<u64>> = (0..view.partitions())
@@ -115,7 +116,7 @@ fn worst_member(
             (0..).zip(sizes).filter(|(partition, _)| plan.table().replicas_of(*partition).contains(&place))
         {
             total += bytes;
-            gained += if view.is_sure_owner(partition, index) { 0 } else { *bytes };
+            gained += if view.is_read_replica(partition, index) { 0 } else { *bytes };
         }
         // The live bytes of a member that is still copying are too low.
         let is_copying = !view.is_settled() || !report.syncing.is_empty() || !report.lacking.is_empty();

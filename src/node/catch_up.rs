@@ -26,7 +26,7 @@ impl Node {
             replaced: turn.view.replaced(),
             layouts: MemberLists::over(turn.view.layout_lists()),
         };
-        if round != 0 && !self.fence.stood_still() {
+        if round != 0 && !self.fence.paused() {
             // The member adopts the layouts being replaced here. It may ignore those of a node that was paused itself.
             member.peer.share(turn.view.common());
         }
@@ -41,15 +41,15 @@ impl Node {
         };
         let member = turn.view.member(from);
         if let Some((cluster_time, purged_until)) =
-            times.filter(|_| !self.replica.planted().own_clocks_are_trusted)
+            times.filter(|_| !inject!(self.replica, own_clocks_are_trusted))
         {
             self.clock().advance_to(Instant::from_nanos(cluster_time), turn.now);
             self.purged_elsewhere.fetch_max(purged_until, Ordering::Relaxed);
         }
         // The layouts of a member that was paused are stale. After a full restart, however, persisted ones are all there is.
-        let was_there = !member.peer.member_status().stood_still;
+        let was_there = !member.peer.member_status().paused;
         if was_there || self.fence.recalled_at().is_some() {
-            let after_gap = (was_there && self.fence.stood_still()).then_some(round);
+            let after_gap = (was_there && self.fence.paused()).then_some(round);
             let (mut lists, only_placed) = (layouts.to_vecs(), round == 0);
             let settled = lists.split_off(lists.len().min(1 + usize::from(replaced)));
             let peer = Some(Arc::clone(&member.peer));

@@ -4,11 +4,11 @@
 //! [`Task`] after the other. Between them this plane makes the log shorter, when it is too long for what stands.
 
 use super::Node;
-use super::past::Past;
+use super::persisted_state::PersistedState;
 use crate::ids::RequestKey;
 use crate::log::{Damage, Entry, Log, Outcome, Slots, Task, Times, Writer, load};
 pub use crate::replica::restore::Hands;
-use crate::requests::reply_cache::Progress;
+use crate::requests::shared::reply_cache::Progress;
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
@@ -31,7 +31,7 @@ pub struct DiskPlane {
     log: Arc<Log>,
     writer: Writer,
     /// The epoch that is being compacted, and the partition and cursor at which that continues.
-    renewing: Option<(u64, u16, Cursor)>,
+    compacting: Option<(u64, u16, Cursor)>,
     /// When the log was last told that the node is there.
     seen_at: Instant,
 }
@@ -102,11 +102,11 @@ impl DiskPlane {
         let most = node.roles.shared.reply_cache().records_max();
         let mut requests = Requests { window, most, latest: 0, known: VecDeque::new() };
         let view = node.view();
-        let mut past = Past::default();
+        let mut persisted = PersistedState::default();
         let loaded = load(slots, &log, &mut |entries| {
             for entry in entries {
                 requests.note(entry);
-                past.learn(entry);
+                persisted.learn(entry);
             }
             node.replica.restore(entries, &view, hands)
         })?;
@@ -116,7 +116,7 @@ impl DiskPlane {
         if let Some(loaded) = &loaded {
             // Otherwise nothing could be written before the clock is there.
             let latest = loaded.latest().max(loaded.wiped_at());
-            past.until = Instant::from_nanos(latest);
+            persisted.until = Instant::from_nanos(latest);
             node.roles.shared.clock.observe(latest);
             node.replica.restore_wiped(loaded.wiped_at());
         }
@@ -125,8 +125,8 @@ impl DiskPlane {
             Some(loaded) => Writer::resume(&log, loaded, now, times),
             None => Writer::begin(&log, (id, slots.count()), now, times),
         };
-        *node.past.lock() = past;
-        Ok(Self { node, log, writer, renewing: None, seen_at: now })
+        *node.persisted.lock() = persisted;
+        Ok(Self { node, log, writer, compacting: None, seen_at: now })
     }
 
     /// Whether what was restored is fsynced and the log can be appended to.
@@ -154,8 +154,8 @@ impl DiskPlane {
 
     /// Whether everything that was changed is safe, and the log says so, if it was to.
     #[must_use]
-    pub fn is_safe(&self) -> bool {
-        self.log.end() <= self.log.safe() && self.writer.is_settled()
+    pub fn is_durable(&self) -> bool {
+        self.log.end() <= self.log.durable_offset() && self.writer.is_settled()
     }
 
     /// The next thing to do on the disk, if there is one now. Tell [`DiskPlane::on_done`] what came of it before you ask again.
@@ -163,8 +163,8 @@ impl DiskPlane {
         let usage = self.node.replica.usage();
         self.writer.note_standing(usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones));
         self.log.note_held(self.writer.held_bytes());
-        self.renew(now);
-        self.log.note_compacting(self.renewing.is_some() || self.writer.is_releasing());
+        self.compact(now);
+        self.log.note_compacting(self.compacting.is_some() || self.writer.is_releasing());
         // What is on the disk counts only if the node was there lately, also when nobody writes.
         if self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at) && !self.log.is_read_only() {
             self.seen_at = now;
@@ -182,12 +182,12 @@ impl DiskPlane {
     }
 
     /// Compaction: appends the live records of the oldest epoch again, as fast as the disk takes them.
-    fn renew(&mut self, now: Instant) {
+    fn compact(&mut self, now: Instant) {
         if !self.is_ready() || self.log.is_read_only() {
             return;
         }
         let begin = || self.writer.epoch_to_go(now).map(|epoch| (epoch, 0, Cursor::default()));
-        let Some((epoch, mut partition, mut cursor)) = self.renewing.or_else(begin) else { return };
+        let Some((epoch, mut partition, mut cursor)) = self.compacting.or_else(begin) else { return };
         let partitions = self.node.view().partitions();
         let usage = self.node.replica.usage();
         let in_each = (usage.keys + usage.tombstones) / usize::from(partitions) + 1;
@@ -195,13 +195,13 @@ impl DiskPlane {
             if partition == partitions || self.log.is_crowded() {
                 break;
             }
-            let next = self.node.replica.renew(partition, epoch, cursor);
+            let next = self.node.replica.compact(partition, epoch, cursor);
             partition += u16::from(next.is_none());
             cursor = next.unwrap_or_default();
         }
-        self.renewing = (partition < partitions).then_some((epoch, partition, cursor));
-        if self.renewing.is_none() {
-            self.node.persist(&self.node.past.lock());
+        self.compacting = (partition < partitions).then_some((epoch, partition, cursor));
+        if self.compacting.is_none() {
+            self.node.persist(&self.node.persisted.lock());
             self.writer.release(&self.log);
         }
     }
@@ -235,7 +235,7 @@ mod tests {
             members: vec![config.listen],
             sites: std::collections::BTreeMap::new(),
             log: Some(Arc::clone(&log)),
-            large_pages: false,
+            huge_pages: false,
         };
         let node = Control::start(config, &boot, Arc::new(Metrics::default())).node;
         let hands = Hands { count: 3, work: |pieces, piece| (0..pieces).rev().for_each(piece) };
@@ -321,7 +321,7 @@ mod tests {
         node.replica.wipe(Version { time: wiped_at.as_nanos(), writer: 1 });
         plane.close();
         let mut now = wiped_at;
-        while !plane.is_ready() || !plane.is_safe() {
+        while !plane.is_ready() || !plane.is_durable() {
             now = now + Duration::from_millis(1);
             while let Some(task) = plane.next_task(now) {
                 let outcome = disk.obey(&task);

@@ -5,9 +5,9 @@ use crate::cluster::{ClusterView, FrameLane, Turn};
 use crate::ids::{Generation, MemberId, Version};
 use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox};
+use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::pieces::{Piece, Reassembled};
 use crate::peer::{Message, Write};
 use crate::replica::anti_entropy::Since;
 use crate::requests::Roles;
@@ -68,7 +68,7 @@ impl Node {
 
     /// Whether a datagram comes from the address that its sender names as its own.
     pub(crate) fn is_at(&self, address: SocketAddr, datagram: &Datagram<'_>) -> bool {
-        self.replica.planted().addresses_are_not_proven || datagram.from == address
+        inject!(self.replica, addresses_are_not_proven) || datagram.from == address
     }
 
     fn on_body(
@@ -90,30 +90,30 @@ impl Node {
             }
         }
         match Message::decode(body) {
-            Some(Message::Piece(piece)) => self.on_piece(turn, from, generation, &piece, late_by),
+            Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, generation, &fragment, late_by),
             Some(message) => self.on_message(turn, from, &message, late_by),
             None => turn.outbox.count(Metric::PeerMalformed),
         }
     }
 
     /// The last piece that is needed brings the whole body with it.
-    fn on_piece(
+    fn on_fragment(
         &self,
         turn: &mut Turn<'_>,
         from: u16,
         generation: Generation,
-        piece: &Piece<'_>,
+        fragment: &Fragment<'_>,
         late_by: Duration,
     ) {
         let mut reassembly = self.reassembly.lock();
-        let gathered = reassembly.add(turn.now, (turn.view.member(from).id, generation), piece);
+        let gathered = reassembly.add(turn.now, (turn.view.member(from).id, generation), fragment);
         turn.outbox.count_many(Metric::PeerIncomplete, reassembly.take_given_up());
         drop(reassembly);
         match gathered {
             Reassembled::Kept => {}
             Reassembled::Odd => turn.outbox.count(Metric::PeerMalformed),
-            Reassembled::Whole { bytes, mended } => {
-                turn.outbox.count_many(Metric::FramesMended, u64::from(mended));
+            Reassembled::Whole { bytes, recovered } => {
+                turn.outbox.count_many(Metric::FramesMended, u64::from(recovered));
                 self.on_body(turn, from, generation, &bytes, late_by);
             }
         }
@@ -188,7 +188,7 @@ impl Node {
             Message::Echo { stamp } => coordinator.on_echo(turn, from, stamp),
             Message::Ping => self.answer_peer(turn, from, &Message::Pong),
             // Hearing it was all there is to it; pieces were put together before.
-            Message::Pong | Message::Piece(_) => {}
+            Message::Pong | Message::Fragment(_) => {}
         }
     }
 
@@ -228,7 +228,7 @@ impl Node {
     /// found, stale, the next time.
     fn drop_handed_over(&self, turn: &Turn<'_>, key: &Key, version: Version) {
         let partition = turn.view.partition_of(key.as_bytes());
-        let is_mine = turn.view.is_owner(partition, turn.view.me());
+        let is_mine = turn.view.is_replica_of(partition, turn.view.me());
         if !is_mine && !self.replica.hints.has_key(key) && !self.roles.coordinator.is_writing(key) {
             self.replica.forget_record(partition, key, version);
         }

@@ -114,8 +114,9 @@ impl Node {
 
     fn own_report(&self, view: &ClusterView) -> Report {
         let live_bytes = self.replica.usage().live_bytes as u64;
-        let is_syncing =
-            |partition: &u16| self.fence.is_filling(*partition) && view.is_sure_owner(*partition, view.me());
+        let is_syncing = |partition: &u16| {
+            self.fence.is_syncing(*partition) && view.is_read_replica(*partition, view.me())
+        };
         Report {
             live_bytes,
             capacity_bytes: if self.replica.is_disk_full() {
@@ -127,7 +128,7 @@ impl Node {
                 .replica
                 .partitions_held()
                 .into_iter()
-                .any(|partition| !view.primaries(partition).contains(&view.me())),
+                .any(|partition| !view.replicas_of(partition).contains(&view.me())),
             syncing: (0..view.partitions()).filter(is_syncing).collect(),
             lacking: self.replica.completeness.lacking(),
             orphaned: self.replica.completeness.orphans().partitions,
@@ -185,10 +186,10 @@ impl Node {
             .iter()
             .zip(&reports)
             .filter(|(member, report)| report.is_some() && view.is_placed(member.id));
-        let wanted = view.primaries(0).len().min(live.count());
+        let wanted = view.replicas_of(0).len().min(live.count());
         let is_under_replicated = |&partition: &u16| {
-            let replicas = view.primaries(partition);
-            let former = view.oldest_owners(partition).iter().filter(|owner| !replicas.contains(owner));
+            let replicas = view.replicas_of(partition);
+            let former = view.oldest_replicas(partition).iter().filter(|owner| !replicas.contains(owner));
             let copies =
                 replicas.iter().chain(former).filter_map(|owner| reports[usize::from(*owner)].as_ref());
             copies
@@ -226,7 +227,7 @@ impl Node {
     pub(super) fn is_complete(&self, partition: u16) -> bool {
         let view = self.view.load();
         partition < view.partitions()
-            && view.is_sure_owner(partition, view.me())
+            && view.is_read_replica(partition, view.me())
             && view.is_written_here(partition)
             && self.fence.serves(partition)
             && !self.replica.completeness.is_lacking(partition)

@@ -43,7 +43,7 @@ impl Node {
                 Outcome::WrongLayout
             } else if record.partition != view.partition_of(record.key.as_bytes()) {
                 Outcome::Invalid
-            } else if !view.is_owner(record.partition, view.me()) {
+            } else if !view.is_replica_of(record.partition, view.me()) {
                 Outcome::NotReplica
             } else if time_max < record.version.time {
                 Outcome::Future

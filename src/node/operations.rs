@@ -68,7 +68,7 @@ impl Node {
     /// Merges a change known to another member or to the previous process.
     pub(crate) fn hear_replicas(&self, change: u64) {
         if (1..=REPLICAS_MAX as u64).contains(&(change & 0xff))
-            && !self.replica.planted().replicas_are_not_told
+            && !inject!(self.replica, replicas_are_not_told)
         {
             self.replicas.fetch_max(change, Ordering::Relaxed);
         }
@@ -86,7 +86,7 @@ impl Node {
         if !self.fence.has_joined() {
             return Err(Refusal::NotJoined);
         }
-        if self.view.load().primaries(0).len() < count
+        if self.view.load().replicas_of(0).len() < count
             && let Some(shortfall) = self.shortfall(None, count)
         {
             return Err(Refusal::NoCapacity(shortfall));
@@ -121,7 +121,7 @@ impl Node {
             return Err(Refusal::Wiped(member));
         }
         if !self.is_leaving()
-            && let Some(shortfall) = self.shortfall(Some(self.me), view.primaries(0).len())
+            && let Some(shortfall) = self.shortfall(Some(self.me), view.replicas_of(0).len())
         {
             return Err(Refusal::NoCapacity(shortfall));
         }

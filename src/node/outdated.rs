@@ -69,13 +69,13 @@ impl Node {
     }
 
     fn request_history(&self, turn: &mut Turn<'_>, from: u16, round: Option<u64>) {
-        let past = self.past();
-        let synced_until = past.synced_until().unwrap_or(past.until).as_nanos();
-        let member = past.me.0;
+        let persisted = self.persisted();
+        let synced_until = persisted.synced_until().unwrap_or(persisted.until).as_nanos();
+        let member = persisted.me.0;
         self.send_notice(
             turn,
             from,
-            &Notice::CheckDirectory { round, cluster: past.cluster, member, synced_until },
+            &Notice::CheckDirectory { round, cluster: persisted.cluster, member, synced_until },
         );
     }
 
@@ -135,19 +135,19 @@ impl Node {
 
     /// This node's answer about a directory that `member` of `cluster` wrote.
     pub(super) fn gc_history(&self, cluster: u64, member: MemberId, synced_until: Instant) -> GcHistory {
-        let past = self.past();
-        let (is_live, own_until) = (self.is_current(), past.synced_until().unwrap_or_default());
-        let extension = past.extension.unwrap_or_default();
+        let persisted = self.persisted();
+        let (is_live, own_until) = (self.is_current(), persisted.synced_until().unwrap_or_default());
+        let extension = persisted.extension.unwrap_or_default();
         // Clusters that merge take the lower ID, so the current one may come from that very directory.
-        let had_this_id =
-            cluster == past.cluster && extension.merged_at <= (synced_until + DEPARTURE_MARGIN).as_nanos();
+        let had_this_id = cluster == persisted.cluster
+            && extension.merged_at <= (synced_until + DEPARTURE_MARGIN).as_nanos();
         if cluster == 0 || !(had_this_id || cluster == extension.former_cluster) {
             return GcHistory::default();
         }
         let was_in_sync = !is_live || synced_until <= self.fence.in_sync_until(self.clock());
         let vouches = |&(partition, origin): &(u16, u64)| {
             let is_whole = origin <= synced_until.as_nanos() && !self.is_orphaned(partition);
-            (is_whole || self.replica.planted().survivors_had_all)
+            (is_whole || inject!(self.replica, survivors_had_all))
                 && (was_in_sync || self.fence.serves(partition))
         };
         let vouched = self
@@ -158,7 +158,7 @@ impl Node {
             .filter(vouches)
             .map(|(partition, _)| partition)
             .collect();
-        let departed_at = past.departed.get(&member).copied();
+        let departed_at = persisted.departed.get(&member).copied();
         let (purged_until, seen_at) = if is_live {
             (self.purged_until(), departed_at.unwrap_or_default())
         } else {
@@ -172,9 +172,9 @@ impl Node {
     /// The answer for a member of release `5895255`, which does not send its directory's age: the last contact, and the
     /// vouched partitions if the horizon has passed that.
     pub(super) fn legacy_gc_history(&self, member: MemberId) -> (u64, PartitionSet) {
-        let past = self.past();
-        let Some(seen_at) = past.departed.get(&member) else { return Default::default() };
-        let history = self.gc_history(past.cluster, member, *seen_at);
+        let persisted = self.persisted();
+        let Some(seen_at) = persisted.departed.get(&member) else { return Default::default() };
+        let history = self.gc_history(persisted.cluster, member, *seen_at);
         if history.seen_at < history.horizon {
             (history.seen_at, history.vouched)
         } else {
@@ -224,8 +224,8 @@ impl Node {
 
     /// Chooses what to discard, and stops vouching for those partitions.
     fn decide(&self, DirectoryCheck { histories, chosen, .. }: &mut DirectoryCheck) -> Vec<(u16, u64)> {
-        let mut past = self.past.lock();
-        let synced_until = past.synced_until().unwrap_or(past.until);
+        let mut persisted = self.persisted.lock();
+        let synced_until = persisted.synced_until().unwrap_or(persisted.until);
         let mut cutoffs: BTreeMap<u16, u64> = BTreeMap::new();
         for history in histories.values().filter(|history| !history.is_live).chain([&merge_live(histories)]) {
             if history.horizon <= synced_until.as_nanos()
@@ -235,9 +235,9 @@ impl Node {
             }
             // What the directory's writer accepted after the last contact exists nowhere else.
             let seen_at = Instant::from_nanos(history.seen_at);
-            let ran_alone =
-                seen_at + DEPARTURE_MARGIN < past.until && !self.replica.planted().who_lived_on_is_outlived;
-            let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { past.until };
+            let ran_alone = seen_at + DEPARTURE_MARGIN < persisted.until
+                && !inject!(self.replica, who_lived_on_is_outlived);
+            let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { persisted.until };
             for partition in history.vouched.iter().filter(|partition| !chosen.contains(*partition)) {
                 let cutoff = cutoffs.entry(partition).or_default();
                 *cutoff = until.as_nanos().max(*cutoff);
@@ -245,11 +245,11 @@ impl Node {
         }
         if !cutoffs.is_empty() {
             self.replica.completeness.retain_origins(|partition| !cutoffs.contains_key(&partition));
-            past.incomplete.extend(cutoffs.keys().copied());
+            persisted.incomplete.extend(cutoffs.keys().copied());
             chosen.extend(cutoffs.keys().copied());
-            past.extension.get_or_insert_default().complete =
+            persisted.extension.get_or_insert_default().complete =
                 group_by_origin(self.replica.completeness.origins());
-            self.persist(&past);
+            self.persist(&persisted);
         }
         cutoffs.into_iter().collect()
     }

@@ -71,7 +71,7 @@ pub struct NodeState {
     /// Writes and reads that wait for other members.
     pub in_progress: (usize, usize),
     /// Partitions of this node that are not compared with all their other owners yet, and those that it owns.
-    pub filling: (usize, usize),
+    pub syncing: (usize, usize),
     /// Partitions here that others own now.
     pub leftovers: usize,
     /// All members, this node included.
@@ -114,7 +114,7 @@ impl Node {
             tombstones: usage.tombstones,
             hints: self.replica.hints.usage(),
             in_progress: self.roles.in_progress(),
-            filling: (backlog.filling, backlog.owned),
+            syncing: (backlog.syncing, backlog.owned),
             leftovers: backlog.leftovers,
             members: (0..view.members().len() as u16).map(member).collect(),
         }
@@ -141,7 +141,7 @@ impl Node {
         } else {
             self.note_filled();
             let backlog = self.anti_entropy.backlog();
-            match backlog.filling {
+            match backlog.syncing {
                 _ if self.was_filled() => return None,
                 0 => "joining: no partitions assigned yet",
                 left => {
@@ -174,7 +174,7 @@ impl Node {
         }
         let (round, _) = self.fence.round();
         let backlog = self.anti_entropy.backlog();
-        if self.view.load().is_placed(self.me) && backlog.filling == 0 {
+        if self.view.load().is_placed(self.me) && backlog.syncing == 0 {
             self.filled_in.store(round, Ordering::Relaxed);
         }
     }
@@ -227,7 +227,7 @@ mod tests {
         }
         let state = world.hosts[0].process.as_ref().expect("it runs").node.state();
         let down = state.members.iter().filter(|member| member.doing == super::Doing::Down);
-        assert_eq!((state.members.len(), down.count(), state.filling.0), (4, 1, 0));
+        assert_eq!((state.members.len(), down.count(), state.syncing.0), (4, 1, 0));
         world.start(3);
         let mut reasons = Vec::new();
         while let Some(reason) = unready(&world, 3) {

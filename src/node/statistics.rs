@@ -60,8 +60,8 @@ impl Node {
             "down": [],
             "placement": {
                 "partitions": view.partitions(),
-                "replicas": view.primaries(0).len(),
-                "owned": (0..view.partitions()).filter(|part| view.primaries(*part).contains(&view.me())).count(),
+                "replicas": view.replicas_of(0).len(),
+                "owned": (0..view.partitions()).filter(|part| view.replicas_of(*part).contains(&view.me())).count(),
             },
             "catching_up": self.is_catching_up(),
             "aside": self.fence.is_ejected(),
@@ -79,7 +79,7 @@ impl Node {
                 "under_replicated_partitions": redundancy.under_replicated,
                 "incomplete_partitions": redundancy.incomplete,
                 "orphaned_partitions": redundancy.orphaned,
-                "filling_partitions": backlog.filling,
+                "filling_partitions": backlog.syncing,
                 "stray_partitions": backlog.leftovers,
                 "pulls": backlog.pulls,
                 "layout": format!("{:016x}", view.layout()),
@@ -108,7 +108,7 @@ impl Node {
             "disk": self.replica.log_state().map(|log| serde_json::json!({
                 "log_bytes": log.held_bytes,
                 "waiting_bytes": log.waiting_bytes,
-                "unsafe_bytes": log.unsafe_bytes,
+                "unsafe_bytes": log.unsynced_bytes,
                 "full": log.is_full,
                 "read_only": log.is_read_only,
                 "detached": log.is_detached,

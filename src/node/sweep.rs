@@ -59,7 +59,7 @@ impl Node {
     /// Versions before this are older than `hint-keep-s`.
     fn expired_before(&self, now: Instant) -> Instant {
         let then = now - self.hint_keep;
-        if self.replica.planted().gc_uses_local_time { then } else { self.clock().time_at(then) }
+        if inject!(self.replica, gc_uses_local_time) { then } else { self.clock().time_at(then) }
     }
 
     /// A member that is away for longer has forgotten removals that it has not heard of.
@@ -69,8 +69,9 @@ impl Node {
 
     /// From when on the other owners of what is held here keep tombstones.
     fn others_keep_from(&self, turn: &Turn<'_>) -> u64 {
-        let planted = self.replica.planted();
-        if planted.tombstones_without_agreement || planted.tombstones_go_one_by_one {
+        if inject!(self.replica, tombstones_without_agreement)
+            || inject!(self.replica, tombstones_go_one_by_one)
+        {
             return u64::MAX;
         }
         let is_usable = |id| {
@@ -85,7 +86,7 @@ impl Node {
     /// what it held. Of one that was gone before this process started nobody may know any more when it went: those who saw
     /// it go may have started anew as well. So everything is kept for it.
     fn tombstones_from(&self, turn: &Turn<'_>) -> Instant {
-        if self.replica.planted().tombstones_without_agreement {
+        if inject!(self.replica, tombstones_without_agreement) {
             return self.expired_before(turn.now);
         }
         let departed = turn.view.members().iter().filter_map(|member| match member.state {
@@ -98,13 +99,13 @@ impl Node {
             MemberState::Alive => member.peer.apart_since(turn.now),
         });
         // The persisted state also knows the members that were gone before this process started.
-        let (past, given_up_before) =
-            (self.past.lock(), self.clock().time_at(turn.now - self.comes_back_within()));
-        let gone_before = past.departed.values().copied().filter(|seen_at| given_up_before < *seen_at);
+        let (persisted, given_up_before) =
+            (self.persisted.lock(), self.clock().time_at(turn.now - self.comes_back_within()));
+        let gone_before = persisted.departed.values().copied().filter(|seen_at| given_up_before < *seen_at);
         let absences = departed
             .map(|heard_at| self.last_contact(heard_at))
             .chain(gone_before)
-            .chain(past.synced_until());
+            .chain(persisted.synced_until());
         absences.map(|since| since - DEPARTURE_MARGIN).fold(self.expired_before(turn.now), Instant::min)
     }
 }

@@ -21,11 +21,11 @@
 //! for too long. A client's address is only ever taken from here.
 
 mod fields;
+pub mod fragments;
 pub mod greeting;
 pub mod message;
 pub mod notice;
 mod partition_set;
-pub mod pieces;
 
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
@@ -135,7 +135,7 @@ pub fn glance(frame: &[u8]) -> Option<(usize, Message<'_>)> {
     glance_body(frame.get(ENVELOPE_BYTES..)?)
 }
 
-/// The same for the body of a frame, or what was put together from [`pieces`].
+/// The same for the body of a frame, or what was put together from [`fragments`].
 #[must_use]
 pub fn glance_body(body: &[u8]) -> Option<(usize, Message<'_>)> {
     let (answered, message) = message::answered::split_answered(body)?;
@@ -158,7 +158,7 @@ pub struct MemberStatus {
     /// It cannot hear most of the others ([`crate::cluster::isolation`]).
     pub cut_off: bool,
     /// It stood still itself and has not caught up: it has told the others nothing meanwhile.
-    pub stood_still: bool,
+    pub paused: bool,
     /// It knows the cluster well enough to take requests about keys. One that leaves takes none any more when it has handed
     /// everything over.
     pub joined: bool,
@@ -184,13 +184,13 @@ impl MemberStatus {
             settled,
             ejected,
             cut_off,
-            stood_still,
+            paused,
             joined,
             short,
             all_full,
             awaits_data,
         } = self;
-        let flags = [full, leaving, settled, ejected, cut_off, stood_still, joined, short, all_full];
+        let flags = [full, leaving, settled, ejected, cut_off, paused, joined, short, all_full];
         let layout = self.layout | u64::from(awaits_data) << AWAITS_DATA_BIT;
         (0..).zip(flags).fold(layout, |number, (bit, flag)| number | u64::from(flag) << bit)
     }
@@ -206,7 +206,7 @@ impl MemberStatus {
             settled: flag(2),
             ejected: flag(3),
             cut_off: flag(4),
-            stood_still: flag(5),
+            paused: flag(5),
             joined: flag(6),
             short: flag(7),
             all_full: flag(8),
@@ -407,7 +407,7 @@ mod tests {
             layout: 1 << 16,
             full: true,
             settled: true,
-            stood_still: true,
+            paused: true,
             ..MemberStatus::default()
         };
         let sent_at = Instant::from_nanos(4);

@@ -15,10 +15,10 @@
 //! What was compared before [`State::since`] does not count for filling: until every living member
 //! uses the same layout, a coordinator may still write past this node.
 
-mod asking;
-mod dropping;
-mod filling;
+mod comparing;
+mod handoff;
 mod pulling;
+mod syncing;
 mod wipeouts;
 
 use super::Replica;
@@ -95,7 +95,7 @@ pub struct Since {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     /// Own partitions that are filling.
-    pub filling: usize,
+    pub syncing: usize,
     /// Own partitions.
     pub owned: usize,
     /// Partitions held that this node does not own.
@@ -108,7 +108,7 @@ impl Backlog {
     /// All that is left to do.
     #[must_use]
     pub fn total(&self) -> usize {
-        self.filling + self.leftovers + self.pulls
+        self.syncing + self.leftovers + self.pulls
     }
 }
 
@@ -214,18 +214,18 @@ impl AntiEntropy {
         let mut state = self.state.lock();
         let (round, me) = (fence.round().0, view.me());
         let before = std::mem::take(&mut state.sure);
-        let owned = (0..view.partitions()).filter(|partition| view.is_owner(*partition, me));
+        let owned = (0..view.partitions()).filter(|partition| view.is_replica_of(*partition, me));
         state.owned = owned.collect();
-        let sure = state.owned.iter().copied().filter(|partition| view.is_sure_owner(*partition, me));
+        let sure = state.owned.iter().copied().filter(|partition| view.is_read_replica(*partition, me));
         state.sure = sure.collect();
         for partition in 0..view.partitions() {
             if !state.owned.contains(&partition) {
-                fence.end_filling(round, partition);
+                fence.end_sync(round, partition);
             } else if !(before.contains(&partition) && state.sure.contains(&partition))
                 // A layout may come back when others have settled it already.
                 || old.is_written_past(partition)
             {
-                fence.begin_filling(partition);
+                fence.begin_sync(partition);
             }
         }
         // The next tick makes the items anew.
@@ -257,12 +257,12 @@ impl AntiEntropy {
         let confirmed = state.follow_confirmations(local, turn, self.stale_after);
         state.publish_lacking(local);
         if !local.fence.is_dubious() {
-            state.end_fillings(local, turn);
+            state.end_syncs(local, turn);
             state.send_compares(local, turn);
             state.resume_pulls(local, turn);
             state.begin_pulls(local, turn);
         }
-        let full = local.fence.is_active() && state.filling(local).next().is_none();
+        let full = local.fence.is_active() && state.syncing(local).next().is_none();
         let everyone_full =
             full && confirmed && state.living(local, turn).all(|member| status_of(turn, member).full);
         let knows = |member: u16| status_of(turn, member).all_full;
@@ -288,7 +288,7 @@ impl AntiEntropy {
             let mine = local.replica.digest(partition).root();
             let serves = local.fence.serves(partition) && !local.replica.completeness.is_lacking(partition);
             Roots::push(&mut answers[usize::from(serves)], partition, mine);
-            let owns = turn.view.is_owner(partition, turn.view.me());
+            let owns = turn.view.is_replica_of(partition, turn.view.me());
             if let Some(item) = partner.items.get_mut(&partition) {
                 item.wiped_at = since.wiped_at;
                 // Only a question of this node's own tells when the other held this: one of the other's may
@@ -310,7 +310,7 @@ impl AntiEntropy {
                     continue;
                 }
             }
-            if owns && mine == theirs && !turn.view.primaries(partition).contains(&from) {
+            if owns && mine == theirs && !turn.view.replicas_of(partition).contains(&from) {
                 Roots::push(&mut covered, partition, theirs);
             }
             if owns && theirs != 0 && mine != theirs && !partner.uncopied.contains(&partition) {
@@ -362,7 +362,7 @@ impl AntiEntropy {
             }
             // What does not count yet is asked again soon.
             let counts =
-                !local.fence.is_filling(partition) || counts_since.is_some_and(|since| since <= asked_at);
+                !local.fence.is_syncing(partition) || counts_since.is_some_and(|since| since <= asked_at);
             item.due = turn.now + if counts { COMPARE_EVERY } else { ASK_AGAIN_SOON };
         }
         turn.outbox.count_many(Metric::Compares, compared);
@@ -397,7 +397,7 @@ impl AntiEntropy {
     pub fn keeps_for(&self, turn: &Turn<'_>, member: u16) -> usize {
         let (local, view) = (&self.local, turn.view);
         let is_over = |at: Instant| HANDED_OVER_WITHIN <= turn.now.since(at);
-        if local.fence.recalled_at().is_none_or(is_over) || local.replica.planted().stand_ins_forget {
+        if local.fence.recalled_at().is_none_or(is_over) || inject!(local.replica, stand_ins_forget) {
             return 0;
         }
         let state = self.state.lock();
@@ -406,8 +406,9 @@ impl AntiEntropy {
             let covered = partner.and_then(|partner| partner.items.get(partition)?.covered);
             covered.is_some_and(|(root, _)| root == local.replica.digest(*partition).root())
         };
-        let is_theirs =
-            |partition: &u16| view.is_owner(*partition, member) && !view.is_owner(*partition, view.me());
+        let is_theirs = |partition: &u16| {
+            view.is_replica_of(*partition, member) && !view.is_replica_of(*partition, view.me())
+        };
         let held = local.replica.partitions_held();
         held.iter().filter(|partition| is_theirs(partition) && !has_it(partition)).count()
     }
@@ -416,10 +417,10 @@ impl AntiEntropy {
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
-        let filling = state.sure.iter().filter(|partition| self.local.fence.is_filling(**partition)).count();
+        let syncing = state.sure.iter().filter(|partition| self.local.fence.is_syncing(**partition)).count();
         let pulls =
             state.partners.values().filter(|partner| partner.running.is_some()).count() + state.pulls_waiting;
-        Backlog { filling, owned: state.sure.len(), leftovers: state.leftovers.len(), pulls }
+        Backlog { syncing, owned: state.sure.len(), leftovers: state.leftovers.len(), pulls }
     }
 }
 
@@ -488,10 +489,10 @@ impl Local {
 }
 
 /// The other owners of a partition, in the layout in force and in replaced ones.
-fn other_owners<'a>(turn: &Turn<'a>, partition: u16) -> impl Iterator<Item = u16> + use<'a> {
+fn other_replicas<'a>(turn: &Turn<'a>, partition: u16) -> impl Iterator<Item = u16> + use<'a> {
     let view = turn.view;
-    let primaries = view.primaries(partition).iter().copied();
-    primaries.chain(view.former_owners(partition)).filter(|owner| *owner != view.me())
+    let primaries = view.replicas_of(partition).iter().copied();
+    primaries.chain(view.former_replicas(partition)).filter(|owner| *owner != view.me())
 }
 
 impl State {
@@ -527,7 +528,7 @@ impl State {
         self.make_items(local, turn);
         if new_gap {
             let others = (0..turn.view.partitions()).filter(|partition| !self.owned.contains(partition));
-            others.for_each(|partition| local.fence.end_filling(round, partition));
+            others.for_each(|partition| local.fence.end_sync(round, partition));
         }
     }
 
@@ -537,11 +538,11 @@ impl State {
             old.insert(*member, std::mem::take(&mut partner.items));
         }
         for &partition in self.owned.union(&self.leftovers) {
-            for owner in other_owners(turn, partition) {
+            for owner in other_replicas(turn, partition) {
                 let member = turn.view.member(owner).id;
                 let known = old.get(&member).and_then(|items| items.get(&partition)).copied();
                 let mut item = known.unwrap_or_default();
-                if self.leftovers.contains(&partition) || local.fence.is_filling(partition) {
+                if self.leftovers.contains(&partition) || local.fence.is_syncing(partition) {
                     item.due = item.due.min(turn.now);
                 }
                 let partner = self.partners.entry(member).or_default();

@@ -57,7 +57,7 @@ impl Claims {
     pub fn make(&self, to: MemberId, claim: Claim, waiting_max: usize) -> Option<Claim> {
         let Some(log) = &self.log else { return Some(claim) };
         let end = log.end();
-        if end <= log.safe() {
+        if end <= log.durable_offset() {
             return Some(claim);
         }
         let mut waiting = self.waiting.lock();
@@ -68,9 +68,9 @@ impl Claims {
     }
 
     /// The next one that can be made by now.
-    pub fn take_safe(&self) -> Option<(MemberId, Claim)> {
+    pub fn take_durable(&self) -> Option<(MemberId, Claim)> {
         let log = self.log.as_ref()?;
         let mut waiting = self.waiting.lock();
-        waiting.pop_front_if(|(end, ..)| *end <= log.safe()).map(|(_, to, claim)| (to, claim))
+        waiting.pop_front_if(|(end, ..)| *end <= log.durable_offset()).map(|(_, to, claim)| (to, claim))
     }
 }

@@ -207,7 +207,7 @@ impl Hints {
     }
 
     /// A write was taken back: what is kept of it, or of anything older under its key, is not delivered.
-    pub fn take_back(&self, key: &Key, version: Version) {
+    pub fn roll_back(&self, key: &Key, version: Version) {
         for owner in self.owners() {
             self.on_stored(owner, key, version);
         }

@@ -77,7 +77,7 @@ fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequ
                 0 < entries_left && !answer.is_full()
             });
         all_complete &= is_complete(partition);
-        let next = next.filter(|_| !replica.planted().listings_are_truncated);
+        let next = next.filter(|_| !inject!(replica, listings_are_truncated));
         cursor = next.unwrap_or_default();
         if next.is_none() {
             answer.cover();

@@ -11,10 +11,10 @@ pub mod transfer;
 pub mod witness;
 
 use crate::ids::{MemberId, RequestKey, Version};
+use crate::inject::Bugs;
 use crate::limits::Limits;
 use crate::log::{Entry, Log, LogState};
 use crate::peer::{Write, WriteOutcome};
-use crate::planted::Bugs;
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::siblings::Siblings;
 use crate::storage::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
@@ -171,8 +171,8 @@ impl Replica {
         if self.meta(partition, key).is_some_and(|held| held.version == version) {
             self.forget_record(partition, key, version);
         }
-        if !self.planted().hint_survives_undo {
-            self.hints.take_back(key, version);
+        if !inject!(self, hint_survives_undo) {
+            self.hints.roll_back(key, version);
         }
     }
 
@@ -217,7 +217,7 @@ impl Replica {
 
     /// The bugs that are planted here: none, but in tests.
     #[inline]
-    pub(crate) fn planted(&self) -> Bugs {
+    pub(crate) fn injected(&self) -> Bugs {
         #[cfg(test)]
         return self.bugs.get().copied().unwrap_or_default();
         #[cfg(not(test))]
@@ -251,7 +251,7 @@ impl Replica {
     #[must_use]
     pub fn digest(&self, partition: u16) -> Digest {
         #[cfg(test)]
-        if self.planted().unseen_tombstones {
+        if inject!(self, unseen_tombstones) {
             return self.digest_of_values(partition);
         }
         self.engine.digest(partition)
@@ -316,7 +316,7 @@ impl Replica {
     /// Garbage-collects some of the tombstones that are older than this.
     pub fn sweep(&self, tombstones_before: u64) {
         #[cfg(test)]
-        if self.planted().tombstones_without_agreement {
+        if inject!(self, tombstones_without_agreement) {
             self.engine
                 .partitions_held()
                 .into_iter()
@@ -328,7 +328,7 @@ impl Replica {
     /// Tells a member that this node has something: at once if that is safe here, or else when it is
     /// ([`Replica::claim_again`]).
     pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
-        if self.planted().claims_do_not_wait {
+        if inject!(self, claims_do_not_wait) {
             Some(claim)
         } else {
             self.claims.make(to, claim, self.limits().claims_waiting)
@@ -337,7 +337,7 @@ impl Replica {
 
     /// The next claim that had to wait and can be made now.
     pub fn claim_again(&self) -> Option<(MemberId, Claim)> {
-        self.claims.take_safe()
+        self.claims.take_durable()
     }
 
     /// How the log is doing, if there is one.
@@ -397,10 +397,10 @@ impl Replica {
         }
     }
 
-    /// Compacts one page of a partition; see [`Engine::renew`].
+    /// Compacts one page of a partition; see [`Engine::compact`].
     #[must_use]
-    pub fn renew(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
-        self.engine.renew(partition, epoch, cursor)
+    pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
+        self.engine.compact(partition, epoch, cursor)
     }
 
     /// How much is held.

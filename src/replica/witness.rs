@@ -3,7 +3,7 @@
 //!
 //! A client may have been told that such a write is done. So as long as the coordinator's own message is on its way
 //! this node does not say what it holds under that key. What is done with a witnessed write is decided in
-//! [`crate::requests::fast_path`].
+//! [`crate::requests::front_end::fast_path`].
 
 use crate::ids::{Generation, MemberId, RequestKey, Version};
 use crate::peer::Write;

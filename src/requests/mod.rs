@@ -11,33 +11,10 @@
 //! What must wait for another member sits in a [`pending`] table with a deadline, listed in [`Roles::tick`]. Every
 //! request is settled in the loss ledger exactly once: answered, passed on, or dropped under one reason.
 
-pub mod answer;
-mod backpressure;
-pub mod batch;
-pub mod chain;
-pub mod clients;
-pub mod completion;
 pub mod coordinator;
-pub mod fast_path;
 pub mod front_end;
-pub mod get;
-pub mod hedge;
 pub mod holder;
-pub mod mutation;
-pub mod pending;
-pub mod placement_queries;
-pub mod put;
-pub mod read_op;
-pub mod read_repair;
-pub mod replicate;
-pub mod reply_cache;
-pub mod room;
 pub mod shared;
-pub mod siblings;
-pub mod undo;
-pub mod watch;
-pub mod witness;
-pub mod write_timeout;
 
 pub use coordinator::Coordinator;
 pub use front_end::{FrontEnd, NodeRequest};
@@ -81,7 +58,7 @@ impl Roles {
 
     /// Works off the deadlines that have come, a bounded number of them.
     pub fn tick(&self, turn: &mut Turn<'_>) {
-        self.holder.tell_the_untold(turn);
+        self.holder.flush_read_acks(turn);
         self.coordinator.tick(turn);
         self.front_end.tick(turn);
         self.holder.look_after_witnessed(turn);

@@ -9,8 +9,8 @@ use super::batch::PooledBatch;
 use super::bulk::BulkLine;
 use super::is_gossip;
 use super::job::{JobInlet, Runner, Shared};
+use super::logging::log_format;
 use super::transport::Receiver;
-use super::voice;
 use crate::control::Control;
 use crate::ids::OwnAddress;
 use crate::metrics::Metric;
@@ -235,7 +235,7 @@ impl Controller {
             self.control.tick(now, &mut self.runner.outbox);
         }
         for event in self.runner.outbox.take_news() {
-            let unix_ms = voice::tell(&event);
+            let unix_ms = log_format::tell(&event);
             self.node.events().keep(unix_ms, event);
         }
         self.runner.exit_if_asked(&*self.node);

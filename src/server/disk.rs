@@ -9,7 +9,8 @@ mod inventory;
 
 use super::clock::Clock;
 use super::data::{Files, open_file, take, take_itself};
-use super::{lines, spawn};
+use super::logging::stderr;
+use super::spawn;
 use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Hands, Restored, Start};
@@ -219,7 +220,10 @@ impl NewLog {
     /// One line.
     pub fn finish(mut self) -> Result<(), String> {
         self.writer.close();
-        while !(self.writer.is_ready() && self.writer.is_settled() && self.log.end() <= self.log.safe()) {
+        while !(self.writer.is_ready()
+            && self.writer.is_settled()
+            && self.log.end() <= self.log.durable_offset())
+        {
             self.write()?;
         }
         let named = fs::rename(&self.directory.path, &self.path).and_then(|()| keep_name(&self.path));
@@ -382,7 +386,7 @@ impl Worker {
         let text = loss.as_ref().map_or_else(|| "the files are back; writes resume".to_owned(), |loss| {
             format!("{loss}; this node is read-only. Move it back, or save the data with `violet-client dump` and restart with an empty directory")
         });
-        lines::write(format!("violet: data: {}: {text}\n", self.directory.path.display()));
+        stderr::write(format!("violet: data: {}: {text}\n", self.directory.path.display()));
         self.loss = loss;
     }
 
@@ -397,7 +401,7 @@ impl Worker {
                 fail_with(&self.directory, &format!("{loss}; the data of this node is not saved there"));
             }
             let is_full = self.log.is_read_only();
-            if self.plane.is_safe() || (is_full && self.log.is_data_safe()) {
+            if self.plane.is_durable() || (is_full && self.log.is_data_durable()) {
                 return;
             }
             if until < self.clock.now() {
@@ -412,7 +416,7 @@ impl Worker {
 
 fn fail_with(directory: &Directory, why: &str) -> ! {
     // Where nobody reads them, lines of one's own would keep the node alive without a disk.
-    lines::write(format!("violet: data: {}: {why}\n", directory.path.display()));
-    lines::finish();
+    stderr::write(format!("violet: data: {}: {why}\n", directory.path.display()));
+    stderr::finish();
     std::process::exit(DISK_STATUS);
 }

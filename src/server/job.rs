@@ -6,8 +6,8 @@
 
 use super::batch::{Batch, BatchPool, PooledBatch};
 use super::clock::Clock;
-use super::journal;
-use super::lines;
+use super::logging::request_log;
+use super::logging::stderr;
 use super::transport::Sender;
 use crate::metrics::Metric;
 use crate::node::Node;
@@ -219,8 +219,8 @@ impl Runner {
     }
 
     fn run_one(&mut self, plane: &impl DataPlane, datagram: &Datagram<'_>) {
-        if journal::is_on() {
-            journal::note_request(self.clock.now(), datagram);
+        if request_log::is_on() {
+            request_log::note_request(self.clock.now(), datagram);
         }
         let Self { clock, outbox, .. } = self;
         let run = AssertUnwindSafe(|| plane.handle(clock.now(), datagram, outbox));
@@ -247,8 +247,8 @@ impl Runner {
 
     /// Sends everything.
     pub(super) fn flush(&mut self) {
-        if journal::is_on() {
-            journal::note_sends(&self.outbox);
+        if request_log::is_on() {
+            request_log::note_sends(&self.outbox);
         }
         self.sender.flush(&mut self.outbox);
         if self.outbox.has_requests() {
@@ -266,7 +266,7 @@ impl Runner {
                 std::thread::sleep(Duration::from_millis(1));
             }
             self.flush();
-            lines::finish();
+            stderr::finish();
             std::process::exit(0);
         }
     }

@@ -19,14 +19,13 @@ mod controller;
 pub mod data;
 mod disk;
 mod floods;
+pub mod huge_pages;
 mod job;
-pub mod journal;
-pub mod lines;
 mod listener;
+pub mod logging;
 mod moved;
 mod names;
 mod own_addresses;
-pub mod pages;
 mod portable;
 mod sockets;
 pub mod startup;
@@ -35,7 +34,6 @@ mod tests;
 mod transport;
 #[cfg(target_os = "linux")]
 mod udp;
-pub mod voice;
 mod worker;
 
 pub use clock::Clock;
@@ -58,6 +56,7 @@ use disk::Disk;
 use floods::Floods;
 use job::{DataPlane, Job, JobInlet, Runner, Shared};
 use listener::{Intended, Listener, ReceiveLane};
+use logging::stderr;
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
@@ -282,7 +281,7 @@ impl Server {
         self.bulk.stop();
         self.data_threads.stop();
         self.disk.into_iter().for_each(Disk::stop);
-        lines::finish();
+        stderr::finish();
     }
 
     fn ask(&self, command: Command) {
@@ -479,8 +478,8 @@ fn spawn(name: String, body: impl FnOnce() -> io::Result<()> + Send + 'static) -
     Builder::new().name(name).spawn(move || match catch_unwind(AssertUnwindSafe(body)) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            lines::write(format!("violet: thread {shown} failed: {error}\n"));
-            lines::finish();
+            stderr::write(format!("violet: thread {shown} failed: {error}\n"));
+            stderr::finish();
             std::process::exit(BROKEN_STATUS);
         }
         // The panic's own message was written before.

@@ -93,7 +93,7 @@ mod tests {
                 accord: Accord::new([1; 32], Vec::new()),
                 members: members.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect(),
                 log: None,
-                large_pages: false,
+                huge_pages: false,
                 sites: std::collections::BTreeMap::new(),
             };
             Control::start(&config, &boot, Arc::new(Metrics::default())).node

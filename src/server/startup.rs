@@ -48,7 +48,7 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<String>), Config
     check_advertised(config, &members)?;
     let (pid, seed) = (std::process::id(), random_seed()?);
     let log = config.data.as_ref().map(|_| Arc::new(Log::new(log_bytes(config), config.partitions_log2)));
-    Ok((Boot { now, pid, seed, accord, members, sites, log, large_pages: true }, unknown))
+    Ok((Boot { now, pid, seed, accord, members, sites, log, huge_pages: true }, unknown))
 }
 
 /// Memory for what waits for the disk.

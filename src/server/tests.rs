@@ -345,7 +345,7 @@ fn a_server_starts_leaves_and_stops() {
             accord: crate::peer::greeting::Accord::new([1; 32], Vec::new()),
             members: vec![],
             log: None,
-            large_pages: false,
+            huge_pages: false,
             sites: std::collections::BTreeMap::new(),
         };
         let server = Server::start(&config, clock, boot.clone()).expect("it starts");

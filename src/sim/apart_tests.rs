@@ -24,9 +24,9 @@ fn run(seed: u64, listed: usize) -> Option<String> {
     let mut links = quiet();
     links.apply(&Settings::parse_change("loss=30%").expect("it is allowed"));
     let mut world = World::new(seed, (0..NODES).map(|_| plan()).collect(), NODES, links);
-    let mut dice = world.dice("apart", 0);
+    let mut rng = world.rng("apart", 0);
     let mut starts: Vec<(Duration, usize)> =
-        (0..NODES).map(|node| (dice.time(Duration::ZERO, APART), node)).collect();
+        (0..NODES).map(|node| (rng.time(Duration::ZERO, APART), node)).collect();
     starts.sort_unstable();
     let addresses: Vec<_> = world.hosts.iter().map(|host| host.address).collect();
     let begin = world.now;

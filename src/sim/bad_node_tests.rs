@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use violet_client::{Format, RetryPolicy};
-use violet_link::Dice;
+use violet_link::Rng;
 
 const NODES: usize = 15;
 const BAD: usize = 7;
@@ -52,7 +52,7 @@ struct Load {
     world: World,
     clients: Vec<usize>,
     rests_until: Vec<Instant>,
-    dice: Dice,
+    rng: Rng,
     stopped: bool,
     turns_at: Instant,
 }
@@ -79,8 +79,7 @@ impl Load {
             .collect();
         let now = world.now;
         let rests_until = vec![now; clients.len()];
-        let mut load =
-            Self { world, clients, rests_until, dice: Dice::new(5), stopped: false, turns_at: now };
+        let mut load = Self { world, clients, rests_until, rng: Rng::new(5), stopped: false, turns_at: now };
         load.run(Duration::from_secs(3), Way::Healthy);
         let change = match way {
             Way::Delay => Some("delay=300ms"),
@@ -119,11 +118,11 @@ impl Load {
         if !self.world.clients[client].is_idle() {
             self.rests_until[place] = now + REST;
         } else if self.rests_until[place] <= now {
-            let key = self.dice.index(KEYS);
-            let action = match self.dice.below(100) {
+            let key = self.rng.index(KEYS);
+            let action = match self.rng.below(100) {
                 0..40 => Action::Get,
                 40..52 => Action::Remove,
-                _ => Action::Put { value: self.dice.roll().to_le_bytes().repeat(40), version: 0 },
+                _ => Action::Put { value: self.rng.roll().to_le_bytes().repeat(40), version: 0 },
             };
             let World { clients, history, .. } = &mut self.world;
             clients[client].begin(now, key, action, place % NODES, history);

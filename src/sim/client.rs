@@ -17,7 +17,7 @@ use violet_client::wire::{self, KEY_BYTES_MAX};
 use violet_client::{
     Exchange, Format, Key, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value, Verdict,
 };
-use violet_link::Dice;
+use violet_link::Rng;
 
 /// Ids of batches begin with eight of these, and those of the requests that fill them up with others.
 const BATCH_MARK: u8 = 0xba;
@@ -95,7 +95,7 @@ pub struct Client {
     profile: ClientProfile,
     habits: Option<Habits>,
     nodes: usize,
-    dice: Dice,
+    rng: Rng,
     running: Option<Running>,
     repeats: Vec<Repeat>,
     /// Mutations by id, with the first answer to each.
@@ -107,7 +107,7 @@ pub struct Client {
     /// The key to read next, after a PUT.
     curious: Option<usize>,
     /// What decides which requests go in batches, if any do.
-    batches: Option<Dice>,
+    batches: Option<Rng>,
     /// Nodes still to be wiped in this round.
     wiping: Vec<usize>,
     wipe_round: u64,
@@ -134,7 +134,7 @@ impl Client {
             profile,
             habits,
             nodes,
-            dice: Dice::of_part(seed, "client", number as u64),
+            rng: Rng::of_part(seed, "client", number as u64),
             running: None,
             repeats: Vec::new(),
             answers: BTreeMap::new(),
@@ -155,20 +155,20 @@ impl Client {
     /// From now on it sends many of its requests in batches.
     #[must_use]
     pub fn in_batches(mut self, seed: u64) -> Self {
-        self.batches = Some(Dice::of_part(seed, "batches", self.number as u64));
+        self.batches = Some(Rng::of_part(seed, "batches", self.number as u64));
         self
     }
 
     /// A request as it leaves: alone, or between others for a key that nobody else uses.
     fn perhaps_in_batch(&mut self, request: Vec<u8>) -> Vec<u8> {
         let format = self.profile.format;
-        let Some(dice) = self.batches.as_mut() else { return request };
-        if dice.chance(300_000) {
+        let Some(rng) = self.batches.as_mut() else { return request };
+        if rng.chance(300_000) {
             return request;
         }
         let mut id = |mark: u8| {
             let mut bytes = [mark; 16];
-            bytes[8..].copy_from_slice(&dice.roll().to_be_bytes());
+            bytes[8..].copy_from_slice(&rng.roll().to_be_bytes());
             MessageId(bytes)
         };
         let key = key_of(&format!("beside {}", self.number));
@@ -179,7 +179,7 @@ impl Client {
                 wire::encode_request(&Request { format, id: id(BESIDE_MARK), operation }, &mut datagram);
                 datagram
             });
-        let (batch_id, place) = (id(BATCH_MARK), dice.index(others.len()));
+        let (batch_id, place) = (id(BATCH_MARK), rng.index(others.len()));
         others[place] = request;
         let mut batch = Batch::default();
         assert!(others.iter().all(|datagram| batch.push(datagram)), "three of them always fit");
@@ -228,7 +228,7 @@ impl Client {
 
     fn draw_id(&mut self) -> MessageId {
         let mut bytes = [0; 16];
-        bytes[..8].copy_from_slice(&self.dice.roll().to_be_bytes());
+        bytes[..8].copy_from_slice(&self.rng.roll().to_be_bytes());
         bytes[8..].copy_from_slice(&((self.number as u64) << 32 | self.count).to_be_bytes());
         // No raw request may look like an envelope.
         bytes[0] |= 0x80;
@@ -287,8 +287,8 @@ impl Client {
         // A wipe-out is for one node.
         let is_wipe = matches!(history.ops[running.op].action, Action::Wipe { .. });
         let may_ask_another = !self.profile.needs_front_end && self.habits.is_some() && !is_wipe;
-        if !is_first && may_ask_another && self.dice.chance(ASK_ANOTHER) {
-            running.node = pick(&mut self.dice, hosts);
+        if !is_first && may_ask_another && self.rng.chance(ASK_ANOTHER) {
+            running.node = pick(&mut self.rng, hosts);
         }
         if running.id != running.exchange.id() {
             // Refused for overload, the request starts over as another one. Repeats of the old one must not run late.
@@ -315,14 +315,14 @@ impl Client {
     fn plan_repeats(&mut self, now: Instant, hosts: &[Host]) {
         const SHORTLY: Duration = Duration::from_millis(60);
         let (Some(habits), Some(running)) = (&self.habits, &self.running) else { return };
-        while self.dice.chance(habits.repeat) {
-            let within = if self.dice.chance(600_000) { SHORTLY } else { REPEAT_WITHIN };
+        while self.rng.chance(habits.repeat) {
+            let within = if self.rng.chance(600_000) { SHORTLY } else { REPEAT_WITHIN };
             let datagram = ClientDatagram {
-                node: pick(&mut self.dice, hosts),
-                port: PORT + 1 + self.dice.below(3) as u16,
+                node: pick(&mut self.rng, hosts),
+                port: PORT + 1 + self.rng.below(3) as u16,
                 bytes: running.exchange.datagram().to_vec(),
             };
-            let at = now + self.dice.time(Duration::ZERO, within);
+            let at = now + self.rng.time(Duration::ZERO, within);
             self.repeats.push(Repeat { at, op: running.op, datagram });
         }
     }
@@ -414,7 +414,7 @@ impl Client {
         };
         history.finish(running.op, now, seen, running.answered_by, hosts);
         if let Some(habits) = &self.habits {
-            self.idle_until = now + self.dice.time(Duration::ZERO, habits.think);
+            self.idle_until = now + self.rng.time(Duration::ZERO, habits.think);
         }
     }
 
@@ -427,7 +427,7 @@ impl Client {
         if now < self.idle_until {
             return self.idle_until;
         }
-        let node = pick(&mut self.dice, hosts);
+        let node = pick(&mut self.rng, hosts);
         if let Some(node) = self.wiping.pop() {
             let action = Action::Wipe { round: self.wipe_round };
             self.begin(now, usize::MAX, action, node, history);
@@ -451,20 +451,20 @@ impl Client {
     fn choose(&mut self, history: &mut History) -> (usize, Action) {
         const READ_BACK: u32 = 300_000;
         let Some(habits) = &self.habits else { return (0, Action::Get) };
-        if self.dice.chance(habits.wipe) {
+        if self.rng.chance(habits.wipe) {
             return (usize::MAX, Action::Wipe { round: 0 });
         }
-        let hot = habits.keys[self.dice.index(habits.keys.len())];
-        if self.dice.chance(habits.unique) {
+        let hot = habits.keys[self.rng.index(habits.keys.len())];
+        if self.rng.chance(habits.unique) {
             let key = history.key(key_of(&format!("own {}.{}", self.number, self.count)));
             self.curious = Some(key);
             return (key, self.new_value());
         }
-        if self.dice.chance(habits.put) {
-            self.curious = self.dice.chance(READ_BACK).then_some(hot);
+        if self.rng.chance(habits.put) {
+            self.curious = self.rng.chance(READ_BACK).then_some(hot);
             return (hot, self.new_value());
         }
-        let action = if self.dice.chance(habits.remove) { Action::Remove } else { Action::Get };
+        let action = if self.rng.chance(habits.remove) { Action::Remove } else { Action::Get };
         (hot, action)
     }
 
@@ -472,12 +472,12 @@ impl Client {
         let max = self.habits.as_ref().map_or(0, |habits| habits.value_bytes_max) as u64;
         let mut value = format!("value {}.{} ", self.number, self.count).into_bytes();
         // Most values are small.
-        let bytes = self.dice.below(max + 1) * self.dice.below(max + 1) / (max + 1);
+        let bytes = self.rng.below(max + 1) * self.rng.below(max + 1) / (max + 1);
         let start = value.len() as u64 + self.count;
         value.extend((0..bytes).map(|at| b'a' + ((at + start) % 26) as u8));
         let version = match self.profile.format {
             Format::Raw => 0,
-            Format::Protobuf => self.dice.roll() as i32,
+            Format::Protobuf => self.rng.roll() as i32,
         };
         Action::Put { value, version }
     }
@@ -491,14 +491,14 @@ fn batch_reply(format: Format, bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// A node to ask. Machines that were never part of the cluster or have left it are on no client's list.
-fn pick(dice: &mut Dice, hosts: &[Host]) -> usize {
+fn pick(rng: &mut Rng, hosts: &[Host]) -> usize {
     const TRIES_MAX: usize = 8;
-    let mut node = dice.index(hosts.len());
+    let mut node = rng.index(hosts.len());
     for _ in 0..TRIES_MAX {
         if 0 < hosts[node].boots && !hosts[node].is_gone {
             break;
         }
-        node = dice.index(hosts.len());
+        node = rng.index(hosts.len());
     }
     node
 }

@@ -1,7 +1,7 @@
 //! The command line of the simulator: its flags, what they mean, and the command that repeats a run.
 
 use super::Bugs;
-use super::mood::Mood;
+use super::profile::FaultProfile;
 use super::size::Size;
 use super::swarm::{Options, Run};
 use super::timeline::Timeline;
@@ -19,7 +19,7 @@ pub struct Request {
     /// How many seeds to run.
     pub seeds: u64,
     /// Whether each mood gets that many, and not only the one of the options.
-    pub each_mood: bool,
+    pub each_profile: bool,
     /// On how many threads at once; as many as there are cores if not given.
     pub threads: Option<NonZeroUsize>,
 }
@@ -30,7 +30,7 @@ pub fn command() -> Command {
     let flag = |name: &'static str, unit: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(unit).help(help)
     };
-    let moods = Mood::ALL.map(Mood::name);
+    let profiles = FaultProfile::ALL.map(FaultProfile::name);
     Command::new("sim")
         .about("Run deterministic cluster simulations with injected faults and check invariants")
         .arg(flag("seed", "number", "The first seed.").default_value("1").value_parser(value_parser!(u64)))
@@ -55,7 +55,7 @@ pub fn command() -> Command {
         .arg(
             flag("profile", "profile", "Fault profile; chosen by the seed by default.")
                 .visible_alias("mood")
-                .value_parser(moods),
+                .value_parser(profiles),
         )
         .arg(
             flag("seconds", "s", "Duration of fault injection in virtual time, 1 to 3600.")
@@ -141,12 +141,13 @@ pub fn record(matches: &ArgMatches) -> Option<&Path> {
 #[must_use]
 pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     let number = |name: &str| *matches.get_one::<u64>(name).expect("the flag has a default");
-    let mood = matches.get_one::<String>("profile");
+    let profile = matches.get_one::<String>("profile");
     let is_traced = matches.get_flag("trace");
     let options = Options {
         seed: number("seed"),
         size: matches.get_one("nodes").copied(),
-        mood: mood.and_then(|name| Mood::ALL.into_iter().find(|mood| mood.name() == name)),
+        profile: profile
+            .and_then(|name| FaultProfile::ALL.into_iter().find(|profile| profile.name() == name)),
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
@@ -154,16 +155,17 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     };
     // The events of runs side by side would be mixed up.
     let threads = if is_traced { Some(NonZeroUsize::MIN) } else { matches.get_one("threads").copied() };
-    Request { options, seeds: number("seeds"), each_mood: matches.get_flag("each-profile"), threads }
+    Request { options, seeds: number("seeds"), each_profile: matches.get_flag("each-profile"), threads }
 }
 
 impl Request {
     /// All runs, one after the other.
     pub fn runs(&self) -> impl Iterator<Item = Options> {
-        let moods = if self.each_mood { Mood::ALL.map(Some).to_vec() } else { vec![self.options.mood] };
+        let profiles =
+            if self.each_profile { FaultProfile::ALL.map(Some).to_vec() } else { vec![self.options.profile] };
         let seeds = self.options.seed..self.options.seed.saturating_add(self.seeds);
-        let run = |mood, seed| Options { seed, mood, ..self.options.clone() };
-        moods.into_iter().flat_map(move |mood| seeds.clone().map(move |seed| run(mood, seed)))
+        let run = |profile, seed| Options { seed, profile, ..self.options.clone() };
+        profiles.into_iter().flat_map(move |profile| seeds.clone().map(move |seed| run(profile, seed)))
     }
 }
 
@@ -185,8 +187,8 @@ pub fn flags(options: &Options) -> String {
     if let Some(size) = options.size {
         flags.push_str(&format!(" --nodes {size}"));
     }
-    if let Some(mood) = options.mood {
-        flags.push_str(&format!(" --mood {}", mood.name()));
+    if let Some(profile) = options.profile {
+        flags.push_str(&format!(" --mood {}", profile.name()));
     }
     flags
 }
@@ -208,7 +210,7 @@ mod tests {
             let request = read(&format!("violet sim --seed 20 {flags} --threads 2"));
             let run = swarm::run(&request.options);
             let repeated = swarm::run(&read(&repeating(&run, &request.options)).options);
-            assert_eq!((run.nodes, run.mood), (repeated.nodes, repeated.mood), "{flags}");
+            assert_eq!((run.nodes, run.profile), (repeated.nodes, repeated.profile), "{flags}");
             assert_eq!(run.trace_hash, repeated.trace_hash, "{flags}");
         }
     }
@@ -218,7 +220,7 @@ mod tests {
         let options = |nodes: &str| read(&format!("violet sim --seed 5 --seconds 1 --nodes {nodes}")).options;
         let drawn = swarm::run(&options("3-12"));
         let given = swarm::run(&options(&drawn.nodes.to_string()));
-        assert_eq!((drawn.trace_hash, drawn.mood), (given.trace_hash, given.mood));
+        assert_eq!((drawn.trace_hash, drawn.profile), (given.trace_hash, given.profile));
     }
 
     #[test]
@@ -231,8 +233,11 @@ mod tests {
     #[test]
     fn mood_is_an_alias_of_profile() {
         for name in ["profile", "mood"] {
-            assert_eq!(read(&format!("violet sim --{name} rough")).options.mood, Some(Mood::Rough));
-            assert!(read(&format!("violet sim --each-{name} --record seeds.txt")).each_mood);
+            assert_eq!(
+                read(&format!("violet sim --{name} rough")).options.profile,
+                Some(FaultProfile::Rough)
+            );
+            assert!(read(&format!("violet sim --each-{name} --record seeds.txt")).each_profile);
         }
     }
 }

@@ -91,7 +91,7 @@ fn owners(hosts: &[Host], nodes: &[usize], partition: u16) -> Vec<usize> {
         return Vec::new();
     };
     let view = process.node.view();
-    let owners = view.primaries(partition).iter().map(|index| Place::of(view.member(*index).address));
+    let owners = view.replicas_of(partition).iter().map(|index| Place::of(view.member(*index).address));
     owners
         .filter_map(|place| match place {
             Some(Place::Node(node)) => Some(node),

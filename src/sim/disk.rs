@@ -2,7 +2,7 @@
 
 use crate::log::{Outcome, PAGE_BYTES, SEGMENT_BYTES, Slots, Task};
 use std::collections::BTreeMap;
-use violet_link::Dice;
+use violet_link::Rng;
 
 const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
@@ -20,7 +20,7 @@ pub struct Disk {
     /// Those that were written, and not with zeros alone. All others are zeros.
     pages: BTreeMap<Place, Vec<u8>>,
     /// What a power cut may take back: the last safe bytes of each page that was written since.
-    unsafe_pages: BTreeMap<Place, Vec<u8>>,
+    unsynced_pages: BTreeMap<Place, Vec<u8>>,
     /// The same of pages that a failed sync has left in the system's memory, which takes them for safe.
     lost_pages: BTreeMap<Place, Vec<u8>>,
 }
@@ -69,10 +69,10 @@ impl Disk {
                     }
                     let old = self.pages.insert(place, page.to_vec());
                     let old = self.lost_pages.remove(&place).or(old);
-                    self.unsafe_pages.entry(place).or_insert_with(|| old.unwrap_or(vec![0; PAGE_BYTES]));
+                    self.unsynced_pages.entry(place).or_insert_with(|| old.unwrap_or(vec![0; PAGE_BYTES]));
                 }
             }
-            Task::Sync { slot } => self.unsafe_pages.retain(|(other, _), _| other != slot),
+            Task::Sync { slot } => self.unsynced_pages.retain(|(other, _), _| other != slot),
         }
         Outcome::Done
     }
@@ -80,7 +80,7 @@ impl Disk {
     /// A sync of this slot fails.
     pub fn fail(&mut self, slot: u32) {
         let is_of_slot = |(other, _): &Place, _: &mut Vec<u8>| *other == slot;
-        self.lost_pages.extend(self.unsafe_pages.extract_if(.., is_of_slot));
+        self.lost_pages.extend(self.unsynced_pages.extract_if(.., is_of_slot));
     }
 
     /// A bit of a slot is flipped.
@@ -90,22 +90,22 @@ impl Disk {
     }
 
     /// A bit is flipped of some page that was written.
-    pub fn rot(&mut self, dice: &mut Dice) {
+    pub fn rot(&mut self, rng: &mut Rng) {
         if !self.pages.is_empty() {
-            let (slot, at) = *self.pages.keys().nth(dice.index(self.pages.len())).expect("there are so many");
-            self.damage(slot, at + dice.index(PAGE_BYTES));
+            let (slot, at) = *self.pages.keys().nth(rng.index(self.pages.len())).expect("there are so many");
+            self.damage(slot, at + rng.index(PAGE_BYTES));
         }
     }
 
     /// Of what was not synced, some pages stay, some do not, and some are torn.
-    pub fn lose_power(&mut self, dice: &mut Dice) {
-        let mut pages = std::mem::take(&mut self.unsafe_pages);
+    pub fn lose_power(&mut self, rng: &mut Rng) {
+        let mut pages = std::mem::take(&mut self.unsynced_pages);
         pages.append(&mut self.lost_pages);
         for (place, old) in pages {
-            let torn = match dice.below(3) {
+            let torn = match rng.below(3) {
                 0 => PAGE_BYTES,
                 1 => 0,
-                _ => 512 * dice.below(8) as usize,
+                _ => 512 * rng.below(8) as usize,
             };
             let page = self.pages.get_mut(&place).expect("it was written");
             page[..torn].copy_from_slice(&old[..torn]);

@@ -1,10 +1,10 @@
 //! What goes wrong in a run, and when: a plan that follows from the seed.
 
 use super::host::{Host, State};
-use super::mood::Mood;
+use super::profile::FaultProfile;
 use super::world::World;
 use crate::time::{Duration, Instant};
-use violet_link::Dice;
+use violet_link::Rng;
 
 /// Something that is done to the world.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl Fault {
                 world.partition(some, others, *both_ways);
             }
             Self::Heal => world.heal(),
-            Self::Change(seed) => return change(world, &mut Dice::new(*seed), tally),
+            Self::Change(seed) => return change(world, &mut Rng::new(*seed), tally),
         }
         Vec::new()
     }
@@ -142,7 +142,7 @@ pub fn revive(world: &mut World, node: usize) {
 /// Fewer nodes than this, those that are leaving not counted, are not reduced further.
 const LIVING_MIN: usize = 4;
 
-fn change(world: &mut World, dice: &mut Dice, tally: &mut Tally) -> Vec<(Duration, Fault)> {
+fn change(world: &mut World, rng: &mut Rng, tally: &mut Tally) -> Vec<(Duration, Fault)> {
     const MIDWAY: u32 = 350_000;
     const JOIN: u64 = 45;
     const LEAVE: u64 = 70;
@@ -150,34 +150,34 @@ fn change(world: &mut World, dice: &mut Dice, tally: &mut Tally) -> Vec<(Duratio
         (0..world.hosts.len()).filter(|node| world.hosts[*node].state == state).collect()
     };
     let (up, down) = (of_state(State::Up), of_state(State::Down));
-    let shortly = |dice: &mut Dice| dice.time(Duration::from_millis(1), Duration::from_millis(2_500));
-    let roll = dice.below(100);
+    let shortly = |rng: &mut Rng| rng.time(Duration::from_millis(1), Duration::from_millis(2_500));
+    let roll = rng.below(100);
     let staying: Vec<usize> = (0..world.hosts.len()).filter(|node| is_staying(&world.hosts[*node])).collect();
     let may_go = LIVING_MIN <= staying.len();
-    let (joiner, via, other) = (pick(dice, &down), pick(dice, &staying), pick(dice, &up));
+    let (joiner, via, other) = (pick(rng, &down), pick(rng, &staying), pick(rng, &up));
     let mut after = Vec::new();
     match (joiner, via, other) {
         (Some(joiner), Some(via), other) if roll < JOIN || !may_go => {
             tally.joins += 1;
             world.join(joiner, via);
-            if dice.chance(MIDWAY) {
-                after.push((shortly(dice), Fault::Crash(joiner)));
-            } else if let Some(source) = other.filter(|_| may_go && dice.chance(MIDWAY)) {
-                after.push((shortly(dice), Fault::Crash(source)));
+            if rng.chance(MIDWAY) {
+                after.push((shortly(rng), Fault::Crash(joiner)));
+            } else if let Some(source) = other.filter(|_| may_go && rng.chance(MIDWAY)) {
+                after.push((shortly(rng), Fault::Crash(source)));
             }
         }
         (_, Some(leaver), _) if roll < LEAVE && may_go => {
             tally.leaves += u64::from(world.leave(leaver));
-            if dice.chance(MIDWAY) {
-                after.push((shortly(dice), Fault::Crash(leaver)));
+            if rng.chance(MIDWAY) {
+                after.push((shortly(rng), Fault::Crash(leaver)));
             }
         }
         (_, Some(victim), _) if may_go => {
             tally.crashes += 1;
             world.crash(victim);
             // Some never come back by themselves.
-            if dice.chance(600_000) {
-                let away = dice.time(Duration::from_millis(50), Duration::from_secs(9));
+            if rng.chance(600_000) {
+                let away = rng.time(Duration::from_millis(50), Duration::from_secs(9));
                 after.push((away, Fault::Start(victim)));
             }
         }
@@ -186,31 +186,31 @@ fn change(world: &mut World, dice: &mut Dice, tally: &mut Tally) -> Vec<(Duratio
     after
 }
 
-fn pick(dice: &mut Dice, nodes: &[usize]) -> Option<usize> {
-    nodes.get(dice.index(nodes.len().max(1))).copied()
+fn pick(rng: &mut Rng, nodes: &[usize]) -> Option<usize> {
+    nodes.get(rng.index(nodes.len().max(1))).copied()
 }
 
 /// The faults of a run, in order of time.
 #[must_use]
 pub fn plan(
-    mood: Mood,
+    profile: FaultProfile,
     nodes: usize,
     from: Instant,
     until: Instant,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> Vec<(Instant, Fault)> {
     let mut plan = Vec::new();
-    let all = mood == Mood::Everything;
+    let all = profile == FaultProfile::Everything;
     let briefly = Duration::from_secs(6);
-    if all || mood == Mood::Pauses {
+    if all || profile == FaultProfile::Pauses {
         for node in 0..nodes {
-            plan_one_node(node, &mut plan, (from, until), briefly, dice, false);
+            plan_one_node(node, &mut plan, (from, until), briefly, rng, false);
         }
-        plan_starving(nodes, &mut plan, from, until, dice);
+        plan_starving(nodes, &mut plan, from, until, rng);
     }
-    if mood == Mood::Guests {
+    if profile == FaultProfile::Guests {
         for node in 0..nodes {
-            plan_one_node(node, &mut plan, (from, until), briefly, dice, false);
+            plan_one_node(node, &mut plan, (from, until), briefly, rng, false);
         }
         for (_, fault) in &mut plan {
             if let Fault::Resume(node) = *fault {
@@ -218,36 +218,36 @@ pub fn plan(
             }
         }
     }
-    if mood == Mood::Busy {
-        plan_burdens(nodes, &mut plan, from, until, dice);
+    if profile == FaultProfile::Busy {
+        plan_burdens(nodes, &mut plan, from, until, rng);
     }
-    if mood == Mood::Disks {
-        plan_bad_disks(nodes, &mut plan, from, until, dice);
+    if profile == FaultProfile::Disks {
+        plan_bad_disks(nodes, &mut plan, from, until, rng);
     }
-    if matches!(mood, Mood::Power | Mood::Disks) {
-        plan_power_cuts(nodes, &mut plan, from, until, dice);
-        if dice.chance(500_000) {
-            plan_changes(&mut plan, from, until, dice);
+    if matches!(profile, FaultProfile::Power | FaultProfile::Disks) {
+        plan_power_cuts(nodes, &mut plan, from, until, rng);
+        if rng.chance(500_000) {
+            plan_changes(&mut plan, from, until, rng);
         }
     }
-    if mood == Mood::Upgrades {
-        plan_upgrades(nodes, &mut plan, from, until, dice);
+    if profile == FaultProfile::Upgrades {
+        plan_upgrades(nodes, &mut plan, from, until, rng);
     }
-    if mood == Mood::FarCrashes && dice.chance(500_000) {
+    if profile == FaultProfile::FarCrashes && rng.chance(500_000) {
         for node in 0..nodes {
-            plan_one_node(node, &mut plan, (from, until), briefly, dice, false);
+            plan_one_node(node, &mut plan, (from, until), briefly, rng, false);
         }
-    } else if all || matches!(mood, Mood::Crashes | Mood::FarCrashes) {
-        plan_crashes(nodes, &mut plan, from, until, dice);
+    } else if all || matches!(profile, FaultProfile::Crashes | FaultProfile::FarCrashes) {
+        plan_crashes(nodes, &mut plan, from, until, rng);
     }
-    if all || mood == Mood::Split {
-        plan_splits(nodes, &mut plan, (from, until), briefly, dice);
+    if all || profile == FaultProfile::Split {
+        plan_splits(nodes, &mut plan, (from, until), briefly, rng);
     }
-    if matches!(mood, Mood::Forget | Mood::Tombstones) {
-        plan_absences(nodes, &mut plan, (from, until), dice);
+    if matches!(profile, FaultProfile::Forget | FaultProfile::Tombstones) {
+        plan_absences(nodes, &mut plan, (from, until), rng);
     }
-    if all || mood == Mood::Churn {
-        plan_changes(&mut plan, from, until, dice);
+    if all || profile == FaultProfile::Churn {
+        plan_changes(&mut plan, from, until, rng);
     }
     // A stable sort: what was planned first happens first.
     plan.sort_by_key(|(at, _)| *at);
@@ -257,41 +257,41 @@ pub fn plan(
 type Faults = Vec<(Instant, Fault)>;
 
 /// Nodes are away for long, one at a time or several at once, stopped or dead or cut off.
-fn plan_absences(nodes: usize, plan: &mut Faults, (from, until): (Instant, Instant), dice: &mut Dice) {
-    let longest = until.since(from) / 4 + Duration::from_secs(dice.below(20));
-    match dice.below(4) {
-        0 => plan_splits(nodes, plan, (from, until), longest, dice),
+fn plan_absences(nodes: usize, plan: &mut Faults, (from, until): (Instant, Instant), rng: &mut Rng) {
+    let longest = until.since(from) / 4 + Duration::from_secs(rng.below(20));
+    match rng.below(4) {
+        0 => plan_splits(nodes, plan, (from, until), longest, rng),
         1 => {
             for node in 0..nodes {
-                let crash = dice.chance(500_000);
-                plan_one_node(node, plan, (from, until), longest, dice, crash);
+                let crash = rng.chance(500_000);
+                plan_one_node(node, plan, (from, until), longest, rng, crash);
             }
         }
         _ => {
-            let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(3));
+            let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
             while at < until {
-                let node = dice.index(nodes);
-                let back = at + dice.time(Duration::from_secs(2), longest);
-                let (away, here) = if dice.chance(500_000) {
+                let node = rng.index(nodes);
+                let back = at + rng.time(Duration::from_secs(2), longest);
+                let (away, here) = if rng.chance(500_000) {
                     (Fault::Crash(node), Fault::Start(node))
                 } else {
                     (Fault::Pause(node), Fault::Resume(node))
                 };
                 plan.extend([(at, away), (back, here)]);
                 // Sometimes the next one goes before this one is back.
-                let rest = dice.time(Duration::ZERO, Duration::from_secs(6));
-                at = if dice.chance(300_000) { at + rest } else { back + rest };
+                let rest = rng.time(Duration::ZERO, Duration::from_secs(6));
+                at = if rng.chance(300_000) { at + rest } else { back + rest };
             }
         }
     }
 }
 
-fn plan_changes(plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
-    let slowest = Duration::from_millis(500 + dice.below(8_000));
-    let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(2));
+fn plan_changes(plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
+    let slowest = Duration::from_millis(500 + rng.below(8_000));
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(2));
     while at < until {
-        plan.push((at, Fault::Change(dice.roll())));
-        at = at + dice.time(Duration::from_millis(100), slowest);
+        plan.push((at, Fault::Change(rng.roll())));
+        at = at + rng.time(Duration::from_millis(100), slowest);
     }
 }
 
@@ -301,18 +301,18 @@ fn plan_one_node(
     plan: &mut Faults,
     (from, until): (Instant, Instant),
     longest: Duration,
-    dice: &mut Dice,
+    rng: &mut Rng,
     crash: bool,
 ) {
     const SPARED: u32 = 400_000;
     const SHORT: u32 = 500_000;
-    if dice.chance(SPARED) {
+    if rng.chance(SPARED) {
         return;
     }
-    let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(4));
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(4));
     while at < until {
-        let longest = if dice.chance(SHORT) { Duration::from_millis(900) } else { longest };
-        let back = at + dice.time(Duration::from_millis(50), longest);
+        let longest = if rng.chance(SHORT) { Duration::from_millis(900) } else { longest };
+        let back = at + rng.time(Duration::from_millis(50), longest);
         if crash {
             plan.push((at, Fault::Crash(node)));
             plan.push((back, Fault::Start(node)));
@@ -320,132 +320,132 @@ fn plan_one_node(
             plan.push((at, Fault::Pause(node)));
             plan.push((back, Fault::Resume(node)));
         }
-        at = back + dice.time(Duration::from_millis(200), Duration::from_secs(8));
+        at = back + rng.time(Duration::from_millis(200), Duration::from_secs(8));
     }
 }
 
-fn plan_starving(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
-    let node = dice.index(nodes);
-    let by = dice.time(Duration::from_millis(20), Duration::from_millis(800));
-    let at = from + dice.time(Duration::ZERO, until.since(from));
+fn plan_starving(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
+    let node = rng.index(nodes);
+    let by = rng.time(Duration::from_millis(20), Duration::from_millis(800));
+    let at = from + rng.time(Duration::ZERO, until.since(from));
     plan.push((at, Fault::Starve(node, by)));
 }
 
 /// All nodes have much to do, some more than others, and it changes.
-fn plan_burdens(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
-    let most = Duration::from_millis(2 + dice.below(20));
+fn plan_burdens(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
+    let most = Duration::from_millis(2 + rng.below(20));
     for node in 0..nodes {
         let mut at = from;
         while at < until {
-            plan.push((at, Fault::Burden(node, dice.time(Duration::ZERO, most))));
-            at = at + dice.time(Duration::from_secs(1), Duration::from_secs(5));
+            plan.push((at, Fault::Burden(node, rng.time(Duration::ZERO, most))));
+            at = at + rng.time(Duration::from_secs(1), Duration::from_secs(5));
         }
     }
 }
 
 /// Some disks are slow, some are full for a while, and one dies or is damaged.
-fn plan_bad_disks(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
+fn plan_bad_disks(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     const SLOW: u32 = 300_000;
     const FULL: u32 = 200_000;
-    let longest = Duration::from_millis([5, 50, 500][dice.index(3)]);
-    let any_time = |dice: &mut Dice| from + dice.time(Duration::ZERO, until.since(from));
+    let longest = Duration::from_millis([5, 50, 500][rng.index(3)]);
+    let any_time = |rng: &mut Rng| from + rng.time(Duration::ZERO, until.since(from));
     for node in 0..nodes {
-        if dice.chance(SLOW) {
-            plan.push((any_time(dice), Fault::SlowDisk(node, dice.time(Duration::ZERO, longest))));
+        if rng.chance(SLOW) {
+            plan.push((any_time(rng), Fault::SlowDisk(node, rng.time(Duration::ZERO, longest))));
         }
-        if dice.chance(FULL) {
-            let at = any_time(dice);
+        if rng.chance(FULL) {
+            let at = any_time(rng);
             plan.extend([
                 (at, Fault::FullDisk(node, true)),
-                (any_time(dice).max(at), Fault::FullDisk(node, false)),
+                (any_time(rng).max(at), Fault::FullDisk(node, false)),
             ]);
         }
     }
-    let (at, node) = (any_time(dice), dice.index(nodes));
+    let (at, node) = (any_time(rng), rng.index(nodes));
     plan.extend([
-        (at, Fault::LoseDisk(node, dice.chance(500_000))),
-        (at + dice.time(Duration::ZERO, Duration::from_secs(5)), Fault::Start(node)),
+        (at, Fault::LoseDisk(node, rng.chance(500_000))),
+        (at + rng.time(Duration::ZERO, Duration::from_secs(5)), Fault::Start(node)),
     ]);
 }
 
 /// All machines lose power at once, or some, or one, or a process is killed. Each comes back when it likes.
-fn plan_power_cuts(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
+fn plan_power_cuts(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     const ALL: u32 = 400_000;
     const SOME: u32 = 500_000;
     const KILLED: u32 = 300_000;
     const EARLY: u32 = 250_000;
-    let longest = Duration::from_secs([1, 5, 20][dice.index(3)]);
-    let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(4));
+    let longest = Duration::from_secs([1, 5, 20][rng.index(3)]);
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(4));
     while at < until {
-        if dice.chance(EARLY) {
-            at = plan_early_return(nodes, plan, at, dice);
+        if rng.chance(EARLY) {
+            at = plan_early_return(nodes, plan, at, rng);
             continue;
         }
-        let (all, some) = (dice.chance(ALL), dice.chance(SOME));
-        let one = dice.index(nodes);
-        let struck = (0..nodes).filter(|node| all || *node == one || (some && dice.chance(500_000)));
+        let (all, some) = (rng.chance(ALL), rng.chance(SOME));
+        let one = rng.index(nodes);
+        let struck = (0..nodes).filter(|node| all || *node == one || (some && rng.chance(500_000)));
         let struck: Vec<usize> = struck.collect();
         for &node in &struck {
-            plan.push((at + dice.time(Duration::from_millis(50), longest), Fault::Start(node)));
+            plan.push((at + rng.time(Duration::from_millis(50), longest), Fault::Start(node)));
         }
-        if dice.chance(KILLED) {
+        if rng.chance(KILLED) {
             plan.extend(struck.into_iter().map(|node| (at, Fault::Crash(node))));
         } else {
             plan.push((at, Fault::CutPower(struck)));
         }
-        at = at + dice.time(Duration::from_millis(100), 2 * longest);
+        at = at + rng.time(Duration::from_millis(100), 2 * longest);
     }
 }
 
 /// One node goes before all others, and is back long before them: what it has is old. Returns when all are back.
-fn plan_early_return(nodes: usize, plan: &mut Faults, at: Instant, dice: &mut Dice) -> Instant {
-    let early = dice.index(nodes);
-    let cut_at = at + dice.time(Duration::from_millis(100), Duration::from_secs(12));
-    let back_at = cut_at + dice.time(Duration::ZERO, Duration::from_secs(1));
+fn plan_early_return(nodes: usize, plan: &mut Faults, at: Instant, rng: &mut Rng) -> Instant {
+    let early = rng.index(nodes);
+    let cut_at = at + rng.time(Duration::from_millis(100), Duration::from_secs(12));
+    let back_at = cut_at + rng.time(Duration::ZERO, Duration::from_secs(1));
     let others: Vec<usize> = (0..nodes).filter(|node| *node != early).collect();
     plan.extend([(at, Fault::Crash(early)), (back_at, Fault::Start(early))]);
     let mut last = back_at;
     for &node in &others {
-        let at = back_at + dice.time(Duration::from_secs(4), Duration::from_secs(15));
+        let at = back_at + rng.time(Duration::from_secs(4), Duration::from_secs(15));
         plan.push((at, Fault::Start(node)));
         last = last.max(at);
     }
     plan.push((cut_at, Fault::CutPower(others)));
-    last + dice.time(Duration::ZERO, Duration::from_secs(5))
+    last + rng.time(Duration::ZERO, Duration::from_secs(5))
 }
 
 /// One node after the other ends, and starts again as another release. Now and then the number of replicas changes.
-fn plan_upgrades(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
-    let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(2));
+fn plan_upgrades(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(2));
     while at < until {
-        let node = dice.index(nodes);
+        let node = rng.index(nodes);
         plan.extend([
             (at, Fault::Crash(node)),
-            (at + dice.time(Duration::from_millis(50), Duration::from_secs(2)), Fault::Start(node)),
+            (at + rng.time(Duration::from_millis(50), Duration::from_secs(2)), Fault::Start(node)),
         ]);
-        if dice.chance(300_000) {
-            plan.push((at, Fault::Replicas(dice.index(nodes), 2 + dice.below(4) as u8)));
+        if rng.chance(300_000) {
+            plan.push((at, Fault::Replicas(rng.index(nodes), 2 + rng.below(4) as u8)));
         }
-        at = at + dice.time(Duration::from_secs(3), Duration::from_secs(6));
+        at = at + rng.time(Duration::from_secs(3), Duration::from_secs(6));
     }
 }
 
 /// One node at a time, or several at once.
-fn plan_crashes(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, dice: &mut Dice) {
+fn plan_crashes(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     const AT_ONCE: u32 = 400_000;
-    if dice.chance(AT_ONCE) {
+    if rng.chance(AT_ONCE) {
         for node in 0..nodes {
-            plan_one_node(node, plan, (from, until), Duration::from_secs(6), dice, true);
+            plan_one_node(node, plan, (from, until), Duration::from_secs(6), rng, true);
         }
         return;
     }
-    let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(3));
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
     while at < until {
-        let node = dice.index(nodes);
-        let back = at + dice.time(Duration::from_millis(50), Duration::from_secs(5));
+        let node = rng.index(nodes);
+        let back = at + rng.time(Duration::from_millis(50), Duration::from_secs(5));
         plan.push((at, Fault::Crash(node)));
         plan.push((back, Fault::Start(node)));
-        at = back + dice.time(Duration::from_millis(500), Duration::from_secs(4));
+        at = back + rng.time(Duration::from_millis(500), Duration::from_secs(4));
     }
 }
 
@@ -454,19 +454,19 @@ fn plan_splits(
     plan: &mut Faults,
     (from, until): (Instant, Instant),
     longest: Duration,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) {
     const ONE_WAY: u32 = 300_000;
-    let mut at = from + dice.time(Duration::ZERO, Duration::from_secs(3));
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
     while at < until {
         let mut order: Vec<usize> = (0..nodes).collect();
         for last in (1..nodes).rev() {
-            order.swap(last, dice.index(last + 1));
+            order.swap(last, rng.index(last + 1));
         }
-        let others = order.split_off(dice.index(nodes.max(2) - 1) + 1);
-        plan.push((at, Fault::Split(order, others, !dice.chance(ONE_WAY))));
-        at = at + dice.time(Duration::from_millis(200), longest);
+        let others = order.split_off(rng.index(nodes.max(2) - 1) + 1);
+        plan.push((at, Fault::Split(order, others, !rng.chance(ONE_WAY))));
+        at = at + rng.time(Duration::from_millis(200), longest);
         plan.push((at, Fault::Heal));
-        at = at + dice.time(Duration::from_millis(200), Duration::from_secs(4));
+        at = at + rng.time(Duration::from_millis(200), Duration::from_secs(4));
     }
 }

@@ -226,13 +226,13 @@ impl History {
         let key = &self.keys[op.key];
         // Who keeps its data on a disk is waited for, unless the others had no time to write down that it had come.
         let power_cut_at = self.power_cut_at;
-        let is_known = |host: &Host, safe_within: Duration| {
-            !(host.came_at..host.came_at + KNOWN_AFTER + safe_within).contains(&power_cut_at)
+        let is_known = |host: &Host, durable_within: Duration| {
+            !(host.came_at..host.came_at + KNOWN_AFTER + durable_within).contains(&power_cut_at)
         };
         let is_there = |host: &Host| match host.state {
             State::Up => host.resumed_at + BACK_AFTER < now,
             State::Paused => false,
-            State::Down => host.safe_within().is_some_and(|safe_within| is_known(host, safe_within)),
+            State::Down => host.durable_within().is_some_and(|durable_within| is_known(host, durable_within)),
         };
         let knows = |host: &Host| is_there(host) && Some(*version) <= host.version_of(key);
         let is_excused = !hosts.iter().any(knows);

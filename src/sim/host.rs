@@ -33,7 +33,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use thread::{Queue, Queued, Thread};
 use violet_client::Key;
-use violet_link::Dice;
+use violet_link::Rng;
 
 /// What a receive buffer holds, as the kernel counts: payload and what it keeps beside it.
 const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -143,7 +143,7 @@ pub struct Host {
     /// A copy of its disk.
     backup: Disk,
     plan: Plan,
-    dice: Dice,
+    rng: Rng,
     disk: Disk,
     /// Each task on the disk takes up to so much longer, and the most that it ever was.
     slow_disk: (Duration, Duration),
@@ -180,7 +180,7 @@ impl Host {
             limits: Limits::DEFAULT,
             backup: Disk::default(),
             plan,
-            dice: Dice::of_part(seed, "host", number as u64),
+            rng: Rng::of_part(seed, "host", number as u64),
             disk: Disk::default(),
             slow_disk: (Duration::ZERO, Duration::ZERO),
             kept: BTreeMap::new(),
@@ -213,7 +213,7 @@ impl Host {
         let boot = Boot {
             now: self.local(now),
             pid: self.boots,
-            seed: self.dice.roll(),
+            seed: self.rng.roll(),
             accord: self.accord(),
             members: self.members.clone(),
             log: self
@@ -222,7 +222,7 @@ impl Host {
                 .data
                 .as_ref()
                 .map(|_| Arc::new(Log::new(keeper::LOG_BYTES, self.plan.config.partitions_log2))),
-            large_pages: false,
+            huge_pages: false,
             sites: std::collections::BTreeMap::new(),
         };
         let metrics = Arc::new(Metrics::default());
@@ -248,7 +248,7 @@ impl Host {
 
     /// The name of the key file stands for its content.
     fn accord(&mut self) -> Accord {
-        let is_next = self.plan.is_upgraded && self.dice.chance(500_000);
+        let is_next = self.plan.is_upgraded && self.rng.chance(500_000);
         let config = &self.plan.config;
         let name = config.cluster_key_file.as_ref().map_or("", |path| path.to_str().unwrap_or_default());
         let key = blake3::derive_key("violet simulations", name.as_bytes());
@@ -257,7 +257,7 @@ impl Host {
             // A release that knows no older frames cannot take part before all have it.
             true if self.plan.bugs.old_frames_are_forgotten => FrameVersions { oldest: 3, newest: 3 },
             true => FrameVersions::OWN,
-            false if self.plan.is_upgraded => FrameVersions::BEFORE[self.dice.index(2)],
+            false if self.plan.is_upgraded => FrameVersions::BEFORE[self.rng.index(2)],
             false => FrameVersions::OWN,
         })
     }
@@ -275,7 +275,7 @@ impl Host {
 
     /// After how long its disk has what a process has acknowledged, if any is kept: `flush-ms` and one sync.
     #[must_use]
-    pub fn safe_within(&self) -> Option<Duration> {
+    pub fn durable_within(&self) -> Option<Duration> {
         const SYNC: Duration = Duration::from_millis(50);
         let config = &self.plan.config;
         // A write and the sync of a segment's end may be before it.
@@ -303,7 +303,7 @@ impl Host {
     /// The process is killed, and a bit is flipped on its disk. If that can be told, its user gives the next process an empty one.
     pub fn damage_disk(&mut self) {
         self.crash();
-        self.disk.rot(&mut self.dice);
+        self.disk.rot(&mut self.rng);
         let kept = keeper::contents(&mut self.disk);
         if kept.is_err() {
             self.disk = Disk::default();
@@ -313,7 +313,7 @@ impl Host {
 
     /// The machine loses power, and its disk what was not synced.
     pub fn lose_power(&mut self) {
-        self.disk.lose_power(&mut self.dice);
+        self.disk.lose_power(&mut self.rng);
         self.crash();
     }
 
@@ -342,10 +342,10 @@ impl Host {
         self.state = State::Up;
         self.resumed_at = now;
         for thread in [&mut process.data, &mut process.controller] {
-            thread.busy_until = now + self.dice.time(Duration::ZERO, RESUME_WITHIN);
+            thread.busy_until = now + self.rng.time(Duration::ZERO, RESUME_WITHIN);
             thread.wakes_at = Instant::FAR;
         }
-        process.data.ticks_first = self.dice.chance(500_000);
+        process.data.ticks_first = self.rng.chance(500_000);
         if let Some(keeper) = &mut process.keeper {
             keeper.thread.wakes_at = Instant::FAR;
         }
@@ -432,7 +432,7 @@ impl Host {
         if now < busy_until {
             return Some(Stepped { leaves_at: now, next_at: busy_until, handled: None });
         }
-        if plane != Plane::Disk && !self.starved_by.is_zero() && self.dice.chance(STARVED_STEPS) {
+        if plane != Plane::Disk && !self.starved_by.is_zero() && self.rng.chance(STARVED_STEPS) {
             return Some(self.lose_core(now));
         }
         match plane {
@@ -450,8 +450,8 @@ impl Host {
     }
 
     fn lose_core(&mut self, now: Instant) -> Stepped {
-        let until = now + self.dice.time(Duration::ZERO, self.starved_by);
-        let planes: &[Plane] = match self.dice.index(3) {
+        let until = now + self.rng.time(Duration::ZERO, self.starved_by);
+        let planes: &[Plane] = match self.rng.index(3) {
             0 => &[Plane::Data],
             1 => &[Plane::Control],
             _ => &[Plane::Data, Plane::Control],
@@ -467,9 +467,9 @@ impl Host {
     /// One datagram, and the tick if it is due.
     fn step_data(&mut self, now: Instant) -> Option<Stepped> {
         let local = self.local(now);
-        let mut cost = self.dice.time(HANDLE_MIN, HANDLE_MAX);
+        let mut cost = self.rng.time(HANDLE_MIN, HANDLE_MAX);
         if !self.burdened_by.is_zero() {
-            cost += self.dice.time(Duration::ZERO, self.burdened_by);
+            cost += self.rng.time(Duration::ZERO, self.burdened_by);
         }
         let ticks_first = self.process.as_ref()?.data.ticks_first;
         let datagram = if ticks_first { None } else { self.take_datagram(local) };
@@ -521,7 +521,7 @@ impl Host {
             process.outbox.count(Metric::GossipDatagrams);
             let datagram = Datagram { from, to: OwnAddress::default(), received_at, bytes: &bytes };
             process.control.handle(local, &datagram, &mut process.outbox);
-            done_at = done_at + self.dice.time(HANDLE_MIN, HANDLE_MAX);
+            done_at = done_at + self.rng.time(HANDLE_MIN, HANDLE_MAX);
             handled += bytes.len() as u64;
         }
         let tick_moment =
@@ -547,7 +547,7 @@ impl Host {
 
 #[cfg(test)]
 fn start(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
-    Control::start_with(&plan.config, boot, metrics, |node| node.plant(plan.bugs))
+    Control::start_with(&plan.config, boot, metrics, |node| node.inject(plan.bugs))
 }
 
 #[cfg(not(test))]

@@ -19,8 +19,8 @@ pub mod host;
 pub mod linear;
 pub mod many;
 pub mod message_count;
-pub mod mood;
 pub mod network;
+pub mod profile;
 pub mod record;
 pub mod report;
 pub mod reproduction;
@@ -31,7 +31,7 @@ pub mod timeline;
 pub mod trace;
 pub mod world;
 
-pub use crate::planted::Bugs;
+pub use crate::inject::Bugs;
 
 #[cfg(test)]
 mod apart_tests;

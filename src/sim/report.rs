@@ -136,7 +136,7 @@ pub fn story_of(run: &Run, options: &Options) -> String {
     let mut text = format!(
         "seed {} failed ({}, {} nodes): {} invariant violations\nreproduce with: {}\n",
         run.seed,
-        run.mood.name(),
+        run.profile.name(),
         run.nodes,
         violations.len(),
         command::repeating(run, options)

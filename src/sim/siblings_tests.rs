@@ -13,7 +13,7 @@ use crate::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use violet_client::wire::{self, Context};
 use violet_client::{Format, Key, MessageId, Operation, Request, RetryPolicy, Status, Value};
-use violet_link::{Dice, Loss, Settings};
+use violet_link::{Loss, Rng, Settings};
 
 const PORT: u16 = 7_000;
 const BLIND: &[u8] = b"";
@@ -332,20 +332,20 @@ struct Sent {
 }
 
 /// Does one thing at random: trouble, a read, or a write with whatever its client saw last.
-fn take_step(cluster: &mut Cluster, dice: &mut Dice, clients: &mut [Seen], sent: &mut Vec<Sent>) {
+fn take_step(cluster: &mut Cluster, rng: &mut Rng, clients: &mut [Seen], sent: &mut Vec<Sent>) {
     const WRITES_MAX: usize = 14;
     const TRIES_MAX: usize = 3;
     let nodes = cluster.world.hosts.len();
-    let (node, client) = (dice.index(nodes), dice.index(clients.len()));
-    match dice.index(12) {
+    let (node, client) = (rng.index(nodes), rng.index(clients.len()));
+    match rng.index(12) {
         0 => {
-            let (some, others): (Vec<usize>, Vec<usize>) = (0..nodes).partition(|_| dice.chance(500_000));
-            cluster.world.partition(&some, &others, dice.chance(800_000));
+            let (some, others): (Vec<usize>, Vec<usize>) = (0..nodes).partition(|_| rng.chance(500_000));
+            cluster.world.partition(&some, &others, rng.chance(800_000));
         }
         1 => cluster.world.network.links.heal(),
         2 => cluster.world.pause(node),
         3 => (0..nodes).for_each(|node| cluster.world.resume(node)),
-        4 => cluster.world.run_for(dice.time(Duration::ZERO, Duration::from_secs(2))),
+        4 => cluster.world.run_for(rng.time(Duration::ZERO, Duration::from_secs(2))),
         5 => clients[client] = Seen::default(),
         6..9 => {
             let operation = Operation::GetSiblings { key: key() };
@@ -394,10 +394,10 @@ fn no_trouble_loses_a_value_or_brings_one_back() {
         let rough = Settings { loss: Loss::Each(20_000), reorder: 20_000, ..quiet() };
         let mut cluster = Cluster::of_seed(5, Format::Protobuf, seed);
         cluster.world.network.links.set_base(rough);
-        let mut dice = cluster.world.dice("siblings", 0);
+        let mut rng = cluster.world.rng("siblings", 0);
         let (mut clients, mut sent) = (vec![Seen::default(); 3], Vec::new());
         for _ in 0..80 {
-            take_step(&mut cluster, &mut dice, &mut clients, &mut sent);
+            take_step(&mut cluster, &mut rng, &mut clients, &mut sent);
         }
         cluster.world.network.links.heal();
         cluster.world.network.links.set_base(quiet());

@@ -7,7 +7,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
-use violet_link::Dice;
+use violet_link::Rng;
 
 /// What a run may have.
 const ALLOWED: RangeInclusive<usize> = 1..=200;
@@ -32,7 +32,7 @@ impl Size {
         // The logarithm of (n + 1) / n in whole numbers, so that every machine draws the same.
         let weight = |nodes: usize| (1u64 << 32) / (2 * nodes as u64 + 1);
         let total = (self.fewest..=self.most).map(weight).sum();
-        let mut left = Dice::of_part(seed, "size", 0).below(total);
+        let mut left = Rng::of_part(seed, "size", 0).below(total);
         let is_drawn = |nodes: &usize| match left.checked_sub(weight(*nodes)) {
             Some(rest) => {
                 left = rest;

@@ -14,7 +14,7 @@ use super::client::{Client, ClientProfile, Habits, key_of};
 use super::faults::{self, Fault, Tally};
 use super::history::OpId;
 use super::host::{Host, Plan};
-use super::mood::Mood;
+use super::profile::FaultProfile;
 use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
@@ -26,7 +26,7 @@ use promises::{claims_of, config_of, limits_of};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_client::{Format, RetryPolicy};
-use violet_link::{Counts, Dice};
+use violet_link::{Counts, Rng};
 
 /// Time that a new cluster gets before clients start.
 const SETTLE: Duration = Duration::from_millis(1_500);
@@ -59,7 +59,7 @@ pub struct Options {
     /// How many nodes; chosen by the seed if not given.
     pub size: Option<Size>,
     /// The kind of trouble; chosen by the seed if not given.
-    pub mood: Option<Mood>,
+    pub profile: Option<FaultProfile>,
     /// The scenario file to be played; it decides on nodes, links and trouble.
     pub timeline: Option<Arc<Timeline>>,
     /// For how long things go wrong.
@@ -76,7 +76,7 @@ pub struct Run {
     /// Its seed.
     pub seed: u64,
     /// Its kind of trouble.
-    pub mood: Mood,
+    pub profile: FaultProfile,
     /// Its nodes.
     pub nodes: usize,
     /// What was found.
@@ -100,10 +100,10 @@ pub struct Run {
 /// Runs one seed.
 #[must_use]
 pub fn run(options: &Options) -> Run {
-    let (mood, nodes, dice) = cast(options);
-    let mut stage = Stage::new(options, mood, nodes, dice);
+    let (profile, nodes, rng) = cast(options);
+    let mut stage = Stage::new(options, profile, nodes, rng);
     let trouble = options.timeline.as_ref().map_or(options.trouble, |timeline| timeline.time());
-    stage.suffer(trouble.max(mood.trouble_min()));
+    stage.suffer(trouble.max(profile.trouble_min()));
     let rested_after = stage.rest();
     stage.look();
     stage.probe();
@@ -111,25 +111,25 @@ pub fn run(options: &Options) -> Run {
 }
 
 /// The kind of trouble and the number of nodes.
-fn cast(options: &Options) -> (Mood, usize, Dice) {
-    let mut dice = Dice::of_part(options.seed, "swarm", 0);
+fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
+    let mut rng = Rng::of_part(options.seed, "swarm", 0);
     if let Some(timeline) = &options.timeline {
-        return (Mood::Timeline, timeline.nodes(), dice);
+        return (FaultProfile::Timeline, timeline.nodes(), rng);
     }
-    let mood = options.mood.unwrap_or(Mood::ALL[dice.index(Mood::ALL.len())]);
+    let profile = options.profile.unwrap_or(FaultProfile::ALL[rng.index(FaultProfile::ALL.len())]);
     let nodes = options.size.map(|size| size.of_run(options.seed));
-    let nodes = nodes.unwrap_or(3 + dice.index(6));
-    (mood, nodes, dice)
+    let nodes = nodes.unwrap_or(3 + rng.index(6));
+    (profile, nodes, rng)
 }
 
 /// What is left of a run that has panicked.
 #[must_use]
 pub fn panicked(options: &Options, story: String) -> Run {
-    let (mood, nodes, _) = cast(options);
+    let (profile, nodes, _) = cast(options);
     let violations = vec![Violation { claim: "nothing panics", story }];
     Run {
         seed: options.seed,
-        mood,
+        profile,
         nodes,
         findings: Findings { violations, ..Findings::default() },
         counts: Counts::default(),
@@ -144,11 +144,11 @@ pub fn panicked(options: &Options, story: String) -> Run {
 
 struct Stage {
     world: World,
-    mood: Mood,
+    profile: FaultProfile,
     timeline: Option<Arc<Timeline>>,
     /// The members that are there from the first.
     first: usize,
-    dice: Dice,
+    rng: Rng,
     config: Config,
     tally: Tally,
     violations: Vec<Violation>,
@@ -157,8 +157,8 @@ struct Stage {
 }
 
 impl Stage {
-    fn new(options: &Options, mood: Mood, nodes: usize, mut dice: Dice) -> Self {
-        let mut config = config_of(mood, &mut dice);
+    fn new(options: &Options, profile: FaultProfile, nodes: usize, mut rng: Rng) -> Self {
+        let mut config = config_of(profile, &mut rng);
         // Not drawn from the dice: that would change all later draws.
         if options.seed.is_multiple_of(3) {
             config.cut_frames = CutFrames::Always;
@@ -167,21 +167,21 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let limits = limits_of(options.seed, &mut config);
-        let links = mood.links(&mut dice);
-        let skew = |dice: &mut Dice| {
-            let apart = match mood {
-                Mood::Skewed => 10_000_000_000,
-                _ if mood.is_far() && options.seed.is_multiple_of(2) => 2_000_000_000,
+        let links = profile.links(&mut rng);
+        let skew = |rng: &mut Rng| {
+            let apart = match profile {
+                FaultProfile::Skewed => 10_000_000_000,
+                _ if profile.is_far() && options.seed.is_multiple_of(2) => 2_000_000_000,
                 _ => return 0,
             };
-            dice.below(apart) as i64 - apart as i64 / 2
+            rng.below(apart) as i64 - apart as i64 / 2
         };
-        let spares = if mood.has_spares() { 1 + dice.index(2 + nodes / 3) } else { 0 };
+        let spares = if profile.has_spares() { 1 + rng.index(2 + nodes / 3) } else { 0 };
         let plans = (0..nodes + spares).map(|_| Plan {
             config: config.clone(),
-            skew_nanos: skew(&mut dice),
+            skew_nanos: skew(&mut rng),
             bugs: options.bugs,
-            is_upgraded: mood == Mood::Upgrades,
+            is_upgraded: profile == FaultProfile::Upgrades,
         });
         let plans = plans.collect();
         let mut world = World::new(options.seed, plans, nodes, links);
@@ -192,10 +192,10 @@ impl Stage {
         }
         Self {
             world,
-            mood,
+            profile,
             timeline: options.timeline.clone(),
             first: nodes,
-            dice,
+            rng,
             config,
             tally: Tally::default(),
             violations: Vec::new(),
@@ -208,7 +208,7 @@ impl Stage {
     fn suffer(&mut self, trouble: Duration) {
         for node in 0..self.first {
             self.world.start(node);
-            self.world.run_for(self.dice.time(Duration::ZERO, Duration::from_millis(100)));
+            self.world.run_for(self.rng.time(Duration::ZERO, Duration::from_millis(100)));
         }
         self.world.run_for(if self.timeline.is_some() { SETTLE_FAR } else { SETTLE });
         let from = self.world.now;
@@ -217,14 +217,14 @@ impl Stage {
         if let Some(timeline) = self.timeline.clone() {
             self.violations.extend(timeline.play(&mut self.world, &mut self.tally));
         }
-        match self.mood {
-            Mood::Rolling => self.roll(until),
-            Mood::Full => self.operate_nearly_full(until),
-            Mood::Restores => self.restore_backups(until),
-            Mood::Clocks => self.restart_with_wrong_clocks(until),
+        match self.profile {
+            FaultProfile::Rolling => self.roll(until),
+            FaultProfile::Full => self.operate_nearly_full(until),
+            FaultProfile::Restores => self.restore_backups(until),
+            FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
             _ => {}
         }
-        let faults = faults::plan(self.mood, self.first, from, until, &mut self.dice);
+        let faults = faults::plan(self.profile, self.first, from, until, &mut self.rng);
         // By moment, and then in the order in which they were planned.
         let mut faults: BTreeMap<(Instant, usize), Fault> =
             faults.into_iter().enumerate().map(|(number, (at, fault))| ((at, number), fault)).collect();
@@ -241,36 +241,36 @@ impl Stage {
 
     /// For how long clients go on when the trouble is over.
     fn aftermath(&self) -> Duration {
-        match self.mood {
-            Mood::Calm
-            | Mood::Skewed
-            | Mood::Crashes
-            | Mood::Churn
-            | Mood::Rolling
-            | Mood::Upgrades
-            | Mood::Full
-            | Mood::Restores
-            | Mood::Clocks => Duration::ZERO,
-            Mood::Rough
-            | Mood::Split
-            | Mood::Pauses
-            | Mood::Guests
-            | Mood::Forget
-            | Mood::Tombstones
-            | Mood::Everything
-            | Mood::Far
-            | Mood::FarCrashes
-            | Mood::Busy
-            | Mood::Power
-            | Mood::Disks => AFTERMATH,
-            Mood::Timeline => AFTERMATH + self.far() * 10,
+        match self.profile {
+            FaultProfile::Calm
+            | FaultProfile::Skewed
+            | FaultProfile::Crashes
+            | FaultProfile::Churn
+            | FaultProfile::Rolling
+            | FaultProfile::Upgrades
+            | FaultProfile::Full
+            | FaultProfile::Restores
+            | FaultProfile::Clocks => Duration::ZERO,
+            FaultProfile::Rough
+            | FaultProfile::Split
+            | FaultProfile::Pauses
+            | FaultProfile::Guests
+            | FaultProfile::Forget
+            | FaultProfile::Tombstones
+            | FaultProfile::Everything
+            | FaultProfile::Far
+            | FaultProfile::FarCrashes
+            | FaultProfile::Busy
+            | FaultProfile::Power
+            | FaultProfile::Disks => AFTERMATH,
+            FaultProfile::Timeline => AFTERMATH + self.far() * 10,
         }
     }
 
     /// One change after the other, each when the cluster has come to terms with the last one.
     fn roll(&mut self, until: Instant) {
         while self.world.now < until {
-            let follows = Fault::Change(self.dice.roll()).strike(&mut self.world, &mut self.tally);
+            let follows = Fault::Change(self.rng.roll()).strike(&mut self.world, &mut self.tally);
             // Crashes in the middle of a change are left out: the node might be needed for it.
             let starts = follows.into_iter().filter(|(_, fault)| matches!(fault, Fault::Start(_)));
             for (after, fault) in starts {
@@ -285,9 +285,9 @@ impl Stage {
 
     /// Whether nothing was done to any node, and no link was cut.
     fn is_harmless(&self) -> bool {
-        match self.mood {
-            Mood::Calm | Mood::Skewed | Mood::Far => true,
-            Mood::Timeline => self.tally == Tally::default(),
+        match self.profile {
+            FaultProfile::Calm | FaultProfile::Skewed | FaultProfile::Far => true,
+            FaultProfile::Timeline => self.tally == Tally::default(),
             _ => false,
         }
     }
@@ -298,27 +298,29 @@ impl Stage {
     }
 
     fn add_clients(&mut self, until: Instant) {
-        let count = match self.mood {
-            Mood::Forget | Mood::Churn | Mood::Rolling => 30 + self.dice.index(120),
-            Mood::Tombstones | Mood::Full | Mood::Restores | Mood::Clocks => 8 + self.dice.index(40),
-            Mood::Everything => 3 + self.dice.index(60),
-            Mood::Split | Mood::Timeline => 3 + self.dice.index(30),
-            Mood::Calm
-            | Mood::Skewed
-            | Mood::Rough
-            | Mood::Pauses
-            | Mood::Guests
-            | Mood::Crashes
-            | Mood::Far
-            | Mood::FarCrashes
-            | Mood::Busy
-            | Mood::Power
-            | Mood::Disks
-            | Mood::Upgrades => 3 + self.dice.index(6),
+        let count = match self.profile {
+            FaultProfile::Forget | FaultProfile::Churn | FaultProfile::Rolling => 30 + self.rng.index(120),
+            FaultProfile::Tombstones | FaultProfile::Full | FaultProfile::Restores | FaultProfile::Clocks => {
+                8 + self.rng.index(40)
+            }
+            FaultProfile::Everything => 3 + self.rng.index(60),
+            FaultProfile::Split | FaultProfile::Timeline => 3 + self.rng.index(30),
+            FaultProfile::Calm
+            | FaultProfile::Skewed
+            | FaultProfile::Rough
+            | FaultProfile::Pauses
+            | FaultProfile::Guests
+            | FaultProfile::Crashes
+            | FaultProfile::Far
+            | FaultProfile::FarCrashes
+            | FaultProfile::Busy
+            | FaultProfile::Power
+            | FaultProfile::Disks
+            | FaultProfile::Upgrades => 3 + self.rng.index(6),
         };
         let keys = (0..count).map(|number| key_of(&format!("k{number}")));
         let keys: Vec<usize> = keys.map(|key| self.world.history.key(key)).collect();
-        for number in 0..2 + self.dice.index(5) {
+        for number in 0..2 + self.rng.index(5) {
             let habits = self.habits(until, &keys);
             let profile = self.profile();
             let client = Client::new(number, self.world.hosts.len(), profile, Some(habits), self.world.seed);
@@ -334,34 +336,39 @@ impl Stage {
 
     fn habits(&mut self, until: Instant, keys: &[usize]) -> Habits {
         const PERCENT: u32 = 10_000;
-        let dice = &mut self.dice;
+        let rng = &mut self.rng;
         Habits {
             until,
             // Longer runs are not to cost more.
-            think: Duration::from_millis(5 + dice.below(80))
-                * (self.mood.trouble_min().as_secs() / 8 + 1) as u32,
+            think: Duration::from_millis(5 + rng.below(80))
+                * (self.profile.trouble_min().as_secs() / 8 + 1) as u32,
             keys: keys.to_vec(),
-            put: (20 + dice.below(50) as u32) * PERCENT,
-            remove: (if self.mood == Mood::Tombstones { 60 } else { 10 } + dice.below(40) as u32) * PERCENT,
-            repeat: dice.below(30) as u32 * PERCENT,
-            unique: dice.below(6) as u32 * PERCENT,
-            wipe: match self.mood {
-                Mood::Skewed => PERCENT / 2,
+            put: (20 + rng.below(50) as u32) * PERCENT,
+            remove: (if self.profile == FaultProfile::Tombstones { 60 } else { 10 } + rng.below(40) as u32)
+                * PERCENT,
+            repeat: rng.below(30) as u32 * PERCENT,
+            unique: rng.below(6) as u32 * PERCENT,
+            wipe: match self.profile {
+                FaultProfile::Skewed => PERCENT / 2,
                 // Nor is this drawn from them.
-                Mood::Rough | Mood::Pauses | Mood::Busy if self.world.seed % WIPES_ONE_IN == 1 => 3 * PERCENT,
+                FaultProfile::Rough | FaultProfile::Pauses | FaultProfile::Busy
+                    if self.world.seed % WIPES_ONE_IN == 1 =>
+                {
+                    3 * PERCENT
+                }
                 _ => 0,
             },
-            value_bytes_max: [100, 1_000, 9_900][dice.index(3)],
+            value_bytes_max: [100, 1_000, 9_900][rng.index(3)],
         }
     }
 
     fn profile(&mut self) -> ClientProfile {
         let policies = [RetryPolicy::course_2016(), RetryPolicy::course_2019(), RetryPolicy::course_2021()];
-        let needs_front_end = self.dice.chance(200_000) && self.config.reply_mode != ReplyMode::Direct;
+        let needs_front_end = self.rng.chance(200_000) && self.config.reply_mode != ReplyMode::Direct;
         ClientProfile {
-            format: if self.dice.chance(300_000) { Format::Raw } else { Format::Protobuf },
+            format: if self.rng.chance(300_000) { Format::Raw } else { Format::Protobuf },
             needs_front_end,
-            policy: policies[self.dice.index(policies.len())].clone(),
+            policy: policies[self.rng.index(policies.len())].clone(),
         }
     }
 
@@ -380,7 +387,7 @@ impl Stage {
                 self.violations.push(Violation { claim: "no healthy member is declared down", story });
             }
         }
-        let mut claims = claims_of(self.mood, &self.config, &self.tally);
+        let mut claims = claims_of(self.profile, &self.config, &self.tally);
         claims.mended_from = Some(self.mended_at + MENDED_WITHIN + self.far() * 10);
         let world = &self.world;
         let mut findings = checker::judge(&world.history, &world.hosts, claims, self.probes_from);
@@ -394,7 +401,7 @@ impl Stage {
         let script = script.unwrap_or_default();
         Run {
             seed: world.seed,
-            mood: self.mood,
+            profile: self.profile,
             nodes: self.first,
             findings,
             counts: world.network.counts(),

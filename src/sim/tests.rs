@@ -3,7 +3,7 @@
 
 use super::Bugs;
 use super::many::run_many;
-use super::mood::Mood;
+use super::profile::FaultProfile;
 use super::report::{Summary, story_of};
 use super::script;
 use super::size::Size;
@@ -11,11 +11,11 @@ use super::swarm::{self, Options};
 use crate::time::Duration;
 use std::num::NonZeroUsize;
 
-fn options(seed: u64, mood: Option<Mood>) -> Options {
+fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
     Options {
         seed,
         size: None,
-        mood,
+        profile,
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,
@@ -25,11 +25,11 @@ fn options(seed: u64, mood: Option<Mood>) -> Options {
 
 #[test]
 fn the_same_seed_is_the_same_run_to_the_byte() {
-    for mood in Mood::ALL {
-        let hash = |seed| swarm::run(&options(seed, Some(mood))).trace_hash;
+    for profile in FaultProfile::ALL {
+        let hash = |seed| swarm::run(&options(seed, Some(profile))).trace_hash;
         let first = hash(7);
-        assert_eq!(first, hash(7), "{mood:?}");
-        assert_ne!(first, hash(8), "{mood:?}");
+        assert_eq!(first, hash(7), "{profile:?}");
+        assert_ne!(first, hash(8), "{profile:?}");
     }
 }
 
@@ -47,8 +47,8 @@ fn the_number_of_threads_changes_nothing() {
 }
 
 /// Runs seeds and complains about the first claim that is not kept.
-fn check(mood: Mood, seeds: u64) -> Summary {
-    let options = options(1_000, Some(mood));
+fn check(profile: FaultProfile, seeds: u64) -> Summary {
+    let options = options(1_000, Some(profile));
     let mut stories = String::new();
     let summary = run_many(&options, seeds, NonZeroUsize::MIN, |run| {
         if !run.findings.violations.is_empty() && stories.is_empty() {
@@ -63,66 +63,66 @@ fn check(mood: Mood, seeds: u64) -> Summary {
 
 #[test]
 fn calm_clusters_are_fresh_and_orderly() {
-    check(Mood::Calm, 16);
-    check(Mood::Skewed, 16);
+    check(FaultProfile::Calm, 16);
+    check(FaultProfile::Skewed, 16);
 }
 
 #[test]
 fn bad_networks_lose_nothing_for_good() {
-    check(Mood::Rough, 18);
-    check(Mood::Split, 18);
+    check(FaultProfile::Rough, 18);
+    check(FaultProfile::Split, 18);
 }
 
 #[test]
 fn long_ways_lose_nothing() {
-    check(Mood::Far, 12);
-    check(Mood::FarCrashes, 12);
+    check(FaultProfile::Far, 12);
+    check(FaultProfile::FarCrashes, 12);
 }
 
 #[test]
 fn what_is_on_disks_outlives_power_cuts() {
-    check(Mood::Power, 16);
+    check(FaultProfile::Power, 16);
 }
 
 #[test]
 fn overburdened_nodes_tell_nothing_old() {
-    check(Mood::Busy, 16);
+    check(FaultProfile::Busy, 16);
 }
 
 #[test]
 fn pauses_lose_nothing_for_good() {
-    check(Mood::Pauses, 20);
-    check(Mood::Guests, 16);
+    check(FaultProfile::Pauses, 20);
+    check(FaultProfile::Guests, 16);
 }
 
 #[test]
 fn crashes_take_only_what_all_holders_lost() {
-    check(Mood::Crashes, 24);
+    check(FaultProfile::Crashes, 24);
 }
 
 #[test]
 fn two_releases_are_one_cluster() {
-    check(Mood::Upgrades, 16);
-    check_is_found(Bugs { old_frames_are_forgotten: true, ..Bugs::default() }, Mood::Upgrades, 5);
-    check_is_found(Bugs { replicas_are_not_told: true, ..Bugs::default() }, Mood::Upgrades, 20);
+    check(FaultProfile::Upgrades, 16);
+    check_is_found(Bugs { old_frames_are_forgotten: true, ..Bugs::default() }, FaultProfile::Upgrades, 5);
+    check_is_found(Bugs { replicas_are_not_told: true, ..Bugs::default() }, FaultProfile::Upgrades, 20);
 }
 
 #[test]
 fn nodes_that_come_and_go_take_nothing_with_them() {
-    check(Mood::Churn, 20);
-    let rolling = check(Mood::Rolling, 12);
+    check(FaultProfile::Churn, 20);
+    let rolling = check(FaultProfile::Rolling, 12);
     assert!(!rolling.text().contains(" 0 leaves"), "{}", rolling.text());
 }
 
 #[test]
 fn who_was_forgotten_brings_nothing_back() {
-    check(Mood::Forget, 20);
-    check(Mood::Tombstones, 16);
+    check(FaultProfile::Forget, 20);
+    check(FaultProfile::Tombstones, 16);
 }
 
 #[test]
 fn everything_at_once_is_survived() {
-    check(Mood::Everything, 20);
+    check(FaultProfile::Everything, 20);
 }
 
 /// Here the answer of a member to a comparison is lost, and there is nothing else to compare with that member. It must
@@ -131,7 +131,7 @@ fn everything_at_once_is_survived() {
 fn who_did_not_answer_once_is_asked_again() {
     for (seed, nodes) in [(214, 17), (257, 13), (320, 23)] {
         let (size, trouble) = (Some(Size::exactly(nodes)), Duration::from_secs(10));
-        let options = Options { size, trouble, ..options(seed, Some(Mood::Everything)) };
+        let options = Options { size, trouble, ..options(seed, Some(FaultProfile::Everything)) };
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
     }
@@ -141,31 +141,31 @@ fn who_did_not_answer_once_is_asked_again() {
 /// holders have it yet.
 #[test]
 fn a_removal_reaches_holders_that_are_about_to_get_the_key() {
-    let options = Options { trouble: Duration::from_secs(10), ..options(2_542, Some(Mood::Calm)) };
+    let options = Options { trouble: Duration::from_secs(10), ..options(2_542, Some(FaultProfile::Calm)) };
     let run = swarm::run(&options);
     assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
 }
 
 /// Within so many seeds a planted bug must break a claim in a run that keeps all claims without it.
-fn check_is_found(bugs: Bugs, mood: Mood, seeds: u64) {
+fn check_is_found(bugs: Bugs, profile: FaultProfile, seeds: u64) {
     let breaks = |seed: u64, bugs: Bugs| {
-        let run = swarm::run(&Options { bugs, ..options(seed, Some(mood)) });
+        let run = swarm::run(&Options { bugs, ..options(seed, Some(profile)) });
         !run.findings.violations.is_empty()
     };
     let found = (0..seeds).find(|seed| breaks(*seed, bugs) && !breaks(*seed, Bugs::default()));
-    println!("{mood:?}: found by seed {found:?}");
-    assert!(found.is_some(), "{bugs:?} was not found in {seeds} seeds of mood {mood:?}");
+    println!("{profile:?}: found by seed {found:?}");
+    assert!(found.is_some(), "{bugs:?} was not found in {seeds} seeds of mood {profile:?}");
 }
 
 #[test]
 fn bugs_of_requests_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { no_dedup: true, ..none }, Mood::Calm, 5);
-    check_is_found(Bugs { early_ack: true, ..none }, Mood::Calm, 5);
-    check_is_found(Bugs { first_miss_wins: true, ..none }, Mood::Rolling, 10);
-    check_is_found(Bugs { old_version_wins: true, ..none }, Mood::Pauses, 20);
-    check_is_found(Bugs { lost_time_is_not_noticed: true, ..none }, Mood::Guests, 40);
-    check_is_found(Bugs { spares_are_taken_for_parts: true, ..none }, Mood::Rough, 40);
+    check_is_found(Bugs { no_dedup: true, ..none }, FaultProfile::Calm, 5);
+    check_is_found(Bugs { early_ack: true, ..none }, FaultProfile::Calm, 5);
+    check_is_found(Bugs { first_miss_wins: true, ..none }, FaultProfile::Rolling, 10);
+    check_is_found(Bugs { old_version_wins: true, ..none }, FaultProfile::Pauses, 20);
+    check_is_found(Bugs { lost_time_is_not_noticed: true, ..none }, FaultProfile::Guests, 40);
+    check_is_found(Bugs { spares_are_taken_for_parts: true, ..none }, FaultProfile::Rough, 40);
 }
 
 /// A planted bug must change how a scenario plays.
@@ -279,28 +279,28 @@ fn whoever_does_not_fit_gets_in_with_a_bug() {
 #[test]
 fn bugs_of_repair_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { batches_are_one_request: true, ..none }, Mood::Calm, 11);
-    check_is_found(Bugs { unseen_tombstones: true, ..none }, Mood::Churn, 10);
-    check_is_found(Bugs { no_dual_write: true, ..none }, Mood::Rolling, 20);
-    check_is_found(Bugs { reused_writer: true, ..none }, Mood::Everything, 40);
-    check_is_found(Bugs { cut_offs_are_not_noticed: true, ..none }, Mood::Split, 80);
+    check_is_found(Bugs { batches_are_one_request: true, ..none }, FaultProfile::Calm, 11);
+    check_is_found(Bugs { unseen_tombstones: true, ..none }, FaultProfile::Churn, 10);
+    check_is_found(Bugs { no_dual_write: true, ..none }, FaultProfile::Rolling, 20);
+    check_is_found(Bugs { reused_writer: true, ..none }, FaultProfile::Everything, 40);
+    check_is_found(Bugs { cut_offs_are_not_noticed: true, ..none }, FaultProfile::Split, 80);
 }
 
 #[test]
 fn operations_lose_and_revive_nothing() {
-    check(Mood::Full, 8);
-    check(Mood::Restores, 8);
-    check(Mood::Clocks, 8);
+    check(FaultProfile::Full, 8);
+    check(FaultProfile::Restores, 8);
+    check(FaultProfile::Clocks, 8);
 }
 
 #[test]
 fn bugs_of_operations_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { old_data_is_believed: true, ..none }, Mood::Restores, 50);
-    check_is_found(Bugs { refused_records_are_ignored: true, ..none }, Mood::Full, 50);
-    check_is_found(Bugs { any_clock_is_followed: true, ..none }, Mood::Clocks, 50);
-    check_is_found(Bugs { gc_uses_local_time: true, ..none }, Mood::Clocks, 50);
-    check_is_found(Bugs { listings_are_truncated: true, ..none }, Mood::Full, 50);
+    check_is_found(Bugs { old_data_is_believed: true, ..none }, FaultProfile::Restores, 50);
+    check_is_found(Bugs { refused_records_are_ignored: true, ..none }, FaultProfile::Full, 50);
+    check_is_found(Bugs { any_clock_is_followed: true, ..none }, FaultProfile::Clocks, 50);
+    check_is_found(Bugs { gc_uses_local_time: true, ..none }, FaultProfile::Clocks, 50);
+    check_is_found(Bugs { listings_are_truncated: true, ..none }, FaultProfile::Full, 50);
     check_changes(
         Bugs { capacity_is_not_checked: true, ..none },
         include_str!("scenarios/capacity_check.txt"),

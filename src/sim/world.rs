@@ -17,7 +17,7 @@ use super::network::{Network, Place};
 use super::trace;
 use crate::ids::MemberId;
 use crate::outbox::Outbox;
-use crate::peer::pieces::{Reassembled, Reassembly};
+use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::{JOINED_BYTES_MAX, Message, PEER_MAGIC, glance, glance_body};
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
@@ -25,7 +25,7 @@ use events::{Entry, Event};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
-use violet_link::{Control, Dice, Endpoint, Settings};
+use violet_link::{Control, Endpoint, Rng, Settings};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// When every simulation begins: a moment of 2025.
@@ -58,7 +58,7 @@ pub struct World {
     sequence: u64,
     hash: u64,
     from_clients: Vec<ClientDatagram>,
-    bulk_dice: Dice,
+    bulk_rng: Rng,
 }
 
 impl World {
@@ -83,7 +83,7 @@ impl World {
             sequence: 0,
             hash: seed,
             from_clients: Vec::new(),
-            bulk_dice: Dice::of_part(seed, "bulk", 0),
+            bulk_rng: Rng::of_part(seed, "bulk", 0),
         }
     }
 
@@ -167,16 +167,16 @@ impl World {
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         end(&mut self.hosts[node]);
         let lost = self.history.note_losses(&at_stake, self.now, &self.hosts);
-        if let Some(safe_within) = self.hosts[node].safe_within() {
+        if let Some(durable_within) = self.hosts[node].durable_within() {
             let ops = &self.history.ops;
             // The mark of a removal may go for other reasons. Whether the key is back shows to those who read it.
-            let was_safe = |id: &&OpId| {
+            let was_durable = |id: &&OpId| {
                 let Op { returned, action, key, version, .. } = &ops[**id];
-                let is_old = returned.is_some_and(|at| safe_within < self.now.since(at));
-                let was_removed = self.history.is_removed_after(*key, *version, self.now - safe_within);
+                let is_old = returned.is_some_and(|at| durable_within < self.now.since(at));
+                let was_removed = self.history.is_removed_after(*key, *version, self.now - durable_within);
                 is_old && !was_removed && matches!(action, Action::Put { .. })
             };
-            let lost_late: Vec<OpId> = lost.iter().filter(was_safe).copied().collect();
+            let lost_late: Vec<OpId> = lost.iter().filter(was_durable).copied().collect();
             self.history.lost_from_disks.extend(lost_late);
         }
         lost
@@ -424,7 +424,7 @@ impl World {
             };
             let ask = Ask { asker: node, boot: host.boots, asked, ticket: bulk.ticket };
             let link = network.settings(Place::Node(node), Place::Node(asked));
-            let at = leaves_at + bulk_time(&mut self.bulk_dice, &link, bulk.request.len());
+            let at = leaves_at + bulk_time(&mut self.bulk_rng, &link, bulk.request.len());
             *sequence += 1;
             let event = Event::Question { ask, request: bulk.request };
             events.push(Reverse(Entry { at, sequence: *sequence, event }));
@@ -489,8 +489,8 @@ impl World {
 
     /// Random numbers for a part of the run.
     #[must_use]
-    pub fn dice(&self, part: &str, number: u64) -> Dice {
-        Dice::of_part(self.seed, part, number)
+    pub fn rng(&self, part: &str, number: u64) -> Rng {
+        Rng::of_part(self.seed, part, number)
     }
 }
 
@@ -523,7 +523,7 @@ fn note_write(history: &mut History, reassembly: &mut Reassembly, to: SocketAddr
             _,
             Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
         )) => history.note_write(&write),
-        Some((_, Message::Piece(piece))) => {
+        Some((_, Message::Fragment(piece))) => {
             let whole = reassembly.add(BEGIN, (MemberId::of(to), 0), &piece);
             let Reassembled::Whole { bytes, .. } = whole else { return };
             if let Some((

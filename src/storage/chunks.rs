@@ -49,17 +49,17 @@ pub struct Chunks {
     budget: Arc<Budget>,
     /// Bytes of the budget that are left to others.
     leave_bytes: usize,
-    large_pages: bool,
+    huge_pages: bool,
     /// Chunks are charged to the budget even beyond its limit.
     overdraws: bool,
 }
 
 impl Chunks {
-    /// Chunks may take all of `budget` but `leave_bytes`. Without `large_pages` a chunk takes only the
+    /// Chunks may take all of `budget` but `leave_bytes`. Without `huge_pages` a chunk takes only the
     /// memory that was written to.
     #[must_use]
-    pub fn new(budget: Arc<Budget>, leave_bytes: usize, large_pages: bool) -> Self {
-        Self { budget, leave_bytes, large_pages, overdraws: false }
+    pub fn new(budget: Arc<Budget>, leave_bytes: usize, huge_pages: bool) -> Self {
+        Self { budget, leave_bytes, huge_pages, overdraws: false }
     }
 
     /// The same source without the limit, for a caller that enforces [`Chunks::count_max`] itself.
@@ -101,7 +101,7 @@ impl Chunks {
         };
         // A kernel without large pages refuses the advice; then small ones serve.
         #[cfg(target_os = "linux")]
-        if self.large_pages {
+        if self.huge_pages {
             let _ = memory.advise(memmap2::Advice::HugePage);
         }
         Some(Chunk { memory, budget: Arc::clone(&self.budget) })

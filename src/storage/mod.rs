@@ -203,7 +203,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
     /// Returns where to continue, or `None` at the end.
-    fn renew(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor>;
+    fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor>;
 
     /// Log replay: stores a record in place of whatever is there, ignoring the memory limit. `false` if the operating
     /// system has no memory. Call [`replay_fits`](Self::replay_fits) after each batch of entries.

@@ -1,7 +1,7 @@
 //! The command line: which commands there are. Their flags stand with them.
 
 use clap::{Parser, Subcommand};
-use violet_manners::manual::Print;
+use violet_cli_support::manual::Print;
 
 use crate::settings::CheckArguments;
 use crate::{agents, bench, endure, flame, grid_command, load_command, plan, reports};

@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
+use violet_cli_support::text;
 use violet_client::Format;
 use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX};
-use violet_manners::text;
 
 use self::words::phase_lines;
 use crate::check_command::still_there;

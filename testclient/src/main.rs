@@ -7,7 +7,7 @@
 //! results into an exit status: 0 all well, 1 something failed, 2 wrong usage.
 
 #[macro_use]
-extern crate violet_manners;
+extern crate violet_cli_support;
 
 mod agents;
 mod alive;
@@ -40,7 +40,7 @@ use violet_measure::{
     batch, grid, interrupt, load, machine, names, raw_datagram, report, tally, values, workload,
 };
 
-use violet_manners::{text, usage};
+use violet_cli_support::{text, usage};
 use violet_results::reports;
 
 use crate::command_line::{Arguments, Command};

@@ -38,7 +38,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         members: vec![config.listen],
         sites: std::collections::BTreeMap::new(),
         log: Some(Arc::clone(&log)),
-        large_pages: false,
+        huge_pages: false,
     };
     let node = Control::start(&config, &boot, Arc::default()).node;
     // The writer opens the log and is never run.

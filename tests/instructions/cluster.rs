@@ -243,7 +243,7 @@ impl Stage {
             _ => unreachable!("members are nodes"),
         };
         let is_wanted = |key: &Key| {
-            let replicas = view.primaries(view.partition_of(key.as_bytes()));
+            let replicas = view.replicas_of(view.partition_of(key.as_bytes()));
             is_wanted(&replicas.iter().map(number).collect::<Vec<usize>>())
         };
         let few: Vec<Key> = (0..KEYS_TRIED).map(key_of).filter(is_wanted).take(KEYS).collect();
@@ -325,7 +325,7 @@ impl Stage {
         let keys: Vec<Key> = (0..TIMES).map(key_of).collect();
         wanted.count("look up a preference list", TIMES, || {
             for key in &keys {
-                black_box(view.primaries(view.partition_of(black_box(key).as_bytes())));
+                black_box(view.replicas_of(view.partition_of(black_box(key).as_bytes())));
             }
         });
         wanted.count("look up who answers now", TIMES, || {

@@ -55,7 +55,7 @@ fn rate(view: &ClusterView, keys: &[Key]) -> f64 {
     let mut done = 0_u64;
     while begun.elapsed() < MEASURED {
         for key in keys {
-            black_box(view.primaries(view.partition_of(black_box(key).as_bytes())));
+            black_box(view.replicas_of(view.partition_of(black_box(key).as_bytes())));
         }
         done += keys.len() as u64;
     }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use violet_manners::text;
+use violet_cli_support::text;
 
 /// How long a key file may be: shorter ones can be guessed, longer ones are the wrong file.
 const FILE_BYTES: RangeInclusive<usize> = 16..=4_096;

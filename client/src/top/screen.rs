@@ -17,9 +17,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::super::report::Failure;
 use super::table::{self, Line, Tone};
 use super::wait_since;
+use violet_cli_support::signals;
 use violet_client::Client;
 use violet_client::overview::{Cluster, Health, Watcher};
-use violet_manners::signals;
 
 /// The alternate screen, and no cursor; and back.
 const OPEN: &str = "\x1b[?1049h\x1b[?25l";

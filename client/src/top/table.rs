@@ -5,8 +5,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use violet_cli_support::text::shown;
 use violet_client::overview::{Cluster, Event, Figures, Health, Level, Member, State, Warning};
-use violet_manners::text::shown;
 
 /// A line, and how it stands out where there are colours.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,10 +10,10 @@
 //! Deliberately not here: clocks, sockets, threads, and what is inside a packet.
 
 pub mod control;
-pub mod dice;
 mod link;
 pub mod network;
 pub mod presets;
+pub mod rng;
 pub mod roster;
 mod rules;
 pub mod scenario;
@@ -22,8 +22,8 @@ pub mod sites;
 mod units;
 
 pub use control::Control;
-pub use dice::Dice;
 pub use network::{Cause, Counts, Delivery, Network, Outcome, Parcel, Way};
+pub use rng::Rng;
 pub use roster::{Endpoint, Ends, Roster};
 pub use scenario::{Scenario, Timeline};
 pub use settings::{Change, Jitter, Loss, Settings};

@@ -4,8 +4,8 @@
 //! sequence that begins with that number. So a setting that makes one packet draw more does not shift what the
 //! next ones draw, and runs that differ in one knob stay comparable.
 
-use crate::dice::Dice;
 use crate::network::Counts;
+use crate::rng::Rng;
 use crate::roster::Endpoint;
 use crate::settings::{Jitter, Loss, Settings};
 use std::time::Duration;
@@ -74,7 +74,7 @@ pub(crate) struct Draw {
 #[derive(Debug)]
 pub(crate) struct Link {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     pub(crate) settings: Settings,
     pub(crate) is_cut: bool,
     /// Of the rules by which the two above were found.
@@ -90,10 +90,10 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(seed: u64, from: Endpoint, to: Endpoint) -> Self {
-        let mut dice = Dice::of_part(seed, "link", u64::from(from.0) << 32 | u64::from(to.0));
+        let mut rng = Rng::of_part(seed, "link", u64::from(from.0) << 32 | u64::from(to.0));
         Self {
-            seed: dice.roll(),
-            dice,
+            seed: rng.roll(),
+            rng,
             settings: Settings::default(),
             is_cut: false,
             revision: 0,
@@ -117,24 +117,24 @@ impl Link {
     }
 
     /// The random numbers of one more packet.
-    pub(crate) fn dice_of_packet(&mut self) -> Dice {
-        Dice::new(self.dice.roll())
+    pub(crate) fn dice_of_packet(&mut self) -> Rng {
+        Rng::new(self.rng.roll())
     }
 
     /// Whether chance takes the next packet.
-    pub(crate) fn loses(&mut self, dice: &mut Dice) -> bool {
+    pub(crate) fn loses(&mut self, rng: &mut Rng) -> bool {
         match self.settings.loss {
-            Loss::Each(chance) => dice.chance(chance),
+            Loss::Each(chance) => rng.chance(chance),
             Loss::Gilbert { worsens, mends, bad, good } => {
-                let turns = dice.chance(if self.is_bad { mends } else { worsens });
+                let turns = rng.chance(if self.is_bad { mends } else { worsens });
                 self.is_bad ^= turns;
-                dice.chance(if self.is_bad { bad } else { good })
+                rng.chance(if self.is_bad { bad } else { good })
             }
         }
     }
 
     /// What is drawn for a datagram, or was drawn for its first fragment.
-    pub(crate) fn draw(&mut self, now: Duration, group: Option<u64>, dice: &mut Dice) -> Draw {
+    pub(crate) fn draw(&mut self, now: Duration, group: Option<u64>, rng: &mut Rng) -> Draw {
         let known = self
             .groups
             .iter()
@@ -144,8 +144,8 @@ impl Link {
             return *draw;
         }
         let jitter = self.jitter(now);
-        let is_held = dice.chance(self.settings.reorder);
-        let held = is_held.then(|| dice.time(Duration::ZERO, self.settings.reorder_by));
+        let is_held = rng.chance(self.settings.reorder);
+        let held = is_held.then(|| rng.time(Duration::ZERO, self.settings.reorder_by));
         let draw = Draw { jitter, held };
         if let Some(group) = group {
             self.groups[self.next_group] = Some((group, now, draw));
@@ -169,7 +169,7 @@ impl Link {
     /// time alone, so packets do not change it.
     fn wander(&self, now: Duration, period: Duration) -> f64 {
         let (now, period) = (now.as_nanos(), period.as_nanos().max(1));
-        let at = |number: u128| normal(&mut Dice::of_part(self.seed, "jitter", number as u64));
+        let at = |number: u128| normal(&mut Rng::of_part(self.seed, "jitter", number as u64));
         let part = (now % period) as f64 / period as f64;
         // The sum of two normal numbers is as wide as this root; divided by it, it is as wide as each of them.
         let width = ((1.0 - part) * (1.0 - part) + part * part).sqrt();
@@ -184,7 +184,7 @@ impl Link {
         /// One in twenty normal numbers is above it.
         const ONE_IN_TWENTY: f64 = 1.645;
         let at = |period: u64| {
-            let share = normal(&mut Dice::of_part(self.seed, "drift", period)) / ONE_IN_TWENTY;
+            let share = normal(&mut Rng::of_part(self.seed, "drift", period)) / ONE_IN_TWENTY;
             self.settings.drift.mul_f64(share.max(0.0))
         };
         let period = now.as_secs() / DRIFT_PERIOD.as_secs();
@@ -210,9 +210,9 @@ impl Link {
 }
 
 /// A normal number, as the sum of twelve even ones: no logarithm and no sine, which differ from machine to machine.
-fn normal(dice: &mut Dice) -> f64 {
+fn normal(rng: &mut Rng) -> f64 {
     const BITS: u32 = 53;
-    let sum: u64 = (0..12).map(|_| dice.roll() >> (64 - BITS + 4)).sum();
+    let sum: u64 = (0..12).map(|_| rng.roll() >> (64 - BITS + 4)).sum();
     sum as f64 / (1u64 << (BITS - 4)) as f64 - 6.0
 }
 
@@ -239,8 +239,8 @@ mod tests {
             let ratio = exp(power) / f64::exp(power);
             assert!((ratio - 1.0).abs() < 1e-6, "{power}: {ratio}");
         }
-        let mut dice = Dice::new(1);
-        let drawn: Vec<f64> = (0..100_000).map(|_| normal(&mut dice)).collect();
+        let mut rng = Rng::new(1);
+        let drawn: Vec<f64> = (0..100_000).map(|_| normal(&mut rng)).collect();
         let mean = drawn.iter().sum::<f64>() / 1e5;
         let variance = drawn.iter().map(|number| (number - mean).powi(2)).sum::<f64>() / 1e5;
         assert!(mean.abs() < 0.02 && (variance - 1.0).abs() < 0.03, "{mean} {variance}");

@@ -8,8 +8,8 @@
 //! their way keep their time, and packets sent from then on may overtake them. Packets in a queue keep theirs only if
 //! the driver does not put them back ([`Network::empty_queues`]).
 
-use crate::dice::Dice;
 use crate::link::{Link, Shaper};
+use crate::rng::Rng;
 use crate::roster::{Endpoint, Ends};
 use crate::rules::Rules;
 use crate::settings::{Change, Settings};
@@ -235,10 +235,10 @@ impl Network {
         let link = links.entry((from, to)).or_insert_with(|| Link::new(*seed, from, to));
         rules.refresh(link, from, to);
         let fragments = fragments_at(link.settings.mtu);
-        let mut dice = link.dice_of_packet();
+        let mut rng = link.dice_of_packet();
         // Chance is drawn on a cut link, too, so that a cut does not change what happens after it.
-        let is_lost = (0..fragments.count).fold(false, |lost, _| link.loses(&mut dice) || lost);
-        let draw = link.draw(now, group, &mut dice);
+        let is_lost = (0..fragments.count).fold(false, |lost, _| link.loses(&mut rng) || lost);
+        let draw = link.draw(now, group, &mut rng);
         let left_at = match block(nodes, link, (from, to), fragments) {
             Some(cause) => Err(cause),
             None => shape(nodes, link, (from, to), now, fragments, link.settings),
@@ -249,7 +249,7 @@ impl Network {
             Ok(left_at) => {
                 let takes = link.settings.delay + link.drift(now) + draw.jitter;
                 let at = link.arrival(left_at, takes, draw.held);
-                copies(left_at, at, bytes, &link.settings, &mut dice)
+                copies(left_at, at, bytes, &link.settings, &mut rng)
             }
         };
         link.counts.note(outcome, draw.held.is_some());
@@ -474,11 +474,11 @@ impl Fragments {
 }
 
 /// What arrives of a packet that was not lost.
-fn copies(left_at: Duration, at: Duration, bytes: usize, settings: &Settings, dice: &mut Dice) -> Outcome {
-    let is_damaged = dice.chance(settings.corrupt) && bytes != 0;
-    let damaged_bit = is_damaged.then(|| dice.index(bytes * 8));
-    let copy = dice.chance(settings.duplicate).then(|| {
-        let at = at + dice.time(Duration::ZERO, settings.reorder_by);
+fn copies(left_at: Duration, at: Duration, bytes: usize, settings: &Settings, rng: &mut Rng) -> Outcome {
+    let is_damaged = rng.chance(settings.corrupt) && bytes != 0;
+    let damaged_bit = is_damaged.then(|| rng.index(bytes * 8));
+    let copy = rng.chance(settings.duplicate).then(|| {
+        let at = at + rng.time(Duration::ZERO, settings.reorder_by);
         Delivery { left_at, at, damaged_bit: None }
     });
     Outcome::Arrives(Delivery { left_at, at, damaged_bit }, copy)

@@ -276,7 +276,7 @@ fn loss(text: &str) -> Result<Loss, String> {
     };
     let chances: Result<Vec<u32>, String> = chances.split('/').map(units::chance).collect();
     match chances?[..] {
-        [worsens, mends] => Ok(Loss::Gilbert { worsens, mends, bad: crate::dice::MILLION, good: 0 }),
+        [worsens, mends] => Ok(Loss::Gilbert { worsens, mends, bad: crate::rng::MILLION, good: 0 }),
         [worsens, mends, bad] => Ok(Loss::Gilbert { worsens, mends, bad, good: 0 }),
         [worsens, mends, bad, good] => Ok(Loss::Gilbert { worsens, mends, bad, good }),
         _ => Err(format!(

@@ -3,7 +3,7 @@
 //! All of them are whole numbers inside (nanoseconds, parts per million, bits a second, bytes), so that what is
 //! printed reads back as the same.
 
-use crate::dice::MILLION;
+use crate::rng::MILLION;
 use std::time::Duration;
 
 /// Units, each with its size in the smallest. A number is printed in the first unit that divides it evenly.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use violet_manners::text;
+use violet_cli_support::text;
 
 use super::on_host::{self, Brought, Order};
 use super::record::{self, Ending, From, LAYOUT, Run, Server};

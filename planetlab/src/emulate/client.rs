@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
-use violet_manners::signals::heeded;
+use violet_cli_support::signals::heeded;
 use violet_world::process::{self, Process};
 
 /// How often it is looked whether something ended.

@@ -5,7 +5,7 @@ use crate::Failure;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use violet_manners::text;
+use violet_cli_support::text;
 
 /// Longest file of another tool.
 const IMPORT_BYTES_MAX: usize = 64 << 20;

@@ -32,7 +32,7 @@ use crate::Failure;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use violet_manners::text;
+use violet_cli_support::text;
 
 pub use command::{aligned, command, run};
 

@@ -22,7 +22,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
-use violet_manners::process::Status;
+use violet_cli_support::process::Status;
 
 /// Longest line of a node that is kept.
 const LINE_BYTES_MAX: u64 = 16 * 1024;

@@ -186,7 +186,7 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started, Failure> {
         .spawn()
         .map_err(|error| format!("supervisor: {error}"))?;
     let port = request.listen.port();
-    let notice = violet_manners::ports::notice(&(port..=port));
+    let notice = violet_cli_support::ports::notice(&(port..=port));
     await_ready(&paths, before.len(), &mut keeper).map(|started| Started { notice, ..started })
 }
 

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, Once};
 use std::thread;
-use violet_manners::signals::heeded;
+use violet_cli_support::signals::heeded;
 
 /// Temporary directories that are in use. One is made and removed while the lock is held, so none is missed.
 static DIRECTORIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());

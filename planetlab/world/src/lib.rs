@@ -8,7 +8,7 @@
 //! the world, and commands for users.
 
 #[macro_use]
-extern crate violet_manners;
+extern crate violet_cli_support;
 
 mod account;
 pub mod control;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use violet_manners::text;
+use violet_cli_support::text;
 
 use violet_link::presets::Preset;
 use violet_link::roster::Entry;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
-use violet_manners::process::Status;
+use violet_cli_support::process::Status;
 
 /// What a process gets between being asked to end and being killed.
 const GRACE: Duration = Duration::from_secs(3);

@@ -27,11 +27,11 @@
 //! only come back under a larger generation. A process whose wall clock was set back before its restart
 //! looks like its own ghost until it is told ([`Membership::outbid`]).
 
+pub mod cluster_id;
 mod compare;
 mod dial;
 mod foca_runtime;
 mod health;
-pub mod kin;
 mod name;
 mod pace;
 #[cfg(test)]
@@ -95,7 +95,7 @@ pub struct Membership {
     pace: Pace,
     health: Health,
     timers: Timers,
-    dice: StdRng,
+    rng: StdRng,
     born: Instant,
     first_start: Generation,
     /// What this process calls its cluster; 0 = it does not know yet.
@@ -149,19 +149,19 @@ impl Membership {
         let seeds: BTreeSet<SocketAddr> = seeds.iter().copied().filter(|seed| *seed != me).collect();
         let pace = Pace::new(preset);
         let name = Name { address: me, generation, site };
-        let mut dice = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         // Not all begin with the same seed.
-        let first = seeds.iter().nth(dice.random_range(0..seeds.len().max(1)));
+        let first = seeds.iter().nth(rng.random_range(0..seeds.len().max(1)));
         Self {
             me,
-            foca: Foca::new(name, pace.config(), StdRng::seed_from_u64(dice.random()), PostcardCodec),
+            foca: Foca::new(name, pace.config(), StdRng::seed_from_u64(rng.random()), PostcardCodec),
             pace,
             health: Health::new(pace.config().probe_rtt),
             timers: Timers::default(),
             dialled: first.copied().unwrap_or(me),
             dialled_at: BTreeMap::new(),
             dials_alone: false,
-            dice,
+            rng,
             born: now,
             first_start: generation,
             cluster: 0,
@@ -450,7 +450,7 @@ impl Membership {
         if members == 0 {
             return;
         }
-        let chosen = self.foca.iter_members().nth(self.dice.random_range(0..members));
+        let chosen = self.foca.iter_members().nth(self.rng.random_range(0..members));
         let Some(to) = chosen.map(|member| member.id().clone()) else { return };
         sends.push((to.address, compare::digest_packet(&self.myself(), &to, self.digest())));
     }

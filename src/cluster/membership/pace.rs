@@ -4,7 +4,7 @@
 //! time-outs are floors: when a member is far away they are stretched in proportion to the longest round trip
 //! ([`Pace::allow_for`]). What stretches the time-outs of a node that is itself in trouble is in [`super::health`].
 
-use super::kin::Acquaintance;
+use super::cluster_id::ClusterTag;
 use crate::config::GossipPreset;
 use crate::peer::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
 use crate::time::Duration;
@@ -14,7 +14,7 @@ use std::num::{NonZeroU8, NonZeroUsize};
 /// Largest datagram that gossip sends: no path splits it.
 pub(super) const DATAGRAM_BYTES_MAX: usize = JOINED_BYTES_MAX;
 /// Largest packet, the byte that tells its kind included.
-pub(super) const PACKET_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - Acquaintance::BYTES;
+pub(super) const PACKET_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - ClusterTag::BYTES;
 /// Largest packet that foca makes.
 const FOCA_BYTES_MAX: usize = PACKET_BYTES_MAX - 1;
 

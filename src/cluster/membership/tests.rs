@@ -364,8 +364,8 @@ fn weather(seed: u64, time: Duration) {
     // When each was away last, and for how long after that rumours of it may go round.
     let mut absences: Vec<(Instant, Instant, usize)> = Vec::new();
     while world.now.since(begin) < time {
-        let (host, left_at) = (world.dice.random_range(0..100), world.now);
-        if world.dice.random_bool(0.5) {
+        let (host, left_at) = (world.rng.random_range(0..100), world.now);
+        if world.rng.random_bool(0.5) {
             world.kill(host);
             let away = world.time(ms(50), secs(20));
             world.run(away);
@@ -376,7 +376,7 @@ fn weather(seed: u64, time: Duration) {
             world.pause(host, away);
             absences.push((left_at, world.now + away + secs(10), host));
         }
-        world.loss = world.dice.random_range(10_000..50_000);
+        world.loss = world.rng.random_range(10_000..50_000);
         let pause = world.time(secs(1), secs(20));
         world.run(pause);
     }

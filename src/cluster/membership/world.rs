@@ -101,7 +101,7 @@ pub(super) struct FalseDown {
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) now: Instant,
-    pub(super) dice: StdRng,
+    pub(super) rng: StdRng,
     pub(super) hosts: Vec<Host>,
     queue: BinaryHeap<Reverse<Queued>>,
     numbers: u64,
@@ -149,7 +149,7 @@ impl World {
         };
         Self {
             now: BEGIN,
-            dice: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             hosts: (0..hosts).map(host).collect(),
             queue: BinaryHeap::new(),
             numbers: 0,
@@ -165,12 +165,12 @@ impl World {
     }
 
     pub(super) fn time(&mut self, min: Duration, max: Duration) -> Duration {
-        Duration::from_nanos(self.dice.random_range(min.as_nanos() as u64..=max.as_nanos() as u64))
+        Duration::from_nanos(self.rng.random_range(min.as_nanos() as u64..=max.as_nanos() as u64))
     }
 
     /// Starts a process, under a new generation; what waited for an old one is lost.
     pub(super) fn start(&mut self, host: usize, seeds: &[SocketAddr]) {
-        let seed = self.dice.random();
+        let seed = self.rng.random();
         let me = &mut self.hosts[host];
         let mut process =
             Membership::new(me.address, self.now.as_millis(), me.site, seeds, self.preset, seed, self.now);
@@ -305,7 +305,7 @@ impl World {
         match self.hosts[host].starved {
             Starved::No => None,
             Starved::Slow => {
-                let is_away = self.is_in_spell(host) && self.dice.random_bool(0.5);
+                let is_away = self.is_in_spell(host) && self.rng.random_bool(0.5);
                 is_away.then(|| self.time(ms(500), ms(2_000)))
             }
             Starved::Stalls | Starved::Stumbles if self.now < self.hosts[host].stall_at => None,
@@ -401,11 +401,11 @@ impl World {
             let is_cut = self.cut_at.is_some_and(|at| (from < at) != (to < at));
             let (min, max) = self.delay;
             let delay = self.time(min, max);
-            if self.dice.random_range(0..1_000_000) < self.copies && !is_cut {
+            if self.rng.random_range(0..1_000_000) < self.copies && !is_cut {
                 let late = self.time(ms(1_000), ms(3_000));
                 self.push(self.now + late, Event::Packet { to, bytes: bytes.clone() });
             }
-            if !is_cut && self.loss <= self.dice.random_range(0..1_000_000) {
+            if !is_cut && self.loss <= self.rng.random_range(0..1_000_000) {
                 self.push(self.now + delay, Event::Packet { to, bytes });
             }
         }

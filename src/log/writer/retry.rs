@@ -55,7 +55,7 @@ impl Writer {
             }
         }
         if !self.retry.is_blocked
-            && self.unsafe_since.is_some()
+            && self.unsynced_since.is_some()
             && let Some(&slot) = self.segments.back()
         {
             // Earlier batches must not wait for space to become durable.
@@ -77,7 +77,7 @@ impl Writer {
             // A missing spare slot blocks nothing; a missing slot for the next segment does.
             (Outcome::NoRoom, _) => self.is_new || self.next.is_some(),
             (Outcome::Done, Then::Written(_) | Then::Next(_) | Then::Ready) => false,
-            (Outcome::Done, Then::Nothing | Then::Made(_) | Then::Safe) => self.retry.is_blocked,
+            (Outcome::Done, Then::Nothing | Then::Made(_) | Then::Durable) => self.retry.is_blocked,
         };
         log.note_read_only(&log.is_blocked, self.retry.is_blocked);
     }

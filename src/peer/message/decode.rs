@@ -1,7 +1,7 @@
 //! How a message is read. A body that is not one message to the last byte is none.
 
 use super::super::fields::{ReadWrite, Reader};
-use super::super::pieces::Piece;
+use super::super::fragments::Fragment;
 use super::{
     ClientAddress, CompletionRecord, FastPath, MemberLists, Message, ReadRole, Room, Roots, WriteOutcome,
 };
@@ -130,7 +130,7 @@ impl<'a> Message<'a> {
             },
             40 => Self::Probe { stamp: reader.u64()?, late: reader.flag()? },
             41 => Self::Echo { stamp: reader.u64()? },
-            42 => Self::Piece(Piece {
+            42 => Self::Fragment(Fragment {
                 whole: reader.u64()?,
                 whole_bytes: reader.u32()?,
                 index: reader.u8()?,

@@ -4,7 +4,7 @@
 use super::super::fields::{
     push_address, push_content, push_key, push_request, push_u64, push_value, push_version, push_write,
 };
-use super::super::pieces::Piece;
+use super::super::fragments::Fragment;
 use super::{CompletionRecord, FastPath, Message, ReadRole, Room, WriteOutcome};
 use violet_client::wire::Format;
 
@@ -221,7 +221,7 @@ impl Message<'_> {
                 out.push(41);
                 push_u64(out, *stamp);
             }
-            Self::Piece(Piece { whole, whole_bytes, index, bytes }) => {
+            Self::Fragment(Fragment { whole, whole_bytes, index, bytes }) => {
                 out.push(42);
                 push_u64(out, *whole);
                 out.extend_from_slice(&whole_bytes.to_le_bytes());

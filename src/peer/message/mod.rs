@@ -9,7 +9,7 @@ mod decode;
 mod encode;
 pub mod lists;
 
-use super::pieces::Piece;
+use super::fragments::Fragment;
 use crate::ids::{MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
 pub use lists::{MemberLists, Roots};
@@ -370,7 +370,7 @@ pub enum Message<'a> {
         stamp: u64,
     },
     /// A part of the body of a frame that was too long for its way.
-    Piece(Piece<'a>),
+    Fragment(Fragment<'a>),
     /// Since version 3: an encoded [`Notice`](super::notice::Notice).
     Notice(&'a [u8]),
     /// Are you there?
@@ -415,7 +415,7 @@ impl Message<'_> {
             | Self::ReadRepair { .. }
             | Self::Echo { .. }
             | Self::Notice(_)
-            | Self::Piece(_)
+            | Self::Fragment(_)
             | Self::Pong => false,
         }
     }

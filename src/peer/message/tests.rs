@@ -97,7 +97,7 @@ fn samples() -> Vec<Message<'static>> {
         Message::Finished { request, existed: true },
         Message::Probe { stamp: 9, late: true },
         Message::Echo { stamp: 9 },
-        Message::Piece(Piece { whole: 7, whole_bytes: 3_000, index: 2, bytes: b"part" }),
+        Message::Fragment(Fragment { whole: 7, whole_bytes: 3_000, index: 2, bytes: b"part" }),
         Message::Ping,
         Message::Pong,
     ]
@@ -201,7 +201,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Compared { .. }
                 | Message::Covered { .. }
                 | Message::Notice(_)
-                | Message::Piece(_)
+                | Message::Fragment(_)
         );
         if !open_ended {
             for end in 0..bytes.len() {

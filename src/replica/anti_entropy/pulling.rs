@@ -119,7 +119,7 @@ impl State {
             }
             let free = partner.wanted.extract_if(.., |partition| in_transfer.insert(*partition));
             let may_stream = |partition| {
-                local.fence.is_filling(partition) && !local.replica.completeness.is_lacking(partition)
+                local.fence.is_syncing(partition) && !local.replica.completeness.is_lacking(partition)
             };
             let partitions =
                 free.take(limits.partitions_per_pull).map(|partition| (partition, may_stream(partition)));
@@ -176,7 +176,7 @@ impl State {
 
     /// Makes the lacking copies visible outside anti-entropy.
     pub(super) fn publish_lacking(&self, local: &Local) {
-        if !local.replica.planted().refused_records_are_ignored {
+        if !inject!(local.replica, refused_records_are_ignored) {
             let lacking = self
                 .partners
                 .iter()

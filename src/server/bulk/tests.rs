@@ -368,7 +368,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
         accord: crate::peer::greeting::Accord::new(KEY, Vec::new()),
         members: vec![],
         log: None,
-        large_pages: false,
+        huge_pages: false,
         sites: std::collections::BTreeMap::new(),
     };
     let server =

@@ -92,7 +92,7 @@ impl Host {
         let Some(process) = &self.process else { return (Vec::new(), 0) };
         let view = process.node.view();
         let partition = view.partition_of(key.as_bytes());
-        let (primaries, fallbacks) = (view.primaries(partition), view.fallbacks(partition));
+        let (primaries, fallbacks) = (view.replicas_of(partition), view.fallbacks(partition));
         let list = primaries.iter().chain(fallbacks).map(|index| view.member(*index).address);
         (list.collect(), primaries.len())
     }

@@ -67,12 +67,12 @@ impl Host {
             keeper.plane.on_done(local, task, outcome);
         }
         keeper.task = keeper.plane.next_task(local);
-        let slowness = self.dice.time(Duration::ZERO, self.slow_disk.0);
+        let slowness = self.rng.time(Duration::ZERO, self.slow_disk.0);
         let takes = match keeper.task {
             None => LOOK_EVERY,
-            Some(Task::Sync { .. }) => slowness + self.dice.time(Duration::ZERO, SYNC_MAX),
+            Some(Task::Sync { .. }) => slowness + self.rng.time(Duration::ZERO, SYNC_MAX),
             Some(Task::Write { .. } | Task::Make { .. }) => {
-                slowness + self.dice.time(Duration::ZERO, WRITE_MAX)
+                slowness + self.rng.time(Duration::ZERO, WRITE_MAX)
             }
         };
         Some(Stepped { leaves_at: now, next_at: now + takes, handled: None })

@@ -5,8 +5,8 @@ use crate::sim::checker::Violation;
 use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
 use crate::sim::history::{Action, OpId, Seen};
 use crate::sim::host::{Host, State};
-use crate::sim::mood::Mood;
 use crate::sim::network::quiet;
+use crate::sim::profile::FaultProfile;
 use crate::sim::world::World;
 use crate::sim::{checker, convergence, faults};
 use crate::time::Duration;
@@ -61,7 +61,7 @@ impl Stage {
     /// two clusters, which say so, or a node that sees no other. A user who reads that starts the lost nodes anew, with
     /// the name of a member of the larger cluster, and so does this.
     pub(super) fn reunite(&mut self) {
-        if self.mood != Mood::Everything {
+        if self.profile != FaultProfile::Everything {
             return;
         }
         for _ in 0..SAID_WITHIN.as_secs() {
@@ -124,7 +124,8 @@ impl Stage {
     /// Checks that the nodes hold what was acknowledged, and that marks of removals do not stay for ever.
     pub(super) fn look(&mut self) {
         // A full node collects tombstones after five seconds.
-        let grace = Duration::from_secs(if self.mood == Mood::Full { 5 } else { self.config.hint_keep_s });
+        let grace =
+            Duration::from_secs(if self.profile == FaultProfile::Full { 5 } else { self.config.hint_keep_s });
         let World { history, hosts, now, .. } = &self.world;
         self.violations.extend(convergence::judge(history, hosts, *now, grace));
         for id in &history.lost_by_leaving {
@@ -138,11 +139,11 @@ impl Stage {
             self.violations.push(Violation { claim: "acknowledged writes become durable in time", story });
         }
         let lost = history.ops.iter().position(|op| op.lost_at.is_some());
-        if let Some(id) = lost.filter(|_| self.mood == Mood::Rolling) {
+        if let Some(id) = lost.filter(|_| self.profile == FaultProfile::Rolling) {
             let story = checker::tell(history, hosts, history.ops[id].key, &[id]);
             self.violations.push(Violation { claim: "one failure at a time loses nothing", story });
         }
-        if !matches!(self.mood, Mood::Tombstones | Mood::Clocks) {
+        if !matches!(self.profile, FaultProfile::Tombstones | FaultProfile::Clocks) {
             return;
         }
         self.world.run_for(grace + TOMBSTONES_WITHIN);

@@ -58,7 +58,7 @@ impl Stage {
 
     fn any_living(&mut self) -> usize {
         let living = self.world.living();
-        living[self.dice.index(living.len())]
+        living[self.rng.index(living.len())]
     }
 
     fn join_spare(&mut self) {
@@ -70,7 +70,7 @@ impl Stage {
     }
 
     fn wait_up_to(&mut self, seconds: u64) {
-        self.world.run_for(self.dice.time(Duration::ZERO, Duration::from_secs(seconds)));
+        self.world.run_for(self.rng.time(Duration::ZERO, Duration::from_secs(seconds)));
     }
 
     pub(super) fn operate_nearly_full(&mut self, until: Instant) {
@@ -79,7 +79,7 @@ impl Stage {
         self.world.run_for(Duration::from_secs(1));
         while self.world.now < until {
             let node = self.any_living();
-            match self.dice.index(4) {
+            match self.rng.index(4) {
                 _ if !is_settled || self.world.living().len() < 3 => self.join_spare(),
                 0 => self.join_spare(),
                 1 => {
@@ -87,7 +87,7 @@ impl Stage {
                     self.world.crash(node);
                 }
                 2 => {
-                    self.world.change_replicas(node, 2 + self.dice.below(3) as u8);
+                    self.world.change_replicas(node, 2 + self.rng.below(3) as u8);
                 }
                 _ => {
                     self.tally.leaves += u64::from(self.world.leave(node));
@@ -119,7 +119,7 @@ impl Stage {
 
     /// Writes old records directly to their replicas until one node is 60 to 90 % full.
     fn add_ballast(&mut self) -> Vec<Key> {
-        let (percent, mut keys) = (60 + self.dice.index(31), Vec::new());
+        let (percent, mut keys) = (60 + self.rng.index(31), Vec::new());
         let version = Version { time: (BEGIN - DETECTED_WITHIN).as_nanos(), writer: 0 };
         while self.world.hosts.iter().all(|host| host.fill_percent() < percent) {
             let key = key_of(&format!("ballast{}", keys.len()));
@@ -173,7 +173,7 @@ impl Stage {
                 self.ask(client, key, Action::Remove, via);
             }
             self.wait_up_to(60);
-            match self.dice.index(3) {
+            match self.rng.index(3) {
                 0 => self.join_spare(),
                 1 => faults::revive(&mut self.world, via),
                 _ => {}
@@ -184,8 +184,8 @@ impl Stage {
                 self.tally.crashes += 1;
                 self.wait_up_to(4);
                 faults::revive(&mut self.world, node);
-                if self.dice.chance(300_000) {
-                    self.world.run_for(self.dice.time(Duration::ZERO, 3 * STEP));
+                if self.rng.chance(300_000) {
+                    self.world.run_for(self.rng.time(Duration::ZERO, 3 * STEP));
                     self.world.start(node);
                 }
             }
@@ -196,10 +196,10 @@ impl Stage {
         const MINUTE: i64 = 60_000_000_000;
         let mut allowed_ahead = Duration::from_millis(self.config.max_clock_offset_ms);
         while self.world.now < until && self.settle() {
-            let error = [2, 60, 24 * 60, 10 * 365 * 24 * 60][self.dice.index(4)]
+            let error = [2, 60, 24 * 60, 10 * 365 * 24 * 60][self.rng.index(4)]
                 * MINUTE
-                * [1, 1, -1][self.dice.index(3)];
-            let nodes = if self.dice.chance(250_000) { self.world.living() } else { vec![self.any_living()] };
+                * [1, 1, -1][self.rng.index(3)];
+            let nodes = if self.rng.chance(250_000) { self.world.living() } else { vec![self.any_living()] };
             if nodes.len() == self.first {
                 allowed_ahead += Duration::from_nanos(error.max(0).unsigned_abs());
             }

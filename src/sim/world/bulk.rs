@@ -5,7 +5,7 @@ use super::events::Event;
 use crate::sim::host::State;
 use crate::sim::network::Place;
 use crate::time::Duration;
-use violet_link::{Dice, Jitter, Settings};
+use violet_link::{Jitter, Rng, Settings};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A question of the bulk transport: the node that asks, and the one that is asked.
@@ -42,7 +42,7 @@ impl World {
         };
         let bytes = response.as_ref().map_or(0, Vec::len);
         let link = self.network.settings(Place::Node(ask.asked), Place::Node(ask.asker));
-        let at = self.now + wait + bulk_time(&mut self.bulk_dice, &link, bytes);
+        let at = self.now + wait + bulk_time(&mut self.bulk_rng, &link, bytes);
         self.push(at, Event::Answer { ask, response });
     }
 
@@ -70,10 +70,10 @@ impl World {
     }
 }
 
-pub(super) fn bulk_time(dice: &mut Dice, link: &Settings, bytes: usize) -> Duration {
-    let is_lost = dice.chance(link.loss.average());
-    let resend = if is_lost { dice.time(Duration::ZERO, BULK_RESEND) } else { Duration::ZERO };
+pub(super) fn bulk_time(rng: &mut Rng, link: &Settings, bytes: usize) -> Duration {
+    let is_lost = rng.chance(link.loss.average());
+    let resend = if is_lost { rng.time(Duration::ZERO, BULK_RESEND) } else { Duration::ZERO };
     let (Jitter::Uniform(jitter) | Jitter::Lognormal(jitter)) = link.jitter;
-    let way = link.delay + dice.time(Duration::ZERO, jitter);
+    let way = link.delay + rng.time(Duration::ZERO, jitter);
     way + resend + BULK_PER_BYTE * bytes as u32
 }

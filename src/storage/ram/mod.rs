@@ -205,9 +205,9 @@ impl Engine for Ram {
         }
     }
 
-    fn renew(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
+    fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
         let (shard, slot) = self.place(partition);
-        shard.lock().renew(slot, epoch, cursor)
+        shard.lock().compact(slot, epoch, cursor)
     }
 
     fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool {

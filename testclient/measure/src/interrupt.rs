@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
-use violet_manners::signals::heeded;
+use violet_cli_support::signals::heeded;
 
 /// How often a sleeper looks whether it shall end.
 const LOOK: Duration = Duration::from_millis(50);

@@ -6,7 +6,7 @@
 //! built in a fraction of the time. See "Build time" in `docs/internals/testing.md`.
 
 #[macro_use]
-extern crate violet_manners;
+extern crate violet_cli_support;
 
 pub mod batch;
 #[cfg(target_os = "linux")]

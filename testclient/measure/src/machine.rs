@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, kill_process};
-use violet_manners::process::Status;
+use violet_cli_support::process::Status;
 
 pub use rustix::process::Signal;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use violet_manners::text;
+use violet_cli_support::text;
 
 use crate::result::{LAYOUT, RunResult};
 

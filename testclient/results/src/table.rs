@@ -1,6 +1,6 @@
 //! Tables of text, in Markdown.
 
-use violet_manners::text::lines_shown;
+use violet_cli_support::text::lines_shown;
 
 /// A table in Markdown, its columns padded so that it also reads well as it is.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use violet_manners::text;
+use violet_cli_support::text;
 
 use super::clock;
 use super::message::{FromAgent, PROTOCOL, ToAgent, receive, receive_up_to, send};

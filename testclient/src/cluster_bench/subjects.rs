@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use violet_manners::child;
+use violet_cli_support::child;
 use violet_measure::bench::speakers::slots_of;
 use violet_measure::bench::{find_program, watch_over};
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-use violet_manners::text;
+use violet_cli_support::text;
 
 use super::names::UNKNOWN;
 

@@ -30,8 +30,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use violet_cli_support::text;
 use violet_client::Format;
-use violet_manners::text;
 use violet_measure::wiping::Wiping;
 
 /// Longest plan.

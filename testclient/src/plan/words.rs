@@ -1,6 +1,6 @@
 //! Messages about words in plans.
 
-pub use violet_manners::words::instead;
+pub use violet_cli_support::words::instead;
 
 /// What serde says of a value of another type, as people say it; else the message as it is.
 pub fn plain(message: &str) -> String {

@@ -14,7 +14,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
-use violet_manners::child;
+use violet_cli_support::child;
 
 use crate::machine::ResumeWatch;
 use crate::values::Random;

@@ -11,7 +11,7 @@ use violet_client::Key;
 /// Index buckets visited before the shard's lock is released.
 const BUCKETS_PER_PAGE: usize = 2_048;
 /// Bytes of records that log compaction copies before the lock is released.
-const RENEWED_BYTES_PER_PAGE: usize = 64 << 10;
+const COMPACTED_BYTES_PER_PAGE: usize = 64 << 10;
 
 impl Shard {
     /// Visits the records of some leaves.
@@ -41,8 +41,8 @@ impl Shard {
         })
     }
 
-    /// See [`Engine::renew`](crate::storage::Engine::renew).
-    pub(in super::super) fn renew(&mut self, slot: usize, epoch: u64, cursor: Cursor) -> Option<Cursor> {
+    /// See [`Engine::compact`](crate::storage::Engine::renew).
+    pub(in super::super) fn compact(&mut self, slot: usize, epoch: u64, cursor: Cursor) -> Option<Cursor> {
         let log = self.log.as_ref()?;
         let (mut heads, mut page_bytes) = (Vec::new(), 0);
         let next = self.walk(slot, cursor, |head| {
@@ -51,7 +51,7 @@ impl Shard {
                 heads.push(head);
                 page_bytes += header.blocks() * BLOCK_BYTES;
             }
-            page_bytes < RENEWED_BYTES_PER_PAGE
+            page_bytes < COMPACTED_BYTES_PER_PAGE
         });
         let mut value = Vec::new();
         for head in heads {

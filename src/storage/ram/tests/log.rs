@@ -49,8 +49,8 @@ fn write_all(log: &Log, writer: &mut Writer, disk: &mut Disk, now: Instant) {
 }
 
 /// Compacts a partition; returns the number of pages.
-fn renew(engine: &Ram, partition: u16, epoch: u64) -> usize {
-    std::iter::successors(Some(Cursor::default()), |cursor| engine.renew(partition, epoch, *cursor))
+fn compact(engine: &Ram, partition: u16, epoch: u64) -> usize {
+    std::iter::successors(Some(Cursor::default()), |cursor| engine.compact(partition, epoch, *cursor))
         .take(1_000)
         .count()
 }
@@ -63,11 +63,11 @@ proptest! {
         let mut disk = Disk::default();
         let mut now = Instant::ZERO;
         let (mut engine, mut log, mut writer) = restored(&mut disk, now);
-        for (steps, renews) in &lives {
+        for (steps, compacts) in &lives {
             steps.iter().for_each(|step: &Step| apply(&engine, step));
-            if *renews {
+            if *compacts {
                 let epoch = log.append(&Entry::Forgotten { partitions_log2: 6, partition: 60 });
-                (0..PARTITIONS).for_each(|partition| { renew(&engine, partition, epoch); });
+                (0..PARTITIONS).for_each(|partition| { compact(&engine, partition, epoch); });
             }
             let before: Vec<_> = (0..PARTITIONS).map(|partition| engine.digest(partition)).collect();
             write_all(&log, &mut writer, &mut disk, now);
@@ -85,7 +85,7 @@ fn compaction_visits_each_record_once() {
     numbers_of(0, 20_000).for_each(|number| assert_ne!(put(&engine, number, 1, b"x"), Written::NoSpace));
     let written = log.end();
     // The records stay in the current epoch, so a rescan would append them again.
-    assert!((20..100).contains(&renew(&engine, 0, 1)));
+    assert!((20..100).contains(&compact(&engine, 0, 1)));
     assert_eq!(log.end(), 2 * written);
 }
 

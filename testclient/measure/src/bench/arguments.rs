@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use violet_manners::manual::write_out;
+use violet_cli_support::manual::write_out;
 use violet_results::result_file::write_json;
 
 /// Options of `bench`.

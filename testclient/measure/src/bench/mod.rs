@@ -37,7 +37,7 @@ pub use relay::{RelayArguments, serve as relay};
 pub use store::StoreArguments;
 pub use subjects::{find_program, watch_over};
 
-use violet_manners::manual::write_out;
+use violet_cli_support::manual::write_out;
 use violet_results::result_file::check_writable;
 
 /// Runs the echo server until the process that started it is gone.

@@ -178,7 +178,7 @@ impl Recipe {
     }
 
     fn violet(&self, port: u16, settings: &[&str]) -> Command {
-        let mut command = violet_manners::child::command(&self.violet);
+        let mut command = violet_cli_support::child::command(&self.violet);
         command.arg("serve").arg("--listen").arg(format!("127.0.0.1:{port}"));
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
         let common = [

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use violet_cli_support::text;
 use violet_client::wire::VALUE_BYTES_MAX;
-use violet_manners::text;
 
 use super::as_text;
 use crate::values::Sizes;

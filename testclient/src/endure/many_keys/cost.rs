@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use violet_cli_support::process::Status;
 use violet_client::members::questions::DIGEST_LEAVES;
-use violet_manners::process::Status;
 
 use crate::servers::nodes::Nodes;
 use crate::workload::dataset::PAYLOAD_BYTES;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::{fs, io};
 
-use violet_manners::child;
+use violet_cli_support::child;
 
 /// The second pass removes what the nodes wrote before they noticed that their parent had died.
 const WATCHDOG: &str = r#"trap '' INT TERM HUP; read line; rm -rf -- "$1"; sleep 3; rm -rf -- "$1""#;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use violet_manners::child;
+use violet_cli_support::child;
 
 use super::Setup;
 use super::cost::{Cost, JoinBudget, MIB, Meter};

@@ -1,0 +1,168 @@
+//! Texts that people bring: as editors, spreadsheets and other systems save them.
+//!
+//! A file is read up to a limit and one byte more, so neither a pipe without end nor the wrong file takes memory. A byte-order mark is
+//! no part of the text, and UTF-16 that has one is understood. Other bytes that are no UTF-8 are refused with their line:
+//! to guess a code page would change names in silence. Every line ends in one `\n`, whatever ends it in the file.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Whether standard input was read: it has one text.
+static WAS_INPUT_READ: AtomicBool = AtomicBool::new(false);
+
+/// Reads a file as text; `-` is standard input.
+///
+/// # Errors
+/// One line with the file's name: it cannot be read, has more than `most` bytes, or is no text.
+pub fn read(path: &Path, most: usize) -> Result<String, String> {
+    let name = || if is_input(path) { "standard input".to_owned() } else { path.display().to_string() };
+    let bytes = read_bytes(path, most).map_err(|error| format!("{}: {error}", name()))?;
+    decode(bytes).map_err(|why| format!("{}: {why}", name()))
+}
+
+/// Whether this name stands for standard input.
+#[must_use]
+pub fn is_input(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+/// Reads a file as it is; `-` is standard input.
+///
+/// # Errors
+/// It cannot be read, or has more than `most` bytes.
+pub fn read_bytes(path: &Path, most: usize) -> io::Result<Vec<u8>> {
+    if is_input(path) {
+        // A second reader would find nothing, and take that for an empty file.
+        if WAS_INPUT_READ.swap(true, Ordering::Relaxed) {
+            return Err(io::Error::other("already read for another argument; use a file for one of them"));
+        }
+        return up_to(io::stdin().lock(), most);
+    }
+    let file = File::open(path)?;
+    // What says at once how long it is need not be read.
+    let is_long = file.metadata().is_ok_and(|about| about.is_file() && about.len() > most as u64);
+    if is_long { Err(too_long(most)) } else { up_to(file, most) }
+}
+
+/// All that there is, if that is no more than `most` bytes.
+fn up_to(source: impl Read, most: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(most as u64 + 1).read_to_end(&mut bytes)?;
+    if most < bytes.len() { Err(too_long(most)) } else { Ok(bytes) }
+}
+
+fn too_long(most: usize) -> io::Error {
+    io::Error::new(io::ErrorKind::FileTooLarge, format!("exceeds the size limit of {}", size(most)))
+}
+
+/// The text that these bytes are.
+///
+/// # Errors
+/// They are none: why, and in which line.
+pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
+    let utf16 = |rest: &[u8], number: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.as_chunks::<2>().0.iter().map(|pair| number(*pair)).collect();
+        String::from_utf16(&units)
+            .map_err(|_| "invalid UTF-16 after a UTF-16 byte-order mark; save the file as UTF-8".to_owned())
+    };
+    let text = match *bytes {
+        [0xff, 0xfe, ref rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, ref rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        _ => decode_utf8(bytes)?,
+    };
+    Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
+}
+
+fn decode_utf8(bytes: Vec<u8>) -> Result<String, String> {
+    let mut text = String::from_utf8(bytes).map_err(|error| {
+        let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
+        format!("line {line} is not valid UTF-8; save the file as UTF-8")
+    })?;
+    if text.starts_with('\u{feff}') {
+        text.remove(0);
+    }
+    Ok(text)
+}
+
+/// Text of a user's, for a terminal: control characters would change colours, or write over other lines.
+#[must_use]
+pub fn shown(text: &str) -> String {
+    let is_harmless = |character: char| !character.is_control() && !is_reversing(character);
+    if text.chars().all(is_harmless) {
+        return text.to_owned();
+    }
+    let one = |character: char| {
+        if is_harmless(character) { character.to_string() } else { character.escape_default().to_string() }
+    };
+    text.chars().map(one).collect()
+}
+
+/// The same for text of several lines.
+#[must_use]
+pub fn lines_shown(text: &str) -> String {
+    text.split('\n').map(shown).collect::<Vec<_>>().join("\n")
+}
+
+/// Marks that make what follows run the other way.
+fn is_reversing(character: char) -> bool {
+    matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn size(bytes: usize) -> String {
+    match bytes {
+        1_048_576.. => format!("{} MiB", bytes >> 20),
+        1_024.. => format!("{} KiB", bytes >> 10),
+        _ => format!("{bytes} bytes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_the_same_however_it_was_saved() {
+        let text = "größe 1\nline 2\n";
+        let utf16 = |to_bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            format!("\u{feff}{text}").encode_utf16().flat_map(to_bytes).collect()
+        };
+        for saved in [
+            text.as_bytes().to_vec(),
+            format!("\u{feff}{text}").into_bytes(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+            text.replace('\n', "\r\n").into_bytes(),
+            text.replace('\n', "\r").into_bytes(),
+        ] {
+            assert_eq!(decode(saved).as_deref(), Ok(text));
+        }
+        let latin = b"one\ngr\xf6\xdfe".to_vec();
+        assert!(decode(latin).expect_err("another encoding").starts_with("line 2 is not valid UTF-8"));
+    }
+
+    #[test]
+    fn what_is_too_long_is_refused_also_where_no_length_is_known() {
+        let path = std::env::temp_dir().join(format!("violet-cli-support-{}", std::process::id()));
+        std::fs::write(&path, [b'x'; 100]).expect("a file");
+        assert_eq!(read(&path, 100).map(|text| text.len()), Ok(100));
+        assert!(read(&path, 99).expect_err("too long").ends_with("exceeds the size limit of 99 bytes"));
+        std::fs::remove_file(&path).expect("it was there");
+        if cfg!(target_os = "linux") {
+            assert!(
+                read(Path::new("/dev/zero"), 2_048)
+                    .expect_err("no end")
+                    .ends_with("exceeds the size limit of 2 KiB")
+            );
+        }
+    }
+
+    #[test]
+    fn what_would_change_a_terminal_is_written_out() {
+        assert_eq!(shown("näme 名"), "näme 名");
+        assert_eq!(lines_shown("a\nb\u{7}"), "a\nb\\u{7}");
+        assert_eq!(shown("a\u{1b}[31mb\n\u{202e}"), "a\\u{1b}[31mb\\n\\u{202e}");
+    }
+}

@@ -1,0 +1,185 @@
+//! `violet log`: what a data directory holds, whether anything is damaged, and the history of a key.
+
+use crate::Failure;
+use clap::{Arg, ArgMatches, Command, value_parser};
+use rand::TryRng;
+use rand::rngs::SysRng;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+use violet::cluster::placement::key_hash;
+use violet::log::{Entry, Log, load, salvage, slot_name};
+use violet::server::data::{self, NewLog};
+use violet_client::Key;
+use violet_client::wire::KEY_BYTES_MAX;
+
+/// Status when something is damaged.
+const DAMAGED_STATUS: u8 = 1;
+/// Folders with a log that are named in place of one without.
+const FOLDERS_NAMED_MAX: usize = 8;
+
+/// The command as clap shows it.
+pub fn command() -> Command {
+    Command::new("log")
+        .about("Inspect a data directory and check its log for corruption")
+        .arg(
+            Arg::new("directory")
+                .help("Data directory of a stopped node, or a copy.")
+                .required(true)
+                .value_parser(value_parser!(PathBuf)),
+        )
+        .arg(
+            Arg::new("accept-loss")
+                .long("accept-loss")
+                .value_name("new directory")
+                .help(
+                    "Salvage the readable entries of a corrupt log into a new directory. The original is \
+                     not modified.",
+                )
+                .conflicts_with("key")
+                .value_parser(value_parser!(PathBuf)),
+        )
+        .arg(Arg::new("key").long("key").value_name("key").help("Print the history of this key instead."))
+        .arg(
+            Arg::new("format")
+                .long("format")
+                .value_name("format")
+                .help("Wire format that the key was written with; raw keys are zero-padded to 32 bytes.")
+                .requires("key")
+                .value_parser(["raw", "protobuf"]),
+        )
+}
+
+/// What became of one key.
+#[derive(Default)]
+struct History {
+    lines: Vec<(u64, String)>,
+    latest: u64,
+}
+
+impl History {
+    fn note(&mut self, wanted: &Key, entry: &Entry<'_>) {
+        let said = match *entry {
+            Entry::Record { key, version, value, .. } => {
+                self.latest = self.latest.max(version.time);
+                let what =
+                    value.map_or("removed".into(), |value| format!("a value of {} bytes", value.bytes.len()));
+                (key == *wanted).then_some((version.time, what))
+            }
+            // What a removal leaves goes some time later, and what was refused at once.
+            Entry::Gone { key } => (key == *wanted).then(|| (self.latest, "record purged".into())),
+            Entry::Forgotten { partitions_log2, partition } => {
+                let is_in =
+                    key_hash(wanted.as_bytes()) >> (64 - u32::from(partitions_log2)) == u64::from(partition);
+                is_in.then(|| (self.latest, "partition dropped".into()))
+            }
+            Entry::Done { .. } | Entry::Cluster { .. } => None,
+        };
+        // What is appended anew says nothing new.
+        self.lines.extend(said.filter(|line| self.lines.last() != Some(line)));
+    }
+}
+
+/// Writes what is left of a log anew.
+fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure> {
+    let found = salvage(slots, &mut |_| Ok(()))?;
+    let id = SysRng
+        .try_next_u64()
+        .map_err(|error| format!("cannot read the system's random number generator: {error}"))?;
+    let mut log = NewLog::create(new, (id, found.latest))?;
+    log.note_wiped(found.wiped_at);
+    salvage(slots, &mut |entry| log.append(entry))?;
+    log.finish()?;
+    let mut lost = found.damaged.clone();
+    if 0 < found.missing {
+        lost.push(format!("{} missing segments", found.missing));
+    }
+    let lost =
+        if lost.is_empty() { "nothing".into() } else { format!("unreadable entries in {}", lost.join(", ")) };
+    println!("wrote {} entries to {}", found.entries, new.display());
+    println!("lost: {lost}; a deleted key reappears if its tombstone was lost");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What to say of a directory that has no log. Who names the one above the nodes' directories learns of these.
+fn no_log(directory: &Path) -> String {
+    let folders = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut with_log: Vec<PathBuf> = folders.filter(|folder| data::has_log(folder)).collect();
+    with_log.sort_unstable();
+    let more = with_log.len().saturating_sub(FOLDERS_NAMED_MAX);
+    with_log.truncate(FOLDERS_NAMED_MAX);
+    let names: Vec<String> = with_log.iter().map(|folder| folder.display().to_string()).collect();
+    let elsewhere =
+        if names.is_empty() { String::new() } else { format!("; found logs in {}", names.join(", ")) };
+    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+    format!("{}: no log in this directory{elsewhere}{more}", directory.display())
+}
+
+/// Shows a directory: status 0 when all of it can be read, 1 when something is damaged.
+pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+    let directory = matches.get_one::<PathBuf>("directory").expect("it is required");
+    let is_raw = matches.get_one::<String>("format").is_some_and(|format| format == "raw");
+    let wanted = matches.get_one::<String>("key").map(|key| {
+        let mut bytes = key.as_bytes().to_vec();
+        bytes.resize(bytes.len().max(if is_raw { KEY_BYTES_MAX } else { 0 }), 0);
+        Key::parse(&bytes)
+    });
+    let wanted = wanted.transpose().map_err(|_| "--key: allowed: 1 to 32 bytes")?;
+    let mut slots = data::files(directory)?;
+    if !data::has_log(directory) {
+        return Err(no_log(directory).into());
+    }
+    if let Some(new) = matches.get_one::<PathBuf>("accept-loss") {
+        return accept_loss(&mut slots, new);
+    }
+    let (mut counts, mut history) = (BTreeMap::new(), History::default());
+    let mut count = |entry: &Entry<'_>| {
+        let kind = match entry {
+            Entry::Record { value: Some(_), .. } => "values",
+            Entry::Record { value: None, .. } => "removals",
+            Entry::Gone { .. } => "purged records",
+            Entry::Forgotten { .. } => "dropped partitions",
+            Entry::Done { .. } => "no-op requests",
+            Entry::Cluster { .. } => "cluster state changes",
+        };
+        *counts.entry(kind).or_insert(0_u64) += 1;
+        wanted.iter().for_each(|key| history.note(key, entry));
+    };
+    let loaded = load(&mut slots, &Log::new(0, 0), &mut |entries| {
+        entries.iter().for_each(&mut count);
+        Ok(())
+    });
+    if wanted.is_some() {
+        for (time, what) in &history.lines {
+            let age = Duration::from_nanos(history.latest.saturating_sub(*time));
+            println!("{:>12.3} s before the end: {what}", age.as_secs_f64());
+        }
+        if history.lines.is_empty() {
+            println!("the log has no entries for this key");
+        }
+    } else {
+        counts.iter().for_each(|(kind, count)| println!("{count:>10} {kind}"));
+    }
+    match loaded {
+        Ok(Some(loaded)) => {
+            let segments: Vec<String> = loaded
+                .segments()
+                .map(|(segment, slot)| format!("{segment} in {}", slot_name(slot)))
+                .collect();
+            if wanted.is_none() {
+                println!("segments: {}", segments.join(", "));
+                println!("nothing is damaged");
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Ok(None) => {
+            println!("the log is empty");
+            Ok(ExitCode::SUCCESS)
+        }
+        Err(damage) => {
+            println!("damaged: {damage}");
+            Ok(ExitCode::from(DAMAGED_STATUS))
+        }
+    }
+}

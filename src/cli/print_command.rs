@@ -1,0 +1,48 @@
+//! `violet print`: what an installation needs besides the programs. The program carries it, so that it fits.
+
+use crate::{Failure, command_line};
+use clap::{ArgMatches, Command, FromArgMatches as _, Subcommand as _};
+use std::process::ExitCode;
+use violet::admin::print as printed;
+use violet_cli_support::manual::{self, Page};
+
+/// Name, what it is, and what makes the text.
+type Carried = (&'static str, &'static str, fn() -> String);
+
+const FILES: [Carried; 6] = [
+    ("systemd", "systemd unit, /etc/systemd/system/violet.service", || {
+        include_str!("../packaging/violet.service").to_owned()
+    }),
+    ("config", "Settings for that unit, /etc/violet/violet.toml", || {
+        include_str!("../packaging/violet.toml").to_owned()
+    }),
+    ("sysctl", "Larger socket buffers, /etc/sysctl.d/10-violet.conf", || {
+        include_str!("../packaging/sysctl.conf").to_owned()
+    }),
+    ("dockerfile", "Dockerfile for an image of the static binaries", || {
+        include_str!("../packaging/Dockerfile").to_owned()
+    }),
+    ("grafana", "Grafana dashboard", printed::grafana),
+    ("alerts", "Prometheus alert rules", printed::alerts),
+];
+
+/// The command as clap shows it.
+pub fn command() -> Command {
+    let files = FILES.iter().map(|(name, about, _)| Command::new(*name).about(*about));
+    Page::augment_subcommands(Command::new("print").subcommands(files))
+        .about("Print a configuration file, shell completions or the man page; without arguments, list them")
+        .disable_help_subcommand(true)
+}
+
+/// Runs the command.
+pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+    let name = matches.subcommand_name();
+    let file = FILES.iter().find(|(file, ..)| Some(*file) == name);
+    let text = match (name, file) {
+        (None, _) => manual::list(command_line()),
+        (Some(_), Some((_, _, text))) => text().into_bytes(),
+        (Some(_), None) => Page::from_arg_matches(matches)?.about(command_line()),
+    };
+    manual::write_out(&text)?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,130 @@
+//! Which processes are let in: what becomes of frames that do not open, and of members that are not where they say
+//! ([`crate::cluster::admission`]).
+
+use super::Control;
+use crate::cluster::admission::Outcome;
+use crate::cluster::membership::Membership;
+use crate::cluster::membership::cluster_id::ClusterTag;
+use crate::events::Level;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::outbox::{Datagram, Lane, Outbox};
+use crate::peer::greeting::Greeting;
+use crate::peer::{Envelope, claimed_start};
+use crate::time::Instant;
+use std::net::SocketAddr;
+
+impl Control {
+    /// A datagram of the gossip lane does not open.
+    pub(super) fn on_unopened(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        if !Greeting::claims(datagram.bytes) {
+            outbox.count(Metric::PeerForged);
+            if let Some(greeting) = self.applicants.knock(now, datagram.from, claimed_start(datagram.bytes)) {
+                self.greet(datagram.from, &greeting, outbox);
+            }
+            return;
+        }
+        let Some(greeting) = Greeting::open(self.applicants.accord(), datagram.bytes) else {
+            return outbox.count(Metric::GossipRejected);
+        };
+        if self.reconcile_replica_count(now, datagram.from, &greeting, outbox) {
+            return;
+        }
+        let outcome = self.applicants.hear(now, datagram.from, &greeting);
+        if let Some(peer) = self.peers.get(&greeting.address).filter(|_| !outcome.is_refused) {
+            // It may have come back with an older release, which does not open what it is sent.
+            peer.note_newest_frames(greeting.frame_versions.newest);
+        }
+        let mut sends = Vec::new();
+        if greeting.is_signed && !outcome.is_refused {
+            self.membership.outbid(now, greeting.knows, &mut sends);
+        }
+        let is_believed = !inject!(self.node.replica(), earlier_starts_are_ghosts);
+        if let Some((address, start)) = outcome.proven.filter(|_| is_believed) {
+            self.peers.entry(address).or_default().prove(start);
+            // What it has said so far was not heard.
+            self.membership.announce_to(now, address, &mut sends);
+        }
+        self.follow(now, datagram.from, outcome, outbox);
+        self.send(now, sends, outbox);
+    }
+
+    /// Whether the sender of a frame that was opened is at home, or has answered there. If not it is asked there.
+    pub(super) fn is_proven(
+        &mut self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        envelope: &Envelope,
+        packet: &[u8],
+        outbox: &mut Outbox,
+    ) -> bool {
+        let view = self.node.view();
+        let known = view.index_of(envelope.sender).map(|index| view.member(index).peer.generation());
+        if known == Some(envelope.generation) {
+            return true;
+        }
+        let address =
+            Membership::sender_of(packet).filter(|address| MemberId::of(*address) == envelope.sender);
+        let Some(address) = address.filter(|address| *address != self.me.address) else { return false };
+        let start = envelope.generation;
+        let is_home = || self.node.is_at(address, datagram);
+        let is_known = match self.peers.get(&address) {
+            Some(peer) => peer.knows(start, is_home),
+            None => is_home(),
+        };
+        if !is_known {
+            let knows = self.membership.latest_start_of(address);
+            let outcome = self.applicants.doubt(now, datagram.from, (address, start), knows);
+            self.follow(now, datagram.from, outcome, outbox);
+        }
+        is_known
+    }
+
+    /// Whether the sender of a frame is of this node's cluster, and not of one that has come to use an address of it.
+    pub(super) fn is_same_cluster(
+        &mut self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        envelope: &Envelope,
+        theirs: ClusterTag,
+        packet: &[u8],
+        outbox: &mut Outbox,
+    ) -> bool {
+        if self.admitted.get(&envelope.sender) == Some(&envelope.generation) {
+            return true;
+        }
+        let Some(address) = Membership::sender_of(packet) else { return false };
+        let is_same_cluster = self.membership.is_same_cluster(now, address, envelope.generation, theirs)
+            || inject!(self.node.replica(), addresses_make_members);
+        if is_same_cluster {
+            self.admitted.insert(envelope.sender, envelope.generation);
+        } else {
+            let outcome = self.applicants.turn_away(now, datagram.from);
+            self.follow(now, datagram.from, outcome, outbox);
+        }
+        is_same_cluster
+    }
+
+    fn follow(&mut self, now: Instant, from: SocketAddr, outcome: Outcome, outbox: &mut Outbox) {
+        for (to, greeting) in &outcome.greetings {
+            self.greet(*to, greeting, outbox);
+        }
+        if outcome.is_refused {
+            self.membership.give_up(now, from);
+        }
+        outcome.news.into_iter().for_each(|line| outbox.say(Level::Warn, "refused", line));
+    }
+
+    pub(super) fn greet(&self, to: SocketAddr, greeting: &Greeting, outbox: &mut Outbox) {
+        let greeting = Greeting { replicas_change: self.node.replicas_change(), ..greeting.clone() };
+        outbox.send(Lane::Gossip, to, |out| greeting.seal(self.applicants.accord(), out));
+    }
+
+    /// Whether this process, which takes no part yet, was refused by a member that it was told to join, and taken in by none.
+    /// Where all are merely silent it begins alone.
+    pub(super) fn is_kept_out(&self, now: Instant) -> bool {
+        let is_heard = || self.peers.values().any(|peer| Instant::ZERO < peer.heard_at());
+        let is_listed = |address: &SocketAddr| self.membership.known().contains_key(address);
+        self.applicants.refuse_me(now, is_listed) && !is_heard()
+    }
+}

@@ -1,0 +1,105 @@
+//! Times in which this node did not run or heard nobody, and what it makes of them. The rules are in
+//! [`crate::cluster::fence`].
+
+use super::Node;
+use crate::cluster::{Peer, Turn};
+use crate::metrics::Metric;
+use crate::outbox::Outbox;
+use crate::peer::MemberStatus;
+use crate::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+
+/// For how long this node's own lateness excuses others.
+const LATENESS_KEPT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Looks for a gap in time. After one, this node gives up what it began before, and blames no member for its silence
+    /// meanwhile: it was away itself.
+    pub(crate) fn notice_gap(&self, now: Instant, outbox: &mut Outbox) {
+        if self.fence.check(now) {
+            self.end_gap(now, outbox);
+        }
+    }
+
+    /// The same, for a thread that works on requests.
+    pub(super) fn notice_work_gap(&self, now: Instant, outbox: &mut Outbox) {
+        self.notice_gap(now, outbox);
+        if !inject!(self.replica, only_the_controller_looks_for_gaps) && self.fence.check_work(now) {
+            self.end_gap(now, outbox);
+        }
+    }
+
+    /// Looks whether a member's frames show that the clock of this node stood still, as that of a paused guest does. No clock
+    /// here tells; until the first frame comes old values may be served.
+    pub(crate) fn notice_lost_time(
+        &self,
+        now: Instant,
+        peer: &Peer,
+        heard_at: Instant,
+        sent_at: Instant,
+        outbox: &mut Outbox,
+    ) -> bool {
+        if inject!(self.replica, any_clock_is_followed) {
+            self.clock().advance_to(sent_at, now);
+        } else if !inject!(self.replica, own_clocks_are_trusted) {
+            self.roles.shared.clock.follow(sent_at, now);
+        }
+        let has_lost =
+            peer.take_ahead(self.fence.after()).is_some() && !inject!(self.replica, lost_time_is_not_noticed);
+        let is_lost = has_lost && self.fence.lose_time(now, heard_at);
+        if is_lost {
+            self.end_gap(now, outbox);
+        }
+        is_lost
+    }
+
+    fn end_gap(&self, now: Instant, outbox: &mut Outbox) {
+        // Before anything is sent: members that hear this node again must know that it was not on another side.
+        self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });
+        self.give_up_what_was_begun(now, outbox);
+    }
+
+    /// Whether a frame shows that this node is cut off no more: it comes from the other side, or from a member that
+    /// hears both. A member that stood still was on no side, and has done nothing that this node could have missed.
+    pub(crate) fn ends_cut(&self, peer: &Peer, member_status: MemberStatus) -> bool {
+        let hears_both = !member_status.cut_off && self.fence.defers_for().is_some();
+        let was_lost = peer.take_lost();
+        let paused = member_status.paused && !inject!(self.replica, standing_still_is_a_cut);
+        !paused && (was_lost || (hears_both && self.fence.is_active()))
+    }
+
+    /// This node was cut off, and is not any more. The member that shows it was heard before at `heard_at`.
+    pub(crate) fn rejoin(&self, now: Instant, heard_at: Instant, outbox: &mut Outbox) {
+        self.fence.rejoin(now, heard_at);
+        outbox.count(Metric::Rejoins);
+        self.give_up_what_was_begun(now, outbox);
+    }
+
+    fn give_up_what_was_begun(&self, now: Instant, outbox: &mut Outbox) {
+        outbox.count(Metric::Fences);
+        let view = self.view.load();
+        for member in view.members() {
+            member.peer.forgive();
+        }
+        let suspect_after = self.suspect_after(now);
+        self.roles.abandon(&mut Turn { now, view: &view, suspect_after, outbox });
+    }
+
+    pub(super) fn note_lateness(&self, now: Instant, waited: Duration) {
+        let waited = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
+        if self.lateness.load(Ordering::Relaxed) <= waited || !self.was_late_lately(now) {
+            self.lateness.store(waited, Ordering::Relaxed);
+            self.late_at.store(now.as_nanos(), Ordering::Relaxed);
+        }
+    }
+
+    fn was_late_lately(&self, now: Instant) -> bool {
+        now.since(Instant::from_nanos(self.late_at.load(Ordering::Relaxed))) < LATENESS_KEPT
+    }
+
+    /// How long another member may be silent before it is bypassed.
+    pub(crate) fn suspect_after(&self, now: Instant) -> Duration {
+        let lateness = Duration::from_nanos(self.lateness.load(Ordering::Relaxed));
+        self.suspect_after + if self.was_late_lately(now) { lateness } else { Duration::ZERO }
+    }
+}

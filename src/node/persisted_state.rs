@@ -1,0 +1,267 @@
+//! The cluster state that a node persists in its log for its next process. All times are cluster time.
+
+use super::sweep::is_back;
+use super::{HeardLayouts, Node};
+use crate::cluster::{ClusterView, MemberState};
+use crate::ids::MemberId;
+use crate::log::Entry;
+use crate::peer::{MemberLists, PartitionSet};
+use crate::replica::completeness::{Orphans, group_by_origin};
+use crate::time::Instant;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+/// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
+const DEPARTED_MAX: usize = 4_096;
+
+/// The persisted state; the default for a new log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PersistedState {
+    /// The latest time in the log when this process started.
+    pub until: Instant,
+    /// The cluster's ID.
+    pub cluster: u64,
+    /// This node's ID. It may have another address now.
+    pub me: MemberId,
+    /// How many layouts were being replaced.
+    pub replaced: u8,
+    /// Members that held data, the layout in force first ([`MemberLists`]).
+    pub lists: Vec<u8>,
+    /// Addresses of the live members, one per line.
+    pub addresses: String,
+    /// Absent members, and the last contact with each; zero if there was none.
+    pub departed: BTreeMap<MemberId, Instant>,
+    /// Tombstones before this time were eligible for GC.
+    pub swept: u64,
+    /// Partitions that were not in sync.
+    pub(super) incomplete: PartitionSet,
+    /// `None` in a log of release `5895255`.
+    pub extension: Option<Extension>,
+}
+
+/// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extension {
+    /// [`Node::replicas_change`].
+    pub replicas_change: u64,
+    /// The replica count in the frame key; 0 if unknown.
+    pub founding_count: usize,
+    /// Set from a restart until the node is in sync again: when it last was.
+    pub(super) synced_until: Option<u64>,
+    /// The newest tombstone known to have been collected in the cluster.
+    pub(super) purged_until: u64,
+    /// The complete copies, grouped by origin.
+    pub(super) complete: Vec<(u64, PartitionSet)>,
+    /// The number of partitions that `complete` and `orphans` refer to.
+    partitions: u16,
+    orphans: Orphans,
+    /// The cluster's ID before it last merged with another, and when that was.
+    pub(super) former_cluster: u64,
+    pub(super) merged_at: u64,
+}
+
+impl PersistedState {
+    /// Takes the state from a log entry, if it has any.
+    pub fn learn(&mut self, entry: &Entry<'_>) {
+        if let Entry::Cluster {
+            name,
+            me,
+            replaced,
+            lists,
+            addresses,
+            departed,
+            swept,
+            incomplete,
+            extension,
+        } = *entry
+        {
+            let pairs = departed
+                .as_chunks::<8>()
+                .0
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .map(|pair| pair.map(u64::from_le_bytes));
+            *self = Self {
+                until: self.until,
+                cluster: name,
+                me: MemberId(me),
+                replaced,
+                lists: lists.to_vec(),
+                addresses: addresses.to_owned(),
+                departed: pairs.map(|[id, at]| (MemberId(id), Instant::from_nanos(at))).collect(),
+                swept,
+                incomplete: PartitionSet::from_bytes(incomplete),
+                extension: postcard::from_bytes(extension).ok().flatten(),
+            };
+        }
+    }
+
+    /// The layouts that were in use, the one in force first.
+    #[must_use]
+    pub fn layouts(&self) -> Vec<Vec<MemberId>> {
+        let mut lists = MemberLists::over(&self.lists).to_vecs();
+        lists.truncate(1 + usize::from(self.replaced));
+        lists
+    }
+
+    /// Addresses of the members that were alive.
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
+        self.addresses.lines().filter_map(|line| line.parse().ok())
+    }
+
+    fn limit_departed(&mut self) {
+        if DEPARTED_MAX < self.departed.len() {
+            let mut all: Vec<_> = std::mem::take(&mut self.departed).into_iter().collect();
+            all.sort_by_key(|(_, seen_at)| *seen_at);
+            self.departed = all.into_iter().rev().take(DEPARTED_MAX).collect();
+        }
+    }
+
+    /// When the data was last in sync, if it comes from the log and has not been in sync since.
+    pub(super) fn synced_until(&self) -> Option<Instant> {
+        self.extension.as_ref()?.synced_until.map(Instant::from_nanos)
+    }
+}
+
+impl Node {
+    /// The state as it was restored or last updated.
+    #[must_use]
+    pub fn persisted(&self) -> PersistedState {
+        self.persisted.lock().clone()
+    }
+
+    /// Appends the state to the log, if there is one.
+    pub(super) fn persist(&self, persisted: &PersistedState) {
+        let departed = persisted.departed.iter().flat_map(|(id, at)| [id.0, at.as_nanos()]);
+        self.replica.note(&Entry::Cluster {
+            name: persisted.cluster,
+            me: persisted.me.0,
+            replaced: persisted.replaced,
+            lists: &persisted.lists,
+            addresses: &persisted.addresses,
+            departed: &departed.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
+            swept: persisted.swept,
+            incomplete: persisted.incomplete.as_bytes(),
+            extension: &postcard::to_extend(&persisted.extension, Vec::new())
+                .expect("a vector takes any length"),
+        });
+    }
+
+    /// Updates the state, and persists it if it has changed.
+    pub(crate) fn note_cluster(&self, now: Instant, cluster: u64, founding_count: usize, addresses: String) {
+        let (view, time) = (self.view.load(), self.clock().latest(now).as_nanos());
+        let (origins, is_current) = (self.replica.completeness.origins(), self.is_current());
+        let mut stored = self.persisted.lock();
+        let mut persisted = stored.clone();
+        let extension = persisted.extension.get_or_insert_default();
+        if persisted.cluster != 0 && persisted.cluster != cluster {
+            (extension.former_cluster, extension.merged_at) = (persisted.cluster, time);
+        }
+        (extension.replicas_change, extension.founding_count) = (self.replicas_change(), founding_count);
+        if is_current {
+            (extension.synced_until, extension.purged_until) = (None, self.purged_until());
+        }
+        extension.complete = group_by_origin(origins);
+        extension.partitions = view.partitions();
+        extension.orphans = self.replica.completeness.orphans();
+        (persisted.cluster, persisted.addresses) = (cluster, addresses);
+        (persisted.replaced, persisted.lists) = (view.replaced(), view.layout_lists().to_vec());
+        // After a move its former ID is still on the lists for a while. The next process must not wait for that one.
+        if !persisted.layouts().iter().flatten().any(|id| *id == persisted.me) {
+            persisted.me = self.me;
+        }
+        self.note_departures(&view, &mut persisted);
+        persisted.limit_departed();
+        let is_in_sync = |partition: &u16| self.fence.serves(*partition) && !self.fence.is_orphan(*partition);
+        persisted.incomplete = (0..view.partitions()).filter(|partition| !is_in_sync(partition)).collect();
+        let has_changed = persisted != *stored;
+        // The horizon advances all the time, but matters only together with `purged_until`.
+        persisted.swept = self.swept_until.load(Ordering::Relaxed);
+        if has_changed {
+            self.replica.note_time(time);
+            self.persist(&persisted);
+        }
+        *stored = persisted;
+    }
+
+    fn note_departures(&self, view: &ClusterView, persisted: &mut PersistedState) {
+        for member in view.members() {
+            if is_back(member) || member.has_left() {
+                persisted.departed.remove(&member.id);
+            } else if member.state != MemberState::Alive {
+                persisted
+                    .departed
+                    .entry(member.id)
+                    .or_insert_with(|| self.last_contact(member.peer.heard_at()));
+            }
+        }
+    }
+
+    /// The cluster time of the last frame from a member. One that sent none to this process was there with the previous one.
+    pub(super) fn last_contact(&self, heard_at: Instant) -> Instant {
+        if heard_at == Instant::ZERO { self.fence.recalled_until() } else { self.clock().time_at(heard_at) }
+    }
+
+    /// Records in the log that this node is a member now.
+    pub(crate) fn note_presence(&self, now: Instant) {
+        if self.fence.has_joined() {
+            self.replica.note_time(self.clock().latest(now).as_nanos());
+            self.persist(&self.persisted.lock());
+        }
+    }
+
+    /// Continues from the state of the previous process.
+    pub(crate) fn recall(&self, now: Instant) {
+        let mut persisted = self.persisted.lock();
+        let held = self.replica.partitions_held();
+        self.clock().advance_to(persisted.until, now);
+        self.fence.recall(persisted.until, !held.is_empty() && !inject!(self.replica, old_data_is_believed));
+        self.swept_until.store(persisted.swept, Ordering::Relaxed);
+        let partitions = self.view.load().partitions();
+        persisted
+            .incomplete
+            .iter()
+            .filter(|partition| *partition < partitions)
+            .for_each(|partition| self.fence.note_orphan(partition));
+        let mut extension = persisted.extension.take().unwrap_or_else(|| Extension {
+            purged_until: persisted.swept,
+            partitions,
+            complete: vec![(
+                0,
+                held.into_iter().filter(|partition| !persisted.incomplete.contains(*partition)).collect(),
+            )],
+            ..Extension::default()
+        });
+        // Writes that arrive from now on advance the log's time, but do not make the rest of it current.
+        extension.synced_until.get_or_insert(persisted.until.as_nanos());
+        self.purged_elsewhere.store(extension.purged_until, Ordering::Relaxed);
+        if extension.partitions == partitions {
+            self.replica.completeness.restore(&extension.complete, extension.orphans.clone());
+        }
+        persisted.extension = Some(extension);
+        self.persist(&persisted);
+        let (lists, settled) = (persisted.layouts(), Vec::new());
+        let heard = HeardLayouts { peer: None, lists, settled, after_gap: None, only_placed: false };
+        self.heard_layouts.lock().push(heard);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_departures_are_kept() {
+        let departed =
+            (0..DEPARTED_MAX as u64 + 5).map(|number| (MemberId(number), Instant::from_nanos(number)));
+        let mut persisted = PersistedState { departed: departed.collect(), ..PersistedState::default() };
+        persisted.limit_departed();
+        assert_eq!(
+            (persisted.departed.len(), persisted.departed.keys().next()),
+            (DEPARTED_MAX, Some(&MemberId(5)))
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! Sends the digest comparisons that are due.
+
+use super::{ASK_AGAIN, ASK_AGAIN_SOON, Local, Partner, State};
+use crate::cluster::Turn;
+use crate::peer::Roots;
+use crate::time::{Duration, Instant};
+
+impl State {
+    pub(super) fn send_compares(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        let (mut messages, skipped) = (0, self.half_streamed(turn.now));
+        // The most overdue first, so that the limit starves no member.
+        let mut due: Vec<_> =
+            self.partners.iter_mut().filter(|(_, partner)| partner.due <= turn.now).collect();
+        due.sort_by_key(|(_, partner)| partner.due);
+        for (member, partner) in due {
+            let Some(index) = turn.view.index_of(*member).filter(|index| turn.is_usable(*index)) else {
+                continue;
+            };
+            while partner.due <= turn.now && messages < local.replica.limits().compares_per_tick {
+                let asked = partner.send_compare(local, turn, index, &skipped);
+                messages += usize::from(0 < asked);
+                if asked < local.replica.limits().roots_per_message {
+                    let earliest = partner.items.values().map(|item| item.due).min();
+                    partner.due = earliest.unwrap_or(Instant::FAR);
+                    break;
+                }
+            }
+        }
+    }
+}
+
+impl Partner {
+    /// Whether it has answered lately, as far as it was asked. A member may be heard and hear nothing. A pull from it would hold
+    /// up all others until long after the way is open again.
+    pub(super) fn hears_this_node(&self, turn: &Turn<'_>, index: u16) -> bool {
+        let patience = ASK_AGAIN_SOON + self.takes(turn, index);
+        self.unanswered_since.is_none_or(|since| turn.now.since(since) <= patience)
+    }
+
+    /// How long it may take to answer.
+    fn takes(&self, turn: &Turn<'_>, index: u16) -> Duration {
+        turn.view.member(index).peer.round_trip().max(self.answer_took)
+    }
+
+    /// Only its answer shows that, and there may be nothing else to compare with it.
+    pub(super) fn ask_whether_it_hears(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16) {
+        self.not_before = turn.now + ASK_AGAIN_SOON;
+        let mut roots = Vec::new();
+        for &partition in self.wanted.iter().take(1) {
+            Roots::push(&mut roots, partition, local.replica.digest(partition).root());
+        }
+        local.compare(turn, index, &roots);
+    }
+
+    /// Asks about the items that are due, as many as fit a datagram; returns how many.
+    fn send_compare(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, skipped: &[u16]) -> usize {
+        let takes = self.takes(turn, index);
+        let mut roots = Vec::new();
+        let mut asked = 0;
+        let due = self
+            .items
+            .iter_mut()
+            .filter(|(partition, item)| item.due <= turn.now && !skipped.contains(partition));
+        for (&partition, item) in due.take(local.replica.limits().roots_per_message) {
+            item.asked_at = turn.now;
+            item.asked_root = local.replica.digest(partition).root();
+            let again = if local.fence.is_syncing(partition) { ASK_AGAIN_SOON } else { ASK_AGAIN };
+            // A question that is asked anew before its answer can be here makes that answer worthless.
+            item.due = turn.now + again + takes;
+            Roots::push(&mut roots, partition, item.asked_root);
+            asked += 1;
+        }
+        if 0 < asked {
+            self.unanswered_since.get_or_insert(turn.now);
+            local.compare(turn, index, &roots);
+        }
+        asked
+    }
+}

@@ -1,0 +1,90 @@
+//! What may go because all owners have it: partitions of others, and old marks of removals.
+
+use super::{Local, State, other_replicas};
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeSet;
+
+/// Agreement is not claimed for what was written this shortly before it was seen: clocks differ.
+const AGREE_MARGIN: Duration = Duration::from_secs(5);
+
+/// What all owners of a leftover partition have said counts for this long: they may have died since.
+const DROP_WITHIN: Duration = Duration::from_secs(1);
+
+impl State {
+    /// Partitions that are held and not owned: left over from another layout, or from standing in. When all
+    /// their owners hold what is here they are asked once more, and what they confirm now may go.
+    pub(super) fn find_leftovers(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        let held = local.replica.partitions_held();
+        let leftovers: BTreeSet<u16> =
+            held.into_iter().filter(|partition| !self.owned.contains(partition)).collect();
+        if leftovers != self.leftovers {
+            self.leftovers = leftovers;
+            self.make_items(local, turn);
+        }
+        let covered: Vec<u16> = self.covered_leftovers(local, turn, Instant::ZERO);
+        for &partition in &covered {
+            for owner in turn.view.replicas_of(partition) {
+                let Some(partner) = self.partners.get_mut(&turn.view.member(*owner).id) else { continue };
+                if let Some(item) = partner.items.get_mut(&partition) {
+                    item.due = turn.now;
+                    partner.due = turn.now;
+                }
+            }
+        }
+        if !covered.is_empty() {
+            self.dropping_since = turn.now;
+        }
+    }
+
+    /// Drops the leftover partitions that all their owners have confirmed since they were asked for the last time.
+    pub(super) fn drop_leftovers(&self, local: &Local, turn: &mut Turn<'_>) {
+        if inject!(local.replica, leftovers_go_unasked) {
+            return self.leftovers.iter().for_each(|partition| local.replica.forget_partition(*partition));
+        }
+        if DROP_WITHIN <= turn.now.since(self.dropping_since) {
+            return;
+        }
+        for partition in self.covered_leftovers(local, turn, self.dropping_since) {
+            local.replica.forget_partition(partition);
+            turn.outbox.count(Metric::PartitionsForgotten);
+        }
+    }
+
+    /// Leftover partitions of which all owners hold everything, as each has said since then.
+    fn covered_leftovers(&self, local: &Local, turn: &Turn<'_>, since: Instant) -> Vec<u16> {
+        let is_covered = |partition: &u16| {
+            let root = local.replica.digest(*partition).root();
+            let covers = |owner: &u16| {
+                let partner = self.partners.get(&turn.view.member(*owner).id);
+                let item = partner.and_then(|partner| partner.items.get(partition));
+                let covered = item.and_then(|item| item.covered);
+                let said = covered.is_some_and(|(of, at)| of == root && since < at);
+                said && turn.is_usable(*owner)
+            };
+            let owners = turn.view.replicas_of(*partition);
+            !owners.is_empty() && owners.iter().all(covers)
+        };
+        self.leftovers.iter().copied().filter(is_covered).collect()
+    }
+
+    /// Tells the engine up to when all owners are known to have held the same.
+    pub(super) fn agree(&self, local: &Local, turn: &Turn<'_>) {
+        if !turn.view.is_settled() {
+            return;
+        }
+        for &partition in &self.owned {
+            let equal_at = |owner: u16| {
+                let partner = self.partners.get(&turn.view.member(owner).id)?;
+                let item = partner.items.get(&partition)?;
+                turn.is_usable(owner).then_some(item.equal_at)
+            };
+            let earliest = other_replicas(turn, partition)
+                .try_fold(turn.now, |earliest, owner| Some(earliest.min(equal_at(owner)?)));
+            if let Some(at) = earliest {
+                local.replica.agree(partition, local.clock.time_at(at - AGREE_MARGIN).as_nanos());
+            }
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! A write that goes from holder to holder, and whose last holder answers the client (chain replication, van Renesse and
+//! Schneider, OSDI 2004).
+//!
+//! A coordinator that writes to all holders itself hears from each of them before it answers: of three replicas that takes
+//! five datagrams behind it. Along a chain a holder that has the write passes it on to the next. The last one knows that
+//! all have it. It answers the client, and the coordinator hears of that with the next frame that goes there: three
+//! datagrams, and as many steps as before.
+//!
+//! So it goes while all is well: all holders are replicas, are near and understand it. If one of them cannot pass the write
+//! on, it tells the coordinator; if no word comes in time, nobody knows how far it went. Then the coordinator writes to all
+//! itself, under the same version, and takes nothing back, because the client may have been answered.
+
+use super::replicate::{Phase, TargetState, WriteOp};
+use crate::cluster::HolderInfo;
+use crate::config::WriteRule;
+use crate::ids::{OwnAddress, Token, Version};
+use crate::metrics::Metric;
+use crate::peer::{Answered, CHAINS_SINCE, Message, Write, WriteOutcome};
+use crate::requests::front_end::batch;
+use crate::requests::shared::pending::Next;
+use crate::requests::shared::reply_cache::Progress;
+use crate::requests::{Arrival, Client, Coordinator, Holder, Turn};
+use violet_client::{Response, Status};
+
+/// More holders than this behind the coordinator would keep the client waiting for longer than if they were asked at once.
+const LENGTH_MAX: usize = 2;
+
+impl Coordinator {
+    /// Sends a write along its holders if all is well with them; says whether it did.
+    pub(super) fn send_chained(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        op: &mut WriteOp,
+        write: &Write<'_>,
+        holders: &[HolderInfo],
+    ) -> bool {
+        if !self.may_chain(turn, op, holders) {
+            return false;
+        }
+        self.add_targets(turn, op, holders);
+        if token.is_multiple_of(2) {
+            // All of them are first as often as last.
+            op.targets.reverse();
+        }
+        let Some(first) = turn.view.index_of(op.targets[0].member) else { return false };
+        op.chained = true;
+        if op.client.front_end.is_none() {
+            // Like a request that another coordinator answers: its repeat shows a client that cannot hear others.
+            self.shared.clients.note_asked(turn.now, op.client.address);
+            self.shared.clients.note_forwarded(turn.now, op.request, op.client.address);
+        }
+        let Client { address, format, id, .. } = op.client;
+        let message = Message::Chained {
+            token,
+            coordinator: turn.view.member(turn.view.me()).id,
+            next: op.targets.get(1).map(|target| target.member),
+            replaces: op.existed || op.removal,
+            client: address,
+            format,
+            id,
+            write: *write,
+        };
+        self.shared.send(turn, first, &message);
+        true
+    }
+
+    fn may_chain(&self, turn: &Turn<'_>, op: &WriteOp, holders: &[HolderInfo]) -> bool {
+        let (view, client) = (turn.view, &op.client);
+        let is_able = |holder: &HolderInfo| {
+            let peer = &view.member(holder.member).peer;
+            holder.member == view.me()
+                || (!peer.is_far()
+                    && self.shared.link.speaks(peer, CHAINS_SINCE)
+                    && holder.fallback_for.is_none())
+        };
+        let others = holders.len().saturating_sub(1);
+        // Batches are answered by their front end, and so is who cannot hear others.
+        let takes_any_reply =
+            !client.needs_proxy && client.fast_path == 0 && batch::place_of(client.address).is_none();
+        (1..=LENGTH_MAX).contains(&others)
+            && self.shared.settings.write_rule == WriteRule::AllLive
+            && takes_any_reply
+            && !op.only_if_present
+            && (op.existed || !(op.removal || self.shared.is_short(turn, holders)))
+            && op.reply.is_none()
+            && view.is_settled()
+            && holders.len() == view.replicas_of(op.partition).len()
+            && holders.iter().all(|holder| holder.primary && is_able(holder))
+    }
+
+    /// The last holder of a chain has answered the client.
+    pub fn on_chain_end(&self, turn: &mut Turn<'_>, from: u16, answered: &Answered) {
+        let mut waited = None;
+        let ended = self.update_write(turn, answered.token, |op| {
+            // A holder that stood still may tell of a write of the process that ran here before, which had the same token.
+            let is_of_another = turn.now.since(op.began) < answered.held;
+            if op.phase != Phase::Writing || is_of_another {
+                return (Next::Keep, false);
+            }
+            for target in op.targets.iter_mut().filter(|target| target.hint_for.is_none()) {
+                waited = Some(turn.now.since(target.sent_at).saturating_sub(answered.held));
+                target.state = TargetState::Acknowledged;
+            }
+            let next = if op.is_complete() { Next::Remove } else { Next::Keep };
+            let is_news = !std::mem::replace(&mut op.answered, true);
+            (next, is_news)
+        });
+        let Some((is_news, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
+        if let Some(waited) = waited {
+            self.usual_ack.note(waited);
+            turn.view.member(from).peer.lateness.note(turn.now, false);
+        }
+        if !is_news {
+            return;
+        }
+        let still_there = || self.writes.update(answered.token, |op| (Next::Keep, op.clone()));
+        let Some(op) = removed.or_else(|| still_there().map(|(op, _)| op)) else { return };
+        if op.is_repeated {
+            return self.finish(turn, &op);
+        }
+        turn.outbox.count(Metric::Delegated);
+        self.tell_watchers(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
+        self.shared.reply_cache.record(turn.now, op.request, Progress::Done(Status::Success));
+    }
+
+    /// A client asks again for what is being written. Perhaps it was answered and did not hear it.
+    pub(super) fn on_repeat(&self, turn: &mut Turn<'_>, token: Token, arrival: &Arrival<'_>) {
+        let found = self.writes.update(token, |op| {
+            if op.chained {
+                (op.client, op.is_repeated) = (arrival.client, true);
+            }
+            (Next::Keep, ())
+        });
+        if found.is_some() {
+            self.leave_chain(turn, token);
+        }
+    }
+
+    /// The word of a chain's end has not come: says whether this write goes along one. Nobody knows how far it went.
+    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token) -> bool {
+        let left = self.writes.update(token, |op| {
+            let chained = std::mem::take(&mut op.chained);
+            op.promised |= chained;
+            (Next::Keep, chained)
+        });
+        let chained = left.is_some_and(|(chained, _)| chained);
+        if chained {
+            self.write_to_rest(turn, token);
+        }
+        chained
+    }
+
+    /// Writes to all who have not spoken, after a chain that did not reach its end.
+    pub(super) fn write_to_rest(&self, turn: &mut Turn<'_>, token: Token) {
+        let asked = self.writes.update(token, |op| {
+            let waiting = op.targets.iter_mut().filter(|target| target.state == TargetState::Waiting);
+            waiting.for_each(|target| target.sent_at = turn.now);
+            (Next::WakeAt(turn.now + self.targets_timeout(turn, op)), op.clone())
+        });
+        let goes_on = |op: &WriteOp| op.phase == Phase::Writing && !self.is_overtaken(turn, token, op);
+        let Some((op, _)) = asked.filter(|(op, _)| goes_on(op)) else { return };
+        let mut bytes = Vec::new();
+        let write = self.write_as_held(&op, &mut bytes);
+        for target in op.targets.iter().filter(|target| target.state == TargetState::Waiting) {
+            turn.outbox.count(Metric::Retransmissions);
+            self.send_write(turn, token, &op, target, &write);
+        }
+    }
+}
+
+impl Holder {
+    /// A write on its way along its holders, of which this is one.
+    pub fn on_chained(&self, turn: &mut Turn<'_>, message: &Message<'_>) {
+        let Message::Chained { token, coordinator, next, replaces, client, format, id, write } = *message
+        else {
+            return;
+        };
+        if self.sheds(turn, &write) {
+            return;
+        }
+        let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
+        let (outcome, existed) = self.take_write(turn, &write, None, replaces, false);
+        let coordinated_by = turn.view.index_of(coordinator);
+        let goes_on = |to: &u16| {
+            turn.is_usable(*to) && self.shared.link.speaks(&turn.view.member(*to).peer, CHAINS_SINCE)
+        };
+        if outcome == WriteOutcome::Applied && next.is_none() {
+            let me = turn.view.member(turn.view.me()).id;
+            let (asked, front_end, needs_proxy, fast_path) = (OwnAddress::default(), Some(me), false, 0);
+            let client = Client { address: client, asked, format, id, front_end, needs_proxy, fast_path };
+            self.shared.reply(turn, &client, &Response::of_status(id, Status::Success));
+            if let Some(coordinator) = coordinated_by {
+                // No read has this version.
+                self.queue_read_ack(turn, coordinator, token, Version::default());
+            }
+        } else if outcome == WriteOutcome::Applied
+            && let Some(to) = next.and_then(|next| turn.view.index_of(next)).filter(goes_on)
+        {
+            let next = None;
+            let onward = Message::Chained { token, coordinator, next, replaces, client, format, id, write };
+            self.shared.send(turn, to, &onward);
+        } else if let Some(coordinator) = coordinated_by {
+            self.shared.send(turn, coordinator, &Message::Stored { token, outcome, existed });
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! A coordinator that was away asks before it executes.
+//!
+//! Records of requests live with the coordinator and, with every replicated write, at the other
+//! holders. A coordinator that restarted, slept or was cut off within the reply window may have missed some:
+//! before it executes a mutation that it does not know it asks the other holders. A holder that knows it decides; when
+//! all know nothing, or have fallen silent, it is new. In quiet times no coordinator asks. The same goes for a request
+//! that has waited here for so long that others may have executed its repeat. With the same question owners are asked
+//! to keep room for a larger value (`room`).
+
+use crate::cluster::HolderInfo;
+use crate::ids::{MemberId, RequestKey, Token};
+use crate::metrics::Metric;
+use crate::peer::{CompletionRecord, Message, Room};
+use crate::requests::shared::mutation::{Change, Mutation};
+use crate::requests::shared::pending::Next;
+use crate::requests::shared::reply_cache::Progress;
+use crate::requests::{Arrival, Client, Coordinator, Holder, Shared, Turn};
+use crate::time::{Duration, Instant};
+use violet_client::Status;
+use violet_client::wire::{self, Accept, Format};
+
+/// A mutation that waits for what others remember.
+#[derive(Clone, Debug)]
+pub struct CompletionCheck {
+    client: Client,
+    request: RequestKey,
+    datagram: Vec<u8>,
+    partition: u16,
+    asked_at: Instant,
+    /// How long the request had waited by then, and through how many members it had come.
+    waited: Duration,
+    hops: u8,
+    waiting: Vec<MemberId>,
+    room: Option<Room>,
+    /// An owner has no room for it.
+    lacks_room: bool,
+}
+
+impl Shared {
+    /// Whether there may have been requests for this partition's keys that others remember and this node does not.
+    pub(crate) fn may_have_missed_requests(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        holders: &[HolderInfo],
+    ) -> bool {
+        turn.view.owns_newly(partition)
+            || self.fence.may_have_missed(turn.now, self.settings.reply_window)
+            || self.was_apart_from(turn, holders)
+    }
+
+    /// Whether any holder may have coordinated requests while this node was cut off from it.
+    fn was_apart_from(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
+        let was_apart = |holder: &HolderInfo| {
+            let peer = &turn.view.member(holder.member).peer;
+            peer.was_apart(turn.now, self.settings.reply_window)
+        };
+        !inject!(self.replica, splits_hide_no_completion) && holders.iter().any(was_apart)
+    }
+}
+
+impl Coordinator {
+    /// Whether a request has waited for so long, on its way here included, that others may have taken this node for
+    /// silent and executed its repeat.
+    pub(super) fn has_waited_long(&self, waited: Duration) -> bool {
+        self.shared.settings.fence_after < waited && !inject!(self.shared.replica, long_waits_do_not_count)
+    }
+
+    /// Whether an owner that comes before this node has ordered the writes of a partition until lately. What it began may
+    /// have reached another holder and not this one, and be repeated here.
+    pub(super) fn stands_in_as_coordinator(&self, turn: &Turn<'_>, partition: u16) -> bool {
+        let (view, window) = (turn.view, self.shared.settings.reply_window);
+        let mut before = view.replicas_of(partition).iter().take_while(|owner| **owner != view.me());
+        before.any(|owner| turn.now.since(view.member(*owner).peer.led_until()) < window)
+    }
+
+    /// How much longer answers may take on a way on which a request has waited for so long.
+    fn slowness(&self, waited: Duration) -> Duration {
+        if self.has_waited_long(waited) { waited } else { Duration::ZERO }
+    }
+
+    /// Asks the other holders what became of a mutation that is new here.
+    pub(super) fn check_completion(
+        &self,
+        turn: &mut Turn<'_>,
+        arrival: &Arrival<'_>,
+        partition: u16,
+        others: &[u16],
+        room: Option<Room>,
+    ) {
+        let token = self.completion_checks.token();
+        self.shared.reply_cache.record(turn.now, arrival.request, Progress::Asking(token));
+        for &to in others {
+            let message = Message::AskCompletion { token, request: arrival.request, room };
+            self.shared.send(turn, to, &message);
+        }
+        let farthest = others.iter().map(|member| turn.view.member(*member).peer.round_trip()).max();
+        let op = CompletionCheck {
+            client: arrival.client,
+            request: arrival.request,
+            datagram: arrival.datagram.to_vec(),
+            partition,
+            asked_at: turn.now,
+            waited: arrival.waited,
+            hops: arrival.hops,
+            waiting: others.iter().map(|member| turn.view.member(*member).id).collect(),
+            room,
+            lacks_room: false,
+        };
+        let patience =
+            self.shared.settings.hint_after + farthest.unwrap_or_default() + self.slowness(arrival.waited);
+        self.completion_checks.insert(token, turn.now + patience, op);
+    }
+
+    /// A holder says what it remembers.
+    pub fn on_completion(&self, turn: &mut Turn<'_>, from: u16, token: Token, known: CompletionRecord) {
+        let member = turn.view.member(from).id;
+        let changed = self.completion_checks.update(token, |op| {
+            op.waiting.retain(|waiting| *waiting != member);
+            op.lacks_room |= known == CompletionRecord::NoRoom;
+            // An owner that has no room does not know the request; another one may.
+            let is_known = !matches!(known, CompletionRecord::Nothing | CompletionRecord::NoRoom);
+            let over = is_known || op.waiting.is_empty();
+            (if over { Next::Remove } else { Next::Keep }, ())
+        });
+        match changed {
+            Some(((), Some(op))) => self.act_on(turn, &op, from, known),
+            Some(((), None)) => {}
+            None if self.holder.on_witnessed_completion(member, token, known) => {}
+            None => turn.outbox.count(Metric::PeerUnexpected),
+        }
+    }
+
+    /// A holder that is late is asked again: it may be the only one that knows. One that has fallen silent, or does not
+    /// answer although it is heard, is not waited for any longer.
+    pub(super) fn on_completion_timeout(&self, turn: &mut Turn<'_>, token: Token) {
+        let (now, view, suspect_after) = (turn.now, turn.view, turn.suspect_after);
+        let is_usable = |index: &u16| view.is_usable(*index, now, suspect_after);
+        let changed = self.completion_checks.update(token, |op| {
+            let slowness = self.slowness(op.waited);
+            let waiting = op.waiting.iter().filter_map(|member| view.index_of(*member));
+            let late: Vec<u16> = waiting.filter(|index| !slowness.is_zero() || is_usable(index)).collect();
+            let farthest = late.iter().map(|member| view.member(*member).peer.round_trip()).max();
+            let farthest = farthest.unwrap_or_default() + slowness;
+            if late.is_empty() || suspect_after + farthest + slowness <= now.since(op.asked_at) {
+                return (Next::Remove, None);
+            }
+            (
+                Next::WakeAt(now + self.shared.settings.hint_after + farthest),
+                Some((late, op.request, op.room)),
+            )
+        });
+        match changed {
+            Some((Some((late, request, room)), None)) => {
+                turn.outbox.count_many(Metric::Retransmissions, late.len() as u64);
+                for to in late {
+                    self.shared.link.send(
+                        now,
+                        view,
+                        to,
+                        &Message::AskCompletion { token, request, room },
+                        turn.outbox,
+                    );
+                }
+            }
+            // The holders that do not answer in time are those that may have executed it.
+            Some((_, Some(op))) if self.has_waited_long(op.waited) => self.give_up(turn, &op),
+            Some((_, Some(op))) => self.execute(turn, &op, false),
+            Some((None, None)) | None => {}
+        }
+    }
+
+    fn act_on(&self, turn: &mut Turn<'_>, op: &CompletionCheck, from: u16, known: CompletionRecord) {
+        match known {
+            CompletionRecord::Nothing | CompletionRecord::NoRoom => self.execute(turn, op, false),
+            CompletionRecord::Running => {
+                // The other coordinator finishes it and answers.
+                self.shared.reply_cache.forget_asking(op.request);
+                turn.outbox.count(Metric::DroppedDuplicate);
+            }
+            // Perhaps no coordinator finished it, so the member that has it does. If that is no holder any more, what
+            // it had is here.
+            CompletionRecord::Replicated => {
+                let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
+                let is_holder = holders.as_slice().iter().any(|holder| holder.member == from);
+                if !is_holder && self.holder.serves(turn, op.partition) {
+                    return self.execute(turn, op, true);
+                }
+                self.shared.reply_cache.forget_asking(op.request);
+                self.shared.forward(turn, from, &Self::arrival_of(op));
+            }
+            CompletionRecord::Done(code) => {
+                self.repeat_reply(turn, op, Status::from_code(code, Format::Protobuf));
+            }
+        }
+    }
+
+    /// This node or the request was late: the client has asked another node by now.
+    pub(super) fn give_up(&self, turn: &mut Turn<'_>, op: &CompletionCheck) {
+        self.shared.reply_cache.forget_asking(op.request);
+        turn.outbox.count(Metric::DroppedFenced);
+    }
+
+    fn repeat_reply(&self, turn: &mut Turn<'_>, op: &CompletionCheck, status: Status) {
+        self.shared.reply_cache.record(turn.now, op.request, Progress::Done(status));
+        self.shared.answer_again(turn, &op.client, &op.datagram, status);
+    }
+
+    /// Executes a mutation that no holder knows, or finishes one that another coordinator began (`resumed`).
+    fn execute(&self, turn: &mut Turn<'_>, op: &CompletionCheck, resumed: bool) {
+        // Its write may have come here since, or word of its end.
+        let resumed = match self.shared.reply_cache.look_up(turn.now, op.request) {
+            Some(Progress::Done(status)) => return self.repeat_reply(turn, op, status),
+            Some(Progress::Replicated) => true,
+            Some(Progress::Running(_) | Progress::Asking(_)) | None => resumed,
+        };
+        if op.lacks_room && !resumed {
+            return self.refuse_space(turn, op.partition, &op.client, op.request);
+        }
+        let Ok(request) = wire::decode_request(&op.datagram, Accept::Auto) else { return };
+        let Some((key, change)) = Change::of(&request.operation) else { return };
+        let arrival = Self::arrival_of(op);
+        let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
+        let token = self.writes.token();
+        self.shared.reply_cache.record(turn.now, op.request, Progress::Running(token));
+        let mutation = Mutation { partition: op.partition, key, change, holders: holders.as_slice() };
+        self.run_write(turn, token, &arrival, &mutation, resumed);
+    }
+
+    fn arrival_of(op: &CompletionCheck) -> Arrival<'_> {
+        Arrival {
+            client: op.client,
+            request: op.request,
+            datagram: &op.datagram,
+            waited: op.waited,
+            hops: op.hops.max(1),
+            fast_path: None,
+        }
+    }
+}
+
+impl Holder {
+    /// Another coordinator asks what became of a mutation.
+    pub fn on_ask_completion(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        token: Token,
+        request: RequestKey,
+        room: Option<&Room>,
+    ) {
+        let known = match self.shared.reply_cache.look_up(turn.now, request) {
+            None if self.is_witness_of(turn, from, request) => CompletionRecord::Replicated,
+            None if room.is_some_and(|room| !self.keep_room(turn, room)) => CompletionRecord::NoRoom,
+            None => CompletionRecord::Nothing,
+            Some(Progress::Running(_) | Progress::Asking(_)) => CompletionRecord::Running,
+            Some(Progress::Replicated) => CompletionRecord::Replicated,
+            Some(Progress::Done(status)) => CompletionRecord::Done(status.code(Format::Protobuf)),
+        };
+        self.shared.send(turn, from, &Message::Completion { token, known });
+    }
+
+    /// A request ended at its coordinator and left no write here, or one that does not say how it ended. What this node
+    /// itself makes of the request counts.
+    pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestKey, existed: bool) {
+        let known = self.shared.reply_cache.look_up(turn.now, request);
+        if known.is_some_and(|known| !matches!(known, Progress::Replicated | Progress::Asking(_))) {
+            return;
+        }
+        let status = if existed { Status::Success } else { Status::NoSuchKey };
+        self.shared.reply_cache.record(turn.now, request, Progress::Done(status));
+        // Its coordinator may not be there when this node starts again and the request is repeated.
+        self.shared.replica.note_done(
+            self.shared.clock.latest(turn.now),
+            request,
+            status.code(Format::Protobuf),
+        );
+    }
+}

@@ -1,0 +1,236 @@
+//! The coordinator: orders the writes of the keys that this node leads.
+//!
+//! A write comes from this node's front end ([`Coordinator::start_write`]) or from another member's
+//! ([`Coordinator::on_forward`]). It gets a version and is kept here ([`put`]), goes to the other holders
+//! ([`replicate`]), and when the write rule is satisfied the client is answered.
+
+pub mod chain;
+pub mod completion;
+pub mod put;
+pub mod replicate;
+pub mod room;
+pub mod undo;
+pub mod write_timeout;
+
+use crate::ids::{MemberId, RequestKey, Token};
+use crate::metrics::Metric;
+use crate::outbox::Datagram;
+use crate::peer::{ClientAddress, FastPath};
+use crate::requests::front_end::siblings;
+use crate::requests::shared::mutation::{Change, Mutation};
+use crate::requests::shared::pending::Pending;
+use crate::requests::shared::reply_cache::{Admission, Progress};
+use crate::requests::{Arrival, Client, Holder, Shared, Turn};
+use crate::time::{Duration, Instant, UsualDuration};
+use completion::CompletionCheck;
+use replicate::WriteOp;
+use std::sync::Arc;
+use violet_client::wire::{self, Accept};
+use violet_client::{Format, Key, Response, Status};
+
+/// Orders writes.
+#[derive(Debug)]
+pub struct Coordinator {
+    pub(super) shared: Arc<Shared>,
+    pub(super) holder: Arc<Holder>,
+    pub(super) writes: Pending<WriteOp>,
+    pub(super) completion_checks: Pending<CompletionCheck>,
+    /// Time until a replica acknowledges a write.
+    pub(super) usual_ack: UsualDuration,
+}
+
+impl Coordinator {
+    /// A coordinator beside this holder.
+    #[must_use]
+    pub fn new(shared: Arc<Shared>, holder: Arc<Holder>, pending_max: usize, seed: u64) -> Self {
+        Self {
+            shared,
+            holder,
+            writes: Pending::new(pending_max, seed),
+            completion_checks: Pending::new(pending_max, seed),
+            usual_ack: UsualDuration::default(),
+        }
+    }
+
+    /// A mutation that another member passed on.
+    pub fn on_forward(
+        &self,
+        turn: &mut Turn<'_>,
+        (front_end, fast_path): (MemberId, Option<FastPath>),
+        client: ClientAddress,
+        waited: Duration,
+        hops: u8,
+        datagram: &Datagram<'_>,
+    ) {
+        turn.outbox.count(Metric::ForwardsReceived);
+        if !self.shared.fence.has_joined() {
+            return turn.outbox.count(Metric::DroppedFenced);
+        }
+        let waited = waited + turn.now.since(datagram.received_at);
+        if self.shared.settings.patience < waited {
+            return turn.outbox.count(Metric::DroppedOld);
+        }
+        let Ok(request) = wire::decode_request(datagram.bytes, Accept::Auto) else {
+            return turn.outbox.count(Metric::DroppedTooShort);
+        };
+        let arrival = Arrival {
+            client: Client {
+                address: client.address,
+                asked: client.asked,
+                format: request.format,
+                id: request.id,
+                front_end: Some(front_end),
+                needs_proxy: client.needs_proxy,
+                fast_path: fast_path.map_or(0, |fast_path| fast_path.token),
+            },
+            request: RequestKey::of(datagram.bytes),
+            datagram: datagram.bytes,
+            waited,
+            hops,
+            fast_path,
+        };
+        let Some((key, change)) = Change::of(&request.operation) else {
+            return turn.outbox.count(Metric::PeerUnexpected);
+        };
+        if !siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
+            return self.shared.answer_status(turn, &arrival.client, Status::Malformed);
+        }
+        self.take_forwarded(turn, &arrival, key, change);
+    }
+
+    /// Any holder takes a mutation that was passed on: members may disagree for a moment about which members are alive,
+    /// and a second opinion would send it in circles. It goes round to the next holder while this one cannot know what
+    /// exists.
+    fn take_forwarded(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key, change: Change<'_>) {
+        let partition = Shared::partition_of(turn, &key);
+        let holders = self.shared.holders(turn, partition);
+        let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
+        let my_place = mutation.place_of(turn.view.me());
+        // A node that stood still may not know the holders of today, and begins nothing
+        // (`ClusterView::is_written_here`).
+        let went_round = mutation.holders.len() <= usize::from(arrival.hops) && !self.shared.fence.paused();
+        if my_place.is_some() && (went_round || self.may_start(turn, arrival, partition)) {
+            return self.start_write(turn, arrival, &mutation);
+        }
+        let next = match my_place {
+            Some(place) => (place + 1) % mutation.holders.len(),
+            None => mutation.leading_place(turn, false),
+        };
+        let Some(to) = mutation.other_at(next, turn.view.me()) else {
+            return self.start_alone(turn, arrival, &mutation);
+        };
+        let from = arrival.client.address;
+        self.shared.clients.note_asked(turn.now, from);
+        self.shared.clients.note_forwarded(turn.now, arrival.request, from);
+        // Another layout, another set of holders: the front end's witnesses may be the wrong ones.
+        let fast_path = arrival.fast_path.filter(|_| my_place.is_some());
+        self.shared.forward(turn, to, &Arrival { fast_path, ..*arrival });
+    }
+
+    /// Whether this node can order a write: it knows what exists, or the request is one that is remembered here and
+    /// perhaps nowhere else.
+    pub(super) fn may_start(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
+        self.holder.serves(turn, partition)
+            || self.shared.reply_cache.look_up(turn.now, arrival.request).is_some()
+    }
+
+    /// There is no other holder.
+    pub(super) fn start_alone(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
+        if self.shared.fence.paused() {
+            // A node that stood still may be alone only in its own eyes.
+            return turn.outbox.count(Metric::DroppedFenced);
+        }
+        self.start_write(turn, arrival, mutation);
+    }
+
+    /// Looks a mutation up before it starts. `Ok` = it is new and now recorded as running, or it was
+    /// replicated by a coordinator that may not have finished it (`true`). `Err` = it is settled.
+    pub(super) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, token: Token) -> Result<bool, ()> {
+        if turn.outbox.serves_flooders() && self.shared.reply_cache.is_nearly_full() {
+            self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+            return Err(());
+        }
+        match self.shared.reply_cache.begin(turn.now, arrival.request, token) {
+            Admission::New => Ok(false),
+            Admission::Known(_) if inject!(self.shared.replica, no_dedup) => Ok(false),
+            Admission::Known(Progress::Replicated) => {
+                self.shared.reply_cache.record(turn.now, arrival.request, Progress::Running(token));
+                Ok(true)
+            }
+            Admission::Known(Progress::Running(running)) => {
+                turn.outbox.count(Metric::DroppedDuplicate);
+                self.on_repeat(turn, running, arrival);
+                Err(())
+            }
+            Admission::Known(Progress::Asking(_)) => {
+                turn.outbox.count(Metric::DroppedDuplicate);
+                Err(())
+            }
+            Admission::Known(Progress::Done(status)) => {
+                self.shared.answer_again(turn, &arrival.client, arrival.datagram, status);
+                Err(())
+            }
+            Admission::Full => {
+                self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+                Err(())
+            }
+        }
+    }
+
+    /// WIPEOUT: this node forgets what it holds, once per request.
+    pub(super) fn wipe(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
+        if self.shared.replica.is_read_only() {
+            // The data would be back after a restart.
+            turn.outbox.count(Metric::RefusedReadOnly);
+            return self.shared.answer_status(turn, &arrival.client, Status::OutOfSpace);
+        }
+        if self.admit(turn, arrival, self.writes.token()).is_err() {
+            return;
+        }
+        self.shared.replica.wipe(self.shared.clock.next(turn.now));
+        // A client that wipes one node wipes all: what they refused before says nothing of what comes.
+        turn.view.members().iter().for_each(|member| member.peer.forget_refused_space());
+        self.shared.reply_cache.record(turn.now, arrival.request, Progress::Done(Status::Success));
+        self.shared.replica.note_done(
+            self.shared.clock.latest(turn.now),
+            arrival.request,
+            Status::Success.code(Format::Protobuf),
+        );
+        self.shared.answer(turn, &arrival.client, &Response::of_status(arrival.client.id, Status::Success));
+    }
+
+    /// Works off the deadlines of writes.
+    pub(super) fn tick(&self, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        self.writes.each_due(now, |token| self.on_write_timeout(turn, token));
+        self.completion_checks.each_due(now, |token| self.on_completion_timeout(turn, token));
+    }
+
+    pub(super) fn next_deadline(&self) -> Instant {
+        self.writes.earliest().min(self.completion_checks.earliest())
+    }
+
+    /// Writes in progress.
+    pub(super) fn in_progress(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Requests whose client waits for other members.
+    pub(super) fn unanswered(&self) -> usize {
+        self.writes.count(WriteOp::is_unanswered) + self.completion_checks.len()
+    }
+
+    /// Gives up the questions that were open before this node was away.
+    pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
+        self.completion_checks.drain().iter().for_each(|op| self.give_up(turn, op));
+    }
+
+    /// A member has answered a probe.
+    pub fn on_echo(&self, turn: &Turn<'_>, from: u16, stamp: u64) {
+        let peer = &turn.view.member(from).peer;
+        if !inject!(self.shared.replica, round_trips_do_not_count) {
+            peer.min_rtt.note(turn.now, turn.now.since(Instant::from_nanos(stamp)));
+        }
+        peer.lateness.on_echo(turn.now, stamp, self.ack_timeout() + peer.round_trip());
+    }
+}

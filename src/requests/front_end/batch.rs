@@ -1,0 +1,211 @@
+//! Many requests in one datagram: the front end takes each as if it had come alone, and gathers their replies into one.
+//!
+//! Each request gets an address that no client has: in the range that routers discard (100::/64, RFC 6666), with the batch
+//! and its place in it. Like a client that cannot hear other members it is answered through this front end
+//! (`Client::needs_proxy`), and a reply to such an address is put to the others of its batch. So nothing else on the request
+//! path knows of batches, and every request is remembered as the one that it is. When the last reply has come, or after
+//! [`BATCH_MAX`], the client gets them all; what is missing or does not fit is named as left out.
+
+use crate::ids::{OwnAddress, RequestKey, Token};
+use crate::metrics::Metric;
+use crate::outbox::Datagram;
+use crate::requests::shared::pending::Next;
+use crate::requests::{Client, FrontEnd, Shared, Turn};
+use crate::time::Duration;
+use std::net::{Ipv6Addr, SocketAddr};
+use violet_client::wire::batch::{self, BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
+use violet_client::{Response, Status, Value};
+
+/// Batches in progress, at most.
+pub(crate) const BATCHES_MAX: usize = 4_096;
+/// A batch is answered after this long with what is there. Its client repeats it, or what was left out.
+const BATCH_MAX: Duration = Duration::from_secs(1);
+/// Each request of a batch has a bit.
+const _: () = assert!(REQUESTS_MAX <= u64::BITS as usize);
+
+/// A batch of requests that are not all answered.
+#[derive(Debug)]
+pub struct Batch {
+    client: Client,
+    /// Those without a reply, a bit each.
+    waiting: u64,
+    replies: Vec<u8>,
+}
+
+/// The address that stands for a request of a batch.
+fn address_of(token: Token, place: usize) -> SocketAddr {
+    let [a, b, c, d] = [48, 32, 16, 0].map(|shift| (token >> shift) as u16);
+    SocketAddr::from((Ipv6Addr::new(0x100, 0, 0, 0, a, b, c, d), place as u16 + 1))
+}
+
+/// The batch and the place that an address stands for; `None` for that of a client.
+#[inline]
+pub(crate) fn place_of(address: SocketAddr) -> Option<(Token, usize)> {
+    let SocketAddr::V6(address) = address else { return None };
+    let [0x100, 0, 0, 0, token @ ..] = address.ip().segments() else { return None };
+    let token = token.into_iter().fold(0, |token, segment| token << 16 | Token::from(segment));
+    Some((token, usize::from(address.port()).wrapping_sub(1)))
+}
+
+impl Batch {
+    /// Puts a reply to the others, or names it as left out if there would be no room for the rest. Whether it was the last.
+    fn take(&mut self, place: usize, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+        let bit = 1_u64.checked_shl(place as u32).unwrap_or(0);
+        // A reply may come twice, as to any client.
+        if self.waiting & bit != 0 {
+            self.waiting &= !bit;
+            self.replies.extend([place as u8, 0, 0]);
+            let start = self.replies.len();
+            write(&mut self.replies);
+            let others = self.waiting.count_ones() as usize * REPLY_HEAD_BYTES;
+            let length = u16::try_from(self.replies.len() - start);
+            match length {
+                Ok(length) if self.replies.len() + others <= BYTES_MAX => {
+                    self.replies[start - 2..start].copy_from_slice(&length.to_le_bytes());
+                }
+                _ => self.replies.truncate(start),
+            }
+        }
+        self.waiting == 0
+    }
+
+    /// Names all that are missing; whether any reply has come.
+    fn leave_out_the_rest(&mut self) -> bool {
+        let has_some = !self.replies.is_empty();
+        while self.waiting != 0 {
+            self.take(self.waiting.trailing_zeros() as usize, |_| {});
+        }
+        has_some
+    }
+}
+
+impl FrontEnd {
+    /// Takes the requests of a batch, one after the other.
+    pub(super) fn start_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, client: Client) {
+        let requests = match batch::requests(client.format, datagram.bytes) {
+            Ok(requests) => requests,
+            Err(status) => return self.shared.answer_status(turn, &client, status),
+        };
+        let batches = &self.shared.batches;
+        if batches.is_full() {
+            return self.shared.shed(turn, &client, Metric::ShedPending);
+        }
+        // A batch that comes again is the same one.
+        let token = RequestKey::of(datagram.bytes).short();
+        let count = requests.clone().count();
+        let waiting = u64::MAX >> (u64::BITS as usize - count);
+        let batch = Batch { client, waiting, replies: Vec::new() };
+        if !batches.insert_new(token, turn.now + BATCH_MAX, batch) {
+            return turn.outbox.count(Metric::DroppedDuplicate);
+        }
+        turn.outbox.count_many(Metric::BatchedRequests, count as u64);
+        for (place, bytes) in requests.enumerate() {
+            self.take_request(turn, &Datagram { from: address_of(token, place), bytes, ..*datagram }, true);
+        }
+    }
+
+    /// Some requests have not been answered in time.
+    pub(super) fn on_batch_timeout(&self, turn: &mut Turn<'_>, token: Token) {
+        let Some(((), Some(mut batch))) = self.shared.batches.update(token, |_| (Next::Remove, ())) else {
+            return;
+        };
+        if batch.leave_out_the_rest() {
+            self.shared.end_batch(turn, &batch);
+        } else {
+            turn.outbox.count(Metric::DroppedUnavailable);
+        }
+    }
+}
+
+impl Shared {
+    /// Sends a reply to a client of this front end, or puts it to the others of its batch.
+    #[inline]
+    pub(crate) fn send_reply(
+        &self,
+        turn: &mut Turn<'_>,
+        asked: OwnAddress,
+        client: SocketAddr,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        match place_of(client) {
+            None => turn.outbox.reply(asked, client, write),
+            Some((token, place)) => self.gather(turn, token, place, write),
+        }
+    }
+
+    fn gather(&self, turn: &mut Turn<'_>, token: Token, place: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        // There is none any more when this reply is late.
+        let taken = self.batches.update(token, |batch| {
+            let is_last = batch.take(place, write);
+            (if is_last { Next::Remove } else { Next::Keep }, ())
+        });
+        if let Some(((), Some(batch))) = taken {
+            self.end_batch(turn, &batch);
+        }
+    }
+
+    fn end_batch(&self, turn: &mut Turn<'_>, batch: &Batch) {
+        let value = Some(Value { bytes: &batch.replies, version: 0 });
+        let response = Response { value, ..Response::of_status(batch.client.id, Status::Success) };
+        self.answer(turn, &batch.client, &response);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::OwnAddress;
+    use violet_client::{Format, MessageId};
+
+    fn batch(count: usize) -> Batch {
+        let client = Client {
+            address: SocketAddr::from(([127, 0, 0, 1], 1)),
+            asked: OwnAddress::default(),
+            format: Format::Raw,
+            id: MessageId([1; 16]),
+            front_end: None,
+            needs_proxy: false,
+            fast_path: 0,
+        };
+        let waiting = u64::MAX >> (64 - count);
+        Batch { client, waiting, replies: Vec::new() }
+    }
+
+    fn taken(batch: &Batch) -> Vec<(usize, Option<usize>)> {
+        batch::replies(&batch.replies).map(|(place, reply)| (place, reply.map(<[u8]>::len))).collect()
+    }
+
+    #[test]
+    fn addresses_of_requests_are_told_from_those_of_clients() {
+        for (token, place) in [(1, 0), (u64::MAX, 63), (1 << 40, 7)] {
+            assert_eq!(place_of(address_of(token, place)), Some((token, place)));
+        }
+        for client in ["127.0.0.1:1", "[::1]:1", "[100:0:0:1::1]:1", "[2001:db8::1]:1"] {
+            assert_eq!(place_of(client.parse().unwrap()), None, "{client}");
+        }
+    }
+
+    #[test]
+    fn each_request_has_one_reply_and_the_last_one_ends_the_batch() {
+        let mut batch = batch(3);
+        assert!(!batch.take(2, |out| out.extend([1; 9])));
+        assert!(!batch.take(2, |out| out.extend([1; 9])), "it came twice");
+        assert!(!batch.take(77, |out| out.extend([1; 9])), "there is no such place");
+        assert!(!batch.take(0, |out| out.extend([1; 5])));
+        assert!(batch.take(1, |out| out.extend([1; 7])));
+        assert_eq!(taken(&batch), [(2, Some(9)), (0, Some(5)), (1, Some(7))]);
+    }
+
+    #[test]
+    fn what_does_not_fit_or_does_not_come_is_left_out_by_name() {
+        let mut all = batch(64);
+        for place in 0..63 {
+            assert!(!all.take(place, |out| out.resize(out.len() + 10_000, 7)));
+        }
+        assert!(all.replies.len() <= BYTES_MAX && all.leave_out_the_rest());
+        assert!(all.replies.len() <= BYTES_MAX);
+        let sizes = taken(&all);
+        assert_eq!((sizes.len(), sizes.iter().filter(|(_, reply)| reply.is_some()).count()), (64, 5));
+        assert!(!batch(2).leave_out_the_rest(), "nothing has come");
+    }
+}

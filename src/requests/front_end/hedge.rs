@@ -1,0 +1,151 @@
+//! A read whose replica is late: another one backs it up, within a budget (Dean and Barroso, The Tail at Scale).
+//!
+//! A replica is late when it takes longer than the quickest one takes for 95 of 100 reads. The one that backs up sends
+//! the value to the front end, so that the client does not get it twice when the late one answers after all.
+
+use super::get::{READ_MAX, rough_rtt};
+use super::read_op::{Asked, AskedState, ReadOp};
+use crate::ids::{MemberId, Token};
+use crate::metrics::Metric;
+use crate::peer::ReadRole;
+use crate::requests::shared::pending::Next;
+use crate::requests::{FrontEnd, Turn};
+use crate::time::Duration;
+use std::sync::atomic::Ordering;
+
+/// What one hedge costs, and what every read earns: 5 in 100.
+const HEDGE_COST: u64 = 100;
+const HEDGE_EARNED: u64 = 5;
+/// Hedges that may be saved up, times their cost.
+pub const HEDGE_CREDIT_MAX: u64 = 50 * HEDGE_COST;
+
+impl FrontEnd {
+    /// How long a replica may take to answer a read before another is asked: as long as the quickest of the
+    /// replicas takes for nearly all. So a slow replica does not get more time because it is slow, but all get more
+    /// when all are slow. On top of that comes what the word of an answer may be held back. The ways to those that were
+    /// asked are left out of all this and added at the end: a member that is far away is not late. Nor is one whose answer
+    /// may lie here, because this node itself is late.
+    pub(super) fn read_timeout(&self, turn: &Turn<'_>, op: &ReadOp) -> Duration {
+        let (mut quickest, mut farthest) = (None, Duration::ZERO);
+        for asked in &op.asked {
+            let Some(index) = turn.view.index_of(asked.member) else { continue };
+            let peer = &turn.view.member(index).peer;
+            if let Some(tail) = peer.read_tail.get() {
+                quickest = Some(quickest.map_or(tail, |quickest: Duration| quickest.min(tail)));
+            }
+            if let AskedState::Waiting(ReadRole::Answer | ReadRole::Return) = asked.state {
+                farthest = farthest.max(peer.round_trip());
+            }
+        }
+        let quickest = quickest.unwrap_or_default().min(self.shared.settings.suspect_after);
+        let is_blamed = inject!(self.shared.replica, own_lateness_is_blamed);
+        let excuse = if is_blamed { turn.suspect_after } else { self.shared.settings.suspect_after };
+        let own_lateness = turn.suspect_after.saturating_sub(excuse);
+        let patience = (quickest + self.shared.settings.answer_hold).max(self.shared.settings.hedge_after);
+        patience + farthest + own_lateness
+    }
+
+    /// The value is late: ask another replica for it, if the budget allows.
+    pub(super) fn on_read_timeout(&self, turn: &mut Turn<'_>, token: Token) {
+        let over = self.reads.update(token, |op| {
+            if READ_MAX <= turn.now.since(op.started) {
+                return (Next::Remove, ());
+            }
+            (Next::WakeAt(turn.now + self.read_timeout(turn, op)), ())
+        });
+        match over {
+            Some(((), Some(op))) => {
+                self.release(turn, &op);
+                turn.outbox.count(Metric::DroppedUnavailable);
+            }
+            Some(((), None)) if self.waits_for_the_silent(turn, token) || self.spend_hedge() => {
+                self.hedge(turn, token);
+            }
+            Some(((), None)) => turn.outbox.count(Metric::HedgesRefused),
+            None => {}
+        }
+    }
+
+    /// Whether a read waits for a replica that is not merely late but perhaps dead, and another one can be asked. That
+    /// needs no budget: no work is done twice, and more reads wait for a member that has just died than the budget
+    /// allows for.
+    fn waits_for_the_silent(&self, turn: &Turn<'_>, token: Token) -> bool {
+        let is_silent = |asked: &Asked| {
+            let body = matches!(asked.state, AskedState::Waiting(ReadRole::Answer | ReadRole::Return));
+            body && turn.view.index_of(asked.member).is_some_and(|index| {
+                let peer = &turn.view.member(index).peer;
+                turn.suspect_after / 3 + peer.round_trip() < peer.silent_for(turn.now)
+            })
+        };
+        let me = turn.view.member(turn.view.me()).id;
+        let can_help = |asked: &Asked| {
+            use AskedState::{Hit, Not, Waiting};
+            asked.member != me && matches!(asked.state, Not | Hit(_) | Waiting(ReadRole::Confirm))
+        };
+        let found = self.reads.update(token, |op| {
+            (Next::Keep, op.asked.iter().any(is_silent) && op.asked.iter().any(can_help))
+        });
+        found.is_some_and(|(is_silent, _)| is_silent)
+    }
+
+    fn hedge(&self, turn: &mut Turn<'_>, token: Token) {
+        let me = turn.view.member(turn.view.me()).id;
+        let chosen = self.reads.update(token, |op| {
+            let mut late = None;
+            for asked in &mut op.asked {
+                if let AskedState::Waiting(ReadRole::Answer | ReadRole::Return) = asked.state {
+                    asked.state = AskedState::Late;
+                    late = Some((asked.member, asked.at));
+                }
+            }
+            op.role = ReadRole::Return;
+            let removed = op.removed();
+            let may_answer = |member: MemberId| op.may_answer(member) && !op.may_be_old(member);
+            let rank = |asked: &Asked| match asked.state {
+                AskedState::Hit(version) if removed < version => may_answer(asked.member).then_some(0),
+                AskedState::Hit(_) => None,
+                AskedState::Waiting(_) => Some(1),
+                AskedState::Not => Some(2),
+                // Perhaps the question or the answer was lost.
+                AskedState::Late => Some(3),
+                AskedState::Unknown => Some(4),
+                AskedState::Missed(_) => None,
+            };
+            let is_full =
+                |id: MemberId| turn.view.index_of(id).is_some_and(|member| self.shared.is_full(turn, member));
+            let candidates = op.asked.iter().filter(|asked| asked.member != me && !is_full(asked.member));
+            let rtt = |member: MemberId| rough_rtt(turn.round_trip(member));
+            let ranked = |asked: &Asked| Some((rank(asked)?, rtt(asked.member), asked.member));
+            let best = candidates.filter_map(ranked).min().map(|(.., member)| member);
+            // A holder that has answered is asked something else now, and one that was not asked is new.
+            let is_repeat = |asked: &Asked| {
+                use AskedState::{Late, Unknown, Waiting};
+                Some(asked.member) == best && matches!(asked.state, Waiting(_) | Late | Unknown)
+            };
+            (Next::Keep, (late, best, op.asked.iter().any(is_repeat)))
+        });
+        let Some(((late, best, is_repeat), _)) = chosen else { return };
+        if let Some((member, asked_at)) = late {
+            self.shared.note_late(turn, member, asked_at);
+            if let Some(index) = turn.view.index_of(member) {
+                turn.view.member(index).peer.note_read_tail(turn.now.since(asked_at));
+            }
+        }
+        if let Some(member) = best {
+            turn.outbox.count(Metric::ReadsHedged);
+            turn.outbox.count_many(Metric::Retransmissions, u64::from(is_repeat));
+            self.ask_more(turn, token, &[member]);
+        }
+    }
+
+    pub(super) fn earn_hedge(&self) {
+        let earn = |credit: u64| Some((credit + HEDGE_EARNED).min(HEDGE_CREDIT_MAX));
+        let _ = self.hedge_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, earn);
+    }
+
+    fn spend_hedge(&self) -> bool {
+        let spend = |credit: u64| credit.checked_sub(HEDGE_COST);
+        inject!(self.shared.replica, hedges_without_budget)
+            || self.hedge_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+    }
+}

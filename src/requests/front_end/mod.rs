@@ -1,0 +1,395 @@
+//! The front end: what a node does with the datagrams of clients.
+//!
+//! [`FrontEnd::on_datagram`] decodes and dispatches. A mutation goes on to its coordinator, the first usable member of
+//! its key's preference list; a read is answered from here or by other holders ([`get`], [`siblings`]).
+
+pub mod batch;
+pub mod fast_path;
+pub mod get;
+pub mod hedge;
+pub mod placement_queries;
+pub mod read_op;
+pub mod read_repair;
+pub mod siblings;
+
+use crate::cluster::isolation;
+use crate::config::ReplyMode;
+use crate::ids::{OwnAddress, RequestKey, Token};
+use crate::metrics::Metric;
+use crate::outbox::Datagram;
+use crate::peer::Message;
+use crate::requests::shared::mutation::{Change, Mutation};
+use crate::requests::shared::pending::{Next, Pending};
+use crate::requests::{Arrival, Client, Coordinator, Holder, Shared, Turn};
+use crate::time::{Duration, Instant};
+use fast_path::FastWrite;
+use read_op::ReadOp;
+use siblings::SiblingsRead;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use violet_client::wire::{self, DropReason, Rejected};
+use violet_client::{Key, Operation, Request, Response, Status};
+
+/// Most requests that are held while this node looks whether it is cut off; of 10 KB each they take 10 MB.
+const DEFERRED_MAX: usize = 1_024;
+
+/// What only the node as a whole can answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeRequest {
+    /// Its counts.
+    Stats,
+    /// Hand everything over and go.
+    Leave,
+}
+
+/// A client's request that waits until this node, cut off, knows whether it still is.
+#[derive(Debug)]
+struct Deferred {
+    client: Client,
+    received_at: Instant,
+    datagram: Box<[u8]>,
+    /// Lost members were asked for a sign of life after it came.
+    has_asked: bool,
+}
+
+/// Takes requests of clients.
+#[derive(Debug)]
+pub struct FrontEnd {
+    pub(super) shared: Arc<Shared>,
+    pub(super) holder: Arc<Holder>,
+    coordinator: Arc<Coordinator>,
+    pid: u32,
+    /// Writes that it answers as soon as all holders know of them.
+    pub(super) fast_path: Pending<FastWrite>,
+    pub(super) reads: Pending<ReadOp>,
+    pub(super) siblings_reads: Pending<SiblingsRead>,
+    deferred: Pending<Deferred>,
+    /// When a read last went out to replicas, in nanoseconds.
+    pub(super) last_read_at: AtomicU64,
+    /// Reads that may still be hedged, in hundredths.
+    pub(super) hedge_credit: AtomicU64,
+    /// Until when the budget for read repair is spent, in nanoseconds.
+    pub(super) repaired_until: AtomicU64,
+}
+
+impl FrontEnd {
+    /// A front end beside this coordinator.
+    #[must_use]
+    pub fn new(coordinator: Arc<Coordinator>, pid: u32, pending_max: usize, seed: u64) -> Self {
+        Self {
+            shared: Arc::clone(&coordinator.shared),
+            holder: Arc::clone(&coordinator.holder),
+            coordinator,
+            pid,
+            fast_path: Pending::new(pending_max, seed),
+            reads: Pending::new(pending_max, seed),
+            siblings_reads: Pending::new(siblings::READS_MAX.min(pending_max), seed),
+            deferred: Pending::new(DEFERRED_MAX.min(pending_max), seed),
+            last_read_at: AtomicU64::new(0),
+            hedge_credit: AtomicU64::new(hedge::HEDGE_CREDIT_MAX),
+            repaired_until: AtomicU64::new(0),
+        }
+    }
+
+    /// A client's datagram, at its front end. Returns what it asks of the node as a whole: only the
+    /// caller sees the whole process. A node that has not joined does not know yet which members hold what.
+    pub fn on_datagram(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) -> Option<(Client, NodeRequest)> {
+        let waited = turn.now.since(datagram.received_at);
+        if self.shared.settings.patience < waited {
+            turn.outbox.count(Metric::DroppedOld);
+            return None;
+        }
+        if batch::place_of(datagram.from).is_some() {
+            // An answer would come among those of somebody else's batch.
+            turn.outbox.count(Metric::DroppedAddress);
+            return None;
+        }
+        self.take_request(turn, datagram, false)
+    }
+
+    /// A request, alone or in a batch.
+    #[inline]
+    pub(super) fn take_request(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+        is_batched: bool,
+    ) -> Option<(Client, NodeRequest)> {
+        let waited = turn.now.since(datagram.received_at);
+        let request = match wire::decode_request(datagram.bytes, self.shared.settings.accept) {
+            Ok(request) => request,
+            Err(rejected) => {
+                self.reject(turn, datagram, rejected);
+                return None;
+            }
+        };
+        let needs_proxy = match self.shared.settings.reply_mode {
+            // Other members know nothing of its batch.
+            _ if is_batched => true,
+            ReplyMode::Direct => false,
+            ReplyMode::Proxy => true,
+            ReplyMode::Auto => self.shared.clients.needs_proxy(turn.now, datagram.from),
+        };
+        let client = Client {
+            address: datagram.from,
+            asked: datagram.to,
+            format: request.format,
+            id: request.id,
+            front_end: None,
+            needs_proxy,
+            fast_path: 0,
+        };
+        let is_mistaken = is_batched && inject!(self.shared.replica, batches_are_one_request);
+        let own_batch = batch::place_of(datagram.from).filter(|_| is_mistaken);
+        let arrival = Arrival {
+            client,
+            request: own_batch
+                .map_or_else(|| RequestKey::of(datagram.bytes), |(token, _)| RequestKey(token.into())),
+            datagram: datagram.bytes,
+            waited,
+            hops: 0,
+            fast_path: None,
+        };
+        turn.outbox.take_up(datagram.received_at).count(match request.operation {
+            Operation::Put { .. } => Metric::RequestsPut,
+            Operation::Get { .. } => Metric::RequestsGet,
+            Operation::Remove { .. } => Metric::RequestsRemove,
+            _ => Metric::RequestsOther,
+        });
+        if self.shared.watch.is_on(turn.now) {
+            self.shared.watch.on_request(turn.now, waited, &request.operation, datagram.from);
+        }
+        match request.operation {
+            Operation::Get { .. } | Operation::Put { .. } | Operation::Remove { .. } => {}
+            _ if is_batched => {
+                self.shared.answer_status(turn, &client, Status::UnknownCommand);
+                return None;
+            }
+            Operation::Unknown(wire::batch::COMMAND) => {
+                self.start_batch(turn, datagram, client);
+                return None;
+            }
+            Operation::GetStats => return Some((client, NodeRequest::Stats)),
+            Operation::Leave => return Some((client, NodeRequest::Leave)),
+            _ => {}
+        }
+        if request.operation.key().is_some() && !self.shared.fence.has_joined() {
+            if self.shared.fence.is_refused() || self.shared.fence.waits() {
+                // "Try again later", and no time: nobody knows when its user or another machine is ready.
+                self.shared.answer_status(turn, &client, Status::Overload);
+                return None;
+            }
+            turn.outbox.count(Metric::DroppedFenced);
+            return None;
+        }
+        if let Some(time) = self.shared.fence.defers_for().filter(|_| request.operation.key().is_some()) {
+            self.defer(turn, &arrival, datagram.received_at, time);
+            return None;
+        }
+        self.dispatch(turn, &arrival, &request);
+        None
+    }
+
+    /// Keeps a request back for this long: this node is cut off, and looks whether it still is.
+    fn defer(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, received_at: Instant, time: Duration) {
+        if self.deferred.is_full() {
+            return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+        }
+        turn.outbox.count(Metric::RequestsHeld);
+        let has_asked = self.ask_the_lost(turn);
+        let deferred =
+            Deferred { client: arrival.client, received_at, datagram: arrival.datagram.into(), has_asked };
+        // Members that were asked a moment ago are left alone. But the cut may have ended since.
+        let time = if has_asked { time } else { isolation::ASK_EVERY };
+        self.deferred.insert(self.deferred.token(), turn.now + time, deferred);
+    }
+
+    /// Asks some lost members for a sign of life; says whether there were any to ask.
+    fn ask_the_lost(&self, turn: &mut Turn<'_>) -> bool {
+        let mut has_asked = false;
+        for lost in isolation::to_be_asked(turn.view, turn.now) {
+            self.shared.send(turn, lost, &Message::Ping);
+            has_asked = true;
+        }
+        has_asked
+    }
+
+    /// No lost member was heard again while this request was held.
+    fn serve_deferred(&self, turn: &mut Turn<'_>, token: Token) {
+        let time = self.shared.fence.defers_for();
+        let held = self.deferred.update(token, |deferred| match time {
+            Some(time) if !std::mem::replace(&mut deferred.has_asked, true) => {
+                (Next::WakeAt(turn.now + time), ())
+            }
+            Some(_) | None => (Next::Remove, ()),
+        });
+        let deferred = match held {
+            Some(((), Some(deferred))) => deferred,
+            Some(((), None)) => {
+                self.ask_the_lost(turn);
+                return;
+            }
+            None => return,
+        };
+        let request = wire::decode_request(&deferred.datagram, self.shared.settings.accept);
+        let request = request.expect("it was decoded before it was held");
+        let arrival = Arrival {
+            client: deferred.client,
+            request: RequestKey::of(&deferred.datagram),
+            datagram: &deferred.datagram,
+            waited: turn.now.since(deferred.received_at),
+            hops: 0,
+            fast_path: None,
+        };
+        self.dispatch(turn, &arrival, &request);
+    }
+
+    fn dispatch(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, request: &Request<'_>) {
+        if let Some((key, change)) = Change::of(&request.operation) {
+            if siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
+                return self.route_write(turn, arrival, key, change);
+            }
+            return self.shared.answer_status(turn, &arrival.client, Status::Malformed);
+        }
+        let mut answer = |response: Response<'_>| self.shared.answer(turn, &arrival.client, &response);
+        let response = Response::of_status(request.id, Status::Success);
+        match request.operation {
+            Operation::GetSiblings { key } => self.start_siblings_read(turn, arrival, key),
+            Operation::Get { key } => self.start_read(turn, arrival, key),
+            Operation::Wipeout => self.coordinator.wipe(turn, arrival),
+            Operation::Shutdown => {
+                self.shared.answer(turn, &arrival.client, &response);
+                turn.outbox.request_exit();
+            }
+            Operation::IsAlive => answer(response),
+            Operation::GetPid => answer(Response { pid: i32::try_from(self.pid).ok(), ..response }),
+            Operation::GetMembershipCount => {
+                let count = i32::try_from(turn.view.alive_count()).ok();
+                self.shared.answer(turn, &arrival.client, &Response { membership_count: count, ..response });
+            }
+            Operation::GetMembershipList => {
+                let text = placement_queries::list_members(turn.view);
+                self.shared.answer_text(turn, &arrival.client, &text);
+            }
+            Operation::Locate { key } => {
+                let text = placement_queries::locate(turn, &key);
+                self.shared.answer_text(turn, &arrival.client, &text);
+            }
+            Operation::GetPlacement { offset } => self.tell_placement(turn, arrival, offset),
+            // Mutations are on their way, and the node itself has answered the two before the last.
+            Operation::Put { .. }
+            | Operation::PutWithContext { .. }
+            | Operation::Remove { .. }
+            | Operation::GetStats
+            | Operation::Leave
+            | Operation::Unknown(_) => {
+                answer(Response::of_status(request.id, Status::UnknownCommand));
+            }
+        }
+    }
+
+    /// Takes a client's mutation to its coordinator: the first holder that can be reached.
+    fn route_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key, change: Change<'_>) {
+        let partition = Shared::partition_of(turn, &key);
+        // A client that repeats a request has had no answer. So a holder that is silent by now does not coordinate. It
+        // is written to like the others as long as it may answer reads.
+        let from = arrival.client.address;
+        let is_repeat = self.shared.clients.is_forwarded(turn.now, arrival.request, from);
+        let holders = self.shared.holders(turn, partition);
+        let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
+        let my_place = mutation.place_of(turn.view.me());
+        let leader = mutation.leading_place(turn, is_repeat);
+        let is_mine = my_place == Some(leader);
+        if is_mine && self.coordinator.may_start(turn, arrival, partition) {
+            return self.coordinator.start_write(turn, arrival, &mutation);
+        }
+        // While catching up this node cannot know what exists: the next holder coordinates.
+        let next = if is_mine { (leader + 1) % mutation.holders.len() } else { leader };
+        let Some(to) = mutation.other_at(next, turn.view.me()) else {
+            return self.coordinator.start_alone(turn, arrival, &mutation);
+        };
+        let mut arrival = *arrival;
+        if is_repeat && self.shared.settings.reply_mode == ReplyMode::Auto {
+            // Perhaps the client was answered directly, and cannot hear other members.
+            arrival.client.needs_proxy = true;
+        } else {
+            self.shared.clients.note_asked(turn.now, from);
+        }
+        self.shared.clients.note_forwarded(turn.now, arrival.request, from);
+        if !is_repeat && next == leader {
+            arrival.fast_path = self.begin_fast_path(turn, &arrival, &mutation, to);
+        }
+        self.shared.forward(turn, to, &arrival);
+    }
+
+    /// Works off the deadlines of reads.
+    pub(super) fn tick(&self, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        self.reads.each_due(now, |token| self.on_read_timeout(turn, token));
+        self.siblings_reads.each_due(now, |token| self.on_siblings_timeout(turn, token));
+        self.shared.batches.each_due(now, |token| self.on_batch_timeout(turn, token));
+        self.fast_path.each_due(now, |token| {
+            self.fast_path.update(token, |_| (Next::Remove, ()));
+        });
+    }
+
+    /// Serves requests that were deferred for long enough.
+    pub(super) fn serve_due(&self, turn: &mut Turn<'_>) {
+        self.deferred.each_due(turn.now, |token| self.serve_deferred(turn, token));
+    }
+
+    pub(super) fn next_deadline(&self) -> Instant {
+        let reads = self.reads.earliest().min(self.siblings_reads.earliest());
+        let gathered = self.fast_path.earliest().min(self.shared.batches.earliest());
+        reads.min(self.deferred.earliest()).min(gathered)
+    }
+
+    /// Requests that wait for other members.
+    pub(super) fn in_progress(&self) -> usize {
+        self.reads.len() + self.siblings_reads.len() + self.deferred.len() + self.shared.batches.len()
+    }
+
+    /// Gives up what was begun before this node was away.
+    pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
+        for op in self.reads.drain() {
+            self.release(turn, &op);
+            turn.outbox.count(Metric::DroppedFenced);
+        }
+        let others = self.siblings_reads.drain().len()
+            + self.deferred.drain().len()
+            + self.shared.batches.drain().len();
+        turn.outbox.count_many(Metric::DroppedFenced, others as u64);
+    }
+
+    pub(super) fn reject(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, rejected: Rejected) {
+        match rejected {
+            Rejected::Drop(reason) => turn.outbox.count(match reason {
+                DropReason::TooShort => Metric::DroppedTooShort,
+                DropReason::Checksum => Metric::DroppedChecksum,
+                DropReason::NotProtobuf => Metric::DroppedNotProtobuf,
+            }),
+            Rejected::Answer { format, id, status } => {
+                let (address, asked) = (datagram.from, datagram.to);
+                let (front_end, needs_proxy, fast_path) = (None, false, 0);
+                let client = Client { address, asked, format, id, front_end, needs_proxy, fast_path };
+                self.shared.answer(turn, &client, &Response::of_status(id, status));
+            }
+        }
+    }
+
+    /// A reply that this front end is to pass on.
+    pub fn on_reply(
+        &self,
+        turn: &mut Turn<'_>,
+        (client, asked): (SocketAddr, OwnAddress),
+        token: Token,
+        datagram: &[u8],
+    ) {
+        if token != 0 && self.end_fast_path(token) {
+            return;
+        }
+        turn.outbox.count(Metric::RepliesForeign);
+        self.shared.send_reply(turn, asked, client, |out| out.extend_from_slice(datagram));
+    }
+}

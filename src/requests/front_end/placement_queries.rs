@@ -1,0 +1,162 @@
+//! Tells clients which member is where: all members (0x22), those that answer for one key (0x27), and which members
+//! hold which key, so that clients can ask the right member first (0x28).
+//!
+//! The table of 0x28 is the layout in force, as every member computes it; its hash is the version. A page is written on
+//! the spot from the view, whatever its offset: nothing is kept for a client between two pages, and a layout that
+//! changes in between shows by the version. It says nothing about stand-ins and former owners. A client that asks the
+//! wrong member is served as any other.
+
+use crate::cluster::{ClusterView, Member, MemberState};
+use crate::metrics::Metric;
+use crate::requests::{Arrival, FrontEnd, Shared, Turn};
+use violet_client::wire::placement::{TableMember, TableShape, encode_page};
+use violet_client::{Key, Response, Status, Value};
+
+impl FrontEnd {
+    /// Answers with the page that begins at `offset`. A node that has not joined knows no table.
+    pub(super) fn tell_placement(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, offset: u32) {
+        if !self.shared.fence.has_joined() {
+            return turn.outbox.count(Metric::DroppedFenced);
+        }
+        let mut page = Vec::new();
+        let is_there = |member| turn.view.is_there(member, turn.now, turn.suspect_after);
+        let status = match push_page(turn.view, is_there, offset, &mut page) {
+            Ok(()) => Status::Success,
+            Err(status) => status,
+        };
+        let value = (status == Status::Success).then_some(Value { bytes: &page, version: 0 });
+        self.shared.answer(
+            turn,
+            &arrival.client,
+            &Response { value, ..Response::of_status(arrival.client.id, status) },
+        );
+    }
+}
+
+fn push_page(
+    view: &ClusterView,
+    is_there: impl Fn(u16) -> bool,
+    offset: u32,
+    page: &mut Vec<u8>,
+) -> Result<(), Status> {
+    let replicas = view.replicas_of(0).len();
+    let shape = TableShape {
+        members: u16::try_from(view.members().len()).unwrap_or(u16::MAX),
+        replicas: u8::try_from(replicas).unwrap_or(u8::MAX),
+        partitions_log2: view.partitions().ilog2() as u8,
+    };
+    let member = |number: u16| {
+        let member = view.member(number);
+        TableMember { address: member.address, is_alive: is_there(number) }
+    };
+    let replica = |partition: u16, place: usize| view.replicas_of(partition)[place];
+    encode_page(view.layout(), shape, offset, member, replica, page)
+}
+
+/// The members that answer for a key: its replicas in order, in reach or not, then stand-ins and former replicas.
+pub(super) fn locate(turn: &Turn<'_>, key: &Key) -> String {
+    let (view, partition) = (turn.view, Shared::partition_of(turn, key));
+    let holders = view.holders(partition, turn.now, turn.suspect_after);
+    let is_held = |member: u16| holders.as_slice().iter().any(|holder| holder.member == member);
+    let mut text = String::new();
+    for &member in view.replicas_of(partition) {
+        let role = if is_held(member) { "replica" } else { "absent-replica" };
+        text += &format!("{} {role}\n", view.member(member).address);
+    }
+    for holder in holders.as_slice().iter().filter(|holder| !holder.primary) {
+        let role = if holder.former { "former" } else { "stand-in" };
+        text += &format!("{} {role}\n", view.member(holder.member).address);
+    }
+    text
+}
+
+/// All members, one `address state` a line. Behind one that has left as planned stands `left`: programs that know two states
+/// go on reading two.
+pub(super) fn list_members(view: &ClusterView) -> String {
+    let state = |member: &Member| match member.state {
+        MemberState::Alive => "alive",
+        MemberState::Down(_) if member.has_left() => "down left",
+        MemberState::Down(_) => "down",
+    };
+    let mut lines: Vec<String> =
+        view.members().iter().map(|member| format!("{} {}\n", member.address, state(member))).collect();
+    lines.sort_unstable();
+    lines.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::layout::{Layout, Layouts};
+    use crate::ids::MemberId;
+    use crate::peer::MemberStatus;
+    use crate::time::Instant;
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+    use violet_client::placement::{Pages, Placement};
+    use violet_client::wire::placement::Page;
+
+    fn view(members: u16, replicas: usize, partitions_log2: u8) -> ClusterView {
+        let member = |port: u16| {
+            let address: SocketAddr = ([127, 0, 0, 1], port).into();
+            Member { id: MemberId::of(address), address, state: MemberState::Alive, peer: Arc::default() }
+        };
+        let members: Vec<Member> = (1..=members).map(member).collect();
+        let layout = Layout::new(members.iter().map(|member| member.id).collect(), replicas, partitions_log2);
+        let me = members[0].id;
+        ClusterView::new(members, me, &Layouts::new(layout))
+    }
+
+    fn told(view: &ClusterView) -> Placement {
+        let mut pages = Pages::default();
+        loop {
+            let mut field = Vec::new();
+            push_page(view, |_| true, pages.wanted(), &mut field)
+                .expect("the offset is one that was asked for");
+            let page = Page::decode(&field).expect("a page");
+            if let Some(placement) = pages.take(&page).expect("pages of one table") {
+                return placement;
+            }
+        }
+    }
+
+    #[test]
+    fn a_client_finds_the_members_that_the_node_finds() {
+        for (members, replicas, partitions_log2) in
+            [(1, 3, 6), (2, 3, 11), (5, 1, 13), (15, 3, 11), (60, 7, 14)]
+        {
+            let view = view(members, replicas, partitions_log2);
+            let placement = told(&view);
+            assert_eq!(placement.version(), view.layout());
+            for number in 0..2_000_u32 {
+                let key = number.to_le_bytes();
+                let here = view.replicas_of(view.partition_of(&key));
+                let here: Vec<SocketAddr> = here.iter().map(|index| view.member(*index).address).collect();
+                assert_eq!(placement.holders(&key).collect::<Vec<_>>(), here, "{members} {replicas}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_list_tells_who_has_left_from_the_dead() {
+        let mut members = view(4, 3, 6).members().to_vec();
+        members.sort_by_key(|member| member.address);
+        for (place, leaving) in [(1, false), (2, true)] {
+            members[place].state = MemberState::Down(Instant::ZERO);
+            members[place].peer.say(MemberStatus { leaving, ..MemberStatus::default() });
+        }
+        // One that still hands its data over.
+        members[3].peer.say(MemberStatus { leaving: true, ..MemberStatus::default() });
+        let layout = Layout::new(members.iter().map(|member| member.id).collect(), 3, 6);
+        let me = members[0].id;
+        let list = list_members(&ClusterView::new(members, me, &Layouts::new(layout)));
+        assert_eq!(list, "127.0.0.1:1 alive\n127.0.0.1:2 down\n127.0.0.1:3 down left\n127.0.0.1:4 alive\n");
+    }
+
+    #[test]
+    fn there_is_nothing_behind_the_table() {
+        let mut field = Vec::new();
+        assert_eq!(push_page(&view(3, 3, 6), |_| true, 1_000_000, &mut field), Err(Status::Malformed));
+        assert!(field.is_empty());
+    }
+}

@@ -1,0 +1,36 @@
+//! Disk backpressure for writes from other members.
+//!
+//! Coordinators shed client writes when half of the log buffer is in use. When all of it is, a replica skips replicated
+//! writes, hints and read repairs without an answer. Their senders retry, then keep a hint, as for any late replica. The
+//! write may thus be acknowledged without this node, so the node stops serving its partition. When the disk has
+//! recovered, the controller starts the same catch-up as after a pause.
+
+use crate::metrics::Metric;
+use crate::peer::Write;
+use crate::requests::{Holder, Shared, Turn};
+
+impl Holder {
+    /// Whether the caller must drop this write. If so, it has been counted and its partition is fenced.
+    #[inline]
+    pub(crate) fn sheds(&self, turn: &mut Turn<'_>, write: &Write<'_>) -> bool {
+        self.shared.replica.is_saturated() && self.shed_if_new(turn, write)
+    }
+
+    #[cold]
+    fn shed_if_new(&self, turn: &mut Turn<'_>, write: &Write<'_>) -> bool {
+        let Shared { replica, fence, clock, .. } = &*self.shared;
+        let partition = Shared::partition_of(turn, &write.key);
+        let held = replica.meta(partition, &write.key);
+        let changes_nothing =
+            !write.is_set && held.is_some_and(|held| !held.is_set() && write.version <= held.version);
+        if changes_nothing || inject!(replica, replicas_ignore_backpressure) {
+            return false;
+        }
+        clock.observe(write.version.time);
+        if !inject!(replica, skipped_writes_are_not_fenced) {
+            fence.note_skipped_write(turn.now, partition);
+        }
+        turn.outbox.count(Metric::PeerShedDisk);
+        true
+    }
+}

@@ -1,0 +1,328 @@
+//! What a holder does for other coordinators and front ends: takes their writes, keeps their hints,
+//! answers their questions, each in one step and without waiting for another member.
+
+pub mod backpressure;
+pub mod witness;
+
+use crate::ids::{MemberId, RequestKey, Token, Version};
+use crate::metrics::Metric;
+use crate::outbox::Lane;
+use crate::peer::notice::Notice;
+use crate::peer::{Message, NOTICES_SINCE, ReadRole, Write, WriteOutcome};
+use crate::replica::claims::Claim;
+use crate::requests::shared::reply_cache::Progress;
+use crate::requests::{Shared, Turn};
+use crate::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use violet_client::wire;
+use violet_client::{Key, Response, Status, Value};
+
+/// Keeps this node's share of the data.
+#[derive(Debug)]
+pub struct Holder {
+    pub(super) shared: Arc<Shared>,
+    /// When a front end has to be told at last of a read that was answered, in nanoseconds.
+    read_acks_due: AtomicU64,
+}
+
+impl Holder {
+    /// A holder of what the replica there has.
+    #[must_use]
+    pub fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, read_acks_due: AtomicU64::new(u64::MAX) }
+    }
+
+    pub(super) fn next_deadline(&self) -> Instant {
+        let read_acks_due = Instant::from_nanos(self.read_acks_due.load(Ordering::Relaxed));
+        read_acks_due.min(self.shared.replica.witnesses.due_at())
+    }
+
+    /// Whether what this node holds of a partition is an answer: it has missed nothing, and misses nothing now.
+    pub(super) fn serves(&self, turn: &Turn<'_>, partition: u16) -> bool {
+        self.shared.fence.serves(partition) && turn.view.is_written_here(partition)
+    }
+
+    /// The same of one key: no write of it may be on its way that was promised already, nor on the disks of owners only.
+    pub(super) fn serves_key(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        self.serves(turn, partition)
+            && self.knows(key)
+            && !self.is_left_over(turn, partition, key)
+            && !self.may_be_uncopied(turn, partition, key)
+    }
+
+    /// Whether a key that is absent here may be among the records that did not fit, on a member that reads do not reach.
+    fn may_be_uncopied(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        let is_read = |index: u16| turn.view.is_replica_of(partition, index) && turn.is_usable(index);
+        self.shared
+            .replica
+            .completeness
+            .lacks_from(partition, |source| !turn.view.index_of(source).is_some_and(is_read))
+            && self.shared.replica.meta(partition, key).is_none()
+    }
+
+    /// Whether what is here under a key is from an earlier time when this node stood in for others, and they have all gone
+    /// since. What they wrote meanwhile comes back with them.
+    fn is_left_over(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        let Shared { replica, settings, fence, clock, .. } = &*self.shared;
+        let view = turn.view;
+        if !replica.keeps_data()
+            || view.is_replica_of(partition, view.me())
+            || inject!(replica, leftovers_are_served)
+        {
+            return false;
+        }
+        let owners = || view.replicas_of(partition).iter().copied();
+        // One that this process has never heard may have gone just before it began.
+        let gone_at = |owner: u16| view.member(owner).peer.heard_at().max(fence.started_at());
+        let is_awaited = |owner: u16| turn.now.since(gone_at(owner)) < settings.await_for;
+        if owners().any(|owner| turn.is_usable(owner)) || !owners().any(is_awaited) {
+            return false;
+        }
+        let (_, there_since) = fence.round();
+        let since = view.holds_since(partition, view.me(), |member| turn.is_usable(member)).max(there_since);
+        // Versions are told by the clock that is most ahead.
+        let since = clock.latest(since).max(fence.recalled_until());
+        replica.meta(partition, key).is_some_and(|meta| meta.version.time <= since.as_nanos())
+    }
+
+    /// The same for a front end that asks. When it takes this node for an owner, and this node does not know that it is
+    /// one, nothing was compared, and what is here (or is not) says nothing.
+    pub(super) fn serves_to(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        key: &Key,
+        (front_end, as_owner): (u16, bool),
+    ) -> bool {
+        let view = turn.view;
+        let asker = view.member(front_end).peer.member_status();
+        let settled = view.is_settled();
+        // Of the layouts that are being replaced, the front end and this node may know different ones.
+        let sees_the_same =
+            || asker.layout == view.layout() && asker.settled == settled && (settled || !as_owner);
+        let knows = || view.is_replica_of(partition, view.me()) || sees_the_same();
+        let knows = || inject!(self.shared.replica, strangers_know_what_is_missing) || knows();
+        self.serves_key(turn, partition, key) && knows()
+    }
+
+    /// Another coordinator's write, at one of its holders.
+    pub fn on_write(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
+        let Message::Write { token, write, hint_for, replaces, only_if_present } = *message else { return };
+        if self.sheds(turn, &write) {
+            return;
+        }
+        let (outcome, existed) = self.take_write(turn, &write, hint_for, replaces, only_if_present);
+        self.shared.send(turn, from, &Message::Stored { token, outcome, existed });
+    }
+
+    /// Keeps a write, and a hint of it if this node stands in for an absent member. Says what became of it, and whether the
+    /// key had a value.
+    pub(super) fn take_write(
+        &self,
+        turn: &mut Turn<'_>,
+        write: &Write<'_>,
+        hint_for: Option<MemberId>,
+        replaces: bool,
+        only_if_present: bool,
+    ) -> (WriteOutcome, bool) {
+        let partition = Shared::partition_of(turn, &write.key);
+        // Where no member could be asked what was there, a removal is kept in any case.
+        let only_if_present = only_if_present && !self.shared.fence.is_orphan(partition);
+        self.shared.clock.observe(write.version.time);
+        let write = Write { version: self.version_of(turn, write), ..*write };
+        // What this node is a witness of has been promised: for that any memory may be used, as for what replaces a
+        // value.
+        let stays = replaces || self.shared.replica.witnesses.awaits(&write.key);
+        let (mut outcome, existed) = self.shared.replica.apply(partition, &write, stays, only_if_present);
+        if stays && outcome == WriteOutcome::NoSpace {
+            // To hold nothing is better than to hold something old.
+            turn.outbox.count(Metric::RefusedSpace);
+            self.shared.replica.forget_record(partition, &write.key, write.version);
+        }
+        self.shared.link.say_short(self.shared.replica.is_short());
+        let was_wiped =
+            matches!(outcome, WriteOutcome::BelowWipe(_)) && self.has_heard_of(turn, write.request);
+        self.shared.replica.witnesses.release(&write.key, write.request);
+        if self.shared.watch.is_on(turn.now) {
+            let became = match outcome {
+                WriteOutcome::Applied => "stored here",
+                WriteOutcome::NoSpace => "rejected: out of space",
+                WriteOutcome::BelowWipe(_) => "rejected: predates a wipe-out",
+            };
+            self.shared.watch.on_step(turn.now, &write.key, || became.to_owned());
+        }
+        if outcome == WriteOutcome::Applied {
+            turn.outbox.count(Metric::WritesApplied);
+            if !only_if_present && write.request != RequestKey(0) {
+                self.shared.reply_cache.record(turn.now, write.request, Progress::Replicated);
+            }
+            if let Some(owner) = hint_for
+                && (existed || !only_if_present)
+                && !self.keep_hint(turn, owner, &write)
+            {
+                outcome = WriteOutcome::NoSpace;
+            }
+        }
+        if was_wiped && !inject!(self.shared.replica, wiped_writes_start_over) {
+            outcome = WriteOutcome::Applied;
+        }
+        (outcome, existed)
+    }
+
+    /// Whether this node knew of a request before its coordinator sent the write. If so, a wipe-out that came in between
+    /// is the later of the two: the client may have been told of the write before it asked for the wipe-out.
+    fn has_heard_of(&self, turn: &Turn<'_>, request: RequestKey) -> bool {
+        self.shared.reply_cache.look_up(turn.now, request).is_some()
+            || self.shared.replica.witnesses.of_request(|known| known == request).is_some()
+    }
+
+    /// A coordinator takes a write back.
+    pub fn on_undo(&self, turn: &mut Turn<'_>, from: u16, token: Token, write: &Write<'_>) {
+        let partition = Shared::partition_of(turn, &write.key);
+        self.shared.replica.undo(partition, &write.key, write.version);
+        self.shared.reply_cache.forget(write.request);
+        self.shared.replica.witnesses.release(&write.key, write.request);
+        self.shared.send(turn, from, &Message::Undone { token });
+    }
+
+    /// A write that was kept for this node while it was away.
+    pub fn on_hint(&self, turn: &mut Turn<'_>, from: u16, write: &Write<'_>) {
+        if self.sheds(turn, write) {
+            return;
+        }
+        let partition = Shared::partition_of(turn, &write.key);
+        self.shared.clock.observe(write.version.time);
+        let write = &Write { version: self.version_of(turn, write), ..*write };
+        if self.shared.replica.replace(partition, write) == WriteOutcome::NoSpace {
+            turn.outbox.count(Metric::RefusedSpace);
+            // The hint must end either way, or a full node would never finish its catch-up.
+            if self.shared.link.speaks(&turn.view.member(from).peer, NOTICES_SINCE) {
+                self.shared.replica.witnesses.release(&write.key, write.request);
+                let refusal = Notice::HintRefused(
+                    write.key.as_bytes().to_vec(),
+                    write.version.time,
+                    write.version.writer,
+                );
+                return self.shared.send(turn, from, &Message::Notice(&refusal.encode()));
+            }
+        }
+        if write.request != RequestKey(0) {
+            self.shared.reply_cache.record(turn.now, write.request, Progress::Replicated);
+        }
+        self.shared.replica.witnesses.release(&write.key, write.request);
+        let claim = Claim::Hint { key: write.key, version: write.version };
+        if let Some(claim) = self.shared.replica.claim(turn.view.member(from).id, claim) {
+            self.shared.send(turn, from, &claim.message());
+        }
+    }
+
+    /// Another front end's question, at a replica, which it has reached so late.
+    pub fn on_read(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, late_by: Duration) {
+        let Message::Read { token, role, client, format, id, key, at_least, as_owner } = *message else {
+            return;
+        };
+        // The front end may have asked another replica meanwhile, and the client is to get one reply.
+        let may_be_hedged = role == ReadRole::Answer && self.shared.settings.hedge_after <= late_by;
+        let role = if may_be_hedged { ReadRole::Return } else { role };
+        turn.outbox.count(Metric::ReadsServed);
+        if self.shared.watch.is_on(turn.now) {
+            let front_end = turn.view.member(from).address;
+            self.shared.watch.on_step(turn.now, &key, || format!("get: asked by {front_end}"));
+        }
+        let partition = Shared::partition_of(turn, &key);
+        let serves = self.serves_to(turn, partition, &key, (from, as_owner));
+        let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
+        if role == ReadRole::Record {
+            return self.send_record(turn, (from, as_owner), token, &key);
+        }
+        let mut bytes = turn.outbox.lend();
+        let meta = match role {
+            ReadRole::Confirm => self.shared.replica.meta(partition, &key),
+            _ => self.shared.replica.read(partition, &key, &mut bytes),
+        };
+        let hit = meta.filter(|meta| serves && !meta.removed && at_least <= meta.version);
+        let Some(meta) = hit else {
+            turn.outbox.give_back(bytes);
+            let removed = meta.filter(|meta| meta.removed).map_or(Version::default(), |meta| meta.version);
+            return self.shared.send(turn, from, &miss(removed));
+        };
+        let version = meta.version;
+        let value = Value { bytes: &bytes, version: meta.client_version };
+        match role {
+            ReadRole::Answer => {
+                let response = Response { value: Some(value), ..Response::of_status(id, Status::Success) };
+                turn.outbox.send(Lane::Client, client, |out| {
+                    wire::encode_response(format, &response, out);
+                });
+                self.queue_read_ack(turn, from, token, version);
+            }
+            ReadRole::Return => {
+                let message = Message::ReadValue { token, version, value };
+                self.shared.send(turn, from, &message);
+            }
+            ReadRole::Confirm | ReadRole::Record => {
+                let message = Message::ReadHit { token, version };
+                self.shared.send(turn, from, &message);
+            }
+        }
+        turn.outbox.give_back(bytes);
+    }
+
+    /// Keeps a hint here for another member, and tries at once whether it can be delivered: a member
+    /// that merely lost a datagram must not serve the old value for long.
+    pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
+        if owner == turn.view.member(turn.view.me()).id {
+            // This node ejects itself, so that others stand in for it; what it still coordinates, it has itself.
+            return true;
+        }
+        let kept = self.shared.replica.hints.keep(owner, write);
+        turn.outbox.count(if kept { Metric::HintsKept } else { Metric::HintsDropped });
+        let usable = |to: &u16| turn.is_usable(*to);
+        if let Some(to) = turn.view.index_of(owner).filter(usable) {
+            self.shared.send(turn, to, &Message::Hint { write: *write });
+        }
+        kept
+    }
+
+    /// The version under which a write is kept.
+    fn version_of(&self, turn: &Turn<'_>, write: &Write<'_>) -> Version {
+        let is_renumbered = inject!(self.shared.replica, old_version_wins);
+        if is_renumbered { self.shared.clock.next(turn.now) } else { write.version }
+    }
+}
+
+/// Telling front ends that their reads were answered.
+impl Holder {
+    /// Has a front end told that its read was answered: with the next frame that goes there, soon in any case.
+    pub(super) fn queue_read_ack(&self, turn: &mut Turn<'_>, front_end: u16, token: Token, version: Version) {
+        let hold = self.shared.settings.answer_hold;
+        let is_full = turn.view.member(front_end).peer.note_answered(turn.now, token, version);
+        if is_full || hold.is_zero() {
+            return self.shared.send(turn, front_end, &Message::Pong);
+        }
+        self.read_acks_due.fetch_min((turn.now + hold).as_nanos(), Ordering::SeqCst);
+    }
+
+    /// Tells the front ends that have waited for long enough.
+    pub(super) fn flush_read_acks(&self, turn: &mut Turn<'_>) {
+        if turn.now.as_nanos() < self.read_acks_due.load(Ordering::Relaxed) {
+            return;
+        }
+        // Before the members are looked at, for all threads: what one of them notes later brings its own moment.
+        self.read_acks_due.swap(u64::MAX, Ordering::SeqCst);
+        if inject!(self.shared.replica, answers_wait_for_a_ride) {
+            return;
+        }
+        for index in 0..turn.view.members().len() as u16 {
+            let due =
+                || Some(turn.view.member(index).peer.ack_queued_at()? + self.shared.settings.answer_hold);
+            while due().is_some_and(|due| due <= turn.now) {
+                self.shared.send(turn, index, &Message::Pong);
+            }
+            if let Some(due) = due() {
+                self.read_acks_due.fetch_min(due.as_nanos(), Ordering::SeqCst);
+            }
+        }
+    }
+}

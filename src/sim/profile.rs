@@ -1,0 +1,179 @@
+//! What kinds of trouble a run can have, and what the network is like in each.
+
+use super::network::quiet;
+use crate::time::Duration;
+use violet_link::{Jitter, Loss, Rng, Settings};
+
+/// What kind of trouble a run has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FaultProfile {
+    /// None: delays, duplicates and some reordering.
+    Calm,
+    /// As calm, but the clocks are seconds apart, and clients wipe the nodes.
+    Skewed,
+    /// Datagrams are lost, damaged, doubled and overtaken.
+    Rough,
+    /// The network splits, also in one direction only.
+    Split,
+    /// Processes are stopped and go on later; some are starved.
+    Pauses,
+    /// Machines stand still like paused guests: no clock of theirs shows it.
+    Guests,
+    /// Processes die and start again with nothing.
+    Crashes,
+    /// Nodes are away for so long that the others do without them, and then come back.
+    Forget,
+    /// Nodes join and leave, and crash in the middle of it.
+    Churn,
+    /// As churn, but the next change waits until the cluster has come to terms with the last one: nothing
+    /// may be lost.
+    Rolling,
+    /// Keys are removed all the time and the marks of that are kept for a short time only, while nodes are
+    /// away.
+    Tombstones,
+    /// All of it.
+    Everything,
+    /// All are far from each other, and a few datagrams are lost on the way. In every other run the clocks are apart.
+    Far,
+    /// As far, and processes die or are stopped.
+    FarCrashes,
+    /// Nodes have more to do than they can: what they are sent waits, or finds no room.
+    Busy,
+    /// Nodes keep their data on disks, and lose power, one, some or all at once.
+    Power,
+    /// The same with disks that are slow, full, damaged, or die.
+    Disks,
+    /// Each process that starts is of one of two releases, the later of which speaks a version of frames that the other does not.
+    /// The number of replicas changes, too.
+    Upgrades,
+    /// Nodes are nearly full while they crash, join and leave and the replica count changes.
+    Full,
+    /// Nodes restart from backups of their data directories, often older than the tombstone horizon.
+    Restores,
+    /// Nodes restart with clocks that are minutes to years wrong; sometimes the whole cluster does.
+    Clocks,
+    /// What a scenario file says; not chosen by a seed.
+    Timeline,
+}
+
+impl FaultProfile {
+    /// All moods that a seed may choose.
+    pub const ALL: [Self; 21] = [
+        Self::Calm,
+        Self::Skewed,
+        Self::Rough,
+        Self::Split,
+        Self::Pauses,
+        Self::Guests,
+        Self::Crashes,
+        Self::Forget,
+        Self::Churn,
+        Self::Rolling,
+        Self::Tombstones,
+        Self::Everything,
+        Self::Far,
+        Self::FarCrashes,
+        Self::Busy,
+        Self::Power,
+        Self::Disks,
+        Self::Upgrades,
+        Self::Full,
+        Self::Restores,
+        Self::Clocks,
+    ];
+
+    /// Its name on the command line.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Calm => "calm",
+            Self::Skewed => "skewed",
+            Self::Rough => "rough",
+            Self::Split => "split",
+            Self::Pauses => "pauses",
+            Self::Guests => "guests",
+            Self::Crashes => "crashes",
+            Self::Forget => "forget",
+            Self::Churn => "churn",
+            Self::Rolling => "rolling",
+            Self::Tombstones => "tombstones",
+            Self::Everything => "everything",
+            Self::Far => "far",
+            Self::FarCrashes => "far-crashes",
+            Self::Busy => "busy",
+            Self::Power => "power",
+            Self::Disks => "disks",
+            Self::Upgrades => "upgrades",
+            Self::Full => "full",
+            Self::Restores => "restores",
+            Self::Clocks => "clocks",
+            Self::Timeline => "timeline",
+        }
+    }
+
+    /// Trouble of this kind shows only after some time.
+    #[must_use]
+    pub fn trouble_min(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Timeline => 0,
+            Self::Calm
+            | Self::Skewed
+            | Self::Rough
+            | Self::Split
+            | Self::Pauses
+            | Self::Guests
+            | Self::Crashes
+            | Self::Upgrades => 1,
+            Self::Far | Self::FarCrashes | Self::Busy => 10,
+            Self::Everything => 15,
+            Self::Churn | Self::Rolling | Self::Power | Self::Disks => 20,
+            Self::Forget | Self::Clocks => 30,
+            Self::Tombstones | Self::Full | Self::Restores => 60,
+        })
+    }
+
+    /// Whether ways are as long as around the world.
+    #[must_use]
+    pub fn is_far(self) -> bool {
+        matches!(self, Self::Far | Self::FarCrashes)
+    }
+
+    /// Whether machines beside the first members take part.
+    #[must_use]
+    pub fn has_spares(self) -> bool {
+        matches!(
+            self,
+            Self::Churn
+                | Self::Rolling
+                | Self::Everything
+                | Self::Power
+                | Self::Disks
+                | Self::Full
+                | Self::Restores
+        )
+    }
+
+    /// What the links of such a run are like.
+    #[must_use]
+    pub fn links(self, rng: &mut Rng) -> Settings {
+        const PERCENT: u64 = 10_000;
+        let mut per_million = |most: u64| rng.below(most + 1) as u32;
+        let mut links =
+            Settings { duplicate: per_million(3 * PERCENT), reorder: per_million(3 * PERCENT), ..quiet() };
+        if matches!(self, Self::Rough | Self::Everything) {
+            links.loss = Loss::Each(per_million(10 * PERCENT));
+            links.corrupt = per_million(PERCENT);
+            links.duplicate = per_million(10 * PERCENT);
+            links.reorder = per_million(20 * PERCENT);
+        }
+        let millis = |rng: &mut Rng, most| rng.time(Duration::ZERO, Duration::from_millis(most));
+        links.delay = Duration::from_micros(50) + millis(rng, 2);
+        links.jitter = Jitter::Uniform(millis(rng, 5));
+        links.reorder_by = millis(rng, if self == Self::Rough { 60 } else { 8 });
+        if self.is_far() {
+            links.loss = Loss::Each(rng.below(PERCENT + 1) as u32);
+            links.delay = rng.time(Duration::from_millis(20), Duration::from_millis(165));
+        }
+        links
+    }
+}
