@@ -9,6 +9,7 @@ mod awaiting;
 mod event_log;
 mod layouts;
 mod replica_count;
+mod tick;
 mod timekeeping;
 mod warnings;
 
@@ -34,13 +35,12 @@ use layouts::{site_numbers, view_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+pub use tick::Tick;
 use timekeeping::Timekeeping;
 use warnings::Warnings;
 
 /// How often the controller beats, asks and delivers.
 const TICK_EVERY: Duration = Duration::from_millis(50);
-/// How often the persisted cluster state is brought up to date.
-const PERSIST_EVERY: Duration = Duration::from_millis(250);
 /// How long a hint waits for its acknowledgement.
 const HINT_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// How often members are asked for their status while the layout is not settled.
@@ -227,40 +227,6 @@ impl Control {
     /// Looks for members at these addresses as well, which names on its list have come to mean.
     pub fn look_for(&mut self, addresses: &[SocketAddr]) {
         self.membership.look_for(addresses);
-    }
-
-    /// Works off what is due. Call *after* all waiting datagrams were handled.
-    pub fn tick(&mut self, now: Instant, outbox: &mut Outbox) {
-        self.node.notice_gap(now, outbox);
-        self.node.fence().beat(now);
-        self.membership.dials_alone = inject!(self.node.replica(), all_look_for_the_dead);
-        let mut sends = Vec::new();
-        self.membership.tick(now, &mut sends);
-        let is_due = TICK_EVERY <= now.since(self.ticked_at);
-        if is_due || self.followed != self.membership.changes() {
-            self.follow_members(now, outbox);
-        }
-        self.send(now, sends, outbox);
-        if !is_due {
-            return;
-        }
-        self.ticked_at = now;
-        self.note_apart(now, outbox);
-        self.note_isolation(now, outbox);
-        self.follow_awaited(now, outbox);
-        self.catch_up(now, outbox);
-        self.check_directory(now, outbox);
-        self.keep_time(now);
-        self.give_way(now, outbox);
-        let verdict = self.repair(now, outbox);
-        self.note_who_shares();
-        self.tell_member_status(now, verdict, outbox);
-        self.deliver_hints(now, outbox);
-        self.tell_news(now, outbox);
-        self.log_warnings(now, outbox);
-        if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
-            self.note_cluster(now);
-        }
     }
 
     /// Takes the outcome of [`Outbox::ask_bulk`]: the response, or `None` when there is none (no member

@@ -1,0 +1,104 @@
+//! The steps of a controller tick.
+//!
+//! Workers run concurrently with the controller, so every state between two steps must be safe. The simulator checks
+//! that by running requests between them.
+
+use super::{Control, TICK_EVERY};
+use crate::outbox::Outbox;
+use crate::replica::anti_entropy::Verdict;
+use crate::time::{Duration, Instant};
+
+/// How often the persisted cluster state is brought up to date.
+const PERSIST_EVERY: Duration = Duration::from_millis(250);
+
+/// A tick in progress. All its steps use the time at which it began.
+#[derive(Debug)]
+pub struct Tick {
+    now: Instant,
+    next: Step,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Membership,
+    Liveness,
+    CatchUp,
+    Ejection,
+    Repair,
+    Status(Verdict),
+    Housekeeping,
+}
+
+impl Tick {
+    /// A tick that has run no step yet.
+    #[must_use]
+    pub fn new(now: Instant) -> Self {
+        Self { now, next: Step::Membership }
+    }
+}
+
+impl Control {
+    /// Runs a whole tick. Call it after all waiting datagrams were handled.
+    pub fn tick(&mut self, now: Instant, outbox: &mut Outbox) {
+        let mut rest = Some(Tick::new(now));
+        while let Some(tick) = rest {
+            rest = self.step(tick, outbox);
+        }
+    }
+
+    /// Runs one step and returns the rest of the tick, which must end before any other call on the controller.
+    #[must_use]
+    pub fn step(&mut self, Tick { now, next }: Tick, outbox: &mut Outbox) -> Option<Tick> {
+        let next = match next {
+            Step::Membership => self.tick_membership(now, outbox).then_some(Step::Liveness)?,
+            Step::Liveness => {
+                self.ticked_at = now;
+                self.note_apart(now, outbox);
+                self.note_isolation(now, outbox);
+                self.follow_awaited(now, outbox);
+                Step::CatchUp
+            }
+            Step::CatchUp => {
+                self.catch_up(now, outbox);
+                Step::Ejection
+            }
+            Step::Ejection => {
+                self.check_directory(now, outbox);
+                self.keep_time(now);
+                self.give_way(now, outbox);
+                Step::Repair
+            }
+            Step::Repair => Step::Status(self.repair(now, outbox)),
+            Step::Status(verdict) => {
+                self.note_who_shares();
+                self.tell_member_status(now, verdict, outbox);
+                Step::Housekeeping
+            }
+            Step::Housekeeping => {
+                self.deliver_hints(now, outbox);
+                self.tell_news(now, outbox);
+                self.log_warnings(now, outbox);
+                if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
+                    self.note_cluster(now);
+                }
+                return None;
+            }
+        };
+        Some(Tick { now, next })
+    }
+
+    /// Runs the gossip timers, and returns whether the periodic steps are due as well.
+    fn tick_membership(&mut self, now: Instant, outbox: &mut Outbox) -> bool {
+        self.node.notice_gap(now, outbox);
+        self.node.fence().beat(now);
+        self.membership.dials_alone = inject!(self.node.replica(), all_look_for_the_dead);
+        let mut sends = Vec::new();
+        self.membership.tick(now, &mut sends);
+        let is_due = TICK_EVERY <= now.since(self.ticked_at);
+        if is_due || self.followed != self.membership.changes() {
+            self.follow_members(now, outbox);
+        }
+        self.send(now, sends, outbox);
+        is_due
+    }
+}
