@@ -15,7 +15,6 @@ mod warnings;
 
 use crate::cluster::admission::Applicants;
 use crate::cluster::ejection;
-use crate::cluster::fence::Pursuit;
 use crate::cluster::isolation;
 use crate::cluster::layout::{Layout, Layouts};
 use crate::cluster::membership::Membership;
@@ -28,6 +27,8 @@ use crate::node::{Boot, Node};
 use crate::outbox::{Datagram, Lane, Outbox};
 use crate::peer::{Envelope, FrameKey, MemberStatus, Message};
 use crate::replica::anti_entropy::Verdict;
+use crate::replica::state::catch_up::Progress;
+use crate::replica::state::{Join, SyncReason};
 use crate::time::{Duration, Instant};
 use awaiting::Awaited;
 use event_log::EventLog;
@@ -183,7 +184,7 @@ impl Control {
     /// Handles one datagram of the gossip lane.
     pub fn handle(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         self.node.notice_gap(now, outbox);
-        if self.node.fence().is_behind(datagram.received_at) {
+        if datagram.received_at < self.node.states().fenced_at() {
             return outbox.count(Metric::PeerFenced);
         }
         let Some((envelope, packet)) = self.key.open(self.me.id, datagram.bytes) else {
@@ -254,16 +255,16 @@ impl Control {
 
     /// Keeps in touch with the others, and notes when most of them cannot be heard.
     fn note_isolation(&mut self, now: Instant, outbox: &mut Outbox) {
-        let (view, fence) = (self.node.view(), self.node.fence());
+        let (view, states) = (self.node.view(), self.node.states());
         if inject!(self.node.replica(), cut_offs_are_not_noticed) {
             return;
         }
-        let review = isolation::review(&view, now, fence.gap_at(), self.node.suspect_after(now));
+        let review = isolation::review(&view, now, states.resumed_at(), self.node.suspect_after(now));
         for to in review.ping.into_iter().chain(isolation::to_be_asked_for_the_time(&view, now)) {
             self.node.link().send(now, &view, to, &Message::Ping, outbox);
         }
         if review.is_cut_off {
-            self.cut_off_until = (now + FORGOTTEN_WITHIN, fence.round().0);
+            self.cut_off_until = (now + FORGOTTEN_WITHIN, states.round());
         }
         let mut heard_at = now;
         for member in review.lost {
@@ -271,7 +272,7 @@ impl Control {
             heard_at = heard_at.min(peer.heard_at());
             peer.mark_lost();
         }
-        fence.defer(review.defer, heard_at);
+        states.set_isolation(review.is_cut_off.then_some(review.defer), heard_at);
     }
 
     /// Tells members that they are late, and ejects itself while others say so of this node.
@@ -292,19 +293,19 @@ impl Control {
             let farthest = alive.map(|member| member.peer.round_trip()).max();
             self.membership.allow_for(farthest.unwrap_or_default());
         }
-        let fence = self.node.fence();
-        if let Some(skipped_at) = fence.skipped_at().filter(|_| !self.node.replica().is_behind()) {
-            fence.rejoin(now, skipped_at);
+        let states = self.node.states();
+        if let Some(skipped_at) = states.dropped_write_at().filter(|_| !self.node.replica().is_behind()) {
+            states.fence(now, SyncReason::MissedWrite, skipped_at);
         }
         // A node with a stuck disk answers probes in time, but would delay writes again if it returned.
-        let awaits_disk =
-            fence.is_ejected() && fence.skipped_at().is_some() && view.alive_count() == view.members().len();
+        let awaits_disk = states.condition().is_ejected()
+            && states.dropped_write_at().is_some()
+            && view.alive_count() == view.members().len();
         let should = awaits_disk || ejection::should_be_ejected(&view, now);
-        if should && !fence.is_ejected() && fence.is_active() {
-            fence.eject(now);
+        if should && states.eject(now) {
             outbox.count(Metric::Ejected);
-        } else if !should && fence.is_ejected() {
-            fence.readmit(now);
+        } else if !should && states.condition().is_ejected() {
+            states.fence(now, SyncReason::Readmitted, now);
         }
     }
 
@@ -316,20 +317,7 @@ impl Control {
             Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox: &mut *outbox };
         let verdict = node.anti_entropy().tick(&mut turn);
         node.send_reports(&mut turn);
-        let is_kept_out = !self.node.fence().has_joined() && self.is_kept_out(now);
-        self.node.fence().note_refused(is_kept_out);
-        let others_await = self.others_await(now);
-        self.node.fence().note_waiting(others_await || !self.awaited.members.is_empty());
-        let is_caught_up = self.node.fence().is_active() && !self.node.fence().is_dubious();
-        if verdict.counting && is_caught_up && !is_kept_out && !others_await {
-            let is_news = !self.node.fence().has_joined();
-            self.node.fence().join();
-            self.membership.give_name();
-            self.layouts.found();
-            if is_news {
-                self.note_cluster(now);
-            }
-        }
+        self.advance_join(now, verdict);
         if verdict.everyone_full && !self.layouts.is_all_full() {
             self.layouts.retire();
             self.publish(now, outbox);
@@ -355,20 +343,40 @@ impl Control {
         verdict
     }
 
+    fn advance_join(&mut self, now: Instant, verdict: Verdict) {
+        let condition = self.node.states().condition();
+        let join = if !condition.has_joined() && self.is_kept_out(now) {
+            Join::Refused
+        } else if self.others_await(now) {
+            Join::AwaitingMembers
+        } else if verdict.counting && !condition.is_fenced() && !condition.is_unverified() {
+            Join::Joined
+        } else if self.awaited.members.is_empty() {
+            Join::Discovering
+        } else {
+            Join::AwaitingMembers
+        };
+        self.node.states().advance_join(join);
+        if join == Join::Joined {
+            self.membership.give_name();
+            self.layouts.found();
+            if !condition.has_joined() {
+                self.note_cluster(now);
+            }
+        }
+    }
+
     fn member_status(&self, now: Instant, full: bool) -> MemberStatus {
         let (cut_off_until, round) = self.cut_off_until;
         MemberStatus {
             layout: self.layouts.current().hash(),
             full,
-            leaving: self.node.is_leaving(),
             settled: self.layouts.previous().is_empty() && self.layouts.retired().is_empty(),
-            ejected: self.node.fence().is_ejected(),
-            cut_off: now < cut_off_until && round == self.node.fence().round().0,
-            paused: self.node.fence().paused(),
-            joined: self.node.fence().has_joined() && self.farewell_until.is_none(),
+            cut_off: now < cut_off_until && round == self.node.states().round(),
             short: self.node.replica().is_short(),
             all_full: self.layouts.is_all_full(),
             awaits_data: self.awaits_data(),
+            ..self.node.states().condition().member_status()
         }
     }
 
@@ -385,7 +393,7 @@ impl Control {
         }
         self.asked_status_at = now;
         let view = self.node.view();
-        let came_lately = now.since(self.node.fence().gap_at()) < self.forget_after + FORGOTTEN_WITHIN;
+        let came_lately = now.since(self.node.states().resumed_at()) < self.forget_after + FORGOTTEN_WITHIN;
         for index in 0..view.members().len() as u16 {
             let member = view.member(index);
             let theirs = member.peer.member_status();
@@ -442,16 +450,17 @@ impl Control {
         let view = self.node.view();
         // Silence does not count here: a node that was away, or is late, hears nothing.
         let others = (0..view.members().len() as u16).filter(|index| *index != view.me());
-        let asks_all = self.node.fence().asks_the_absent();
+        let asks_all = self.node.states().polls_down_members();
         let living = others.filter(|index| asks_all || view.is_up(*index)).map(|index| view.member(index).id);
-        match self.node.fence().pursue(now, living, &self.awaited.members) {
-            Pursuit::Idle => {}
-            Pursuit::CaughtUp(after) => {
+        match self.node.states().poll_catch_up(now, living, &self.awaited.members) {
+            Progress::Idle => {}
+            Progress::Complete(round) => {
+                let after = self.node.states().end_catch_up(now, round).unwrap_or_default();
                 outbox.count_many(Metric::FenceMillis, after.as_millis() as u64);
                 // The members that answered have told their layouts, too: nothing is begun by old ones.
                 self.follow_members(now, outbox);
             }
-            Pursuit::Ask { round, members } => {
+            Progress::Poll(round, members) => {
                 for index in members.into_iter().filter_map(|member| view.index_of(member)) {
                     self.node.link().send(now, &view, index, &Message::CatchUp { round }, outbox);
                 }

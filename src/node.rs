@@ -19,7 +19,6 @@ mod statistics;
 mod sweep;
 
 use crate::clock::HybridClock;
-use crate::cluster::fence::Fence;
 use crate::cluster::layout::Layout;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Peer, Turn};
@@ -35,6 +34,7 @@ use crate::peer::transfer::{REPLICAS, WATCH};
 use crate::peer::{FrameKey, Message, frames};
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::hint::Hints;
+use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
 use crate::replica::{Replica, listing};
 use crate::requests::shared::reply_cache::ReplyCache;
@@ -45,7 +45,7 @@ use crate::storage::ram::Ram;
 use crate::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use health::Reports;
-use operations::{Leave, Refusal};
+use operations::Refusal;
 use outdated::DirectoryCheck;
 use parking_lot::Mutex;
 use persisted_state::PersistedState;
@@ -117,7 +117,7 @@ pub struct Node {
     site: Site,
     view: ArcSwap<ClusterView>,
     link: Link,
-    fence: Arc<Fence>,
+    states: Arc<ReplicaStates>,
     replica: Arc<Replica>,
     anti_entropy: AntiEntropy,
     roles: Roles,
@@ -132,8 +132,6 @@ pub struct Node {
     /// How long a datagram waited for its turn lately, at most, and when that was.
     lateness: AtomicU64,
     late_at: AtomicU64,
-    /// A leaf lock.
-    leave: Mutex<Leave>,
     /// Tombstones before this cluster time are eligible for GC now, and the largest value that this has had.
     horizon: AtomicU64,
     swept_until: AtomicU64,
@@ -149,8 +147,6 @@ pub struct Node {
     last_plan: Mutex<Option<Layout>>,
     /// The other members could take over this node's data.
     failover_fits: AtomicBool,
-    /// After which gap it last had all its data ([`Fence::round`]); 0 = it never had.
-    filled_in: AtomicU64,
     /// Written down for the next process. Locked before the engine and the log.
     persisted: Mutex<PersistedState>,
     /// [`Node::replicas_change`].
@@ -169,7 +165,7 @@ pub(crate) struct HeardLayouts {
     pub(crate) lists: Vec<Vec<MemberId>>,
     /// Those that it settled lately.
     pub(crate) settled: Vec<Vec<MemberId>>,
-    /// It was there while this node stood still, for the so many-th time ([`Fence::round`]).
+    /// It was there while this node stood still, for the so many-th time ([`ReplicaStates::round`]).
     pub(crate) after_gap: Option<u64>,
     /// This node has caught up, and asked only which members to place.
     pub(crate) only_placed: bool,
@@ -191,20 +187,25 @@ impl Node {
         let engine = Ram::new(chunks, boot.seed, boot.log.clone());
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
         let replica = Arc::new(Replica::new(Box::new(engine), hints, witnesses, boot.log.clone()));
-        let fence = Arc::new(Fence::new(Duration::from_millis(config.fence_after_ms), boot.now));
+        let states = Arc::new(ReplicaStates::new(
+            view.partitions(),
+            Duration::from_millis(config.fence_after_ms),
+            boot.now,
+        ));
         let link = Link::new(me, boot.generation(), FrameKey::peer(&boot.accord), config.cut_frames);
         let window = Duration::from_millis(config.reply_window_ms);
         let stale_after = Duration::from_millis(config.stale_after_ms);
         let hint_keep = Duration::from_secs(config.hint_keep_s);
-        let await_for = if replica.keeps_data() { config.await_members_s } else { 0 };
-        let patience = (stale_after, Duration::from_secs(await_for));
         let clock = Arc::new(HybridClock::new(boot.seed, Duration::from_millis(config.max_clock_offset_ms)));
+        let await_for = Duration::from_secs(config.await_members_s);
+        let rules = Rules::new(Arc::clone(&states), Arc::clone(&replica), Arc::clone(&clock), await_for);
         let anti_entropy = AntiEntropy::new(
             Arc::clone(&replica),
-            Arc::clone(&fence),
+            Arc::clone(&states),
             link.clone(),
             Arc::clone(&clock),
-            patience,
+            rules.clone(),
+            stale_after,
         );
         anti_entropy.adopt(&view, &view);
         let roles = Roles::new(Parts {
@@ -212,8 +213,9 @@ impl Node {
             pid: boot.pid,
             link: link.clone(),
             clock,
+            rules,
             replica: Arc::clone(&replica),
-            fence: Arc::clone(&fence),
+            states: Arc::clone(&states),
             reply_cache: ReplyCache::new(window, share(config.reply_cache_mib, 8), Arc::clone(&budget)),
             pending_max: config.pending_max,
             seed: boot.seed,
@@ -223,7 +225,7 @@ impl Node {
             site: if config.site.is_none() { listed_site } else { config.site },
             view: ArcSwap::from_pointee(view),
             link,
-            fence,
+            states,
             replica,
             anti_entropy,
             roles,
@@ -237,7 +239,6 @@ impl Node {
             swept_at: AtomicU64::new(boot.now.as_nanos()),
             lateness: AtomicU64::new(0),
             late_at: AtomicU64::new(0),
-            leave: Mutex::default(),
             horizon: AtomicU64::new(0),
             swept_until: AtomicU64::new(0),
             horizon_held_until: AtomicU64::new(0),
@@ -246,7 +247,6 @@ impl Node {
             reports: Mutex::default(),
             last_plan: Mutex::default(),
             failover_fits: AtomicBool::new(true),
-            filled_in: AtomicU64::new(0),
             persisted: Mutex::default(),
             replicas: AtomicU64::new(0),
             heard_layouts: Mutex::default(),
@@ -272,7 +272,7 @@ impl Node {
             // member, which would take the answer as a request (a raw "unknown command" reads as WIPEOUT).
             return turn.outbox.count(Metric::DroppedFromMember);
         }
-        if self.fence.is_behind(datagram.received_at) {
+        if datagram.received_at < self.states.fenced_at() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         match self.roles.front_end.on_datagram(&mut turn, datagram) {
@@ -298,7 +298,7 @@ impl Node {
     /// Whether this node does not take part before others are there that may have newer data.
     #[must_use]
     pub fn waits(&self) -> bool {
-        self.fence.waits()
+        self.states.condition().join == Join::AwaitingMembers
     }
 
     /// What the members that this process was told to join make of it.
@@ -306,7 +306,7 @@ impl Node {
     pub fn admission(&self) -> Admission {
         let view = self.view.load();
         let is_heard = || view.members().iter().any(|member| Instant::ZERO < member.peer.heard_at());
-        if self.fence.is_refused() {
+        if self.states.condition().join == Join::Refused {
             Admission::Refused
         } else if view.members().len() == 1 || is_heard() {
             Admission::TakenIn
@@ -398,7 +398,7 @@ impl Node {
         self.ticked_at.store(now.as_nanos(), Ordering::Relaxed);
         self.roles.shared.expire(now);
         self.roles.shared.reply_cache().look_for_room();
-        self.note_filled();
+        self.note_synced();
         self.ping_the_silent(&mut turn);
         while let Some((to, claim)) = self.replica.claim_again() {
             if let Some(to) = turn.view.index_of(to) {
@@ -457,8 +457,8 @@ impl Node {
         &self.roles.shared.clock
     }
 
-    pub(crate) fn fence(&self) -> &Fence {
-        &self.fence
+    pub(crate) fn states(&self) -> &ReplicaStates {
+        &self.states
     }
 
     /// This node's data.

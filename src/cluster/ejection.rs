@@ -13,7 +13,7 @@
 //!    absent: the next member on the list stands in and keeps a hint, which is delivered at once and until it is
 //!    acknowledged. So it stays nearly up to date, and its clients are served through it by the others.
 //! 3. The accusers go on probing. After [`ON_TIME_MIN`] answers in a row that were on time, an accusation ends. Once it
-//!    is accused no more, the member first says that it is back, then catches up like after any gap ([`super::fence`]),
+//!    is accused no more, the member first says that it is back, then catches up like after any gap ([`crate::replica::state`]),
 //!    and then serves again.
 //!
 //! One member in [`EJECTED_SHARE`] may be ejected at a time, and only while no member is down: a member that is late is

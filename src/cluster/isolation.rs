@@ -1,6 +1,6 @@
 //! Noticing that this node is cut off: it can no longer hear most of the others.
 //!
-//! A process that was suspended finds a gap in its own time ([`super::fence`]). One behind a cut link finds none, and
+//! A process that was suspended finds a gap in its own time ([`crate::replica::state`]). One behind a cut link finds none, and
 //! an idle one asks no other member, so nothing tells it that the others have long passed it over and write without it.
 //! So each node monitors the next members after it by id: it pings those that it has not heard of late. When most of
 //! them are silent the node counts as cut off:

@@ -7,7 +7,6 @@
 mod addresses;
 pub mod admission;
 pub mod ejection;
-pub mod fence;
 mod inbound;
 pub mod isolation;
 pub mod layout;
@@ -252,16 +251,17 @@ impl ClusterView {
         self.replicas_of(partition).contains(&member) || self.previous.first().is_some_and(is_in)
     }
 
-    /// Whether every member writes to this node what it holds of a partition: this node owns it in the layout in force,
-    /// or owned it before and every living member takes that into account. (A member that came lately may not know what
-    /// was before, and one that has settled writes to no former owner. One that comes from another cluster, or from the
-    /// other side of a long split, replaces other layouts than this node does. A member that has not joined, or stood
-    /// still and is catching up, begins no writes.)
+    /// The other replicas of a partition, current and former.
+    pub fn other_replicas(&self, partition: u16) -> impl Iterator<Item = u16> + '_ {
+        let current = self.replicas_of(partition).iter().copied();
+        current.chain(self.former_replicas(partition)).filter(|replica| *replica != self.me)
+    }
+
+    /// Whether every live member still writes to the former replicas of this view. One that has settled does not, and one
+    /// that is new or comes from the other side of a long partition may be replacing other layouts. A member that has not
+    /// joined, or was paused, coordinates nothing.
     #[must_use]
-    pub fn is_written_here(&self, partition: u16) -> bool {
-        if self.is_settled() || !self.former_replicas(partition).any(|owner| owner == self.me) {
-            return true;
-        }
+    pub fn all_write_to_former_replicas(&self) -> bool {
         let oldest = self.oldest;
         let has_it_in_mind = |member: u16| {
             let peer = &self.member(member).peer;
@@ -400,7 +400,7 @@ impl ClusterView {
 
     /// Whether a member can be given something to answer for: it can be asked, and has not ejected itself.
     #[must_use]
-    pub fn may_hold(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
+    pub fn is_available(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
         !self.member(index).peer.member_status().ejected && self.is_usable(index, now, suspect_after)
     }
 
@@ -413,7 +413,7 @@ impl ClusterView {
         let mut absent = [0u16; REPLICAS_MAX];
         let mut absent_count = 0;
         for &member in &list[..replicas] {
-            if self.may_hold(member, now, suspect_after) {
+            if self.is_available(member, now, suspect_after) {
                 holders.push(HolderInfo { member, primary: true, ..HolderInfo::default() });
             } else {
                 absent[absent_count] = member;
@@ -425,7 +425,7 @@ impl ClusterView {
             if absent.as_slice().is_empty() {
                 break;
             }
-            if self.may_hold(member, now, suspect_after) {
+            if self.is_available(member, now, suspect_after) {
                 let fallback_for = absent.next().copied();
                 holders.push(HolderInfo { member, fallback_for, ..HolderInfo::default() });
             }
@@ -446,7 +446,7 @@ impl ClusterView {
         for member in self.former_replicas(partition) {
             if let Some(held) = holders.list.iter_mut().find(|held| held.member == member) {
                 held.former |= !held.primary;
-            } else if self.may_hold(member, now, suspect_after) {
+            } else if self.is_available(member, now, suspect_after) {
                 let oldest = oldest.contains(&member);
                 holders.push(HolderInfo { member, former: true, oldest, ..HolderInfo::default() });
             }
@@ -554,28 +554,31 @@ mod tests {
                 MemberStatus { layout: layout.hash(), settled, joined: true, ..MemberStatus::default() };
             all[of].peer.say(member_status);
         };
-        assert!(!view.is_written_here(owned), "nobody has said anything yet");
+        assert!(!view.all_write_to_former_replicas(), "nobody has said anything yet");
         say(1, &old, true);
         say(2, &new, false);
         say(3, &new, false);
         all[2].peer.share(old.hash());
-        assert!(!view.is_written_here(owned), "one may be from another cluster, and replace something else");
+        assert!(
+            !view.all_write_to_former_replicas(),
+            "one may be from another cluster, and replace something else"
+        );
         all[3].peer.share(old.hash());
-        assert!(view.is_written_here(owned) && !view.is_written_past(owned));
+        assert!(view.all_write_to_former_replicas() && !view.is_written_past(owned));
         say(2, &new, true);
-        assert!(!view.is_written_here(owned), "one does not think of what was before");
+        assert!(!view.all_write_to_former_replicas(), "one does not think of what was before");
         say(2, &old, false);
         assert!(view.is_written_past(owned), "it did so once, whatever it uses by now");
         say(2, &layout(&all[2..]), false);
-        assert!(!view.is_written_here(owned), "one has a layout that is not known here");
+        assert!(!view.all_write_to_former_replicas(), "one has a layout that is not known here");
         let member_status = all[2].peer.member_status();
         all[2].peer.say(MemberStatus { joined: false, ..member_status });
-        assert!(view.is_written_here(owned), "it takes no part yet");
+        assert!(view.all_write_to_former_replicas(), "it takes no part yet");
         all[2].peer.say(MemberStatus { paused: true, ..member_status });
-        assert!(view.is_written_here(owned), "it takes no part again yet");
+        assert!(view.all_write_to_former_replicas(), "it takes no part again yet");
         layouts.settle(at(2));
         assert!(
-            ClusterView::new(all.clone(), all[0].id, &layouts).is_written_here(owned),
+            ClusterView::new(all.clone(), all[0].id, &layouts).all_write_to_former_replicas(),
             "as who stands in"
         );
     }

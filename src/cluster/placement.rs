@@ -371,7 +371,7 @@ impl<'a> Slots<'a> {
     }
 
     /// Whether a member may become a holder of a partition, if `leaver` is none any more.
-    fn may_hold(&self, partition: usize, member: u16, leaver: u16) -> bool {
+    fn is_available(&self, partition: usize, member: u16, leaver: u16) -> bool {
         let site = self.site_of(member);
         let others = self.of(partition).iter().filter(|holder| **holder != NOBODY && **holder != leaver);
         let (mut copies, mut is_holder) = (0, member == leaver);
@@ -418,7 +418,7 @@ impl<'a> Slots<'a> {
     fn fill(&mut self, bids: &[Bid]) {
         for bid in bids {
             let partition = usize::from(bid.partition);
-            let fits = !self.sites.are_shared || self.may_hold(partition, bid.member, NOBODY);
+            let fits = !self.sites.are_shared || self.is_available(partition, bid.member, NOBODY);
             if fits && self.has_room(bid.member) {
                 self.replace(partition, NOBODY, bid.member);
             }
@@ -447,7 +447,7 @@ impl<'a> Slots<'a> {
         let mut next = 0;
         while let Some(&(place, leaver, _)) = places.get(next) {
             for member in self.members() {
-                if is_asked[usize::from(member)] || !self.may_hold(place, member, leaver) {
+                if is_asked[usize::from(member)] || !self.is_available(place, member, leaver) {
                     continue;
                 }
                 if self.has_room(member) {

@@ -12,6 +12,7 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::node::persisted_state::PersistedState;
 use crate::outbox::Outbox;
+use crate::replica::state::Join;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
@@ -47,7 +48,9 @@ impl Control {
         }
         let (until, say_at) = (now + self.await_for, now + SAY_AFTER);
         self.awaited = Awaited { members, until, has_data: persisted != PersistedState::default(), say_at };
-        self.node.fence().note_waiting(!self.awaited.members.is_empty());
+        if !self.awaited.members.is_empty() {
+            self.node.states().advance_join(Join::AwaitingMembers);
+        }
         if persisted != PersistedState::default() {
             self.membership.hear_name(persisted.cluster);
             self.membership.look_for(&persisted.addresses().collect::<Vec<_>>());
@@ -58,7 +61,7 @@ impl Control {
     /// Keeps for the next process what is known of the cluster. A process that takes no part yet knows no better than the
     /// last one.
     pub(super) fn note_cluster(&mut self, now: Instant) {
-        if self.node.fence().has_joined() {
+        if self.node.states().condition().has_joined() {
             self.persisted_at = now;
             let alive = self.membership.known().iter().filter(|(_, state)| **state == MemberState::Alive);
             let addresses: Vec<String> = alive.map(|(address, _)| address.to_string()).collect();
@@ -79,7 +82,7 @@ impl Control {
             is_living |= member.peer.member_status().joined;
             missing.remove(&member.id);
         }
-        if is_living || self.node.fence().is_active() {
+        if is_living || !self.node.states().condition().is_fenced() {
             self.awaited.members.clear();
         } else if self.awaited.until <= now {
             self.awaited.members.clear();
@@ -147,13 +150,15 @@ impl Control {
 
     /// Whether this process has data that may be older than that of others, and waits for them.
     pub(super) fn awaits_data(&self) -> bool {
-        self.awaited.has_data && !self.awaited.members.is_empty() && !self.node.fence().is_active()
+        self.awaited.has_data
+            && !self.awaited.members.is_empty()
+            && self.node.states().condition().is_fenced()
     }
 
     /// Whether this process must not take part yet, because those that it finds have data and wait for others. They would
     /// take it for a sign that the cluster lives, and go on without the newer data. It does not wait longer than they.
     pub(super) fn others_await(&self, now: Instant) -> bool {
-        if self.node.fence().has_joined()
+        if self.node.states().condition().has_joined()
             || self.awaited.until <= now
             || inject!(self.node.replica(), newcomers_make_a_cluster)
         {

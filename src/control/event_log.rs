@@ -107,8 +107,8 @@ const SHED: &[Metric] = &[Metric::ShedFull, Metric::ShedPending, Metric::ShedPee
 impl Control {
     /// Tells of what has changed since the last call.
     pub(super) fn tell_news(&mut self, now: Instant, outbox: &mut Outbox) {
-        let fence = self.node.fence();
-        if !fence.has_joined() || now.since(self.event_log.looked_at) < LOOK_EVERY {
+        let states = self.node.states();
+        if !states.condition().has_joined() || now.since(self.event_log.looked_at) < LOOK_EVERY {
             return;
         }
         let mut event_log = std::mem::take(&mut self.event_log);
@@ -117,7 +117,7 @@ impl Control {
             self.compare_members(now, &mut event_log);
         } else {
             event_log.takes_part = true;
-            event_log.gap_at = fence.gap_at();
+            event_log.gap_at = states.resumed_at();
             event_log.members = self.members_now(now);
             let (alive, all) = self.count_alive();
             if 1 < all {
@@ -129,7 +129,7 @@ impl Control {
         event_log.tell_of_members(now, (alive, all), outbox);
         self.compare_self(now, &mut event_log, outbox);
         let backlog = self.node.anti_entropy().backlog();
-        let left = if fence.is_active() { backlog.syncing } else { backlog.owned };
+        let left = if !states.condition().is_fenced() { backlog.syncing } else { backlog.owned };
         event_log.tell_of_catch_up(now, (left, backlog.owned), outbox);
         self.event_log = event_log;
     }
@@ -190,13 +190,13 @@ impl Control {
     }
 
     fn compare_self(&self, now: Instant, event_log: &mut EventLog, outbox: &mut Outbox) {
-        let (fence, replica) = (self.node.fence(), self.node.replica());
-        if event_log.gap_at < fence.gap_at() {
-            event_log.gap_at = fence.gap_at();
-            let away = fence.gap_at().since(fence.away_since()).as_secs_f64();
+        let (states, replica) = (self.node.states(), self.node.replica());
+        if event_log.gap_at < states.resumed_at() {
+            event_log.gap_at = states.resumed_at();
+            let away = states.resumed_at().since(states.absent_since()).as_secs_f64();
             let text = format!("paused for {away:.1} s; catching up on missed writes");
             outbox.say(Level::Warn, "away", text);
-            event_log.catch_up = Some(CatchUp { since: fence.gap_at(), partitions: 0, is_told: true });
+            event_log.catch_up = Some(CatchUp { since: states.resumed_at(), partitions: 0, is_told: true });
         }
         let mut change = |was: &mut bool, is: bool, name: &'static str, [begins, ends]: [&str; 2]| {
             if std::mem::replace(was, is) != is {
@@ -205,9 +205,9 @@ impl Control {
             }
         };
         let cut_off = ["most members are unreachable; delaying requests", "most members are reachable again"];
-        change(&mut event_log.is_cut_off, fence.defers_for().is_some(), "cut-off", cut_off);
+        change(&mut event_log.is_cut_off, states.condition().is_isolated(), "cut-off", cut_off);
         let ejected = ["out of service: peers report this node as slow", "back in service"];
-        change(&mut event_log.is_ejected, fence.is_ejected(), "late", ejected);
+        change(&mut event_log.is_ejected, states.condition().is_ejected(), "late", ejected);
         let memory = ["memory is nearly full: new keys may be refused", "memory is available again"];
         change(&mut event_log.is_short, replica.is_short(), "memory", memory);
         let is_disk_full = replica.log_state().is_some_and(|log| log.is_full);

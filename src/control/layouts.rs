@@ -28,7 +28,7 @@ impl Control {
         }
         has_changed |= self.hear_layouts(now);
         if !self.unplaced.is_empty() {
-            let gap_at = self.node.fence().gap_at();
+            let gap_at = self.node.states().resumed_at();
             for (address, _) in self.peers.iter().filter(|(_, peer)| gap_at < peer.heard_at()) {
                 self.unplaced.remove(&MemberId::of(*address));
             }

@@ -43,7 +43,7 @@ impl Control {
         let is_alone = self.peers.values().all(|peer| peer.heard_at() == Instant::ZERO);
         // Switching keys would cut a node off from a cluster that it already serves in.
         if count_of(greeting.replicas_change) == self.replicas
-            && (is_alone || !self.node.fence().has_joined())
+            && (is_alone || !self.node.states().condition().has_joined())
         {
             self.adopt_counts(theirs, greeting.replicas_change);
             let mut sends = Vec::new();

@@ -90,7 +90,7 @@ impl Control {
     /// Runs the gossip timers, and returns whether the periodic steps are due as well.
     fn tick_membership(&mut self, now: Instant, outbox: &mut Outbox) -> bool {
         self.node.notice_gap(now, outbox);
-        self.node.fence().beat(now);
+        self.node.states().beat(now);
         self.membership.dials_alone = inject!(self.node.replica(), all_look_for_the_dead);
         let mut sends = Vec::new();
         self.membership.tick(now, &mut sends);

@@ -16,7 +16,7 @@ pub(super) struct Timekeeping {
 
 impl Control {
     pub(super) fn keep_time(&mut self, now: Instant) {
-        let (clock, has_joined) = (self.node.clock(), self.node.fence().has_joined());
+        let (clock, has_joined) = (self.node.clock(), self.node.states().condition().has_joined());
         if inject!(self.node.replica(), own_clocks_are_trusted) {
             return;
         }

@@ -21,7 +21,7 @@ pub(super) struct Warnings {
 
 impl Control {
     pub(super) fn log_warnings(&mut self, now: Instant, outbox: &mut Outbox) {
-        if !self.node.fence().has_joined() || now.since(self.warnings.checked_at) < CHECK_EVERY {
+        if !self.node.states().condition().has_joined() || now.since(self.warnings.checked_at) < CHECK_EVERY {
             return;
         }
         self.warnings.checked_at = now;

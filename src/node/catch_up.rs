@@ -3,6 +3,7 @@
 use super::{HeardLayouts, Node};
 use crate::cluster::Turn;
 use crate::peer::{MemberLists, Message, NOTICES_SINCE};
+use crate::replica::state::catch_up::{Answer, Responder};
 use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,8 +15,11 @@ impl Node {
         let (seen_at, outlived) =
             if is_current { Default::default() } else { self.legacy_gc_history(member.id) };
         // Before joining, this node's own clock is unchecked; its log is not.
-        let time =
-            if self.fence.has_joined() { self.clock().latest(turn.now) } else { self.fence.recalled_until() };
+        let time = if self.states.condition().has_joined() {
+            self.clock().latest(turn.now)
+        } else {
+            self.states.restored_until()
+        };
         let message = Message::HintsLeft {
             times: is_current.then(|| (time.as_nanos(), self.purged_until())),
             round,
@@ -26,7 +30,7 @@ impl Node {
             replaced: turn.view.replaced(),
             layouts: MemberLists::over(turn.view.layout_lists()),
         };
-        if round != 0 && !self.fence.paused() {
+        if round != 0 && !self.states.condition().was_paused() {
             // The member adopts the layouts being replaced here. It may ignore those of a node that was paused itself.
             member.peer.share(turn.view.common());
         }
@@ -48,14 +52,18 @@ impl Node {
         }
         // The layouts of a member that was paused are stale. After a full restart, however, persisted ones are all there is.
         let was_there = !member.peer.member_status().paused;
-        if was_there || self.fence.recalled_at().is_some() {
-            let after_gap = (was_there && self.fence.paused()).then_some(round);
+        if was_there || self.states.restored_at().is_some() {
+            let after_gap = (was_there && self.states.condition().was_paused()).then_some(round);
             let (mut lists, only_placed) = (layouts.to_vecs(), round == 0);
             let settled = lists.split_off(lists.len().min(1 + usize::from(replaced)));
             let peer = Some(Arc::clone(&member.peer));
             self.heard_layouts.lock().push(HeardLayouts { peer, lists, settled, after_gap, only_placed });
         }
         let pending = hints + u64::from(!self.has_history_of(turn, from, round, (seen_at, outlived)));
-        self.fence.on_hints_left(round, member.id, pending, remembers, was_there);
+        let responder = if was_there { Responder::Running } else { Responder::Paused };
+        self.states.on_catch_up_answer(
+            member.id,
+            Answer { round, hints: pending, has_completions: remembers, responder },
+        );
     }
 }

@@ -18,7 +18,7 @@ use violet_client::Key;
 impl Node {
     /// Works off one frame.
     pub(super) fn on_frame(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) {
-        if self.fence.is_behind(datagram.received_at) {
+        if datagram.received_at < self.states.fenced_at() {
             return turn.outbox.count(Metric::PeerFenced);
         }
         let Some((envelope, body)) = self.link.key().open(self.me, datagram.bytes) else {

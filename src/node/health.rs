@@ -8,6 +8,7 @@ use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::peer::notice::{Notice, Report};
 use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::replica::state::ReplicaState;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -87,7 +88,7 @@ impl Node {
             self.replica.capacity_bytes() as u64 / URGENT_FILL_STEPS
                 < reported_bytes.abs_diff(self.replica.usage().live_bytes as u64)
         };
-        if !self.fence.has_joined() || (turn.now.since(sent_at) < every && !is_urgent()) {
+        if !self.states.condition().has_joined() || (turn.now.since(sent_at) < every && !is_urgent()) {
             return;
         }
         self.review_orphans(turn);
@@ -115,7 +116,7 @@ impl Node {
     fn own_report(&self, view: &ClusterView) -> Report {
         let live_bytes = self.replica.usage().live_bytes as u64;
         let is_syncing = |partition: &u16| {
-            self.fence.is_syncing(*partition) && view.is_read_replica(*partition, view.me())
+            self.states.is_syncing(*partition) && view.is_read_replica(*partition, view.me())
         };
         Report {
             live_bytes,
@@ -228,8 +229,10 @@ impl Node {
         let view = self.view.load();
         partition < view.partitions()
             && view.is_read_replica(partition, view.me())
-            && view.is_written_here(partition)
-            && self.fence.serves(partition)
+            && matches!(
+                self.roles.shared.rules.state(&view, partition),
+                ReplicaState::InSync | ReplicaState::HandingOff
+            )
             && !self.replica.completeness.is_lacking(partition)
             && !self.is_orphaned(partition)
     }

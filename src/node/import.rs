@@ -39,7 +39,7 @@ impl Node {
     fn import(&self, time_max: u64, request: &[u8], response: &mut Vec<u8>) -> bool {
         let view = self.view.load();
         let decoded = import::decode_request(request, |layout, record| {
-            let outcome = if layout != view.layout() || !self.fence.has_joined() {
+            let outcome = if layout != view.layout() || !self.states.condition().has_joined() {
                 Outcome::WrongLayout
             } else if record.partition != view.partition_of(record.key.as_bytes()) {
                 Outcome::Invalid

@@ -4,20 +4,11 @@ use super::Node;
 use super::capacity::Shortfall;
 use crate::cluster::REPLICAS_MAX;
 use crate::ids::MemberId;
+use crate::replica::state::Leave;
 use crate::time::Instant;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-
-/// The progress of a planned leave.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Leave {
-    #[default]
-    None,
-    HandingOff,
-    /// All data is handed off and the node has left the gossip group.
-    Exiting,
-}
 
 /// Why a command changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +74,7 @@ impl Node {
         if !(1..=REPLICAS_MAX).contains(&count) {
             return Err(Refusal::InvalidCount);
         }
-        if !self.fence.has_joined() {
+        if !self.states.condition().has_joined() {
             return Err(Refusal::NotJoined);
         }
         if self.view.load().replicas_of(0).len() < count
@@ -125,7 +116,7 @@ impl Node {
         {
             return Err(Refusal::NoCapacity(shortfall));
         }
-        self.advance_leave(Leave::None, Leave::HandingOff);
+        self.states.advance_leave(Leave::None, Leave::HandingOff);
         Ok(())
     }
 
@@ -134,7 +125,7 @@ impl Node {
     /// # Errors
     /// There is none, or it is complete.
     pub fn cancel_leave(&self) -> Result<(), Refusal> {
-        match self.advance_leave(Leave::HandingOff, Leave::None) {
+        match self.states.advance_leave(Leave::HandingOff, Leave::None) {
             Leave::None => Err(Refusal::NotLeaving),
             Leave::HandingOff => Ok(()),
             Leave::Exiting => Err(Refusal::Exiting),
@@ -143,18 +134,12 @@ impl Node {
 
     /// Makes the leave final; `false` if it was cancelled first.
     pub(crate) fn commit_leave(&self) -> bool {
-        self.advance_leave(Leave::HandingOff, Leave::Exiting) != Leave::None
+        self.states.advance_leave(Leave::HandingOff, Leave::Exiting) != Leave::None
     }
 
     /// Whether a planned leave is in progress.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
-        *self.leave.lock() != Leave::None
-    }
-
-    /// Compare-and-swap; returns the previous state.
-    fn advance_leave(&self, from: Leave, to: Leave) -> Leave {
-        let mut leave = self.leave.lock();
-        if *leave == from { std::mem::replace(&mut leave, to) } else { *leave }
+        self.states.condition().leave != Leave::None
     }
 }

@@ -15,6 +15,7 @@ use crate::ids::MemberId;
 use crate::peer::notice::{GcHistory, Notice};
 use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::replica::completeness::group_by_origin;
+use crate::replica::state::SyncReason;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use crate::time::{Duration, Instant};
@@ -52,7 +53,9 @@ impl Node {
         (seen_at, outlived): (u64, &[u8]),
     ) -> bool {
         let member = turn.view.member(from);
-        if !self.fence.is_dubious() || self.directory_check.lock().histories.contains_key(&member.id) {
+        if !self.states.condition().is_unverified()
+            || self.directory_check.lock().histories.contains_key(&member.id)
+        {
             return true;
         }
         if !self.link.speaks(&member.peer, NOTICES_SINCE) {
@@ -81,14 +84,14 @@ impl Node {
 
     pub(super) fn on_gc_history(&self, from: MemberId, history: GcHistory) {
         let mut check = self.directory_check.lock();
-        if self.fence.is_dubious() || check.unchecked.contains(&from) {
+        if self.states.condition().is_unverified() || check.unchecked.contains(&from) {
             check.histories.entry(from).or_insert(history);
         }
     }
 
     /// The node starts without these members of its previous cluster.
     pub(crate) fn defer_directory_check(&self, absent: &BTreeSet<MemberId>) {
-        if self.fence.is_dubious() {
+        if self.states.condition().is_unverified() {
             self.directory_check.lock().unchecked.clone_from(absent);
         }
     }
@@ -96,19 +99,19 @@ impl Node {
     /// Whether this node's data has been checked against all members, and has been in sync.
     pub(super) fn is_current(&self) -> bool {
         self.has_been_in_sync()
-            && !self.fence.is_dubious()
+            && !self.states.condition().is_unverified()
             && self.directory_check.lock().unchecked.is_empty()
     }
 
     /// Whether this node's records may be copied by another member or by a client.
     pub(super) fn may_share(&self, reader: MemberId) -> bool {
-        !self.directory_check.lock().unchecked.contains(&reader) && !self.fence.is_dubious()
+        !self.directory_check.lock().unchecked.contains(&reader) && !self.states.condition().is_unverified()
     }
 
     /// Repeats the check with members that appear late. Serving stops only if something must be discarded.
     fn check_with_late_members(&self, turn: &mut Turn<'_>) {
         let mut check = self.directory_check.lock();
-        if self.comes_back_within() < turn.now.since(self.fence.started_at()) {
+        if self.comes_back_within() < turn.now.since(self.states.started_at()) {
             check.unchecked.clear();
         }
         let (mut to_ask, mut has_news) = (Vec::new(), false);
@@ -126,7 +129,7 @@ impl Node {
             check.to_discard = Some(self.decide(&mut check)).filter(|partitions| !partitions.is_empty());
             if check.to_discard.is_some() {
                 check.paused_until = turn.now + LATE_DISCARD_PAUSE;
-                self.fence.begin_doubt(turn.now);
+                self.states.fence(turn.now, SyncReason::OutdatedDirectory, turn.now);
             }
         }
         drop(check);
@@ -144,11 +147,11 @@ impl Node {
         if cluster == 0 || !(had_this_id || cluster == extension.former_cluster) {
             return GcHistory::default();
         }
-        let was_in_sync = !is_live || synced_until <= self.fence.in_sync_until(self.clock());
+        let was_in_sync = !is_live || synced_until <= self.states.in_sync_until(self.clock());
         let vouches = |&(partition, origin): &(u16, u64)| {
             let is_whole = origin <= synced_until.as_nanos() && !self.is_orphaned(partition);
             (is_whole || inject!(self.replica, survivors_had_all))
-                && (was_in_sync || self.fence.serves(partition))
+                && (was_in_sync || self.states.is_current(partition))
         };
         let vouched = self
             .replica
@@ -184,13 +187,13 @@ impl Node {
 
     /// Advances the check by a bounded amount of work. When it ends, returns the number of discarded records.
     pub(crate) fn check_directory(&self, turn: &mut Turn<'_>) -> Option<u64> {
-        if !self.fence.is_dubious() {
+        if !self.states.condition().is_unverified() {
             self.check_with_late_members(turn);
             return None;
         }
         let mut check = self.directory_check.lock();
         if check.to_discard.is_none()
-            && self.fence.waits_only_for(|member| check.histories.contains_key(member))
+            && self.states.waits_only_for(|member| check.histories.contains_key(member))
         {
             check.to_discard = Some(self.decide(&mut check));
         }
@@ -217,7 +220,7 @@ impl Node {
         if turn.now < check.paused_until {
             return None;
         }
-        self.fence.end_doubt();
+        self.states.on_directory_verified();
         check.to_discard = None;
         Some(std::mem::take(&mut check.discarded))
     }

@@ -1,11 +1,12 @@
 //! Times in which this node did not run or heard nobody, and what it makes of them. The rules are in
-//! [`crate::cluster::fence`].
+//! [`crate::replica::state`].
 
 use super::Node;
 use crate::cluster::{Peer, Turn};
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::peer::MemberStatus;
+use crate::replica::state::SyncReason;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,7 @@ impl Node {
     /// Looks for a gap in time. After one, this node gives up what it began before, and blames no member for its silence
     /// meanwhile: it was away itself.
     pub(crate) fn notice_gap(&self, now: Instant, outbox: &mut Outbox) {
-        if self.fence.check(now) {
+        if self.states.check_controller(now) {
             self.end_gap(now, outbox);
         }
     }
@@ -24,7 +25,7 @@ impl Node {
     /// The same, for a thread that works on requests.
     pub(super) fn notice_work_gap(&self, now: Instant, outbox: &mut Outbox) {
         self.notice_gap(now, outbox);
-        if !inject!(self.replica, only_the_controller_looks_for_gaps) && self.fence.check_work(now) {
+        if !inject!(self.replica, only_the_controller_looks_for_gaps) && self.states.check_workers(now) {
             self.end_gap(now, outbox);
         }
     }
@@ -44,9 +45,9 @@ impl Node {
         } else if !inject!(self.replica, own_clocks_are_trusted) {
             self.roles.shared.clock.follow(sent_at, now);
         }
-        let has_lost =
-            peer.take_ahead(self.fence.after()).is_some() && !inject!(self.replica, lost_time_is_not_noticed);
-        let is_lost = has_lost && self.fence.lose_time(now, heard_at);
+        let has_lost = peer.take_ahead(self.states.fence_after()).is_some()
+            && !inject!(self.replica, lost_time_is_not_noticed);
+        let is_lost = has_lost && self.states.on_frozen_clock(now, heard_at);
         if is_lost {
             self.end_gap(now, outbox);
         }
@@ -62,15 +63,15 @@ impl Node {
     /// Whether a frame shows that this node is cut off no more: it comes from the other side, or from a member that
     /// hears both. A member that stood still was on no side, and has done nothing that this node could have missed.
     pub(crate) fn ends_cut(&self, peer: &Peer, member_status: MemberStatus) -> bool {
-        let hears_both = !member_status.cut_off && self.fence.defers_for().is_some();
+        let hears_both = !member_status.cut_off && self.states.condition().is_isolated();
         let was_lost = peer.take_lost();
         let paused = member_status.paused && !inject!(self.replica, standing_still_is_a_cut);
-        !paused && (was_lost || (hears_both && self.fence.is_active()))
+        !paused && (was_lost || (hears_both && !self.states.condition().is_fenced()))
     }
 
     /// This node was cut off, and is not any more. The member that shows it was heard before at `heard_at`.
     pub(crate) fn rejoin(&self, now: Instant, heard_at: Instant, outbox: &mut Outbox) {
-        self.fence.rejoin(now, heard_at);
+        self.states.fence(now, SyncReason::Reconnected, heard_at);
         outbox.count(Metric::Rejoins);
         self.give_up_what_was_begun(now, outbox);
     }

@@ -7,6 +7,7 @@ use crate::ids::MemberId;
 use crate::log::Entry;
 use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
+use crate::replica::state::Directory;
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -175,7 +176,8 @@ impl Node {
         }
         self.note_departures(&view, &mut persisted);
         persisted.limit_departed();
-        let is_in_sync = |partition: &u16| self.fence.serves(*partition) && !self.fence.is_orphan(*partition);
+        let is_in_sync =
+            |partition: &u16| self.states.is_current(*partition) && !self.states.is_orphan(*partition);
         persisted.incomplete = (0..view.partitions()).filter(|partition| !is_in_sync(partition)).collect();
         let has_changed = persisted != *stored;
         // The horizon advances all the time, but matters only together with `purged_until`.
@@ -202,12 +204,12 @@ impl Node {
 
     /// The cluster time of the last frame from a member. One that sent none to this process was there with the previous one.
     pub(super) fn last_contact(&self, heard_at: Instant) -> Instant {
-        if heard_at == Instant::ZERO { self.fence.recalled_until() } else { self.clock().time_at(heard_at) }
+        if heard_at == Instant::ZERO { self.states.restored_until() } else { self.clock().time_at(heard_at) }
     }
 
     /// Records in the log that this node is a member now.
     pub(crate) fn note_presence(&self, now: Instant) {
-        if self.fence.has_joined() {
+        if self.states.condition().has_joined() {
             self.replica.note_time(self.clock().latest(now).as_nanos());
             self.persist(&self.persisted.lock());
         }
@@ -218,14 +220,18 @@ impl Node {
         let mut persisted = self.persisted.lock();
         let held = self.replica.partitions_held();
         self.clock().advance_to(persisted.until, now);
-        self.fence.recall(persisted.until, !held.is_empty() && !inject!(self.replica, old_data_is_believed));
+        let is_verified = held.is_empty() || inject!(self.replica, old_data_is_believed);
+        self.states.on_restored(
+            persisted.until,
+            if is_verified { Directory::Verified } else { Directory::Unverified },
+        );
         self.swept_until.store(persisted.swept, Ordering::Relaxed);
         let partitions = self.view.load().partitions();
         persisted
             .incomplete
             .iter()
             .filter(|partition| *partition < partitions)
-            .for_each(|partition| self.fence.note_orphan(partition));
+            .for_each(|partition| self.states.note_orphan(partition));
         let mut extension = persisted.extension.take().unwrap_or_else(|| Extension {
             purged_until: persisted.swept,
             partitions,

@@ -4,7 +4,8 @@ use super::Node;
 use super::health::Redundancy;
 use crate::clock::ClockHealth;
 use crate::cluster::MemberState;
-use crate::peer::MemberStatus;
+use crate::replica::anti_entropy::Backlog;
+use crate::replica::state::{FullySynced, Unready};
 use crate::storage::Usage;
 use crate::time::Duration;
 use std::net::SocketAddr;
@@ -86,11 +87,7 @@ impl Node {
         let member = |index: u16| {
             let member = view.member(index);
             let said = if index == view.me() {
-                MemberStatus {
-                    leaving: self.is_leaving(),
-                    ejected: self.fence.is_ejected(),
-                    ..MemberStatus::default()
-                }
+                self.states.condition().member_status()
             } else {
                 member.peer.member_status()
             };
@@ -120,34 +117,27 @@ impl Node {
         }
     }
 
-    /// Why this node is not ready: it leaves requests about keys to others, or has not all its data yet. What it copies
-    /// later, because another member is gone, is no reason: then no node would be ready.
+    /// Why this node is not ready, for `/readyz`.
     #[must_use]
     pub fn unready(&self) -> Option<String> {
-        let reason = if self.is_leaving() {
-            "leaving: handing off data to the other members"
-        } else if self.replica.log_state().is_some_and(|log| log.is_detached) {
-            "read-only: its data directory or a slot is missing or was replaced"
-        } else if self.fence.is_refused() {
-            "refused by the cluster; see this node's log for the reason"
-        } else if self.fence.waits() {
-            "waiting for members that may have newer data"
-        } else if !self.fence.has_joined() {
-            "joining: discovering members"
-        } else if self.fence.is_ejected() {
-            "standing aside: peers report this node as slow"
-        } else if !self.fence.is_active() {
-            "catching up: fetching missed writes"
-        } else {
-            self.note_filled();
-            let backlog = self.anti_entropy.backlog();
-            match backlog.syncing {
-                _ if self.was_filled() => return None,
-                0 => "joining: no partitions assigned yet",
-                left => {
-                    return Some(format!("catching up: {left} of {} partitions remaining", backlog.owned));
-                }
+        self.note_synced();
+        let reason = match self.states.condition().unready() {
+            Some(Unready::Leaving) => "leaving: handing off data to the other members",
+            _ if self.replica.log_state().is_some_and(|log| log.is_detached) => {
+                "read-only: its data directory or a slot is missing or was replaced"
             }
+            Some(Unready::Refused) => "refused by the cluster; see this node's log for the reason",
+            Some(Unready::AwaitingMembers) => "waiting for members that may have newer data",
+            Some(Unready::Discovering) => "joining: discovering members",
+            Some(Unready::Ejected) => "standing aside: peers report this node as slow",
+            Some(Unready::CatchingUp) => "catching up: fetching missed writes",
+            Some(Unready::Syncing) => match self.anti_entropy.backlog() {
+                Backlog { syncing: 0, .. } => "joining: no partitions assigned yet",
+                Backlog { syncing, owned, .. } => {
+                    &format!("catching up: {syncing} of {owned} partitions remaining")
+                }
+            },
+            None => return None,
         };
         Some(reason.to_owned())
     }
@@ -159,23 +149,17 @@ impl Node {
 
     /// Whether all partitions of this node were in sync at some time since it started.
     pub(crate) fn has_been_in_sync(&self) -> bool {
-        self.filled_in.load(Ordering::Relaxed) != 0
+        self.states.condition().fully_synced != FullySynced::Never
     }
 
-    /// Whether this node has had all its data since it started or was away.
-    fn was_filled(&self) -> bool {
-        self.filled_in.load(Ordering::Relaxed) == self.fence.round().0
-    }
-
-    /// Notes when it has. Called ten times a second, because later it may lack something again.
-    pub(super) fn note_filled(&self) {
-        if self.was_filled() || !self.fence.has_joined() || !self.fence.is_active() {
-            return;
-        }
-        let (round, _) = self.fence.round();
-        let backlog = self.anti_entropy.backlog();
-        if self.view.load().is_placed(self.me) && backlog.syncing == 0 {
-            self.filled_in.store(round, Ordering::Relaxed);
+    /// Reports to the state machine when all partitions are in sync. Called every tick, because that may not last.
+    pub(super) fn note_synced(&self) {
+        let round = self.states.round();
+        if self.states.condition().fully_synced != FullySynced::SinceFence
+            && self.view.load().is_placed(self.me)
+            && self.anti_entropy.backlog().syncing == 0
+        {
+            self.states.on_all_synced(round);
         }
     }
 }

@@ -15,7 +15,7 @@ impl Node {
     /// Whether this node passes on what it is asked because it has missed something, or is too slow.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
-        !self.fence.is_active() || self.fence.is_ejected()
+        self.states.condition().is_fenced() || self.states.condition().is_ejected()
     }
 
     /// Requests whose clients wait.
@@ -64,7 +64,7 @@ impl Node {
                 "owned": (0..view.partitions()).filter(|part| view.replicas_of(*part).contains(&view.me())).count(),
             },
             "catching_up": self.is_catching_up(),
-            "aside": self.fence.is_ejected(),
+            "aside": self.states.condition().is_ejected(),
             "leaving": self.is_leaving(),
             "ledger": {
                 "entered": group(Group::Entered),
@@ -112,7 +112,7 @@ impl Node {
                 "full": log.is_full,
                 "read_only": log.is_read_only,
                 "detached": log.is_detached,
-                "waits_for_members": self.fence.waits(),
+                "waits_for_members": self.waits(),
             })),
         });
         stats["clock"] = serde_json::json!({

@@ -26,7 +26,7 @@ pub(super) fn is_back(member: &Member) -> bool {
 impl Node {
     /// Collects a batch of tombstones, and now and then expires hints.
     pub(super) fn sweep(&self, turn: &mut Turn<'_>) {
-        if !self.fence.has_joined() {
+        if !self.states.condition().has_joined() {
             return;
         }
         let swept_at = Instant::from_nanos(self.swept_at.load(Ordering::Relaxed));

@@ -25,12 +25,12 @@ use super::Replica;
 use super::claims::Claim;
 use super::completeness::group_by_origin;
 use crate::clock::HybridClock;
-use crate::cluster::fence::Fence;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, MemberState, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Roots};
+use crate::replica::state::{ReplicaStates, Rules};
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use pulling::Running;
@@ -58,11 +58,10 @@ const UNHEARD_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Local {
     replica: Arc<Replica>,
-    fence: Arc<Fence>,
+    states: Arc<ReplicaStates>,
     link: Link,
     clock: Arc<HybridClock>,
-    /// How long owners that are gone all at once are awaited, because they may come back with their data.
-    await_for: Duration,
+    rules: Rules,
 }
 
 /// What this node can say of its layout.
@@ -193,26 +192,26 @@ struct Item {
 }
 
 impl AntiEntropy {
-    /// Nothing compared yet. Frames older than `stale_after` are refused everywhere. Owners that are gone all at once are
-    /// awaited for so long.
+    /// Nothing compared yet. Frames older than `stale_after` are refused everywhere.
     #[must_use]
     pub fn new(
         replica: Arc<Replica>,
-        fence: Arc<Fence>,
+        states: Arc<ReplicaStates>,
         link: Link,
         clock: Arc<HybridClock>,
-        (stale_after, await_for): (Duration, Duration),
+        rules: Rules,
+        stale_after: Duration,
     ) -> Self {
-        let local = Local { replica, fence, link, clock, await_for };
+        let local = Local { replica, states, link, clock, rules };
         Self { local, stale_after, state: Mutex::default() }
     }
 
     /// A view is about to take the place of another one: what this node gains by it is filling from now on. Call
     /// this before another thread sees the view.
     pub fn adopt(&self, old: &ClusterView, view: &ClusterView) {
-        let fence = &self.local.fence;
+        let states = &self.local.states;
         let mut state = self.state.lock();
-        let (round, me) = (fence.round().0, view.me());
+        let (round, me) = (states.round(), view.me());
         let before = std::mem::take(&mut state.sure);
         let owned = (0..view.partitions()).filter(|partition| view.is_replica_of(*partition, me));
         state.owned = owned.collect();
@@ -220,12 +219,12 @@ impl AntiEntropy {
         state.sure = sure.collect();
         for partition in 0..view.partitions() {
             if !state.owned.contains(&partition) {
-                fence.end_sync(round, partition);
+                states.release(round, partition);
             } else if !(before.contains(&partition) && state.sure.contains(&partition))
                 // A layout may come back when others have settled it already.
                 || old.is_written_past(partition)
             {
-                fence.begin_sync(partition);
+                states.begin_sync(partition);
             }
         }
         // The next tick makes the items anew.
@@ -249,20 +248,20 @@ impl AntiEntropy {
             state.repair_delay = pulling::repair_delay(&local.replica.usage());
             state.agree(local, turn);
             state.review_uncopied(local, turn);
-            if local.fence.has_joined() {
+            if local.states.condition().has_joined() {
                 local.replica.completeness.retain_origins(|partition| state.owned.contains(&partition));
             }
         }
         state.drop_leftovers(local, turn);
         let confirmed = state.follow_confirmations(local, turn, self.stale_after);
         state.publish_lacking(local);
-        if !local.fence.is_dubious() {
+        if !local.states.condition().is_unverified() {
             state.end_syncs(local, turn);
             state.send_compares(local, turn);
             state.resume_pulls(local, turn);
             state.begin_pulls(local, turn);
         }
-        let full = local.fence.is_active() && state.syncing(local).next().is_none();
+        let full = !local.states.condition().is_fenced() && state.syncing(local).next().is_none();
         let everyone_full =
             full && confirmed && state.living(local, turn).all(|member| status_of(turn, member).full);
         let knows = |member: u16| status_of(turn, member).all_full;
@@ -273,7 +272,7 @@ impl AntiEntropy {
     /// Another member tells what it holds, and asks what is held here.
     pub fn on_compare(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
         let local = &self.local;
-        if local.fence.is_dubious() {
+        if local.states.condition().is_unverified() {
             return;
         }
         let mut state = self.state.lock();
@@ -286,7 +285,8 @@ impl AntiEntropy {
         let (mut answers, mut covered) = ([Vec::new(), Vec::new()], Vec::new());
         for (partition, theirs) in roots.iter().filter(|(partition, _)| *partition < turn.view.partitions()) {
             let mine = local.replica.digest(partition).root();
-            let serves = local.fence.serves(partition) && !local.replica.completeness.is_lacking(partition);
+            let serves =
+                local.states.is_current(partition) && !local.replica.completeness.is_lacking(partition);
             Roots::push(&mut answers[usize::from(serves)], partition, mine);
             let owns = turn.view.is_replica_of(partition, turn.view.me());
             if let Some(item) = partner.items.get_mut(&partition) {
@@ -355,14 +355,14 @@ impl AntiEntropy {
             if theirs == item.asked_root || theirs == 0 || is_known {
                 item.verified_at = asked_at;
             } else if owned.contains(&partition) {
-                let is_routine = local.fence.serves(partition) && turn.view.is_settled();
+                let is_routine = local.states.is_current(partition) && turn.view.is_settled();
                 if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
                     partner.wanted.insert(partition);
                 }
             }
             // What does not count yet is asked again soon.
             let counts =
-                !local.fence.is_syncing(partition) || counts_since.is_some_and(|since| since <= asked_at);
+                !local.states.is_syncing(partition) || counts_since.is_some_and(|since| since <= asked_at);
             item.due = turn.now + if counts { COMPARE_EVERY } else { ASK_AGAIN_SOON };
         }
         turn.outbox.count_many(Metric::Compares, compared);
@@ -397,7 +397,7 @@ impl AntiEntropy {
     pub fn keeps_for(&self, turn: &Turn<'_>, member: u16) -> usize {
         let (local, view) = (&self.local, turn.view);
         let is_over = |at: Instant| HANDED_OVER_WITHIN <= turn.now.since(at);
-        if local.fence.recalled_at().is_none_or(is_over) || inject!(local.replica, stand_ins_forget) {
+        if local.states.restored_at().is_none_or(is_over) || inject!(local.replica, stand_ins_forget) {
             return 0;
         }
         let state = self.state.lock();
@@ -417,7 +417,7 @@ impl AntiEntropy {
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
-        let syncing = state.sure.iter().filter(|partition| self.local.fence.is_syncing(**partition)).count();
+        let syncing = state.sure.iter().filter(|partition| self.local.states.is_syncing(**partition)).count();
         let pulls =
             state.partners.values().filter(|partner| partner.running.is_some()).count() + state.pulls_waiting;
         Backlog { syncing, owned: state.sure.len(), leftovers: state.leftovers.len(), pulls }
@@ -488,13 +488,6 @@ impl Local {
     }
 }
 
-/// The other owners of a partition, in the layout in force and in replaced ones.
-fn other_replicas<'a>(turn: &Turn<'a>, partition: u16) -> impl Iterator<Item = u16> + use<'a> {
-    let view = turn.view;
-    let primaries = view.replicas_of(partition).iter().copied();
-    primaries.chain(view.former_replicas(partition)).filter(|owner| *owner != view.me())
-}
-
 impl State {
     /// The other members that take part. A process that starts has a list of possible members. One that has not answered
     /// any of its questions for a while was not started, or is dead.
@@ -502,8 +495,8 @@ impl State {
         let (view, now) = (turn.view, turn.now);
         // Gossip tells of a newcomer before a frame of it counts. A node that was alone would settle the layout at once, and be
         // asked no more for what the newcomer has yet to take over.
-        let placed_at = if local.fence.has_joined() { self.basis_at } else { Instant::ZERO };
-        let is_new = now.since(local.fence.round().1.max(placed_at)) < UNHEARD_WITHIN;
+        let placed_at = if local.states.condition().has_joined() { self.basis_at } else { Instant::ZERO };
+        let is_new = now.since(local.states.fenced_at().max(placed_at)) < UNHEARD_WITHIN;
         let is_living = move |index: &u16| {
             let member = view.member(*index);
             // A member that was called down and is heard is back before gossip says so.
@@ -516,7 +509,7 @@ impl State {
 
     /// After another layout or another gap the comparisons start over.
     fn follow_basis(&mut self, local: &Local, turn: &Turn<'_>) {
-        let (round, _) = local.fence.round();
+        let round = local.states.round();
         let basis = (turn.view.layout(), turn.view.is_settled(), round);
         if self.basis == Some(basis) {
             return;
@@ -528,7 +521,7 @@ impl State {
         self.make_items(local, turn);
         if new_gap {
             let others = (0..turn.view.partitions()).filter(|partition| !self.owned.contains(partition));
-            others.for_each(|partition| local.fence.end_sync(round, partition));
+            others.for_each(|partition| local.states.release(round, partition));
         }
     }
 
@@ -538,11 +531,11 @@ impl State {
             old.insert(*member, std::mem::take(&mut partner.items));
         }
         for &partition in self.owned.union(&self.leftovers) {
-            for owner in other_replicas(turn, partition) {
+            for owner in turn.view.other_replicas(partition) {
                 let member = turn.view.member(owner).id;
                 let known = old.get(&member).and_then(|items| items.get(&partition)).copied();
                 let mut item = known.unwrap_or_default();
-                if self.leftovers.contains(&partition) || local.fence.is_syncing(partition) {
+                if self.leftovers.contains(&partition) || local.states.is_syncing(partition) {
                     item.due = item.due.min(turn.now);
                 }
                 let partner = self.partners.entry(member).or_default();

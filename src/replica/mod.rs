@@ -7,6 +7,7 @@ pub mod hint;
 pub mod import;
 pub mod listing;
 pub mod restore;
+pub mod state;
 pub mod transfer;
 pub mod witness;
 

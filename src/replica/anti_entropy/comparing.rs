@@ -64,7 +64,7 @@ impl Partner {
         for (&partition, item) in due.take(local.replica.limits().roots_per_message) {
             item.asked_at = turn.now;
             item.asked_root = local.replica.digest(partition).root();
-            let again = if local.fence.is_syncing(partition) { ASK_AGAIN_SOON } else { ASK_AGAIN };
+            let again = if local.states.is_syncing(partition) { ASK_AGAIN_SOON } else { ASK_AGAIN };
             // A question that is asked anew before its answer can be here makes that answer worthless.
             item.due = turn.now + again + takes;
             Roots::push(&mut roots, partition, item.asked_root);

@@ -1,6 +1,6 @@
 //! What may go because all owners have it: partitions of others, and old marks of removals.
 
-use super::{Local, State, other_replicas};
+use super::{Local, State};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
@@ -80,7 +80,9 @@ impl State {
                 let item = partner.items.get(&partition)?;
                 turn.is_usable(owner).then_some(item.equal_at)
             };
-            let earliest = other_replicas(turn, partition)
+            let earliest = turn
+                .view
+                .other_replicas(partition)
                 .try_fold(turn.now, |earliest, owner| Some(earliest.min(equal_at(owner)?)));
             if let Some(at) = earliest {
                 local.replica.agree(partition, local.clock.time_at(at - AGREE_MARGIN).as_nanos());

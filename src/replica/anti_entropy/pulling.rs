@@ -119,7 +119,7 @@ impl State {
             }
             let free = partner.wanted.extract_if(.., |partition| in_transfer.insert(*partition));
             let may_stream = |partition| {
-                local.fence.is_syncing(partition) && !local.replica.completeness.is_lacking(partition)
+                local.states.is_syncing(partition) && !local.replica.completeness.is_lacking(partition)
             };
             let partitions =
                 free.take(limits.partitions_per_pull).map(|partition| (partition, may_stream(partition)));

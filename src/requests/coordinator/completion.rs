@@ -11,6 +11,7 @@ use crate::cluster::HolderInfo;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Room};
+use crate::replica::state::Candidacy;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::reply_cache::Progress;
@@ -45,7 +46,7 @@ impl Shared {
         holders: &[HolderInfo],
     ) -> bool {
         turn.view.owns_newly(partition)
-            || self.fence.may_have_missed(turn.now, self.settings.reply_window)
+            || self.states.may_lack_completions(turn.now, self.settings.reply_window)
             || self.was_apart_from(turn, holders)
     }
 
@@ -63,7 +64,7 @@ impl Coordinator {
     /// Whether a request has waited for so long, on its way here included, that others may have taken this node for
     /// silent and executed its repeat.
     pub(super) fn has_waited_long(&self, waited: Duration) -> bool {
-        self.shared.settings.fence_after < waited && !inject!(self.shared.replica, long_waits_do_not_count)
+        self.shared.states.fence_after() < waited && !inject!(self.shared.replica, long_waits_do_not_count)
     }
 
     /// Whether an owner that comes before this node has ordered the writes of a partition until lately. What it began may
@@ -183,7 +184,7 @@ impl Coordinator {
             CompletionRecord::Replicated => {
                 let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
                 let is_holder = holders.as_slice().iter().any(|holder| holder.member == from);
-                if !is_holder && self.holder.serves(turn, op.partition) {
+                if !is_holder && self.shared.rules.may_coordinate(turn, op.partition, Candidacy::Holder) {
                     return self.execute(turn, op, true);
                 }
                 self.shared.reply_cache.forget_asking(op.request);

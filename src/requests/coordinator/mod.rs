@@ -16,6 +16,7 @@ use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::{ClientAddress, FastPath};
+use crate::replica::state::Candidacy;
 use crate::requests::front_end::siblings;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::Pending;
@@ -63,7 +64,7 @@ impl Coordinator {
         datagram: &Datagram<'_>,
     ) {
         turn.outbox.count(Metric::ForwardsReceived);
-        if !self.shared.fence.has_joined() {
+        if !self.shared.states.condition().has_joined() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         let waited = waited + turn.now.since(datagram.received_at);
@@ -106,10 +107,9 @@ impl Coordinator {
         let holders = self.shared.holders(turn, partition);
         let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
         let my_place = mutation.place_of(turn.view.me());
-        // A node that stood still may not know the holders of today, and begins nothing
-        // (`ClusterView::is_written_here`).
-        let went_round = mutation.holders.len() <= usize::from(arrival.hops) && !self.shared.fence.paused();
-        if my_place.is_some() && (went_round || self.may_start(turn, arrival, partition)) {
+        let went_round = mutation.holders.len() <= usize::from(arrival.hops)
+            && self.shared.rules.may_coordinate(turn, partition, Candidacy::LastResort);
+        if my_place.is_some() && (went_round || self.accepts(turn, arrival, partition)) {
             return self.start_write(turn, arrival, &mutation);
         }
         let next = match my_place {
@@ -129,15 +129,14 @@ impl Coordinator {
 
     /// Whether this node can order a write: it knows what exists, or the request is one that is remembered here and
     /// perhaps nowhere else.
-    pub(super) fn may_start(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
-        self.holder.serves(turn, partition)
+    pub(super) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
+        self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder)
             || self.shared.reply_cache.look_up(turn.now, arrival.request).is_some()
     }
 
     /// There is no other holder.
     pub(super) fn start_alone(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
-        if self.shared.fence.paused() {
-            // A node that stood still may be alone only in its own eyes.
+        if !self.shared.rules.may_coordinate(turn, mutation.partition, Candidacy::LastResort) {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         self.start_write(turn, arrival, mutation);

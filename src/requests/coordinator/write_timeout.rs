@@ -70,11 +70,12 @@ impl Coordinator {
     /// Whether a late holder may still answer reads from what it held before the write: it is neither silent nor
     /// ejected, and it was not asked in vain for so long that the way to it must be broken.
     fn may_answer_reads(&self, turn: &Turn<'_>, target: &Target) -> bool {
-        let is_there = |index: u16| turn.view.may_hold(index, turn.now, turn.suspect_after);
-        target.hint_for.is_none()
-            && !inject!(self.shared.replica, late_holders_do_not_count)
-            && turn.now.since(target.sent_at) < turn.suspect_after + turn.round_trip(target.member)
-            && turn.view.index_of(target.member).is_some_and(is_there)
+        let late = crate::replica::state::LateReplica {
+            member: target.member,
+            is_fallback: target.hint_for.is_some(),
+            sent_at: target.sent_at,
+        };
+        self.shared.rules.may_skip(turn, late).is_none()
     }
 
     /// A holder is late to say whether it has the key that is to be removed, and may remove it yet. From here on the
@@ -152,7 +153,7 @@ impl Coordinator {
             let id = turn.view.member(member).id;
             member == turn.view.me() || op.targets.iter().any(|target| target.member == id)
         };
-        let usable = |member: &u16| turn.view.may_hold(*member, turn.now, turn.suspect_after);
+        let usable = |member: &u16| turn.view.is_available(*member, turn.now, turn.suspect_after);
         turn.view.fallbacks(op.partition).iter().copied().filter(usable).find(|member| !asked(*member))
     }
 }

@@ -14,6 +14,7 @@ use crate::config::{FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Answered, Message, ReadRole};
+use crate::replica::state::Reader;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Shared, Turn};
 use crate::storage::Meta;
@@ -77,7 +78,7 @@ impl FrontEnd {
         let mut mine = AskedState::Unknown;
         let mut removed = Version::default();
         if here.is_some() {
-            let serves = self.holder.serves_key(turn, partition, &key);
+            let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);
             let may_answer = decides && !quorum && serves;
             if may_answer && self.answer_if_here(turn, &arrival.client, partition, &key) {
                 return;
@@ -259,7 +260,7 @@ impl FrontEnd {
         }
         let me = turn.view.member(turn.view.me()).id;
         let meta = self.shared.replica.meta(partition, &op.key);
-        let serves = self.holder.serves_key(turn, partition, &op.key);
+        let serves = self.shared.rules.may_read(turn, partition, &op.key, Reader::Local);
         op.set(me, what_is_held(serves, meta));
         self.advance_read(turn, token, op);
     }

@@ -18,6 +18,7 @@ use crate::ids::{OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::Message;
+use crate::replica::state::Join;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::{Next, Pending};
 use crate::requests::{Arrival, Client, Coordinator, Holder, Shared, Turn};
@@ -174,8 +175,8 @@ impl FrontEnd {
             Operation::Leave => return Some((client, NodeRequest::Leave)),
             _ => {}
         }
-        if request.operation.key().is_some() && !self.shared.fence.has_joined() {
-            if self.shared.fence.is_refused() || self.shared.fence.waits() {
+        if request.operation.key().is_some() && !self.shared.states.condition().has_joined() {
+            if matches!(self.shared.states.condition().join, Join::Refused | Join::AwaitingMembers) {
                 // "Try again later", and no time: nobody knows when its user or another machine is ready.
                 self.shared.answer_status(turn, &client, Status::Overload);
                 return None;
@@ -183,7 +184,9 @@ impl FrontEnd {
             turn.outbox.count(Metric::DroppedFenced);
             return None;
         }
-        if let Some(time) = self.shared.fence.defers_for().filter(|_| request.operation.key().is_some()) {
+        if let Some(time) =
+            self.shared.states.holds_requests_for().filter(|_| request.operation.key().is_some())
+        {
             self.defer(turn, &arrival, datagram.received_at, time);
             return None;
         }
@@ -217,7 +220,7 @@ impl FrontEnd {
 
     /// No lost member was heard again while this request was held.
     fn serve_deferred(&self, turn: &mut Turn<'_>, token: Token) {
-        let time = self.shared.fence.defers_for();
+        let time = self.shared.states.holds_requests_for();
         let held = self.deferred.update(token, |deferred| match time {
             Some(time) if !std::mem::replace(&mut deferred.has_asked, true) => {
                 (Next::WakeAt(turn.now + time), ())
@@ -301,7 +304,7 @@ impl FrontEnd {
         let my_place = mutation.place_of(turn.view.me());
         let leader = mutation.leading_place(turn, is_repeat);
         let is_mine = my_place == Some(leader);
-        if is_mine && self.coordinator.may_start(turn, arrival, partition) {
+        if is_mine && self.coordinator.accepts(turn, arrival, partition) {
             return self.coordinator.start_write(turn, arrival, &mutation);
         }
         // While catching up this node cannot know what exists: the next holder coordinates.

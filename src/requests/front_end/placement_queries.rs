@@ -15,7 +15,7 @@ use violet_client::{Key, Response, Status, Value};
 impl FrontEnd {
     /// Answers with the page that begins at `offset`. A node that has not joined knows no table.
     pub(super) fn tell_placement(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, offset: u32) {
-        if !self.shared.fence.has_joined() {
+        if !self.shared.states.condition().has_joined() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         let mut page = Vec::new();

@@ -20,6 +20,7 @@ use crate::cluster::HolderInfo;
 use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, ReadRole, Write};
+use crate::replica::state::Reader;
 use crate::requests::coordinator::replicate::WriteOp;
 use crate::requests::shared::mutation::Change;
 use crate::requests::shared::pending::Next;
@@ -209,7 +210,7 @@ impl FrontEnd {
             let record = self.shared.replica.read_record(partition, &key, &mut bytes);
             siblings_read.take(
                 me,
-                !self.holder.serves_key(turn, partition, &key),
+                !self.shared.rules.may_read(turn, partition, &key, Reader::Local),
                 &record.unwrap_or_default(),
             );
         }
@@ -307,7 +308,12 @@ impl Holder {
         key: &Key,
     ) {
         let partition = Shared::partition_of(turn, key);
-        let unknown = !self.serves_to(turn, partition, key, (to, as_owner));
+        let unknown = !self.shared.rules.may_read(
+            turn,
+            partition,
+            key,
+            Reader::Peer { member: to, as_replica: as_owner },
+        );
         let mut bytes = Vec::new();
         let record = self.shared.replica.read_record(partition, key, &mut bytes).filter(|_| !unknown);
         let Record { version, value, is_set, .. } = record.unwrap_or_default();

@@ -18,7 +18,7 @@ impl Holder {
 
     #[cold]
     fn shed_if_new(&self, turn: &mut Turn<'_>, write: &Write<'_>) -> bool {
-        let Shared { replica, fence, clock, .. } = &*self.shared;
+        let Shared { replica, states, clock, .. } = &*self.shared;
         let partition = Shared::partition_of(turn, &write.key);
         let held = replica.meta(partition, &write.key);
         let changes_nothing =
@@ -28,7 +28,7 @@ impl Holder {
         }
         clock.observe(write.version.time);
         if !inject!(replica, skipped_writes_are_not_fenced) {
-            fence.note_skipped_write(turn.now, partition);
+            states.on_dropped_write(turn.now, partition);
         }
         turn.outbox.count(Metric::PeerShedDisk);
         true

@@ -10,13 +10,14 @@ use crate::outbox::Lane;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, NOTICES_SINCE, ReadRole, Write, WriteOutcome};
 use crate::replica::claims::Claim;
+use crate::replica::state::Reader;
 use crate::requests::shared::reply_cache::Progress;
 use crate::requests::{Shared, Turn};
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::wire;
-use violet_client::{Key, Response, Status, Value};
+use violet_client::{Response, Status, Value};
 
 /// Keeps this node's share of the data.
 #[derive(Debug)]
@@ -36,74 +37,6 @@ impl Holder {
     pub(super) fn next_deadline(&self) -> Instant {
         let read_acks_due = Instant::from_nanos(self.read_acks_due.load(Ordering::Relaxed));
         read_acks_due.min(self.shared.replica.witnesses.due_at())
-    }
-
-    /// Whether what this node holds of a partition is an answer: it has missed nothing, and misses nothing now.
-    pub(super) fn serves(&self, turn: &Turn<'_>, partition: u16) -> bool {
-        self.shared.fence.serves(partition) && turn.view.is_written_here(partition)
-    }
-
-    /// The same of one key: no write of it may be on its way that was promised already, nor on the disks of owners only.
-    pub(super) fn serves_key(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
-        self.serves(turn, partition)
-            && self.knows(key)
-            && !self.is_left_over(turn, partition, key)
-            && !self.may_be_uncopied(turn, partition, key)
-    }
-
-    /// Whether a key that is absent here may be among the records that did not fit, on a member that reads do not reach.
-    fn may_be_uncopied(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
-        let is_read = |index: u16| turn.view.is_replica_of(partition, index) && turn.is_usable(index);
-        self.shared
-            .replica
-            .completeness
-            .lacks_from(partition, |source| !turn.view.index_of(source).is_some_and(is_read))
-            && self.shared.replica.meta(partition, key).is_none()
-    }
-
-    /// Whether what is here under a key is from an earlier time when this node stood in for others, and they have all gone
-    /// since. What they wrote meanwhile comes back with them.
-    fn is_left_over(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
-        let Shared { replica, settings, fence, clock, .. } = &*self.shared;
-        let view = turn.view;
-        if !replica.keeps_data()
-            || view.is_replica_of(partition, view.me())
-            || inject!(replica, leftovers_are_served)
-        {
-            return false;
-        }
-        let owners = || view.replicas_of(partition).iter().copied();
-        // One that this process has never heard may have gone just before it began.
-        let gone_at = |owner: u16| view.member(owner).peer.heard_at().max(fence.started_at());
-        let is_awaited = |owner: u16| turn.now.since(gone_at(owner)) < settings.await_for;
-        if owners().any(|owner| turn.is_usable(owner)) || !owners().any(is_awaited) {
-            return false;
-        }
-        let (_, there_since) = fence.round();
-        let since = view.holds_since(partition, view.me(), |member| turn.is_usable(member)).max(there_since);
-        // Versions are told by the clock that is most ahead.
-        let since = clock.latest(since).max(fence.recalled_until());
-        replica.meta(partition, key).is_some_and(|meta| meta.version.time <= since.as_nanos())
-    }
-
-    /// The same for a front end that asks. When it takes this node for an owner, and this node does not know that it is
-    /// one, nothing was compared, and what is here (or is not) says nothing.
-    pub(super) fn serves_to(
-        &self,
-        turn: &Turn<'_>,
-        partition: u16,
-        key: &Key,
-        (front_end, as_owner): (u16, bool),
-    ) -> bool {
-        let view = turn.view;
-        let asker = view.member(front_end).peer.member_status();
-        let settled = view.is_settled();
-        // Of the layouts that are being replaced, the front end and this node may know different ones.
-        let sees_the_same =
-            || asker.layout == view.layout() && asker.settled == settled && (settled || !as_owner);
-        let knows = || view.is_replica_of(partition, view.me()) || sees_the_same();
-        let knows = || inject!(self.shared.replica, strangers_know_what_is_missing) || knows();
-        self.serves_key(turn, partition, key) && knows()
     }
 
     /// Another coordinator's write, at one of its holders.
@@ -128,7 +61,7 @@ impl Holder {
     ) -> (WriteOutcome, bool) {
         let partition = Shared::partition_of(turn, &write.key);
         // Where no member could be asked what was there, a removal is kept in any case.
-        let only_if_present = only_if_present && !self.shared.fence.is_orphan(partition);
+        let only_if_present = only_if_present && !self.shared.states.is_orphan(partition);
         self.shared.clock.observe(write.version.time);
         let write = Write { version: self.version_of(turn, write), ..*write };
         // What this node is a witness of has been promised: for that any memory may be used, as for what replaces a
@@ -231,7 +164,12 @@ impl Holder {
             self.shared.watch.on_step(turn.now, &key, || format!("get: asked by {front_end}"));
         }
         let partition = Shared::partition_of(turn, &key);
-        let serves = self.serves_to(turn, partition, &key, (from, as_owner));
+        let serves = self.shared.rules.may_read(
+            turn,
+            partition,
+            &key,
+            Reader::Peer { member: from, as_replica: as_owner },
+        );
         let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
         if role == ReadRole::Record {
             return self.send_record(turn, (from, as_owner), token, &key);

@@ -78,12 +78,6 @@ impl Holder {
         self.shared.settings.hint_after + turn.round_trip(coordinator)
     }
 
-    /// Whether what is held under this key says what is written there.
-    pub(super) fn knows(&self, key: &Key) -> bool {
-        inject!(self.shared.replica, witnesses_say_what_they_hold)
-            || !self.shared.replica.witnesses.awaits(key)
-    }
-
     /// The process that coordinates a witnessed write, if it is there.
     fn coordinator_of(&self, turn: &Turn<'_>, witnessed: &Witnessed) -> Option<u16> {
         let (member, generation) = witnessed.coordinator;

@@ -9,7 +9,6 @@ pub mod reply_cache;
 pub mod watch;
 
 use crate::clock::HybridClock;
-use crate::cluster::fence::Fence;
 use crate::cluster::link::Link;
 use crate::cluster::{Holders, Turn};
 use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
@@ -17,6 +16,7 @@ use crate::ids::{MemberId, OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{ClientAddress, FastPath, Message};
 use crate::replica::Replica;
+use crate::replica::state::{ReplicaStates, Rules};
 use crate::requests::front_end::batch::{BATCHES_MAX, Batch};
 use crate::time::{Duration, Instant};
 use clients::Clients;
@@ -49,13 +49,10 @@ pub struct Settings {
     /// For how long a front end may wait for the word that its read was answered.
     pub(super) answer_hold: Duration,
     pub(super) suspect_after: Duration,
-    pub(super) fence_after: Duration,
     /// Older frames are refused everywhere.
     pub(super) stale_after: Duration,
     pub(super) patience: Duration,
     pub(super) reply_window: Duration,
-    /// For how long members that are away may come back with newer data.
-    pub(super) await_for: Duration,
     /// Most operations that wait for one member.
     pub(super) peer_pending_max: i64,
 }
@@ -80,10 +77,8 @@ impl Settings {
             answer_hold: (Duration::from_millis(config.hedge_after_ms) / 3).min(ANSWER_HOLD_MAX),
             suspect_after: Duration::from_millis(config.suspect_after_ms),
             stale_after: Duration::from_millis(config.stale_after_ms),
-            fence_after: Duration::from_millis(config.fence_after_ms),
             patience: Duration::from_millis(config.patience_ms),
             reply_window: Duration::from_millis(config.reply_window_ms),
-            await_for: Duration::from_secs(config.await_members_s),
             peer_pending_max: i64::try_from(config.pending_max / PEER_SHARE).unwrap_or(i64::MAX),
         }
     }
@@ -131,7 +126,8 @@ pub struct Shared {
     pub(super) link: Link,
     pub(crate) clock: Arc<HybridClock>,
     pub(super) replica: Arc<Replica>,
-    pub(super) fence: Arc<Fence>,
+    pub(super) states: Arc<ReplicaStates>,
+    pub(crate) rules: Rules,
     pub(super) reply_cache: ReplyCache,
     pub(super) clients: Clients,
     /// Requests that came together and are answered together.
@@ -153,8 +149,10 @@ pub struct Parts {
     pub clock: Arc<HybridClock>,
     /// This node's data.
     pub replica: Arc<Replica>,
-    /// Whether that data may be served.
-    pub fence: Arc<Fence>,
+    /// The state of that data.
+    pub states: Arc<ReplicaStates>,
+    /// What follows from the state.
+    pub rules: Rules,
     /// Records of mutations.
     pub reply_cache: ReplyCache,
     /// Most operations in progress.
@@ -172,7 +170,8 @@ impl Shared {
             link: parts.link,
             clock: parts.clock,
             replica: parts.replica,
-            fence: parts.fence,
+            states: parts.states,
+            rules: parts.rules,
             reply_cache: parts.reply_cache,
             clients: Clients::new(parts.seed),
             batches: Pending::new(BATCHES_MAX.min(parts.pending_max), parts.seed),

@@ -63,7 +63,7 @@ impl Host {
     #[must_use]
     pub fn cluster_time(&self, now: Instant) -> Option<Instant> {
         let node = &self.process.as_ref()?.node;
-        node.fence().has_joined().then(|| node.clock().latest(self.local(now)))
+        node.states().condition().has_joined().then(|| node.clock().latest(self.local(now)))
     }
 
     /// Its live bytes as a percentage of its capacity.

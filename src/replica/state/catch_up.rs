@@ -1,0 +1,128 @@
+//! The catch-up handshake: a fenced node polls every live member until none has hints left for it.
+//!
+//! Invariant: only answers to the current round count, so the hints of every write before the fence are covered.
+
+use super::Completions;
+use crate::ids::MemberId;
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// A member is abandoned after this many unanswered polls. A timeout would blame it for this node's own slowness.
+pub(super) const POLLS_MAX: u32 = 10;
+
+/// One round of the handshake.
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    pub(super) round: u64,
+    /// When the node was fenced, in this round or in an unfinished earlier one.
+    pub(super) since: Instant,
+    pub(super) completions: Completions,
+    /// The best kind of member that has answered.
+    pub(super) answered_by: Option<Responder>,
+    polled_at: Instant,
+    known: BTreeSet<MemberId>,
+    /// Members that may have hints, with their unanswered polls; `None` before the first poll.
+    waiting: Option<BTreeMap<MemberId, u32>>,
+}
+
+/// How current a member's knowledge of the cluster is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Responder {
+    /// It was paused as well.
+    Paused,
+    /// It kept running.
+    Running,
+}
+
+/// A member's answer to a poll.
+#[derive(Clone, Copy, Debug)]
+pub struct Answer {
+    /// The round of the poll.
+    pub round: u64,
+    /// Hints that it has yet to deliver.
+    pub hints: u64,
+    /// Its reply cache is not empty.
+    pub has_completions: bool,
+    /// Its own state.
+    pub responder: Responder,
+}
+
+/// What the controller must do next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// Nothing.
+    Idle,
+    /// Poll these members in this round.
+    Poll(u64, Vec<MemberId>),
+    /// Adopt the members' layouts, then end this round.
+    Complete(u64),
+}
+
+impl CatchUp {
+    pub(super) fn new(round: u64, since: Instant) -> Self {
+        Self {
+            round,
+            since,
+            completions: Completions::Complete,
+            answered_by: None,
+            polled_at: Instant::ZERO,
+            known: BTreeSet::new(),
+            waiting: None,
+        }
+    }
+
+    /// The `awaited` members are never abandoned.
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        members: BTreeSet<MemberId>,
+        awaited: &BTreeSet<MemberId>,
+        has_joined: bool,
+    ) -> Progress {
+        let adds_members = self.waiting.is_none() || !has_joined;
+        let waiting = self.waiting.get_or_insert_default();
+        // A new process that has had no answer cannot tell dead members from its own isolation.
+        let may_abandon = has_joined || self.answered_by.is_some();
+        let before = waiting.len();
+        waiting.retain(|member, polls| {
+            members.contains(member) && (!may_abandon || *polls < POLLS_MAX || awaited.contains(member))
+        });
+        if waiting.len() < before {
+            self.completions = Completions::Incomplete;
+        }
+        if adds_members {
+            waiting
+                .extend(members.into_iter().filter(|member| self.known.insert(*member)).map(|new| (new, 0)));
+        }
+        if waiting.is_empty() {
+            return Progress::Complete(self.round);
+        }
+        if now.since(self.polled_at) < POLL_EVERY {
+            return Progress::Idle;
+        }
+        self.polled_at = now;
+        waiting.values_mut().for_each(|polls| *polls += 1);
+        Progress::Poll(self.round, waiting.keys().copied().collect())
+    }
+
+    pub(super) fn on_answer(&mut self, member: MemberId, answer: Answer) {
+        if self.round != answer.round {
+            return;
+        }
+        self.answered_by = self.answered_by.max(Some(answer.responder));
+        if answer.has_completions {
+            self.completions = Completions::Incomplete;
+        }
+        let Some(waiting) = &mut self.waiting else { return };
+        if answer.hints == 0 {
+            waiting.remove(&member);
+        } else if let Some(polls) = waiting.get_mut(&member) {
+            *polls = 0;
+        }
+    }
+
+    pub(super) fn waits_only_for(&self, predicate: impl Fn(&MemberId) -> bool) -> bool {
+        self.waiting.as_ref().is_some_and(|waiting| waiting.keys().all(predicate))
+    }
+}

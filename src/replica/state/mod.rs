@@ -1,0 +1,363 @@
+//! The replica state machine: the one place that decides whether a copy may be read, may order writes, or may be skipped.
+//!
+//! **Invariant.** Under `write-rule=all-live`, a write is acknowledged only when every replica that may still serve reads
+//! of its partition has stored it. It has two halves:
+//!
+//! - A coordinator skips a replica only for a [`Skip`] reason, each of which implies that the replica has stopped serving.
+//! - A replica that may have been skipped serves again only after a sync that began later.
+//!
+//! A coordinator cannot tell a paused replica from one behind a network partition, and a replica cannot detect a pause
+//! that froze its clock. These are the exceptions; see "Consistency" in docs/guarantees.md.
+//!
+//! ```text
+//!   Joining ──► Syncing(reason) ──catch-up, then digest sync──► InSync ──new layout──► HandingOff ──► Fallback
+//!                 ▲      ▲                                       │  │
+//!                 │      └──pause, healed partition, missed write┘  ▼
+//!                 └──────────────────readmitted──────────────── Degraded
+//! ```
+//!
+//! [`ReplicaStates`] stores the state and makes all transitions; [`Rules`] answers the request path's questions. Neither
+//! sends anything or reads a clock.
+
+pub mod catch_up;
+mod condition;
+mod pauses;
+mod rules;
+pub mod sync_guard;
+#[cfg(test)]
+mod tests;
+
+pub use condition::{
+    Completions, Condition, Directory, FullySynced, Join, Leave, Network, Service, SyncReason, Unready,
+};
+pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules, Skip};
+
+use crate::clock::HybridClock;
+use crate::ids::MemberId;
+use crate::time::{Duration, Instant};
+use catch_up::{Answer, CatchUp, Progress, Responder};
+use condition::Event;
+use crossbeam_utils::atomic::AtomicCell;
+use parking_lot::Mutex;
+use pauses::Heartbeats;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const _: () = assert!(AtomicCell::<Condition>::is_lock_free());
+
+/// The state of this node's copy of every partition. The request path reads it without a lock.
+#[derive(Debug)]
+pub struct ReplicaStates {
+    condition: AtomicCell<Condition>,
+    /// By partition: why it must be compared with the other replicas before it is served.
+    syncing: Box<[AtomicCell<Option<SyncReason>>]>,
+    /// In nanoseconds.
+    fenced_at: AtomicU64,
+    heartbeats: Heartbeats,
+    started_at: Instant,
+    /// A leaf lock, held during every transition.
+    history: Mutex<History>,
+}
+
+/// What recovery needs to know about earlier transitions.
+#[derive(Debug)]
+struct History {
+    catch_up: CatchUp,
+    /// The end of the last pause, or the start.
+    resumed_at: Instant,
+    /// Until when the node received all writes, before the last fence or ejection.
+    absent_since: Instant,
+    /// While isolated: the last contact with the majority, and how long requests are held.
+    isolation: Option<(Instant, Duration)>,
+    /// When the node first dropped a replicated write in this round.
+    dropped_write_at: Option<Instant>,
+    /// When a data directory was restored, and its latest version in cluster time.
+    restored: Option<(Instant, Instant)>,
+    /// Partitions that were synced while none of their earlier replicas was reachable.
+    orphans: BTreeSet<u16>,
+}
+
+/// Transitions.
+impl ReplicaStates {
+    /// The state of a process that starts now.
+    #[must_use]
+    pub fn new(partitions: u16, fence_after: Duration, now: Instant) -> Self {
+        Self {
+            condition: Condition::START.into(),
+            syncing: (0..partitions).map(|_| Condition::START.fence.into()).collect(),
+            fenced_at: now.as_nanos().into(),
+            heartbeats: Heartbeats::new(fence_after, now),
+            started_at: now,
+            history: Mutex::new(History {
+                catch_up: CatchUp::new(1, now),
+                resumed_at: now,
+                absent_since: now,
+                isolation: None,
+                dropped_write_at: None,
+                restored: None,
+                orphans: BTreeSet::new(),
+            }),
+        }
+    }
+
+    /// Returns the previous condition.
+    fn apply(&self, _lock: &History, event: Event) -> Condition {
+        self.condition.swap(self.condition().after(event))
+    }
+
+    /// Stops serving all partitions and starts a new catch-up round. Writes may have been missed since `since`.
+    pub fn fence(&self, now: Instant, reason: SyncReason, since: Instant) {
+        let mut history = self.history.lock();
+        let since = history.isolation.map_or(since, |(isolated_since, _)| since.min(isolated_since));
+        self.fence_locked(&mut history, now, reason, since);
+    }
+
+    fn fence_locked(&self, history: &mut History, now: Instant, reason: SyncReason, since: Instant) {
+        let before = self.apply(history, Event::Fenced(reason));
+        if reason == SyncReason::Pause {
+            history.resumed_at = now;
+        } else if history.resumed_at == now {
+            // Nothing has run since the pause.
+            self.apply(history, Event::Fenced(SyncReason::Pause));
+        }
+        if !before.is_fenced() && !before.is_ejected() {
+            history.absent_since = since;
+        }
+        self.syncing.iter().for_each(|partition| partition.store(Some(reason)));
+        self.fenced_at.fetch_max(now.as_nanos(), Ordering::AcqRel);
+        let fenced_since = if before.is_fenced() { history.catch_up.since } else { now };
+        history.catch_up = CatchUp::new(history.catch_up.round + 1, fenced_since);
+        history.dropped_write_at = None;
+    }
+
+    /// Advances the catch-up with the `live` members, and with the `awaited` ones however long they take.
+    pub fn poll_catch_up(
+        &self,
+        now: Instant,
+        live: impl Iterator<Item = MemberId>,
+        awaited: &BTreeSet<MemberId>,
+    ) -> Progress {
+        let condition = self.condition();
+        if !condition.is_fenced() {
+            return Progress::Idle;
+        }
+        let members = live.chain(awaited.iter().copied()).collect();
+        self.history.lock().catch_up.poll(now, members, awaited, condition.has_joined())
+    }
+
+    /// A member has answered a poll.
+    pub fn on_catch_up_answer(&self, member: MemberId, answer: Answer) {
+        self.history.lock().catch_up.on_answer(member, answer);
+    }
+
+    /// Lifts the fence and returns its duration, unless a new round has begun.
+    ///
+    /// # Panics
+    /// If the round is not [complete](Progress::Complete).
+    pub fn end_catch_up(&self, now: Instant, round: u64) -> Option<Duration> {
+        let history = self.history.lock();
+        (history.catch_up.round == round).then(|| {
+            assert!(history.catch_up.waits_only_for(|_| false), "the fence is lifted with hints outstanding");
+            self.apply(&history, Event::CaughtUp(history.catch_up.completions));
+            now.since(history.catch_up.since)
+        })
+    }
+
+    /// A layout assigns a partition to this node. Call it before a worker can see that layout.
+    pub fn begin_sync(&self, partition: u16) {
+        let _ = self.syncing[usize::from(partition)].compare_exchange(None, Some(SyncReason::Assigned));
+    }
+
+    /// Serves a partition again, if it has missed no write since the comparisons in `proof` began.
+    ///
+    /// # Panics
+    /// If the comparisons were accepted during the catch-up.
+    pub fn end_sync(&self, proof: &sync_guard::Synced) {
+        let history = self.history.lock();
+        if history.catch_up.round == proof.round && history.dropped_write_at.is_none() {
+            let condition = self.condition();
+            assert!(!condition.is_fenced() && !condition.is_unverified(), "a sync ends in {condition:?}");
+            self.syncing[usize::from(proof.partition)].store(None);
+        }
+    }
+
+    /// This node is no replica of the partition, so it has nothing to sync in this round.
+    pub fn release(&self, round: u64, partition: u16) {
+        let history = self.history.lock();
+        if history.catch_up.round == round && history.dropped_write_at.is_none() {
+            self.syncing[usize::from(partition)].store(None);
+        }
+    }
+
+    /// No partition of this node was syncing at some time in this round.
+    pub fn on_all_synced(&self, round: u64) {
+        let history = self.history.lock();
+        if history.catch_up.round == round {
+            self.apply(&history, Event::AllPartitionsSynced);
+        }
+    }
+
+    /// This node dropped a replicated write. The partition stays out of service until the next round has synced it.
+    pub fn on_dropped_write(&self, now: Instant, partition: u16) {
+        let mut history = self.history.lock();
+        history.dropped_write_at.get_or_insert(now);
+        self.syncing[usize::from(partition)].store(Some(SyncReason::MissedWrite));
+    }
+
+    /// Advances the join. Only a node that has caught up and verified its data becomes [`Join::Joined`].
+    pub fn advance_join(&self, join: Join) {
+        self.apply(&self.history.lock(), Event::Join(join));
+    }
+
+    /// Compare-and-swap of the leave's progress; returns the previous value.
+    pub fn advance_leave(&self, from: Leave, to: Leave) -> Leave {
+        self.apply(&self.history.lock(), Event::Leave { from, to }).leave
+    }
+
+    /// Takes the node out of service until [`SyncReason::Readmitted`]. Returns `false` if it is not in service.
+    pub fn eject(&self, now: Instant) -> bool {
+        let mut history = self.history.lock();
+        let has_changed = self.apply(&history, Event::Ejected) != self.condition();
+        if has_changed {
+            history.absent_since = now;
+        }
+        has_changed
+    }
+
+    /// Sets how long requests are held while the node is isolated, or `None` if it is not.
+    pub fn set_isolation(&self, hold: Option<Duration>, connected_at: Instant) {
+        let mut history = self.history.lock();
+        let since = history.isolation.map_or(connected_at, |(since, _)| since);
+        history.isolation = hold.map(|hold| (since, hold));
+        self.apply(&history, Event::Network(hold.map_or(Network::Connected, |_| Network::Isolated)));
+    }
+
+    /// The process has loaded a data directory that was written until this cluster time.
+    pub fn on_restored(&self, until: Instant, directory: Directory) {
+        let mut history = self.history.lock();
+        (history.restored, history.absent_since) = (Some((history.resumed_at, until)), until);
+        self.apply(&history, Event::Directory(directory));
+    }
+
+    /// The restored data contains no key that was deleted and forgotten.
+    pub fn on_directory_verified(&self) {
+        self.apply(&self.history.lock(), Event::Directory(Directory::Verified));
+    }
+
+    /// The earlier replicas of a partition may return with data that no reachable member has.
+    pub fn note_orphan(&self, partition: u16) {
+        self.history.lock().orphans.insert(partition);
+    }
+}
+
+/// Queries.
+impl ReplicaStates {
+    /// The node-wide state.
+    #[inline]
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        self.condition.load()
+    }
+
+    /// Whether the partition has yet to be compared with the other replicas.
+    #[must_use]
+    pub fn is_syncing(&self, partition: u16) -> bool {
+        self.syncing[usize::from(partition)].load().is_some()
+    }
+
+    /// Whether the copy has every write that was sent to it. Repair relies on this; reads also depend on the layout.
+    #[must_use]
+    pub fn is_current(&self, partition: u16) -> bool {
+        self.condition().is_serving() && !self.is_syncing(partition)
+    }
+
+    /// See [`Self::note_orphan`].
+    #[must_use]
+    pub fn is_orphan(&self, partition: u16) -> bool {
+        self.history.lock().orphans.contains(&partition)
+    }
+
+    /// The number of fences so far, counting the start.
+    #[must_use]
+    pub fn round(&self) -> u64 {
+        self.history.lock().catch_up.round
+    }
+
+    /// The time of the last fence. Datagrams received before it are dropped.
+    #[inline]
+    #[must_use]
+    pub fn fenced_at(&self) -> Instant {
+        Instant::from_nanos(self.fenced_at.load(Ordering::Acquire))
+    }
+
+    /// When the process started.
+    #[must_use]
+    pub fn started_at(&self) -> Instant {
+        self.started_at
+    }
+
+    /// The end of the last pause, or the start. The silence of peers before it means nothing.
+    #[must_use]
+    pub fn resumed_at(&self) -> Instant {
+        self.history.lock().resumed_at
+    }
+
+    /// Since when the node may have missed writes, as of the last fence.
+    #[must_use]
+    pub fn absent_since(&self) -> Instant {
+        self.history.lock().absent_since
+    }
+
+    /// [`Self::absent_since`] in cluster time.
+    #[must_use]
+    pub fn in_sync_until(&self, clock: &HybridClock) -> Instant {
+        let since = self.absent_since();
+        if since == self.restored_until() { since } else { clock.time_at(since) }
+    }
+
+    /// When a data directory was restored.
+    #[must_use]
+    pub fn restored_at(&self) -> Option<Instant> {
+        self.history.lock().restored.map(|(at, _)| at)
+    }
+
+    /// No restored version is later than this cluster time.
+    #[must_use]
+    pub fn restored_until(&self) -> Instant {
+        self.history.lock().restored.map_or(Instant::ZERO, |(_, until)| until)
+    }
+
+    /// See [`Self::on_dropped_write`].
+    #[must_use]
+    pub fn dropped_write_at(&self) -> Option<Instant> {
+        self.history.lock().dropped_write_at
+    }
+
+    /// How long an isolated node holds a request.
+    #[inline]
+    #[must_use]
+    pub fn holds_requests_for(&self) -> Option<Duration> {
+        self.condition().is_isolated().then(|| self.history.lock().isolation)?.map(|(_, hold)| hold)
+    }
+
+    /// Whether the catch-up has ended, or waits only for members that satisfy the predicate.
+    #[must_use]
+    pub fn waits_only_for(&self, predicate: impl Fn(&MemberId) -> bool) -> bool {
+        !self.condition().is_fenced() || self.history.lock().catch_up.waits_only_for(predicate)
+    }
+
+    /// Whether the catch-up must also poll members that were down before the pause: they may have returned during it.
+    #[must_use]
+    pub fn polls_down_members(&self) -> bool {
+        let condition = self.condition();
+        condition.has_joined()
+            && condition.was_paused()
+            && self.history.lock().catch_up.answered_by != Some(Responder::Running)
+    }
+
+    /// Whether other members may have completion records, kept for `window`, that this node has missed.
+    #[must_use]
+    pub fn may_lack_completions(&self, now: Instant, window: Duration) -> bool {
+        self.condition().completions == Completions::Incomplete && now.since(self.fenced_at()) < window
+    }
+}

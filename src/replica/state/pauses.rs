@@ -1,0 +1,86 @@
+//! Self-fencing: detects that the process was paused (SIGSTOP, a suspended VM, CPU starvation) by gaps in heartbeats.
+//!
+//! Invariant: every thread checks before it handles anything, and a heartbeat advances past a gap only after the node is
+//! fenced. So no thread serves between the end of a pause and the fence.
+
+use super::{ReplicaStates, SyncReason};
+use crate::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Workers share their heartbeat, so they write it only once in this many nanoseconds.
+const WORKER_PRECISION: u64 = 1_000_000;
+
+/// In nanoseconds, because every datagram reads them.
+#[derive(Debug)]
+pub(super) struct Heartbeats {
+    fence_after: AtomicU64,
+    controller: AtomicU64,
+    workers: AtomicU64,
+}
+
+impl Heartbeats {
+    pub(super) fn new(fence_after: Duration, now: Instant) -> Self {
+        let (controller, workers) = (now.as_nanos().into(), now.as_nanos().into());
+        Self { fence_after: (fence_after.as_nanos() as u64).into(), controller, workers }
+    }
+}
+
+impl ReplicaStates {
+    /// The longest pause that does not fence the node.
+    #[must_use]
+    pub fn fence_after(&self) -> Duration {
+        Duration::from_nanos(self.heartbeats.fence_after.load(Ordering::Relaxed))
+    }
+
+    /// The controller's heartbeat. Call [`Self::check_controller`] first.
+    pub fn beat(&self, now: Instant) {
+        self.heartbeats.controller.fetch_max(now.as_nanos(), Ordering::Release);
+    }
+
+    /// Returns whether this call fenced the node because the controller was paused.
+    #[inline]
+    pub fn check_controller(&self, now: Instant) -> bool {
+        let Heartbeats { fence_after, controller, .. } = &self.heartbeats;
+        let last = controller.load(Ordering::Acquire);
+        fence_after.load(Ordering::Relaxed) < now.as_nanos().saturating_sub(last)
+            && self.end_pause(controller, last, now)
+    }
+
+    /// The same for the workers, and their heartbeat: peers skip a node whose workers stall, even if its controller runs.
+    #[inline]
+    pub fn check_workers(&self, now: Instant) -> bool {
+        let Heartbeats { fence_after, workers, .. } = &self.heartbeats;
+        let last = workers.load(Ordering::Acquire);
+        // A pause of all threads counts once.
+        let idle = now.as_nanos().saturating_sub(last.max(self.fenced_at().as_nanos()));
+        if fence_after.load(Ordering::Relaxed) < idle {
+            return self.end_pause(workers, last, now);
+        }
+        if WORKER_PRECISION < idle {
+            workers.store(now.as_nanos(), Ordering::Release);
+        }
+        false
+    }
+
+    /// A peer's frames show that the local clock was frozen after `heard_at`. Returns whether this call fenced the node;
+    /// the frames of further peers show the same pause.
+    pub fn on_frozen_clock(&self, now: Instant, heard_at: Instant) -> bool {
+        let mut history = self.history.lock();
+        let is_new = history.resumed_at <= heard_at;
+        if is_new {
+            self.fence_locked(&mut history, now, SyncReason::Pause, heard_at);
+        }
+        is_new
+    }
+
+    #[cold]
+    fn end_pause(&self, heartbeat: &AtomicU64, last: u64, now: Instant) -> bool {
+        let mut history = self.history.lock();
+        let is_first = heartbeat.load(Ordering::Acquire) == last;
+        if is_first {
+            self.fence_locked(&mut history, now, SyncReason::Pause, Instant::from_nanos(last));
+            heartbeat.store(now.as_nanos(), Ordering::Release);
+        }
+        is_first
+    }
+}

@@ -1,0 +1,247 @@
+//! The questions that the request path asks the state machine.
+
+use super::{ReplicaStates, SyncReason};
+use crate::clock::HybridClock;
+use crate::cluster::{ClusterView, Turn};
+use crate::ids::MemberId;
+use crate::replica::Replica;
+use crate::time::{Duration, Instant};
+use std::sync::Arc;
+use violet_client::Key;
+
+/// The state of this node's copy of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// The node does not know the layout yet.
+    Joining,
+    /// The copy accepts writes, but may lack earlier ones.
+    Syncing(SyncReason),
+    /// The copy has every acknowledged write.
+    InSync,
+    /// The copy is known to miss writes, and no sync is running that would end that.
+    Degraded(Degradation),
+    /// The node is a replica only in a layout that is being replaced. It gets every write until its successor is in sync.
+    HandingOff,
+    /// The node is no replica. It holds what it accepted for unavailable ones, and their answers take precedence.
+    Fallback,
+}
+
+/// Why a copy misses writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Degradation {
+    /// The node is [ejected](crate::cluster::ejection).
+    Ejected,
+    /// The node is a former replica, and some coordinator no longer writes to it.
+    Superseded,
+    /// Some records did not fit. Those that did are current, and are served.
+    Incomplete,
+}
+
+impl ReplicaState {
+    fn is_serving(self) -> bool {
+        match self {
+            Self::InSync | Self::HandingOff | Self::Fallback | Self::Degraded(Degradation::Incomplete) => {
+                true
+            }
+            Self::Joining
+            | Self::Syncing(_)
+            | Self::Degraded(Degradation::Ejected | Degradation::Superseded) => false,
+        }
+    }
+}
+
+/// The front end that reads.
+#[derive(Clone, Copy, Debug)]
+pub enum Reader {
+    /// This node's, which has the same view.
+    Local,
+    /// That of a member.
+    Peer {
+        /// Index into the view.
+        member: u16,
+        /// In its view this node is a replica.
+        as_replica: bool,
+    },
+}
+
+/// Why this node is asked to coordinate a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Candidacy {
+    /// It is a holder, and could forward the write to another one.
+    Holder,
+    /// All other holders have declined, or there is none. Violet then prefers availability.
+    LastResort,
+}
+
+/// A holder that has not acknowledged a write in time.
+#[derive(Clone, Copy, Debug)]
+pub struct LateReplica {
+    /// The holder.
+    pub member: MemberId,
+    /// It got the write on behalf of another member.
+    pub is_fallback: bool,
+    /// When the write was first sent to it.
+    pub sent_at: Instant,
+}
+
+/// Why a write may be acknowledged without a holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Skip {
+    /// It is down, silent or ejected, and fences itself before it serves again.
+    Unavailable,
+    /// It is a fallback replica, so reads do not rely on it.
+    Fallback,
+    /// It answered that it holds no value of the key: it is full, or was wiped.
+    HoldsNothing,
+    /// It has not acknowledged within `suspect-after-ms`, so the link counts as partitioned.
+    TimedOut,
+}
+
+/// The state machine together with the data that its rules depend on.
+#[derive(Clone, Debug)]
+pub struct Rules {
+    pub(super) states: Arc<ReplicaStates>,
+    pub(super) replica: Arc<Replica>,
+    clock: Arc<HybridClock>,
+    /// How long unreachable replicas may still return with newer data on disk; zero without `--data`.
+    await_for: Duration,
+}
+
+impl Rules {
+    /// The rules of one node.
+    #[must_use]
+    pub fn new(
+        states: Arc<ReplicaStates>,
+        replica: Arc<Replica>,
+        clock: Arc<HybridClock>,
+        await_for: Duration,
+    ) -> Self {
+        let await_for = if replica.keeps_data() { await_for } else { Duration::ZERO };
+        Self { states, replica, clock, await_for }
+    }
+
+    /// The state of this node's copy of a partition under a view.
+    #[inline]
+    #[must_use]
+    pub fn state(&self, view: &ClusterView, partition: u16) -> ReplicaState {
+        let condition = self.states.condition();
+        if !condition.has_joined() {
+            return ReplicaState::Joining;
+        }
+        if condition.is_ejected() {
+            return ReplicaState::Degraded(Degradation::Ejected);
+        }
+        if let Some(reason) = condition.fence.or_else(|| self.states.syncing[usize::from(partition)].load()) {
+            return ReplicaState::Syncing(reason);
+        }
+        match view.replicas_of(partition).iter().any(|replica| *replica == view.me()) {
+            true if self.replica.completeness.is_lacking(partition) => {
+                ReplicaState::Degraded(Degradation::Incomplete)
+            }
+            true => ReplicaState::InSync,
+            false => unassigned_state(view, partition),
+        }
+    }
+
+    /// Whether what this node has under a key, or its absence, is an answer to a read.
+    #[inline]
+    #[must_use]
+    pub fn may_read(&self, turn: &Turn<'_>, partition: u16, key: &Key, reader: Reader) -> bool {
+        let state = self.state(turn.view, partition);
+        // The client of a witnessed write may have its reply before the write arrives here.
+        let is_promised =
+            || self.replica.witnesses.awaits(key) && !inject!(self.replica, witnesses_say_what_they_hold);
+        let is_current = match state {
+            ReplicaState::InSync => true,
+            ReplicaState::Fallback => {
+                self.expects_fallback(turn.view, reader)
+                    && !self.predates_outage(turn, partition, key)
+                    && !self.may_be_uncopied(turn, partition, key)
+            }
+            ReplicaState::HandingOff
+            | ReplicaState::Degraded(_)
+            | ReplicaState::Joining
+            | ReplicaState::Syncing(_) => state.is_serving() && !self.may_be_uncopied(turn, partition, key),
+        };
+        is_current && !is_promised()
+    }
+
+    /// Whether this node may order a write of the partition.
+    #[inline]
+    #[must_use]
+    pub fn may_coordinate(&self, turn: &Turn<'_>, partition: u16, candidacy: Candidacy) -> bool {
+        match candidacy {
+            Candidacy::Holder => self.state(turn.view, partition).is_serving(),
+            // The view of a paused node may lack current replicas.
+            Candidacy::LastResort => !self.states.condition().was_paused(),
+        }
+    }
+
+    /// Whether a write may be acknowledged without a late holder, and why.
+    #[must_use]
+    pub fn may_skip(&self, turn: &Turn<'_>, late: LateReplica) -> Option<Skip> {
+        let is_available = |index: u16| turn.view.is_available(index, turn.now, turn.suspect_after);
+        if late.is_fallback || inject!(self.replica, late_holders_do_not_count) {
+            Some(Skip::Fallback)
+        } else if !turn.view.index_of(late.member).is_some_and(is_available) {
+            Some(Skip::Unavailable)
+        } else {
+            (turn.suspect_after + turn.round_trip(late.member) <= turn.now.since(late.sent_at))
+                .then_some(Skip::TimedOut)
+        }
+    }
+
+    /// Whether the reader knows that this node is no replica.
+    fn expects_fallback(&self, view: &ClusterView, reader: Reader) -> bool {
+        let Reader::Peer { member, as_replica } = reader else { return true };
+        let (theirs, settled) = (view.member(member).peer.member_status(), view.is_settled());
+        (theirs.layout == view.layout() && theirs.settled == settled && (settled || !as_replica))
+            || inject!(self.replica, strangers_know_what_is_missing)
+    }
+
+    /// Whether an absent key may be among the records that did not fit, on a member that reads do not reach.
+    fn may_be_uncopied(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        let is_read = |index: u16| turn.view.is_replica_of(partition, index) && turn.is_usable(index);
+        self.replica
+            .completeness
+            .lacks_from(partition, |source| !turn.view.index_of(source).is_some_and(is_read))
+            && self.replica.meta(partition, key).is_none()
+    }
+
+    /// Whether a fallback's record is left from an earlier outage, while all replicas are down with newer data on disk.
+    fn predates_outage(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        let (view, replicas) = (turn.view, turn.view.replicas_of(partition));
+        if replicas.iter().any(|replica| turn.is_usable(*replica))
+            || !replicas.iter().any(|replica| self.is_awaited(turn, *replica))
+            || inject!(self.replica, leftovers_are_served)
+        {
+            return false;
+        }
+        let since = view.holds_since(partition, view.me(), |member| turn.is_usable(member));
+        let since = self.clock.latest(since.max(self.states.fenced_at())).max(self.states.restored_until());
+        self.replica.meta(partition, key).is_some_and(|meta| meta.version.time <= since.as_nanos())
+    }
+
+    /// Whether a member is unreachable and may return with data on its disk.
+    pub(super) fn is_awaited(&self, turn: &Turn<'_>, member: u16) -> bool {
+        // A member that this process has never heard may have failed just before it started.
+        let earliest = if inject!(self.replica, unheard_are_long_gone) {
+            Instant::ZERO
+        } else {
+            self.states.started_at()
+        };
+        !turn.is_usable(member)
+            && turn.now.since(turn.view.member(member).peer.heard_at().max(earliest)) < self.await_for
+    }
+}
+
+/// The state of a serving node that is no replica in the current layout.
+fn unassigned_state(view: &ClusterView, partition: u16) -> ReplicaState {
+    if !view.former_replicas(partition).any(|former| former == view.me()) {
+        ReplicaState::Fallback
+    } else if view.all_write_to_former_replicas() {
+        ReplicaState::HandingOff
+    } else {
+        ReplicaState::Degraded(Degradation::Superseded)
+    }
+}

@@ -1,0 +1,53 @@
+//! The guard of the transition from `Syncing` to `InSync`. Anti-entropy supplies the evidence.
+
+use super::Rules;
+use crate::cluster::Turn;
+use crate::time::Instant;
+
+/// What anti-entropy knows of another replica's copy.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Source {
+    /// Everything that it held at this time was copied, as far as it fits.
+    pub verified_at: Instant,
+    /// It is in sync itself.
+    pub is_in_sync: bool,
+    /// Some of its records did not fit.
+    pub has_uncopied: bool,
+}
+
+/// Proof that a partition may be served again.
+#[derive(Debug)]
+pub struct Synced {
+    pub(super) round: u64,
+    pub(super) partition: u16,
+}
+
+impl Rules {
+    /// Checks that every reachable replica, current or former, was compared in this `round` and after `since`.
+    pub fn may_end_sync(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        (round, since): (u64, Instant),
+        source: impl Fn(u16) -> Source,
+    ) -> Option<Synced> {
+        let (view, condition) = (turn.view, self.states.condition());
+        let reachable = || view.other_replicas(partition).filter(|replica| turn.is_usable(*replica));
+        if condition.is_fenced()
+            || condition.is_unverified()
+            || reachable().any(|replica| source(replica).verified_at < since)
+        {
+            return None;
+        }
+        let is_current = |replica: u16| view.replicas_of(partition).contains(&replica);
+        let in_sync = || reachable().filter(|replica| source(*replica).is_in_sync);
+        let newer_may_be_on_disk = in_sync().next().is_none()
+            && view.other_replicas(partition).any(|replica| self.is_awaited(turn, replica))
+            && !inject!(self.replica, absent_owners_know_no_better);
+        // Ending the sync would release the only complete copy.
+        let only_former_has_all = !view.oldest_replicas(partition).contains(&view.me())
+            && reachable().any(|replica| !is_current(replica) && source(replica).has_uncopied)
+            && !in_sync().any(is_current);
+        (!newer_may_be_on_disk && !only_former_has_all).then_some(Synced { round, partition })
+    }
+}
