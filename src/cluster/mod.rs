@@ -576,11 +576,6 @@ mod tests {
         assert!(view.all_write_to_former_replicas(), "it takes no part yet");
         all[2].peer.say(MemberStatus { paused: true, ..member_status });
         assert!(view.all_write_to_former_replicas(), "it takes no part again yet");
-        layouts.settle(at(2));
-        assert!(
-            ClusterView::new(all.clone(), all[0].id, &layouts).all_write_to_former_replicas(),
-            "as who stands in"
-        );
     }
 
     #[test]

@@ -16,24 +16,22 @@
 //! uses the same layout, a coordinator may still write past this node.
 
 mod comparing;
+mod exchange;
 mod handoff;
+mod partner;
 mod pulling;
 mod syncing;
 mod wipeouts;
 
 use super::Replica;
-use super::claims::Claim;
-use super::completeness::group_by_origin;
 use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, MemberState, Turn};
-use crate::ids::{Generation, MemberId};
-use crate::metrics::Metric;
-use crate::peer::{Message, NOTICES_SINCE, Roots};
+use crate::ids::MemberId;
 use crate::replica::state::{ReplicaStates, Rules};
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
-use pulling::Running;
+use partner::{Item, Partner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -145,52 +143,6 @@ struct State {
     pulled_from: MemberId,
 }
 
-/// What was compared with one member.
-#[derive(Debug, Default)]
-struct Partner {
-    /// Which start of it all this is about.
-    generation: Generation,
-    items: BTreeMap<u16, Item>,
-    /// It keeps tombstones from this time on.
-    tombstones_from: u64,
-    /// The earliest `due` of the items.
-    due: Instant,
-    /// When the first of the comparisons was asked that it has not answered.
-    unanswered_since: Option<Instant>,
-    /// How long its last answer took. That may be much more than the way: its link may have become slow.
-    answer_took: Duration,
-    wanted: BTreeSet<u16>,
-    /// Partitions of which it has records that could not be copied, and when that is retried.
-    uncopied: BTreeSet<u16>,
-    retry_at: Instant,
-    running: Option<Running>,
-    not_before: Instant,
-}
-
-/// One partition, compared with one member.
-#[derive(Clone, Copy, Debug, Default)]
-struct Item {
-    due: Instant,
-    asked_at: Instant,
-    asked_root: u64,
-    /// Everything that it held then is here.
-    verified_at: Instant,
-    /// Both held the same then.
-    equal_at: Instant,
-    /// Its last wipe-out.
-    wiped_at: u64,
-    /// It serves the partition and lacks nothing.
-    is_served: bool,
-    /// The origin of its copy.
-    origin: Option<u64>,
-    /// It holds everything that was here when the root was this, and when it said so.
-    covered: Option<(u64, Instant)>,
-    /// With these roots (here, there) there was nothing to copy.
-    nothing_new: Option<(u64, u64)>,
-    /// The roots (here, there) when they last differed.
-    differed: (u64, u64),
-}
-
 impl AntiEntropy {
     /// Nothing compared yet. Frames older than `stale_after` are refused everywhere.
     #[must_use]
@@ -269,121 +221,6 @@ impl AntiEntropy {
         Verdict { full, counting: state.since.is_some(), everyone_full, everyone_knows }
     }
 
-    /// Another member tells what it holds, and asks what is held here.
-    pub fn on_compare(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
-        let local = &self.local;
-        if local.states.condition().is_unverified() {
-            return;
-        }
-        let mut state = self.state.lock();
-        let member = turn.view.member(from);
-        let repair_delay = state.repair_delay;
-        let partner = state.partners.entry(member.id).or_default();
-        partner.follow(member.peer.generation());
-        partner.tombstones_from = since.tombstones_from;
-        // What is served here, and what is not, each in an answer of its own.
-        let (mut answers, mut covered) = ([Vec::new(), Vec::new()], Vec::new());
-        for (partition, theirs) in roots.iter().filter(|(partition, _)| *partition < turn.view.partitions()) {
-            let mine = local.replica.digest(partition).root();
-            let serves =
-                local.states.is_current(partition) && !local.replica.completeness.is_lacking(partition);
-            Roots::push(&mut answers[usize::from(serves)], partition, mine);
-            let owns = turn.view.is_replica_of(partition, turn.view.me());
-            if let Some(item) = partner.items.get_mut(&partition) {
-                item.wiped_at = since.wiped_at;
-                // Only a question of this node's own tells when the other held this: one of the other's may
-                // have been on its way. Agreement has a margin for that, filling has none.
-                if mine == theirs {
-                    item.equal_at = turn.now;
-                }
-                if item.nothing_new == Some((mine, theirs)) {
-                    if !partner.uncopied.contains(&partition) {
-                        Roots::push(&mut covered, partition, theirs);
-                    }
-                    continue;
-                }
-                let is_routine = serves && turn.view.is_settled();
-                if is_routine
-                    && mine != theirs
-                    && item.postpones_repair(turn.now, repair_delay, (mine, theirs))
-                {
-                    continue;
-                }
-            }
-            if owns && mine == theirs && !turn.view.replicas_of(partition).contains(&from) {
-                Roots::push(&mut covered, partition, theirs);
-            }
-            if owns && theirs != 0 && mine != theirs && !partner.uncopied.contains(&partition) {
-                partner.wanted.insert(partition);
-            }
-        }
-        drop(state);
-        for (serves, answer) in [false, true].into_iter().zip(&answers) {
-            local.answer_compare(turn, from, asked_at, serves, Roots::over(answer));
-        }
-        local.claim(turn, from, covered);
-    }
-
-    /// The answer to a comparison.
-    pub fn on_compared(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
-        let local = &self.local;
-        let mut state = self.state.lock();
-        let State { partners, owned, since: counts_since, repair_delay, .. } = &mut *state;
-        let Some(partner) = partner_of(partners, turn, from) else { return };
-        partner.unanswered_since = None;
-        partner.tombstones_from = since.tombstones_from;
-        let asked_at = Instant::from_nanos(asked_at);
-        partner.answer_took = turn.now.since(asked_at).min(ASK_AGAIN);
-        let mut compared = 0;
-        for (partition, theirs) in roots.iter() {
-            let Some(item) = partner.items.get_mut(&partition).filter(|item| item.asked_at == asked_at)
-            else {
-                continue;
-            };
-            compared += 1;
-            item.wiped_at = since.wiped_at;
-            item.is_served = since.serves;
-            item.origin = since.origin;
-            let mine = local.replica.digest(partition).root();
-            if theirs == item.asked_root {
-                item.equal_at = asked_at;
-            }
-            if theirs == item.asked_root || theirs == 0 {
-                partner.uncopied.remove(&partition);
-            }
-            let is_known = item.nothing_new == Some((mine, theirs));
-            if theirs == item.asked_root || theirs == 0 || is_known {
-                item.verified_at = asked_at;
-            } else if owned.contains(&partition) {
-                let is_routine = local.states.is_current(partition) && turn.view.is_settled();
-                if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
-                    partner.wanted.insert(partition);
-                }
-            }
-            // What does not count yet is asked again soon.
-            let counts =
-                !local.states.is_syncing(partition) || counts_since.is_some_and(|since| since <= asked_at);
-            item.due = turn.now + if counts { COMPARE_EVERY } else { ASK_AGAIN_SOON };
-        }
-        turn.outbox.count_many(Metric::Compares, compared);
-    }
-
-    /// Another member holds what was here.
-    pub fn on_covered(&self, turn: &Turn<'_>, from: u16, roots: Roots<'_>) {
-        let local = &self.local;
-        let mut state = self.state.lock();
-        let Some(partner) = partner_of(&mut state.partners, turn, from) else { return };
-        for (partition, root) in roots.iter() {
-            if let Some(item) = partner.items.get_mut(&partition) {
-                item.covered = Some((root, turn.now));
-                if local.replica.digest(partition).root() == root {
-                    // It has all that is here, or has dropped it by agreement.
-                    item.equal_at = turn.now;
-                }
-            }
-        }
-    }
-
     /// From when on this node keeps tombstones for the sake of the others that hold the same: what one of them keeps it would
     /// copy back again and again.
     pub fn tombstones_from(&self, is_usable: impl Fn(MemberId) -> bool) -> u64 {
@@ -424,68 +261,8 @@ impl AntiEntropy {
     }
 }
 
-/// What was compared with a member that answers, if anything; what is about an earlier start of it counts
-/// no more.
-fn partner_of<'a>(
-    partners: &'a mut BTreeMap<MemberId, Partner>,
-    turn: &Turn<'_>,
-    from: u16,
-) -> Option<&'a mut Partner> {
-    let member = turn.view.member(from);
-    let partner = partners.get_mut(&member.id)?;
-    partner.follow(member.peer.generation());
-    Some(partner)
-}
-
 fn status_of(turn: &Turn<'_>, member: u16) -> crate::peer::MemberStatus {
     turn.view.member(member).peer.member_status()
-}
-
-impl Local {
-    fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
-        self.link.send(turn.now, turn.view, to, message, turn.outbox);
-    }
-
-    /// Tells a member that all is here that it held in these partitions.
-    fn claim(&self, turn: &mut Turn<'_>, to: u16, covered: Vec<u8>) {
-        if covered.is_empty() {
-            return;
-        }
-        if let Some(claim) = self.replica.claim(turn.view.member(to).id, Claim::Partitions(covered)) {
-            self.send(turn, to, &claim.message());
-        }
-    }
-
-    /// Sends one answer per group of origins.
-    fn answer_compare(&self, turn: &mut Turn<'_>, to: u16, asked_at: u64, serves: bool, roots: Roots<'_>) {
-        let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
-        let (completeness, has_origins) =
-            (&self.replica.completeness, self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));
-        // The returning replicas of an orphaned partition keep their own origin.
-        let origin_of = |partition| {
-            completeness.origin(partition).filter(|_| has_origins && !completeness.is_orphaned(partition))
-        };
-        let origins =
-            roots.iter().map(|(partition, _)| (partition, origin_of(partition).unwrap_or(u64::MAX)));
-        for (origin, partitions) in group_by_origin(origins.collect()) {
-            let mut group = Vec::new();
-            for (partition, root) in roots.iter().filter(|(partition, _)| partitions.contains(*partition)) {
-                Roots::push(&mut group, partition, root);
-            }
-            let (origin, roots) = (has_origins.then_some(origin), Roots::over(&group));
-            self.send(
-                turn,
-                to,
-                &Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots },
-            );
-        }
-    }
-
-    fn compare(&self, turn: &mut Turn<'_>, with: u16, roots: &[u8]) {
-        let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
-        let (asked_at, roots) = (turn.now.as_nanos(), Roots::over(roots));
-        self.send(turn, with, &Message::Compare { asked_at, wiped_at, tombstones_from, roots });
-    }
 }
 
 impl State {
@@ -547,29 +324,5 @@ impl State {
             !partner.items.is_empty() || !partner.wanted.is_empty() || !partner.uncopied.is_empty()
         };
         self.partners.retain(|_, partner| is_needed(partner) || partner.running.is_some());
-    }
-}
-
-impl Partner {
-    /// Whether it is a replica of a partition here, or is handing one off to this node.
-    fn shares_data(&self) -> bool {
-        !self.items.is_empty() || !self.wanted.is_empty() || self.running.is_some()
-    }
-
-    /// Another start of it: it holds nothing of what the last one held, and what was being copied from
-    /// that one broke off.
-    fn follow(&mut self, generation: Generation) {
-        if self.generation == generation {
-            return;
-        }
-        self.generation = generation;
-        self.tombstones_from = 0;
-        self.unanswered_since = None;
-        self.answer_took = Duration::ZERO;
-        for item in self.items.values_mut() {
-            *item = Item { due: Instant::ZERO, ..Item::default() };
-        }
-        self.due = Instant::ZERO;
-        self.retry_at = Instant::ZERO;
     }
 }

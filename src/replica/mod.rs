@@ -86,17 +86,41 @@ impl Replica {
                 if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
             return (outcome, false);
         }
-        if only_if_present && self.engine.meta(partition, &write.key).is_none_or(|meta| meta.removed) {
-            return (WriteOutcome::Applied, false);
-        }
         let Write { version, value, is_set, request, .. } = *write;
         let record = Record { version, value, is_set, request };
-        match self.engine.write(partition, &write.key, &record, may_use_reserve) {
+        let written = if only_if_present {
+            let mut has_value = |meta: Option<Meta>| (!meta?.removed).then_some(version);
+            self.engine
+                .write_if(partition, &write.key, record, &mut has_value)
+                .unwrap_or(Written::Older { existed: false })
+        } else {
+            self.engine.write(partition, &write.key, &record, may_use_reserve)
+        };
+        match written {
             Written::Stored { existed } => (WriteOutcome::Applied, existed),
             // What is newer than a removal was not there for it to find.
             Written::Older { existed } => (WriteOutcome::Applied, existed && write.value.is_some()),
             Written::NoSpace => (WriteOutcome::NoSpace, false),
         }
+    }
+
+    /// Applies a write of this coordinator under the version that the precondition assigns; see [`Engine::write_if`].
+    #[inline]
+    pub fn apply_if(
+        &self,
+        partition: u16,
+        write: &Write<'_>,
+        mut precondition: impl FnMut(Option<Meta>) -> Option<Version>,
+    ) -> Option<WriteOutcome> {
+        let Write { version, value, is_set, request, .. } = *write;
+        let mut above_wipe = |meta| precondition(meta).filter(|version| !self.has_wiped(*version));
+        let written = self.engine.write_if(
+            partition,
+            &write.key,
+            Record { version, value, is_set, request },
+            &mut above_wipe,
+        )?;
+        Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
     }
 
     /// Applies a write that others have as well and that replaces what is here. Without memory for it this node

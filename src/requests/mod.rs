@@ -11,6 +11,7 @@
 //! What must wait for another member sits in a [`pending`] table with a deadline, listed in [`Roles::tick`]. Every
 //! request is settled in the loss ledger exactly once: answered, passed on, or dropped under one reason.
 
+mod commit;
 pub mod coordinator;
 pub mod front_end;
 pub mod holder;

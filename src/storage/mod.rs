@@ -60,6 +60,9 @@ pub struct Existing {
 /// What is to be there instead; `None` leaves the key alone.
 pub type Change<'a> = &'a mut dyn FnMut(Existing) -> Option<(Version, Siblings)>;
 
+/// Given the current record, returns the version of the new one, or `None` to leave the key alone.
+pub type Precondition<'a> = &'a mut dyn FnMut(Option<Meta>) -> Option<Version>;
+
 /// What became of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
@@ -126,6 +129,16 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Keeps a record if it is newer. `may_use_reserve`: it replaces or removes a value, and such
     /// writes may use the memory that is set aside for them.
     fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written;
+
+    /// Checks, versions and writes a record atomically; `None` if the precondition declined. The precondition runs under
+    /// the key's lock, and may call no engine method but [`is_short`](Self::is_short).
+    fn write_if(
+        &self,
+        partition: u16,
+        key: &Key,
+        record: Record<'_>,
+        precondition: Precondition<'_>,
+    ) -> Option<Written>;
 
     /// Changes a key to a set in one step: nothing else is written to it meanwhile. `change` says what to make of what
     /// is there; its version must be newer. It must not call the engine. `set` gets the bytes of what is then there.

@@ -10,17 +10,18 @@
 //! on, it tells the coordinator; if no word comes in time, nobody knows how far it went. Then the coordinator writes to all
 //! itself, under the same version, and takes nothing back, because the client may have been answered.
 
-use super::replicate::{Phase, TargetState, WriteOp};
+use super::write_op::{Ack, Kind, Phase, Route, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
 use crate::config::WriteRule;
-use crate::ids::{OwnAddress, Token, Version};
+use crate::ids::Token;
 use crate::metrics::Metric;
-use crate::peer::{Answered, CHAINS_SINCE, Message, Write, WriteOutcome};
+use crate::peer::{Answered, CHAINS_SINCE, Message, Write};
+use crate::requests::commit::Evidence;
 use crate::requests::front_end::batch;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Arrival, Client, Coordinator, Holder, Turn};
-use violet_client::{Response, Status};
+use crate::requests::{Client, Coordinator, Turn};
+use violet_client::Status;
 
 /// More holders than this behind the coordinator would keep the client waiting for longer than if they were asked at once.
 const LENGTH_MAX: usize = 2;
@@ -44,7 +45,7 @@ impl Coordinator {
             op.targets.reverse();
         }
         let Some(first) = turn.view.index_of(op.targets[0].member) else { return false };
-        op.chained = true;
+        op.route = Route::Chain;
         if op.client.front_end.is_none() {
             // Like a request that another coordinator answers: its repeat shows a client that cannot hear others.
             self.shared.clients.note_asked(turn.now, op.client.address);
@@ -55,7 +56,7 @@ impl Coordinator {
             token,
             coordinator: turn.view.member(turn.view.me()).id,
             next: op.targets.get(1).map(|target| target.member),
-            replaces: op.existed || op.removal,
+            replaces: op.replaces(),
             client: address,
             format,
             id,
@@ -79,11 +80,11 @@ impl Coordinator {
         let takes_any_reply =
             !client.needs_proxy && client.fast_path == 0 && batch::place_of(client.address).is_none();
         (1..=LENGTH_MAX).contains(&others)
-            && self.shared.settings.write_rule == WriteRule::AllLive
+            && op.rule == WriteRule::AllLive
             && takes_any_reply
-            && !op.only_if_present
-            && (op.existed || !(op.removal || self.shared.is_short(turn, holders)))
-            && op.reply.is_none()
+            && op.kind != Kind::RemoveIfPresent
+            && (op.existed() || !(op.kind != Kind::Put || self.shared.is_short(turn, holders)))
+            && op.payload.is_none()
             && view.is_settled()
             && holders.len() == view.replicas_of(op.partition).len()
             && holders.iter().all(|holder| holder.primary && is_able(holder))
@@ -103,7 +104,7 @@ impl Coordinator {
                 target.state = TargetState::Acknowledged;
             }
             let next = if op.is_complete() { Next::Remove } else { Next::Keep };
-            let is_news = !std::mem::replace(&mut op.answered, true);
+            let is_news = std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent;
             (next, is_news)
         });
         let Some((is_news, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
@@ -116,32 +117,26 @@ impl Coordinator {
         }
         let still_there = || self.writes.update(answered.token, |op| (Next::Keep, op.clone()));
         let Some(op) = removed.or_else(|| still_there().map(|(op, _)| op)) else { return };
-        if op.is_repeated {
-            return self.finish(turn, &op);
+        if op.route == Route::FanOutAfterRetry
+            && let Some(committed) = self.shared.commit(turn, Evidence::Recorded(Status::Success))
+        {
+            return self.finish(turn, &op, committed);
         }
         turn.outbox.count(Metric::Delegated);
         self.tell_watchers(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
         self.shared.reply_cache.record(turn.now, op.request, Progress::Done(Status::Success));
     }
 
-    /// A client asks again for what is being written. Perhaps it was answered and did not hear it.
-    pub(super) fn on_repeat(&self, turn: &mut Turn<'_>, token: Token, arrival: &Arrival<'_>) {
-        let found = self.writes.update(token, |op| {
-            if op.chained {
-                (op.client, op.is_repeated) = (arrival.client, true);
-            }
-            (Next::Keep, ())
-        });
-        if found.is_some() {
-            self.leave_chain(turn, token);
-        }
-    }
-
-    /// The word of a chain's end has not come: says whether this write goes along one. Nobody knows how far it went.
-    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token) -> bool {
+    /// Switches a chained write to fan-out after a timeout or the `retry` of its client. Returns whether it was chained.
+    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token, retry: Option<&Client>) -> bool {
         let left = self.writes.update(token, |op| {
-            let chained = std::mem::take(&mut op.chained);
-            op.promised |= chained;
+            let chained = op.route == Route::Chain;
+            if chained {
+                (op.route, op.ack) = (Route::FanOut, op.ack.max(Ack::Delegated));
+                if let Some(client) = retry {
+                    (op.route, op.client) = (Route::FanOutAfterRetry, *client);
+                }
+            }
             (Next::Keep, chained)
         });
         let chained = left.is_some_and(|(chained, _)| chained);
@@ -165,43 +160,6 @@ impl Coordinator {
         for target in op.targets.iter().filter(|target| target.state == TargetState::Waiting) {
             turn.outbox.count(Metric::Retransmissions);
             self.send_write(turn, token, &op, target, &write);
-        }
-    }
-}
-
-impl Holder {
-    /// A write on its way along its holders, of which this is one.
-    pub fn on_chained(&self, turn: &mut Turn<'_>, message: &Message<'_>) {
-        let Message::Chained { token, coordinator, next, replaces, client, format, id, write } = *message
-        else {
-            return;
-        };
-        if self.sheds(turn, &write) {
-            return;
-        }
-        let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
-        let (outcome, existed) = self.take_write(turn, &write, None, replaces, false);
-        let coordinated_by = turn.view.index_of(coordinator);
-        let goes_on = |to: &u16| {
-            turn.is_usable(*to) && self.shared.link.speaks(&turn.view.member(*to).peer, CHAINS_SINCE)
-        };
-        if outcome == WriteOutcome::Applied && next.is_none() {
-            let me = turn.view.member(turn.view.me()).id;
-            let (asked, front_end, needs_proxy, fast_path) = (OwnAddress::default(), Some(me), false, 0);
-            let client = Client { address: client, asked, format, id, front_end, needs_proxy, fast_path };
-            self.shared.reply(turn, &client, &Response::of_status(id, Status::Success));
-            if let Some(coordinator) = coordinated_by {
-                // No read has this version.
-                self.queue_read_ack(turn, coordinator, token, Version::default());
-            }
-        } else if outcome == WriteOutcome::Applied
-            && let Some(to) = next.and_then(|next| turn.view.index_of(next)).filter(goes_on)
-        {
-            let next = None;
-            let onward = Message::Chained { token, coordinator, next, replaces, client, format, id, write };
-            self.shared.send(turn, to, &onward);
-        } else if let Some(coordinator) = coordinated_by {
-            self.shared.send(turn, coordinator, &Message::Stored { token, outcome, existed });
         }
     }
 }

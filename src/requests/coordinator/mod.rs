@@ -6,10 +6,13 @@
 
 pub mod chain;
 pub mod completion;
+mod fast_path;
 pub mod put;
 pub mod replicate;
 pub mod room;
+pub mod siblings;
 pub mod undo;
+pub mod write_op;
 pub mod write_timeout;
 
 use crate::ids::{MemberId, RequestKey, Token};
@@ -17,17 +20,17 @@ use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::{ClientAddress, FastPath};
 use crate::replica::state::Candidacy;
-use crate::requests::front_end::siblings;
+use crate::requests::commit::Evidence;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::Pending;
 use crate::requests::shared::reply_cache::{Admission, Progress};
 use crate::requests::{Arrival, Client, Holder, Shared, Turn};
 use crate::time::{Duration, Instant, UsualDuration};
 use completion::CompletionCheck;
-use replicate::WriteOp;
 use std::sync::Arc;
 use violet_client::wire::{self, Accept};
-use violet_client::{Format, Key, Response, Status};
+use violet_client::{Format, Key, Status};
+use write_op::WriteOp;
 
 /// Orders writes.
 #[derive(Debug)]
@@ -81,6 +84,7 @@ impl Coordinator {
                 format: request.format,
                 id: request.id,
                 front_end: Some(front_end),
+                mutates: true,
                 needs_proxy: client.needs_proxy,
                 fast_path: fast_path.map_or(0, |fast_path| fast_path.token),
             },
@@ -158,7 +162,7 @@ impl Coordinator {
             }
             Admission::Known(Progress::Running(running)) => {
                 turn.outbox.count(Metric::DroppedDuplicate);
-                self.on_repeat(turn, running, arrival);
+                self.leave_chain(turn, running, Some(&arrival.client));
                 Err(())
             }
             Admission::Known(Progress::Asking(_)) => {
@@ -195,7 +199,10 @@ impl Coordinator {
             arrival.request,
             Status::Success.code(Format::Protobuf),
         );
-        self.shared.answer(turn, &arrival.client, &Response::of_status(arrival.client.id, Status::Success));
+        if let Some(committed) = self.shared.commit(turn, Evidence::Wiped) {
+            turn.outbox.count(Metric::Answered);
+            self.shared.acknowledge(turn, &arrival.client, committed, None);
+        }
     }
 
     /// Works off the deadlines of writes.
@@ -216,7 +223,7 @@ impl Coordinator {
 
     /// Requests whose client waits for other members.
     pub(super) fn unanswered(&self) -> usize {
-        self.writes.count(WriteOp::is_unanswered) + self.completion_checks.len()
+        self.writes.count(|op| op.ack != write_op::Ack::Sent) + self.completion_checks.len()
     }
 
     /// Gives up the questions that were open before this node was away.

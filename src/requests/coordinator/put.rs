@@ -9,15 +9,18 @@
 //! a key whose PUT was refused must not be readable. A larger value for an old key is refused before it replaces
 //! anything (`room`).
 
-use super::replicate::{Phase, WriteOp};
+use super::siblings;
+use super::write_op::{Ack, Found, Kind, Phase, Route, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
+use crate::config::WriteRule;
 use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
-use crate::requests::front_end::siblings;
+use crate::requests::commit::Committed;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::reply_cache::Progress;
 use crate::requests::{Arrival, Client, Coordinator, InlineVec, Turn};
+use crate::storage::Meta;
 use crate::time::{Duration, Instant};
 use violet_client::{Format, Response, Status};
 
@@ -25,6 +28,25 @@ use violet_client::{Format, Response, Status};
 const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
 /// A replica that had no memory is not offered new keys for this long.
 const SPACE_PAUSE: Duration = Duration::from_millis(200);
+
+/// What a mutation does, given the key's current record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Plan {
+    /// Store it and replicate it.
+    Store,
+    /// The same under the version that its witnesses know.
+    StoreWitnessed,
+    /// Update a set of siblings.
+    UpdateSet,
+    /// Store nothing here, and have the other holders remove what they have.
+    AskHolders,
+    /// Replicate the existing tombstone.
+    RepeatTombstone,
+    /// Every replica has the tombstone already.
+    Nothing,
+    /// There is no space.
+    Refuse,
+}
 
 impl Coordinator {
     pub(crate) fn start_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
@@ -85,108 +107,120 @@ impl Coordinator {
     ) {
         let Mutation { partition, key, change, holders } = *mutation;
         turn.outbox.count(Metric::WritesCoordinated);
-        let meta = self.shared.replica.meta(partition, &key);
-        let existed = meta.is_some_and(|meta| !meta.removed);
-        let is_known = holders.iter().any(|holder| holder.primary);
-        let mut op = WriteOp {
-            began: turn.now - arrival.waited,
-            request: arrival.request,
-            client: arrival.client,
-            key,
-            partition,
-            version: Version::default(),
-            phase: Phase::Writing,
-            removal: change.is_removal(),
-            only_if_present: change.is_removal() && !existed && is_known,
-            // With no replica in reach no member knows whether the key existed: the removal is kept, with hints, like a
-            // write, and ends as one.
-            existed: existed || (change.is_removal() && !is_known),
-            was_missed: false,
-            finds_removed: false,
-            answered: false,
-            moving: holders.iter().any(|holder| holder.former),
-            restarts: 0,
-            promised: false,
-            chained: false,
-            is_repeated: false,
-            waits_for: None,
-            reply: siblings::first_reply(&change),
-            targets: InlineVec::new(),
-        };
+        let mut op = self.new_op(turn, arrival, mutation);
         if resumed {
-            // Another coordinator's write was applied here; finish that one, do not run it again. When nothing is here it
-            // was wiped since, and with it all that was written before.
-            op.existed = true;
-            op.only_if_present = false;
+            // If no record is left, a wipeout has erased the write and all earlier ones.
             let wiped = Version { time: self.shared.replica.wiped_at(), writer: 0 };
-            op.version = meta.map_or(wiped, |meta| meta.version);
+            op.version = self.shared.replica.meta(partition, &key).map_or(wiped, |meta| meta.version);
+            op.found = Found::Everywhere;
             return self.replicate(turn, token, op, holders);
         }
-        if let Some(meta) = meta.filter(|meta| meta.removed && change.is_removal()) {
-            return self.remove_removed(turn, token, op, meta.version, holders);
-        }
-        if self.shared.replica.is_read_only() {
-            turn.outbox.count(Metric::RefusedReadOnly);
-            return self.refuse_space(turn, op.partition, &op.client, op.request);
-        }
-        if let Some(meta) = meta {
-            self.shared.clock.observe(meta.version.time);
-        }
-        if !change.is_removal() && !existed && self.lacks_space(turn, holders) {
-            return self.refuse_space(turn, op.partition, &op.client, op.request);
-        }
-        let value = match change {
-            Change::Put(value) if !meta.is_some_and(|meta| meta.is_set()) => Some(value),
-            Change::Remove => None,
-            Change::Put(_) | Change::PutWithContext(..) => {
-                return self.run_set_write(turn, token, op, &change, holders);
+        let mut write =
+            Write { key, version: op.version, value: change.value(), is_set: false, request: op.request };
+        let mut plan = Plan::Refuse;
+        let outcome = self.shared.replica.apply_if(partition, &write, |meta| {
+            plan = self.plan(turn, arrival, mutation, meta, &mut op);
+            matches!(plan, Plan::Store | Plan::StoreWitnessed).then_some(op.version)
+        });
+        write.version = op.version;
+        match if outcome == Some(WriteOutcome::NoSpace) { Plan::Refuse } else { plan } {
+            Plan::Refuse => return self.refuse_space(turn, partition, &op.client, op.request),
+            Plan::UpdateSet => return self.run_set_write(turn, token, op, &change, holders),
+            Plan::RepeatTombstone => return self.replicate(turn, token, op, holders),
+            Plan::Nothing => {
+                self.add_targets(turn, &mut op, holders);
+                op.targets.iter_mut().for_each(|target| target.state = TargetState::Acknowledged);
             }
-        };
-        if let Some(fast_path) = &arrival.fast_path {
-            // Whatever becomes of it, what is written later has a later version than its witnesses know.
-            self.shared.clock.observe(fast_path.version.time);
-        }
-        let fast_path =
-            arrival.fast_path.filter(|fast_path| self.takes_version(turn, fast_path, meta, holders));
-        op.version =
-            fast_path.map_or_else(|| self.shared.clock.next(turn.now), |fast_path| fast_path.version);
-        let write = Write { key, version: op.version, value, is_set: false, request: op.request };
-        if !op.only_if_present {
-            let (outcome, _) = self.shared.replica.apply(partition, &write, existed, false);
-            if outcome == WriteOutcome::NoSpace {
-                return self.refuse_space(turn, op.partition, &op.client, op.request);
+            Plan::Store | Plan::StoreWitnessed | Plan::AskHolders => {
+                if !self.send_chained(turn, token, &mut op, &write, holders) {
+                    self.send_writes(turn, token, &mut op, &write, holders);
+                }
             }
         }
-        if !self.send_chained(turn, token, &mut op, &write, holders) {
-            self.send_writes(turn, token, &mut op, &write, holders);
-        }
-        if let Some(fast_path) = &fast_path {
-            op.promised = true;
+        if let (Plan::StoreWitnessed, Some(fast_path)) = (plan, &arrival.fast_path) {
+            op.ack = Ack::Delegated;
             self.promise(turn, op.client.front_end, fast_path);
         }
         self.wait_or_finish(turn, token, op);
     }
 
-    /// A removal of what was removed before changes nothing. But its client may rely on "no such key", so every replica
-    /// must know of the removal, which is certain only some time after it: until then the replicas are told again.
-    fn remove_removed(
-        &self,
-        turn: &mut Turn<'_>,
-        token: Token,
-        mut op: WriteOp,
-        removed: Version,
-        holders: &[HolderInfo],
-    ) {
-        let since = self.shared.clock.latest(turn.now).since(Instant::from_nanos(removed.time));
-        let since = if inject!(self.shared.replica, absence_is_not_awaited) { Duration::MAX } else { since };
-        (op.only_if_present, op.existed) = (false, false);
-        if REMOVAL_KNOWN_AFTER < since {
-            self.add_targets(turn, &mut op, holders);
-            return self.finish(turn, &op);
+    fn new_op(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) -> WriteOp {
+        WriteOp {
+            began: turn.now - arrival.waited,
+            request: arrival.request,
+            client: arrival.client,
+            key: mutation.key,
+            partition: mutation.partition,
+            version: Version::default(),
+            kind: if mutation.change.is_removal() { Kind::Remove } else { Kind::Put },
+            rule: match self.shared.settings.write_rule {
+                // The majorities of two layouts need not intersect.
+                WriteRule::Quorum if mutation.holders.iter().any(|holder| holder.former) => {
+                    WriteRule::AllLive
+                }
+                rule => rule,
+            },
+            phase: Phase::Writing,
+            found: Found::Unknown,
+            ack: Ack::Pending,
+            route: Route::FanOut,
+            restarts: 0,
+            waits_for: None,
+            payload: siblings::first_reply(&mutation.change),
+            targets: InlineVec::new(),
         }
-        op.finds_removed = true;
-        op.version = removed;
-        self.replicate(turn, token, op, holders);
+    }
+
+    /// Checks the current record and assigns the version. It runs under the engine's lock of the key.
+    fn plan(
+        &self,
+        turn: &Turn<'_>,
+        arrival: &Arrival<'_>,
+        mutation: &Mutation<'_>,
+        meta: Option<Meta>,
+        op: &mut WriteOp,
+    ) -> Plan {
+        let (clock, holders) = (&self.shared.clock, mutation.holders);
+        if let Some(tombstone) = meta.filter(|meta| meta.removed && op.kind == Kind::Remove) {
+            // The client may rely on "no such key", so every replica must have the tombstone first.
+            (op.kind, op.version) = (Kind::RemoveAgain, tombstone.version);
+            let age = clock.latest(turn.now).since(Instant::from_nanos(tombstone.version.time));
+            let is_everywhere =
+                REMOVAL_KNOWN_AFTER < age || inject!(self.shared.replica, absence_is_not_awaited);
+            return if is_everywhere { Plan::Nothing } else { Plan::RepeatTombstone };
+        }
+        if self.shared.replica.is_read_only() {
+            turn.outbox.count(Metric::RefusedReadOnly);
+            return Plan::Refuse;
+        }
+        if let Some(meta) = meta {
+            clock.observe(meta.version.time);
+            op.found = Found::at_coordinator(!meta.removed);
+        }
+        let plan = match mutation.change {
+            _ if !op.replaces() && self.lacks_space(turn, holders) => return Plan::Refuse,
+            Change::Put(_) if !meta.is_some_and(|meta| meta.is_set()) => Plan::Store,
+            Change::Put(_) | Change::PutWithContext(..) => return Plan::UpdateSet,
+            Change::Remove if !op.existed() && holders.iter().any(|holder| holder.primary) => {
+                op.kind = Kind::RemoveIfPresent;
+                Plan::AskHolders
+            }
+            Change::Remove => {
+                // With no replica reachable the key is assumed to exist.
+                op.found = Found::Everywhere;
+                Plan::Store
+            }
+        };
+        if let Some(fast_path) = &arrival.fast_path {
+            // Later writes must supersede what the witnesses hold, even if this version is not used.
+            clock.observe(fast_path.version.time);
+            if self.takes_version(turn, fast_path, meta, holders) {
+                op.version = fast_path.version;
+                return Plan::StoreWitnessed;
+            }
+        }
+        op.version = clock.next(turn.now);
+        plan
     }
 
     /// Whether a replica of a new key said lately that it has no memory.
@@ -222,12 +256,8 @@ impl Coordinator {
     }
 
     /// Answers the client and records what it was told.
-    pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp) {
-        let status = op.status();
-        if status == Status::OutOfSpace {
-            turn.outbox.count(Metric::WritesUndone);
-            return self.refuse_space(turn, op.partition, &op.client, op.request);
-        }
+    pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp, committed: Committed) {
+        let status = committed.status();
         self.shared.reply_cache.record(turn.now, op.request, Progress::Done(status));
         self.tell_watchers(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
         if status == Status::NoSuchKey {
@@ -238,16 +268,17 @@ impl Coordinator {
                 status.code(Format::Protobuf),
             );
         }
-        if op.only_if_present || status == Status::NoSuchKey {
+        if op.kind == Kind::RemoveIfPresent || status == Status::NoSuchKey {
             self.tell_holders(turn, op);
         }
-        self.shared.answer_mutation(turn, &op.client, status, op.reply.as_deref());
+        turn.outbox.count(Metric::Answered);
+        self.shared.acknowledge(turn, &op.client, committed, op.payload.as_deref());
     }
 
     /// Tells who watches how long a write took.
     pub(crate) fn tell_watchers(&self, turn: &Turn<'_>, op: &WriteOp, ended: Instant, how: &str) {
         if self.shared.watch.is_on(turn.now) {
-            let (name, took) = (if op.removal { "remove" } else { "put" }, ended.since(op.began));
+            let (name, took) = (if op.kind == Kind::Put { "put" } else { "remove" }, ended.since(op.began));
             self.shared.watch.on_answered(turn.now, &op.key, name, took, || how.to_owned());
         }
     }

@@ -9,138 +9,26 @@
 //! Values are not copied for repeats: what is sent again is what the engine holds by then, the same
 //! write or a newer one, for which it waits a while (`is_overtaken`).
 
-use crate::cluster::{HOLDERS_MAX, HolderInfo};
-use crate::config::WriteRule;
-use crate::ids::{MemberId, RequestKey, Token, Version};
+use super::write_op::{Ack, Found, Kind, Phase, Route, Target, TargetState, WriteOp};
+use crate::cluster::HolderInfo;
+use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, Write, WriteOutcome};
+use crate::replica::state::Skip;
+use crate::requests::commit::{Committed, Evidence};
 use crate::requests::shared::pending::Next;
-use crate::requests::{Client, Coordinator, InlineVec, Turn};
-use crate::storage::Record;
-use crate::time::{Duration, Instant};
-use violet_client::{Key, Status};
+use crate::requests::{Coordinator, Turn};
+use crate::storage::{Meta, Record};
+use crate::time::Duration;
+use violet_client::Key;
 
 /// How often a write starts over because a replica was wiped later than its version says.
 const RESTARTS_MAX: u8 = 4;
-/// Members that one write may be sent to: holders, and replacements for those that are late.
-pub(super) const TARGETS_MAX: usize = HOLDERS_MAX + 4;
 
-/// A mutation that waits for replicas.
-#[derive(Clone, Debug)]
-pub struct WriteOp {
-    /// When the cluster got the request.
-    pub(super) began: Instant,
-    pub(crate) request: RequestKey,
-    pub(crate) client: Client,
-    pub(crate) key: Key,
-    pub(crate) partition: u16,
-    pub(crate) version: Version,
-    pub(super) phase: Phase,
-    pub(crate) removal: bool,
-    /// Removal of a key that has no value here.
-    pub(crate) only_if_present: bool,
-    /// The key had a value, here or at a replica that said so.
-    pub(crate) existed: bool,
-    /// A replica that was to remove the key if it had it had none.
-    pub(super) was_missed: bool,
-    /// Removal of a key that an earlier removal has ended, which others may not know yet. It waits until they do.
-    /// Whatever they still hold, there was nothing to remove.
-    pub(super) finds_removed: bool,
-    pub(crate) answered: bool,
-    /// Some holders are former owners: a front end may ask them alone, so all must have it.
-    pub(super) moving: bool,
-    pub(super) restarts: u8,
-    /// Its front end may have told the client that it is done: it is not taken back.
-    pub(super) promised: bool,
-    /// It goes from holder to holder, and the last one answers the client.
-    pub(super) chained: bool,
-    /// Its client has asked again meanwhile, and may not have heard the last holder.
-    pub(crate) is_repeated: bool,
-    /// The newer write of the key for which this one waits before it is sent again.
-    pub(crate) waits_for: Option<Version>,
-    /// What a success carries beside its status.
-    pub(crate) reply: Option<Box<[u8]>>,
-    pub(super) targets: InlineVec<Target>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
-    Writing,
-    /// Taking it back; tries so far.
-    Undoing(u8),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Target {
-    pub(crate) member: MemberId,
-    pub(crate) hint_for: Option<MemberId>,
-    pub(crate) state: TargetState,
-    pub(super) sent_at: Instant,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TargetState {
-    Waiting,
-    Acknowledged,
-    /// Another member keeps a hint for it, but it is there and answers reads: it is asked again.
-    Overdue,
-    /// Given up; another member keeps a hint for it.
-    Replaced,
-    /// It has no room for what it was told is a new key. What becomes of that is decided when all have spoken.
-    Refused,
-}
-
-impl TargetState {
-    pub(crate) fn is_open(self) -> bool {
-        matches!(self, Self::Waiting | Self::Overdue)
-    }
-}
-
-impl WriteOp {
-    pub(crate) fn status(&self) -> Status {
-        match (self.phase, self.removal, self.existed && !self.finds_removed) {
-            (Phase::Undoing(_), _, _) => Status::OutOfSpace,
-            (Phase::Writing, true, false) => Status::NoSuchKey,
-            (Phase::Writing, ..) => Status::Success,
-        }
-    }
-
-    /// Whether the client still waits.
-    pub(super) fn is_unanswered(&self) -> bool {
-        !self.answered
-    }
-
-    /// Which of the targets have to speak yet, a bit for each.
-    fn waiting_mask(&self) -> u32 {
-        const { assert!(TARGETS_MAX <= 32, "a bit for each") };
-        let waits = |target: &Target| u32::from(target.state.is_open());
-        self.targets.iter().enumerate().fold(0, |mask, (place, target)| mask | waits(target) << place)
-    }
-
-    pub(super) fn is_complete(&self) -> bool {
-        !self.targets.iter().any(|target| target.state.is_open())
-    }
-
-    /// Whether the client can be answered; `copies` = how many the rule wants beside this node's.
-    fn satisfies(&self, rule: WriteRule, copies: usize) -> bool {
-        let acknowledged = |target: &&Target| target.state == TargetState::Acknowledged;
-        match rule {
-            // Whether a removal found anything is known only when all have spoken.
-            _ if self.phase != Phase::Writing || self.only_if_present => self.is_complete(),
-            WriteRule::AllLive => self.is_complete(),
-            WriteRule::Quorum if self.moving => self.is_complete(),
-            WriteRule::Quorum => {
-                self.is_complete() || copies <= self.targets.iter().filter(acknowledged).count()
-            }
-            WriteRule::One => true,
-        }
-    }
-}
-
-/// What the owner of the tables does after an operation changed.
+/// What follows a change of an operation, once the table is unlocked.
 pub(super) enum After {
     Nothing,
-    Answer,
+    Answer(Committed),
     Undo,
     StartOver(u64),
     RemoveFromAll,
@@ -175,13 +63,13 @@ impl Coordinator {
     /// that lacks the write is at least not to keep what the write replaced: it gets a removal that is older than the write
     /// by a hair, and so changes nothing where the write is.
     pub(super) fn write_as_held<'a>(&self, op: &WriteOp, bytes: &'a mut Vec<u8>) -> Write<'a> {
-        let removal = Self::removal_of(op);
-        if op.only_if_present {
+        let removal = op.tombstone();
+        if op.kind == Kind::RemoveIfPresent {
             return removal;
         }
         match self.shared.replica.read_record(op.partition, &op.key, bytes) {
             Some(Record { version, value, is_set, .. }) => Write { version, value, is_set, ..removal },
-            None if op.removal => removal,
+            None if op.kind != Kind::Put => removal,
             None if inject!(self.shared.replica, wiped_writes_are_done) => {
                 Write { version: Version::default(), ..removal }
             }
@@ -194,7 +82,7 @@ impl Coordinator {
     /// newer one is everywhere, but not for ever, nor for those that come after that one: some keys are always written, and a
     /// lost datagram must not keep a client waiting for as long as a dead member.
     pub(super) fn is_overtaken(&self, turn: &Turn<'_>, token: Token, op: &WriteOp) -> bool {
-        if op.only_if_present || turn.suspect_after <= turn.now.since(op.began) {
+        if op.kind == Kind::RemoveIfPresent || turn.suspect_after <= turn.now.since(op.began) {
             return false;
         }
         let held = || self.shared.replica.meta(op.partition, &op.key).map(|meta| meta.version);
@@ -207,13 +95,6 @@ impl Coordinator {
             });
         }
         0 < self.writes.count(|other| other.version == newer && other.key == op.key)
-    }
-
-    pub(super) fn removal_of(op: &WriteOp) -> Write<'static> {
-        let WriteOp { key, version, .. } = *op;
-        // A request that finishes another one's removal leaves no trace: done again it would find the same.
-        let request = if op.finds_removed { RequestKey(0) } else { op.request };
-        Write { key, version, value: None, is_set: false, request }
     }
 
     pub(super) fn add_targets(&self, turn: &Turn<'_>, op: &mut WriteOp, holders: &[HolderInfo]) {
@@ -251,7 +132,7 @@ impl Coordinator {
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) {
-        if op.only_if_present {
+        if op.kind == Kind::RemoveIfPresent {
             return;
         }
         for &primary in turn.view.replicas_of(op.partition) {
@@ -278,31 +159,26 @@ impl Coordinator {
             token,
             write: *write,
             hint_for: target.hint_for,
-            replaces: op.existed || op.removal,
-            only_if_present: op.only_if_present,
+            replaces: op.replaces(),
+            only_if_present: op.kind == Kind::RemoveIfPresent,
         };
         self.shared.send(turn, to, &message);
     }
 
-    /// Copies beside this node's that the write rule wants.
-    pub(super) fn copies_wanted(&self, turn: &Turn<'_>) -> usize {
-        self.shared.majority(turn, turn.view.members().len()) - 1
+    #[inline]
+    pub(super) fn wait_or_finish(&self, turn: &mut Turn<'_>, token: Token, mut op: WriteOp) {
+        if let Some(committed) = self.try_commit(turn, &mut op) {
+            self.finish(turn, &op, committed);
+        }
+        if !op.is_complete() {
+            self.insert_write(turn, token, op);
+        }
     }
 
-    pub(crate) fn wait_or_finish(&self, turn: &mut Turn<'_>, token: Token, mut op: WriteOp) {
-        let copies = self.copies_wanted(turn);
-        if op.is_complete() {
-            return self.finish(turn, &op);
-        }
-        if self.is_satisfied(&op, copies) {
-            op.answered = true;
-            self.finish(turn, &op);
-        }
-        self.insert_write(turn, token, op);
-    }
-
-    fn is_satisfied(&self, op: &WriteOp, copies: usize) -> bool {
-        inject!(self.shared.replica, early_ack) || op.satisfies(self.shared.settings.write_rule, copies)
+    /// Commits an operation at most once.
+    fn try_commit(&self, turn: &Turn<'_>, op: &mut WriteOp) -> Option<Committed> {
+        let committed = self.shared.commit(turn, Evidence::Replicated(op))?;
+        (std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent).then_some(committed)
     }
 
     /// Puts an operation into the table; it waits for its targets from now on.
@@ -326,9 +202,9 @@ impl Coordinator {
         change: impl FnOnce(&mut WriteOp) -> (Next, R),
     ) -> Option<(R, Option<WriteOp>)> {
         self.writes.update(token, |op| {
-            let before = op.waiting_mask();
+            let before = op.open_mask();
             let (next, result) = change(op);
-            let after = if next == Next::Remove { 0 } else { op.waiting_mask() };
+            let after = if next == Next::Remove { 0 } else { op.open_mask() };
             for (place, target) in op.targets.iter().enumerate() {
                 let waits = |mask: u32| i64::from(mask >> place & 1);
                 match waits(after) - waits(before) {
@@ -358,61 +234,44 @@ impl Coordinator {
         existed: bool,
     ) {
         let member = turn.view.member(from).id;
-        let copies = self.copies_wanted(turn);
         let (mut waited, mut left_chain) = (None, false);
         let changed = self.update_write(turn, token, |op| {
-            left_chain = std::mem::take(&mut op.chained);
-            // This node was wiped as well, after the write.
-            let is_gone = matches!(outcome, WriteOutcome::BelowWipe(_)) && self.holds_nothing(op);
-            let target =
-                op.targets.iter_mut().find(|target| target.member == member && target.state.is_open());
-            let Some(target) = target else { return (Next::Keep, After::Nothing) };
-            if op.phase != Phase::Writing {
+            left_chain = op.route == Route::Chain;
+            if left_chain {
+                op.route = Route::FanOut;
+            }
+            let place =
+                op.targets.iter().position(|target| target.member == member && target.state.is_open());
+            let Some(place) = place.filter(|_| op.phase == Phase::Writing) else {
                 return (Next::Keep, After::Nothing);
-            }
-            // The client may have been told of the write before it asked for the wipe-out. Witnesses would know that.
-            let has_witnesses = op.client.fast_path != 0 && target.hint_for.is_none();
-            let starts_over = inject!(self.shared.replica, wiped_writes_start_over);
-            let may_be_told = (op.answered || op.promised) && !has_witnesses && !starts_over;
-            match outcome {
+            };
+            let target = op.targets[place];
+            op.targets[place].state = match outcome {
                 WriteOutcome::Applied => {
-                    // That it was late has been noted.
-                    let in_time = target.state == TargetState::Waiting;
-                    waited = in_time.then(|| turn.now.since(target.sent_at));
-                    target.state = TargetState::Acknowledged;
-                    op.existed |= existed;
-                    op.was_missed |= !existed;
-                    if op.only_if_present && op.existed && op.was_missed && op.is_complete() {
-                        return (Next::Remove, After::RemoveFromAll);
-                    }
-                    self.after_change(turn, op, copies)
+                    // An overdue target has been counted as late.
+                    waited = (target.state == TargetState::Waiting).then(|| turn.now.since(target.sent_at));
+                    op.found = op.found.with(existed);
+                    TargetState::Acknowledged
                 }
+                WriteOutcome::NoSpace if target.hint_for.is_some() => TargetState::Skipped(Skip::Fallback),
                 WriteOutcome::NoSpace
-                    if target.hint_for.is_some() || target.state == TargetState::Overdue =>
+                    if target.state == TargetState::Overdue || op.ack != Ack::Pending || op.replaces() =>
                 {
-                    target.state = TargetState::Replaced;
-                    self.after_change(turn, op, copies)
+                    TargetState::Skipped(Skip::HoldsNothing)
                 }
-                WriteOutcome::NoSpace if op.answered || op.promised || op.existed || op.removal => {
-                    target.state = TargetState::Replaced;
-                    self.after_change(turn, op, copies)
-                }
-                // Along a chain nobody says whether the key was there.
-                WriteOutcome::NoSpace if left_chain => self.roll_back(turn, op),
-                WriteOutcome::NoSpace => {
-                    target.state = TargetState::Refused;
-                    self.after_change(turn, op, copies)
-                }
+                // The other links of a chain do not report whether they had the key.
+                WriteOutcome::NoSpace if left_chain => return self.roll_back(turn, op),
+                WriteOutcome::NoSpace => TargetState::Refused,
                 WriteOutcome::BelowWipe(_) if op.restarts == RESTARTS_MAX => {
-                    target.state = TargetState::Replaced;
-                    self.after_change(turn, op, copies)
+                    TargetState::Skipped(Skip::HoldsNothing)
                 }
-                WriteOutcome::BelowWipe(_) if is_gone || may_be_told => {
-                    target.state = TargetState::Acknowledged;
-                    self.after_change(turn, op, copies)
-                }
-                WriteOutcome::BelowWipe(floor) => (Next::Remove, After::StartOver(floor)),
+                WriteOutcome::BelowWipe(_) if self.may_precede_wipe(op, &target) => TargetState::Acknowledged,
+                WriteOutcome::BelowWipe(floor) => return (Next::Remove, After::StartOver(floor)),
+            };
+            if op.kind == Kind::RemoveIfPresent && op.found == Found::Somewhere && op.is_complete() {
+                return (Next::Remove, After::RemoveFromAll);
             }
+            self.after_change(turn, op)
         });
         if let Some(waited) = waited {
             let peer = &turn.view.member(from).peer;
@@ -428,14 +287,24 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp, copies: usize) -> (Next, After) {
+    /// Whether the wipeout of a target may have been requested after this write, and so must erase it.
+    fn may_precede_wipe(&self, op: &WriteOp, target: &Target) -> bool {
+        // A witness knows the order itself, and would have answered `Applied`.
+        let is_witness = op.client.fast_path != 0 && target.hint_for.is_none();
+        self.holds_nothing(op)
+            || (op.ack != Ack::Pending
+                && !is_witness
+                && !inject!(self.shared.replica, wiped_writes_start_over))
+    }
+
+    pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Next, After) {
         if op.targets.iter().any(|target| target.state == TargetState::Refused) {
             // This node may lack the key for want of room itself. A holder that had it has replaced its value by now, and
             // would be left with nothing if the write was taken back.
             if !op.is_complete() {
                 return (Next::Keep, After::Nothing);
             }
-            if !op.existed {
+            if !op.existed() {
                 return self.roll_back(turn, op);
             }
             // It replaces a value. Who has no room for it must hear that, and forget what it has.
@@ -444,12 +313,7 @@ impl Coordinator {
             }
             return (Next::WakeAt(turn.now), After::Nothing);
         }
-        let after = if !op.answered && self.is_satisfied(op, copies) {
-            op.answered = true;
-            After::Answer
-        } else {
-            After::Nothing
-        };
+        let after = self.try_commit(turn, op).map_or(After::Nothing, After::Answer);
         let next = if op.is_complete() { Next::Remove } else { Next::Keep };
         (next, after)
     }
@@ -473,9 +337,9 @@ impl Coordinator {
         let Some(op) = op else { return };
         match after {
             After::Nothing => {}
-            After::Answer => {
+            After::Answer(committed) => {
                 self.bury_what_others_held(turn, &op);
-                self.finish(turn, &op);
+                self.finish(turn, &op, committed);
             }
             After::Undo => self.send_undos(turn, token, &op),
             After::StartOver(floor) => self.start_over(turn, token, op, floor),
@@ -486,9 +350,9 @@ impl Coordinator {
     /// Some replicas had the key and others did not: another coordinator's write of it may be on its way to those, and
     /// would stay there. So all are told to remove it, like of any other write.
     fn remove_from_all(&self, turn: &mut Turn<'_>, token: Token, mut op: WriteOp) {
-        op.only_if_present = false;
+        op.kind = Kind::Remove;
         op.targets.clear();
-        let write = Self::removal_of(&op);
+        let write = op.tombstone();
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
         self.send_writes(turn, token, &mut op, &write, holders.as_slice());
@@ -498,10 +362,10 @@ impl Coordinator {
     /// A removal that found the key elsewhere leaves its mark here too, and a hint for every replica
     /// that did not hear of it: that one may hold the key as well.
     fn bury_what_others_held(&self, turn: &mut Turn<'_>, op: &WriteOp) {
-        if !op.only_if_present || !op.existed {
+        if op.kind != Kind::RemoveIfPresent || !op.existed() {
             return;
         }
-        let write = Self::removal_of(op);
+        let write = op.tombstone();
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
         for &primary in turn.view.replicas_of(op.partition) {
             let id = turn.view.member(primary).id;
@@ -515,7 +379,7 @@ impl Coordinator {
 
     /// Whether what was written is gone here.
     fn holds_nothing(&self, op: &WriteOp) -> bool {
-        !op.only_if_present && self.shared.replica.meta(op.partition, &op.key).is_none()
+        op.kind != Kind::RemoveIfPresent && self.shared.replica.meta(op.partition, &op.key).is_none()
     }
 
     /// A replica was wiped at a time that this node's clock has not reached: the write is later than
@@ -528,22 +392,19 @@ impl Coordinator {
         }
         let mut bytes = Vec::new();
         let held = self.write_as_held(&op, &mut bytes);
-        op.version = self.shared.clock.next(turn.now);
-        op.restarts += 1;
-        op.targets.clear();
-        let write = Write { version: op.version, ..held };
-        if !op.only_if_present {
-            let _ = self.shared.replica.apply(op.partition, &write, true, false);
+        let write = Write { version: self.shared.clock.next(turn.now), ..held };
+        if op.kind != Kind::RemoveIfPresent {
+            let is_unchanged = |meta: Option<Meta>| (meta?.version == held.version).then_some(write.version);
+            if self.shared.replica.apply_if(op.partition, &write, is_unchanged).is_none() {
+                // Another worker has written the key. The retransmission sends that value.
+                return self.insert_write(turn, token, op);
+            }
         }
+        (op.version, op.restarts) = (write.version, op.restarts + 1);
+        op.targets.clear();
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
         self.send_writes(turn, token, &mut op, &write, holders.as_slice());
-        if op.is_complete() {
-            if !op.answered {
-                self.finish(turn, &op);
-            }
-        } else {
-            self.insert_write(turn, token, op);
-        }
+        self.wait_or_finish(turn, token, op);
     }
 
     /// Whether a write of this key is in progress here.

@@ -11,7 +11,7 @@
 use crate::cluster::HolderInfo;
 use crate::peer::Room;
 use crate::requests::shared::mutation::{Change, Mutation};
-use crate::requests::{Coordinator, Holder, Shared, Turn};
+use crate::requests::{Coordinator, Shared, Turn};
 
 /// What a value takes in a set of siblings beside its own bytes, at most.
 const BESIDE_BYTES: usize = 128;
@@ -42,19 +42,5 @@ impl Shared {
     pub(crate) fn is_short(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
         let is_short = |holder: &HolderInfo| turn.view.member(holder.member).peer.member_status().short;
         !inject!(self.replica, nobody_keeps_room) && (self.replica.is_short() || holders.iter().any(is_short))
-    }
-}
-
-impl Holder {
-    /// Keeps room here, if this node holds the key; says whether there is any.
-    pub(crate) fn keep_room(&self, turn: &Turn<'_>, room: &Room) -> bool {
-        let partition = Shared::partition_of(turn, &room.key);
-        !turn.view.is_replica_of(partition, turn.view.me())
-            || self.shared.replica.keep_room(
-                partition,
-                &room.key,
-                room.value_bytes as usize,
-                self.shared.clock.latest(turn.now),
-            )
     }
 }

@@ -3,7 +3,8 @@
 //! All holders are told to forget it, again and again until they say that they have. The client hears of it then, or after
 //! [`UNDO_TRIES_MAX`] times.
 
-use super::replicate::{After, Phase, TargetState, WriteOp};
+use super::replicate::After;
+use super::write_op::{Phase, TargetState, WriteOp};
 use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, Write};
@@ -44,10 +45,15 @@ impl Coordinator {
             (if over { Next::Remove } else { Next::Keep }, ())
         });
         match changed {
-            Some(((), Some(op))) => self.finish(turn, &op),
+            Some(((), Some(op))) => self.end_rollback(turn, &op),
             Some(((), None)) => {}
             None => turn.outbox.count(Metric::PeerUnexpected),
         }
+    }
+
+    pub(super) fn end_rollback(&self, turn: &mut Turn<'_>, op: &WriteOp) {
+        turn.outbox.count(Metric::WritesUndone);
+        self.refuse_space(turn, op.partition, &op.client, op.request);
     }
 
     /// Some holders have not said that they took a refused write back. They may have it yet, and the others would copy it from

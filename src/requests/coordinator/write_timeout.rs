@@ -4,18 +4,20 @@
 //! this node keeps. The client is told only when the late one has the write, too, or counts as silent.
 //! Until then it may answer reads from what it held before.
 
-use super::replicate::{After, Phase, TARGETS_MAX, Target, TargetState, WriteOp};
+use super::replicate::After;
 use super::undo::UNDO_TRIES_MAX;
+use super::write_op::{Kind, Phase, TARGETS_MAX, Target, TargetState, WriteOp};
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::Write;
+use crate::replica::state::Skip;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
 
 impl Coordinator {
     /// Replicas are late: replace them, each by the next member on the list, with a hint.
     pub(super) fn on_write_timeout(&self, turn: &mut Turn<'_>, token: Token) {
-        if self.leave_chain(turn, token) {
+        if self.leave_chain(turn, token, None) {
             return;
         }
         let changed = self.update_write(turn, token, |op| {
@@ -32,9 +34,9 @@ impl Coordinator {
         let Some((undoing, removed)) = changed else { return };
         if let Some(op) = removed {
             self.bury_refused(turn, &op);
-            return self.finish(turn, &op);
+            return self.end_rollback(turn, &op);
         }
-        let Some((op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
+        let Some((mut op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
         if undoing {
             let asked = op.targets.iter().filter(|target| target.state == TargetState::Waiting).count();
             turn.outbox.count_many(Metric::Retransmissions, asked as u64);
@@ -43,11 +45,11 @@ impl Coordinator {
         if self.is_overtaken(turn, token, &op) {
             return;
         }
-        if op.only_if_present {
+        if op.kind == Kind::RemoveIfPresent {
             self.remove_for_certain(turn, token, &op);
+            op.kind = Kind::Remove;
         }
         let mut bytes = Vec::new();
-        let op = WriteOp { only_if_present: false, ..op };
         let held = self.write_as_held(&op, &mut bytes);
         // A member that was asked of late in place of another cannot have answered yet.
         let is_late = |target: &&Target| {
@@ -58,30 +60,19 @@ impl Coordinator {
             if target.state == TargetState::Waiting {
                 self.shared.note_late(turn, target.member, target.sent_at);
                 self.replace(turn, token, &target, &held);
-            } else if self.may_answer_reads(turn, &target) {
+            } else if let Some(skip) = self.shared.rules.may_skip(turn, target.into()) {
+                self.skip(turn, token, target.member, skip);
+            } else {
                 turn.outbox.count(Metric::Retransmissions);
                 self.send_write(turn, token, &op, &target, &held);
-            } else {
-                self.let_go(turn, token, &target);
             }
         }
-    }
-
-    /// Whether a late holder may still answer reads from what it held before the write: it is neither silent nor
-    /// ejected, and it was not asked in vain for so long that the way to it must be broken.
-    fn may_answer_reads(&self, turn: &Turn<'_>, target: &Target) -> bool {
-        let late = crate::replica::state::LateReplica {
-            member: target.member,
-            is_fallback: target.hint_for.is_some(),
-            sent_at: target.sent_at,
-        };
-        self.shared.rules.may_skip(turn, late).is_none()
     }
 
     /// A holder is late to say whether it has the key that is to be removed, and may remove it yet. From here on the
     /// removal is kept like any other write, with hints for every replica that has not spoken.
     fn remove_for_certain(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {
-        let write = Self::removal_of(op);
+        let write = op.tombstone();
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
         for &primary in turn.view.replicas_of(op.partition) {
             let id = turn.view.member(primary).id;
@@ -90,20 +81,19 @@ impl Coordinator {
             }
         }
         self.update_write(turn, token, |op| {
-            op.only_if_present = false;
+            op.kind = Kind::Remove;
             (Next::Keep, ())
         });
     }
 
-    /// Gives a late target up that another member keeps a hint for.
-    fn let_go(&self, turn: &mut Turn<'_>, token: Token, late: &Target) {
-        let copies = self.copies_wanted(turn);
+    /// Stops waiting for an overdue target.
+    fn skip(&self, turn: &mut Turn<'_>, token: Token, member: MemberId, skip: Skip) {
         let changed = self.update_write(turn, token, |op| {
-            let is_late = |target: &&mut Target| target.member == late.member && target.state.is_open();
-            if let Some(target) = op.targets.iter_mut().find(is_late) {
-                target.state = TargetState::Replaced;
-            }
-            self.after_change(turn, op, copies)
+            let is_it =
+                |target: &&mut Target| target.member == member && target.state == TargetState::Overdue;
+            let Some(target) = op.targets.iter_mut().find(is_it) else { return (Next::Keep, After::Nothing) };
+            target.state = TargetState::Skipped(skip);
+            self.after_change(turn, op)
         });
         self.follow_up(turn, token, changed);
     }
@@ -115,7 +105,7 @@ impl Coordinator {
         let is_former = late.hint_for.is_none() && !self.is_primary(turn, op.partition, owner);
         let may_replace = op.targets.len() < TARGETS_MAX && !is_former;
         let successor = if may_replace { self.successor(turn, &op) } else { None };
-        if successor.is_none() && !op.only_if_present {
+        if successor.is_none() && op.kind != Kind::RemoveIfPresent {
             self.holder.keep_hint(turn, owner, write);
         }
         let target = successor.map(|member| Target {
@@ -124,18 +114,22 @@ impl Coordinator {
             state: TargetState::Waiting,
             sent_at: turn.now,
         });
-        let copies = self.copies_wanted(turn);
-        let state =
-            if self.may_answer_reads(turn, late) { TargetState::Overdue } else { TargetState::Replaced };
+        let state = self
+            .shared
+            .rules
+            .may_skip(turn, (*late).into())
+            .map_or(TargetState::Overdue, TargetState::Skipped);
         let changed = self.update_write(turn, token, |op| {
             let still_late = op
                 .targets
                 .iter_mut()
                 .find(|target| target.member == late.member && target.state == TargetState::Waiting);
-            let Some(still_late) = still_late else { return (Next::Keep, After::Nothing) };
+            let Some(still_late) = still_late.filter(|_| op.phase == Phase::Writing) else {
+                return (Next::Keep, After::Nothing);
+            };
             still_late.state = state;
             op.targets.extend(target);
-            self.after_change(turn, op, copies)
+            self.after_change(turn, op)
         });
         if let Some(target) = target {
             self.send_write(turn, token, &op, &target, write);

@@ -164,6 +164,7 @@ mod tests {
             format: Format::Raw,
             id: MessageId([1; 16]),
             front_end: None,
+            mutates: false,
             needs_proxy: false,
             fast_path: 0,
         };

@@ -12,18 +12,14 @@
 //! When anything is missing, a datagram or an agreement about the holders of the key, only speed is lost. The client is
 //! then told when the coordinator has finished, through its front end, which knows whether that is news.
 
-use crate::cluster::HolderInfo;
 use crate::config::WriteRule;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::{FastPath, Message, Write};
-use crate::requests::shared::mutation::{Change, Mutation};
+use crate::requests::commit::Evidence;
+use crate::requests::shared::mutation::{Change, Mutation, sum_of};
 use crate::requests::shared::pending::Next;
-use crate::requests::{Arrival, Client, Coordinator, FrontEnd, InlineVec, Turn};
-use crate::storage::Meta;
-use crate::time::Instant;
-use violet_client::wire;
-use violet_client::{Response, Status};
+use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Turn};
 
 /// A write that this front end answers as soon as all holders have it.
 #[derive(Debug)]
@@ -31,11 +27,6 @@ pub struct FastWrite {
     client: Client,
     /// The holders that have not said yet that they have it.
     waits_for: InlineVec<MemberId>,
-}
-
-/// Sum of the names of these holders: the same for two members that see the same ones.
-fn sum_of(turn: &Turn<'_>, holders: &[HolderInfo]) -> u64 {
-    holders.iter().fold(0, |sum, holder| sum.wrapping_add(turn.view.member(holder.member).id.0))
 }
 
 impl FrontEnd {
@@ -82,53 +73,20 @@ impl FrontEnd {
     /// A holder has a write.
     pub fn on_witnessed(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
         let member = turn.view.member(from).id;
-        let all_have_it = self.fast_path.update(token, |op| {
-            let waited = op.waits_for.len();
+        let committed = self.fast_path.update(token, |op| {
+            let was_open = !op.waits_for.is_empty();
             op.waits_for.retain(|waiting| *waiting != member);
-            (Next::Keep, (op.waits_for.is_empty() && 0 < waited).then_some(op.client))
+            let committed = self.shared.commit(turn, Evidence::Witnessed { missing: &op.waits_for });
+            (Next::Keep, committed.filter(|_| was_open).zip(Some(op.client)))
         });
-        let Some((Some(client), _)) = all_have_it else { return };
+        let Some((Some((committed, client)), _)) = committed else { return };
         turn.outbox.count(Metric::RepliesEarly);
-        let response = Response::of_status(client.id, Status::Success);
-        self.shared.send_reply(turn, client.asked, client.address, |out| {
-            wire::encode_response(client.format, &response, out);
-        });
+        self.shared.acknowledge(turn, &client, committed, None);
     }
 
     /// The coordinator's own answer has come; says whether the client had it before.
     pub(super) fn end_fast_path(&self, token: Token) -> bool {
         let ended = self.fast_path.update(token, |op| (Next::Remove, op.waits_for.is_empty()));
         ended.is_some_and(|(was_answered, _)| was_answered)
-    }
-}
-
-impl Coordinator {
-    /// Whether a write can have the version that its front end chose: nothing here is newer, all holders of the key
-    /// know of the write and have room for it, and the clocks are not so far apart that what is done by age would be
-    /// done wrongly.
-    pub(crate) fn takes_version(
-        &self,
-        turn: &Turn<'_>,
-        fast_path: &FastPath,
-        held: Option<Meta>,
-        holders: &[HolderInfo],
-    ) -> bool {
-        let at = Instant::from_nanos(fast_path.version.time);
-        let now = self.shared.clock.latest(turn.now);
-        let is_near = at.since(now).max(now.since(at)) < self.shared.settings.patience;
-        let is_newest = held.is_none_or(|held| held.version < fast_path.version)
-            && self.shared.replica.wiped_at() < fast_path.version.time;
-        is_near
-            && is_newest
-            && fast_path.holders == sum_of(turn, holders)
-            && !self.shared.is_short(turn, holders)
-    }
-
-    /// A write is ordered here, and stays: its client may be told before the other holders have it from here.
-    pub(crate) fn promise(&self, turn: &mut Turn<'_>, front_end: Option<MemberId>, fast_path: &FastPath) {
-        if let Some(front_end) = front_end.and_then(|member| turn.view.index_of(member)) {
-            let message = Message::Witnessed { token: fast_path.token };
-            self.shared.send(turn, front_end, &message);
-        }
     }
 }

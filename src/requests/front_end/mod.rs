@@ -19,6 +19,7 @@ use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::Message;
 use crate::replica::state::Join;
+use crate::requests::coordinator::siblings::is_acceptable;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::{Next, Pending};
 use crate::requests::{Arrival, Client, Coordinator, Holder, Shared, Turn};
@@ -138,6 +139,13 @@ impl FrontEnd {
             format: request.format,
             id: request.id,
             front_end: None,
+            mutates: matches!(
+                request.operation,
+                Operation::Put { .. }
+                    | Operation::PutWithContext { .. }
+                    | Operation::Remove { .. }
+                    | Operation::Wipeout
+            ),
             needs_proxy,
             fast_path: 0,
         };
@@ -250,7 +258,7 @@ impl FrontEnd {
 
     fn dispatch(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, request: &Request<'_>) {
         if let Some((key, change)) = Change::of(&request.operation) {
-            if siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
+            if is_acceptable(&change, self.shared.clock.latest(turn.now)) {
                 return self.route_write(turn, arrival, key, change);
             }
             return self.shared.answer_status(turn, &arrival.client, Status::Malformed);
@@ -375,7 +383,8 @@ impl FrontEnd {
             Rejected::Answer { format, id, status } => {
                 let (address, asked) = (datagram.from, datagram.to);
                 let (front_end, needs_proxy, fast_path) = (None, false, 0);
-                let client = Client { address, asked, format, id, front_end, needs_proxy, fast_path };
+                let client =
+                    Client { address, asked, format, id, front_end, mutates: false, needs_proxy, fast_path };
                 self.shared.answer(turn, &client, &Response::of_status(id, status));
             }
         }

@@ -262,6 +262,7 @@ mod tests {
             format: Format::Raw,
             id: MessageId([0; 16]),
             front_end: None,
+            mutates: false,
             needs_proxy: false,
             fast_path: 0,
         };

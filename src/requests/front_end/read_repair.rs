@@ -5,14 +5,12 @@
 //! value in its hands. There is a budget: a replica that lost everything must not turn every read into a write.
 
 use super::read_op::{Known, ReadOp};
-use crate::ids::{MemberId, RequestKey, Version};
+use crate::ids::{MemberId, Version};
 use crate::metrics::Metric;
-use crate::peer::{Message, Write};
-use crate::requests::{FrontEnd, Holder, InlineVec, Shared, Turn};
-use crate::storage::Record;
+use crate::peer::Message;
+use crate::requests::{FrontEnd, InlineVec, Turn};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
-use violet_client::Key;
 
 /// Records that one front end has repaired per second, and how many at once.
 const REPAIRS_PER_S: u32 = 100;
@@ -68,22 +66,6 @@ impl FrontEnd {
             (until.since(now) <= REPAIR_COST * REPAIRS_BURST).then_some(until.as_nanos())
         };
         self.repaired_until.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
-    }
-}
-
-impl Holder {
-    /// A front end found a replica without a record that this node has.
-    pub fn on_read_repair(&self, turn: &mut Turn<'_>, key: Key, to: MemberId) {
-        let partition = Shared::partition_of(turn, &key);
-        let Some(to) = turn.view.index_of(to).filter(|to| turn.view.is_replica_of(partition, *to)) else {
-            return;
-        };
-        let mut bytes = Vec::new();
-        let Some(record) = self.shared.replica.read_record(partition, &key, &mut bytes) else { return };
-        let Record { version, value, is_set, .. } = record;
-        let write = Write { key, version, value, is_set, request: RequestKey(0) };
-        turn.outbox.count(Metric::ReadRepairs);
-        self.shared.send(turn, to, &Message::Hint { write });
     }
 }
 

@@ -1,13 +1,4 @@
-//! PutWithContext and GetSiblings: concurrent values of a key, kept apart by causality.
-//!
-//! A PutWithContext is a mutation like a PUT (`put`, `replicate`): the same routing, at-most-once rules,
-//! hints and space. Only its write is another one. It changes the set that is there in one step, so that two writers at
-//! one coordinator both stay. The whole set goes to the other holders, which merge it with what they have. A plain PUT
-//! over a set replaces what the coordinator knows of, and leaves a set as well: what a replica got from elsewhere
-//! meanwhile stays beside it.
-//!
-//! The context of a reply is not remembered for repeats, only that there was a success. A repeat gets an
-//! empty context, which has seen nothing: a client that would replace what it wrote must read before.
+//! GetSiblings: reads all concurrent values of a key.
 //!
 //! A GetSiblings asks every holder for its record and merges what they say: that has all that any of them
 //! has. "No such key" is said by the same rule as to a GET.
@@ -16,49 +7,19 @@
 
 use super::get::READ_MAX;
 use super::read_op::{AskedState, ReadOp};
-use crate::cluster::HolderInfo;
 use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
-use crate::peer::{Message, ReadRole, Write};
+use crate::peer::{Message, ReadRole};
 use crate::replica::state::Reader;
-use crate::requests::coordinator::replicate::WriteOp;
-use crate::requests::shared::mutation::Change;
 use crate::requests::shared::pending::Next;
-use crate::requests::{Arrival, Client, Coordinator, FrontEnd, Holder, Shared, Turn};
-use crate::storage::siblings::{CausalContext, Dot, Siblings};
-use crate::storage::{Existing, Record, Written};
+use crate::requests::{Arrival, Client, FrontEnd, Shared, Turn};
+use crate::storage::Record;
+use crate::storage::siblings::Siblings;
 use crate::time::{Duration, Instant};
-use violet_client::wire::{self, Accept};
 use violet_client::{Key, Response, Status, Value};
 
 /// Most GetSiblings in progress: each may keep 60 KB.
 pub(super) const READS_MAX: usize = 64;
-
-/// Whether a mutation can be executed: a server of this cluster can have given its context out, if it has one. `now` is
-/// the latest time that any clock shows.
-pub(crate) fn is_acceptable(change: &Change<'_>, now: Instant) -> bool {
-    let Change::PutWithContext(context, _) = change else { return true };
-    let context = CausalContext::decode(context.as_bytes());
-    context.is_some_and(|context| context.is_possible_at(now.as_nanos()))
-}
-
-/// What the success of this mutation carries as long as nothing more is known.
-pub(crate) fn first_reply(change: &Change<'_>) -> Option<Box<[u8]>> {
-    matches!(change, Change::PutWithContext(..)).then(|| reply_of(&CausalContext::default()))
-}
-
-/// What the success of a mutation carries of which only the status is remembered.
-pub(crate) fn forgotten_reply(datagram: &[u8]) -> Option<Box<[u8]>> {
-    let request = wire::decode_request(datagram, Accept::Auto).ok()?;
-    let (_, change) = Change::of(&request.operation)?;
-    first_reply(&change)
-}
-
-fn reply_of(context: &CausalContext) -> Box<[u8]> {
-    let mut reply = Vec::new();
-    context.encode_reply(&mut reply);
-    reply.into()
-}
 
 /// A GetSiblings that waits for holders.
 #[derive(Clone, Debug)]
@@ -129,68 +90,6 @@ impl SiblingsRead {
             false if is_over => Some(End::Unavailable),
             _ => None,
         }
-    }
-}
-
-impl Coordinator {
-    /// Executes an admitted mutation that leaves a set of siblings.
-    pub(crate) fn run_set_write(
-        &self,
-        turn: &mut Turn<'_>,
-        token: Token,
-        mut op: WriteOp,
-        change: &Change<'_>,
-        holders: &[HolderInfo],
-    ) {
-        let (context, value) = match *change {
-            Change::PutWithContext(context, value) => (CausalContext::decode(context.as_bytes()), value),
-            Change::Put(value) => (None, value),
-            Change::Remove => return,
-        };
-        let mut set = Vec::new();
-        let mut made = None;
-        let mut update = |existing: Existing| {
-            if let Some(meta) = existing.meta {
-                self.shared.clock.observe(meta.version.time);
-            }
-            let version = self.shared.clock.next(turn.now);
-            let writer = Dot::writer_after(version.writer, existing.losses);
-            let siblings = existing.siblings;
-            let (siblings, dot) = match &context {
-                Some(context) => {
-                    let updated = siblings.update(context, value, writer, version.time)?;
-                    (updated.siblings, Some(updated.dot))
-                }
-                None => (siblings.replaced_by(Version { writer, ..version }, value), None),
-            };
-            made = Some((version, dot));
-            Some((version, siblings))
-        };
-        let written = self.shared.replica.rewrite(
-            op.partition,
-            (&op.key, op.request),
-            op.existed,
-            &mut update,
-            &mut set,
-        );
-        let Some((version, dot)) = made else { return self.refuse_context(turn, &op) };
-        op.version = version;
-        if written == Written::NoSpace {
-            return self.refuse_space(turn, op.partition, &op.client, op.request);
-        }
-        if let (Some(context), Some(dot)) = (context, dot) {
-            op.reply = Some(reply_of(&context.after(dot)));
-        }
-        let value = Some(Value { bytes: &set, version: 0 });
-        let write = Write { key: op.key, version, value, is_set: true, request: op.request };
-        self.send_writes(turn, token, &mut op, &write, holders);
-        self.wait_or_finish(turn, token, op);
-    }
-
-    /// The context has become impossible since it was looked at: only a clock that was set back does that.
-    fn refuse_context(&self, turn: &mut Turn<'_>, op: &WriteOp) {
-        self.shared.reply_cache.forget(op.request);
-        self.shared.answer_status(turn, &op.client, Status::Malformed);
     }
 }
 
@@ -295,29 +194,5 @@ impl FrontEnd {
             End::NoSuchKey => self.shared.answer_status(turn, client, Status::NoSuchKey),
             End::Unavailable => turn.outbox.count(Metric::DroppedUnavailable),
         }
-    }
-}
-
-impl Holder {
-    /// A front end reads siblings; answers for this holder.
-    pub(crate) fn send_record(
-        &self,
-        turn: &mut Turn<'_>,
-        (to, as_owner): (u16, bool),
-        token: Token,
-        key: &Key,
-    ) {
-        let partition = Shared::partition_of(turn, key);
-        let unknown = !self.shared.rules.may_read(
-            turn,
-            partition,
-            key,
-            Reader::Peer { member: to, as_replica: as_owner },
-        );
-        let mut bytes = Vec::new();
-        let record = self.shared.replica.read_record(partition, key, &mut bytes).filter(|_| !unknown);
-        let Record { version, value, is_set, .. } = record.unwrap_or_default();
-        let message = Message::ReadRecord { token, unknown, version, value, is_set };
-        self.shared.send(turn, to, &message);
     }
 }

@@ -1,23 +1,22 @@
 //! What a holder does for other coordinators and front ends: takes their writes, keeps their hints,
 //! answers their questions, each in one step and without waiting for another member.
 
-pub mod backpressure;
+mod backpressure;
+mod chain;
+mod completion;
+mod reads;
 pub mod witness;
 
 use crate::ids::{MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
-use crate::outbox::Lane;
 use crate::peer::notice::Notice;
-use crate::peer::{Message, NOTICES_SINCE, ReadRole, Write, WriteOutcome};
+use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
 use crate::replica::claims::Claim;
-use crate::replica::state::Reader;
 use crate::requests::shared::reply_cache::Progress;
 use crate::requests::{Shared, Turn};
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::wire;
-use violet_client::{Response, Status, Value};
 
 /// Keeps this node's share of the data.
 #[derive(Debug)]
@@ -150,63 +149,6 @@ impl Holder {
         }
     }
 
-    /// Another front end's question, at a replica, which it has reached so late.
-    pub fn on_read(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, late_by: Duration) {
-        let Message::Read { token, role, client, format, id, key, at_least, as_owner } = *message else {
-            return;
-        };
-        // The front end may have asked another replica meanwhile, and the client is to get one reply.
-        let may_be_hedged = role == ReadRole::Answer && self.shared.settings.hedge_after <= late_by;
-        let role = if may_be_hedged { ReadRole::Return } else { role };
-        turn.outbox.count(Metric::ReadsServed);
-        if self.shared.watch.is_on(turn.now) {
-            let front_end = turn.view.member(from).address;
-            self.shared.watch.on_step(turn.now, &key, || format!("get: asked by {front_end}"));
-        }
-        let partition = Shared::partition_of(turn, &key);
-        let serves = self.shared.rules.may_read(
-            turn,
-            partition,
-            &key,
-            Reader::Peer { member: from, as_replica: as_owner },
-        );
-        let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
-        if role == ReadRole::Record {
-            return self.send_record(turn, (from, as_owner), token, &key);
-        }
-        let mut bytes = turn.outbox.lend();
-        let meta = match role {
-            ReadRole::Confirm => self.shared.replica.meta(partition, &key),
-            _ => self.shared.replica.read(partition, &key, &mut bytes),
-        };
-        let hit = meta.filter(|meta| serves && !meta.removed && at_least <= meta.version);
-        let Some(meta) = hit else {
-            turn.outbox.give_back(bytes);
-            let removed = meta.filter(|meta| meta.removed).map_or(Version::default(), |meta| meta.version);
-            return self.shared.send(turn, from, &miss(removed));
-        };
-        let version = meta.version;
-        let value = Value { bytes: &bytes, version: meta.client_version };
-        match role {
-            ReadRole::Answer => {
-                let response = Response { value: Some(value), ..Response::of_status(id, Status::Success) };
-                turn.outbox.send(Lane::Client, client, |out| {
-                    wire::encode_response(format, &response, out);
-                });
-                self.queue_read_ack(turn, from, token, version);
-            }
-            ReadRole::Return => {
-                let message = Message::ReadValue { token, version, value };
-                self.shared.send(turn, from, &message);
-            }
-            ReadRole::Confirm | ReadRole::Record => {
-                let message = Message::ReadHit { token, version };
-                self.shared.send(turn, from, &message);
-            }
-        }
-        turn.outbox.give_back(bytes);
-    }
-
     /// Keeps a hint here for another member, and tries at once whether it can be delivered: a member
     /// that merely lost a datagram must not serve the old value for long.
     pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
@@ -227,40 +169,5 @@ impl Holder {
     fn version_of(&self, turn: &Turn<'_>, write: &Write<'_>) -> Version {
         let is_renumbered = inject!(self.shared.replica, old_version_wins);
         if is_renumbered { self.shared.clock.next(turn.now) } else { write.version }
-    }
-}
-
-/// Telling front ends that their reads were answered.
-impl Holder {
-    /// Has a front end told that its read was answered: with the next frame that goes there, soon in any case.
-    pub(super) fn queue_read_ack(&self, turn: &mut Turn<'_>, front_end: u16, token: Token, version: Version) {
-        let hold = self.shared.settings.answer_hold;
-        let is_full = turn.view.member(front_end).peer.note_answered(turn.now, token, version);
-        if is_full || hold.is_zero() {
-            return self.shared.send(turn, front_end, &Message::Pong);
-        }
-        self.read_acks_due.fetch_min((turn.now + hold).as_nanos(), Ordering::SeqCst);
-    }
-
-    /// Tells the front ends that have waited for long enough.
-    pub(super) fn flush_read_acks(&self, turn: &mut Turn<'_>) {
-        if turn.now.as_nanos() < self.read_acks_due.load(Ordering::Relaxed) {
-            return;
-        }
-        // Before the members are looked at, for all threads: what one of them notes later brings its own moment.
-        self.read_acks_due.swap(u64::MAX, Ordering::SeqCst);
-        if inject!(self.shared.replica, answers_wait_for_a_ride) {
-            return;
-        }
-        for index in 0..turn.view.members().len() as u16 {
-            let due =
-                || Some(turn.view.member(index).peer.ack_queued_at()? + self.shared.settings.answer_hold);
-            while due().is_some_and(|due| due <= turn.now) {
-                self.shared.send(turn, index, &Message::Pong);
-            }
-            if let Some(due) = due() {
-                self.read_acks_due.fetch_min(due.as_nanos(), Ordering::SeqCst);
-            }
-        }
     }
 }

@@ -1,12 +1,11 @@
 //! Answers: how a reply gets to its client, and what shed requests are told.
 
-use crate::ids::OwnAddress;
 use crate::metrics::Metric;
-use crate::peer::Message;
+use crate::requests::commit::Evidence;
+use crate::requests::coordinator::siblings;
 use crate::requests::front_end::batch;
-use crate::requests::front_end::siblings;
 use crate::requests::{Client, Shared, Turn};
-use violet_client::wire::{self, Format};
+use violet_client::wire::Format;
 use violet_client::{Response, Status, Value};
 
 /// What an overloaded node tells a protobuf client to wait.
@@ -37,28 +36,6 @@ impl Shared {
         self.reply(turn, client, response);
     }
 
-    pub(crate) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
-        let front_end = client.front_end.filter(|_| client.needs_proxy || client.fast_path != 0);
-        if let Some(front_end) = front_end.and_then(|member| turn.view.index_of(member)) {
-            turn.outbox.count(Metric::RepliesProxied);
-            let mut datagram = turn.outbox.lend();
-            wire::encode_response(client.format, response, &mut datagram);
-            let Client { address, asked, fast_path, .. } = *client;
-            let message = Message::Reply { client: address, asked, token: fast_path, datagram: &datagram };
-            self.link.send(turn.now, turn.view, front_end, &message, turn.outbox);
-            turn.outbox.give_back(datagram);
-        } else {
-            // A node that is not the front end was not asked at any address of its own.
-            let asked = if client.front_end.is_none() { client.asked } else { OwnAddress::default() };
-            let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
-            if client.front_end.is_none() {
-                self.send_reply(turn, asked, client.address, write);
-            } else if batch::place_of(client.address).is_none() {
-                turn.outbox.reply(asked, client.address, write);
-            }
-        }
-    }
-
     /// A request that cannot be taken now: protobuf clients are told to wait, raw clients are not
     /// told anything, because an error code ends their run. A request of a batch must not keep the others waiting.
     pub(crate) fn shed(&self, turn: &mut Turn<'_>, client: &Client, reason: Metric) {
@@ -73,19 +50,10 @@ impl Shared {
     /// Answers a repeat of a mutation of which only the status is remembered.
     pub(crate) fn answer_again(&self, turn: &mut Turn<'_>, client: &Client, datagram: &[u8], status: Status) {
         turn.outbox.count(Metric::RepliesRepeated);
-        self.answer_mutation(turn, client, status, siblings::forgotten_reply(datagram).as_deref());
-    }
-
-    /// Answers a mutation; `reply` is what a success carries beside its status.
-    pub(crate) fn answer_mutation(
-        &self,
-        turn: &mut Turn<'_>,
-        client: &Client,
-        status: Status,
-        reply: Option<&[u8]>,
-    ) {
-        let reply = reply.filter(|_| status == Status::Success);
-        let value = reply.map(|bytes| Value { bytes, version: 0 });
-        self.answer(turn, client, &Response { value, ..Response::of_status(client.id, status) });
+        let Some(committed) = self.commit(turn, Evidence::Recorded(status)) else {
+            return self.answer_status(turn, client, status);
+        };
+        turn.outbox.count(Metric::Answered);
+        self.acknowledge(turn, client, committed, siblings::forgotten_reply(datagram).as_deref());
     }
 }

@@ -101,6 +101,8 @@ pub struct Client {
     pub(super) id: MessageId,
     /// The front end that passed the request on; `None` when this node is it.
     pub(super) front_end: Option<MemberId>,
+    /// The request is a mutation, so its acknowledgement needs a commit token.
+    pub(super) mutates: bool,
     /// It takes replies only from its front end.
     pub(super) needs_proxy: bool,
     /// The front end's operation, if that may answer before the coordinator does ([`fast_path`]); 0 = none.

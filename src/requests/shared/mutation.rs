@@ -64,7 +64,19 @@ impl<'a> Change<'a> {
         }
     }
 
+    pub(crate) fn value(&self) -> Option<Value<'a>> {
+        match *self {
+            Self::Put(value) | Self::PutWithContext(_, value) => Some(value),
+            Self::Remove => None,
+        }
+    }
+
     pub(crate) fn is_removal(&self) -> bool {
         matches!(self, Self::Remove)
     }
+}
+
+/// Sum of the names of these holders: the same for two members that see the same ones.
+pub(crate) fn sum_of(turn: &Turn<'_>, holders: &[HolderInfo]) -> u64 {
+    holders.iter().fold(0, |sum, holder| sum.wrapping_add(turn.view.member(holder.member).id.0))
 }

@@ -23,7 +23,9 @@ mod tombstone_index;
 
 use super::chunks::{CHUNK_BYTES, Chunks};
 use super::digest::Digest;
-use super::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
+use super::{
+    Change, Cursor, Engine, Meta, PartitionSize, Precondition, Record, Scan, Usage, Visitor, Written,
+};
 use crate::ids::{RequestKey, Version};
 use crate::log::Log;
 use ahash::RandomState;
@@ -84,6 +86,21 @@ impl Engine for Ram {
         let (shard, slot) = self.place(partition);
         let hash = self.hash(key);
         shard.lock().write((slot, hash), key, record, may_use_reserve, &self.chunks)
+    }
+
+    fn write_if(
+        &self,
+        partition: u16,
+        key: &Key,
+        mut record: Record<'_>,
+        precondition: Precondition<'_>,
+    ) -> Option<Written> {
+        let (shard, slot) = self.place(partition);
+        let place = (slot, self.hash(key));
+        let mut shard = shard.lock();
+        let old = shard.find_with_header(place, key);
+        record.version = precondition(old.map(|(_, header)| header.meta()))?;
+        Some(shard.write_over(place, key, old, &record, false, &self.chunks))
     }
 
     fn rewrite(

@@ -105,8 +105,21 @@ impl Shard {
         may_use_reserve: bool,
         chunks: &Chunks,
     ) -> Written {
+        self.write_over(place, key, self.find_with_header(place, key), record, may_use_reserve, chunks)
+    }
+
+    /// [`Self::write`] after the lookup.
+    #[inline]
+    pub(super) fn write_over(
+        &mut self,
+        place: (usize, u64),
+        key: &Key,
+        mut old: Option<(u32, Header)>,
+        record: &Record<'_>,
+        may_use_reserve: bool,
+        chunks: &Chunks,
+    ) -> Written {
         loop {
-            let old = self.find_with_header(place, key);
             let written = match old {
                 Some(old) if record.is_set || old.1.is_set() => {
                     self.join_if_room(place, key, old, record, may_use_reserve, chunks)
@@ -123,6 +136,7 @@ impl Shard {
             {
                 return written;
             }
+            old = self.find_with_header(place, key);
         }
     }
 
@@ -247,7 +261,7 @@ impl Shard {
         Written::Stored { existed }
     }
 
-    fn find_with_header(&self, (slot, hash): (usize, u64), key: &Key) -> Option<(u32, Header)> {
+    pub(super) fn find_with_header(&self, (slot, hash): (usize, u64), key: &Key) -> Option<(u32, Header)> {
         let head = self.find(slot, hash, key)?;
         Some((head, self.blocks.header(head)))
     }

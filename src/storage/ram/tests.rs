@@ -243,3 +243,18 @@ fn an_index_shrinks_with_what_it_holds() {
     assert!(100_000 < full - budget.used_bytes(), "{full} and then {}", budget.used_bytes());
     assert_eq!(budget.used_bytes(), engine.usage().held_bytes);
 }
+
+#[test]
+fn nothing_is_written_between_a_precondition_and_its_write() {
+    let (engine, _) = engine(32 << 20);
+    let shard_is_locked = || engine.place(0).0.is_locked();
+    for expected in 1..=3 {
+        let written = engine.write_if(0, &key(0), Record::default(), &mut |meta| {
+            assert!(shard_is_locked());
+            Some(at(meta.map_or(0, |meta| meta.version.time) + 1))
+        });
+        assert_eq!(written, Some(Written::Stored { existed: false }));
+        assert_eq!(engine.write_if(0, &key(0), Record::default(), &mut |_| None), None);
+        assert_eq!(engine.meta(0, &key(0)).map(|meta| meta.version), Some(at(expected)));
+    }
+}

@@ -1,0 +1,176 @@
+//! The digest exchange: handles `Compare`, `Compared` and `Covered`.
+//!
+//! Invariant: only the answer to this node's own question advances `verified_at`, and only to the time of that question.
+
+use super::partner::partner_of;
+use super::{ASK_AGAIN, ASK_AGAIN_SOON, AntiEntropy, COMPARE_EVERY, Local, Since, State};
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::peer::{Message, NOTICES_SINCE, Roots};
+use crate::replica::claims::Claim;
+use crate::replica::completeness::group_by_origin;
+use crate::time::Instant;
+
+impl AntiEntropy {
+    /// Another member tells what it holds, and asks what is held here.
+    pub fn on_compare(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
+        let local = &self.local;
+        if local.states.condition().is_unverified() {
+            return;
+        }
+        let mut state = self.state.lock();
+        let member = turn.view.member(from);
+        let repair_delay = state.repair_delay;
+        let partner = state.partners.entry(member.id).or_default();
+        partner.follow(member.peer.generation());
+        partner.tombstones_from = since.tombstones_from;
+        // What is served here, and what is not, each in an answer of its own.
+        let (mut answers, mut covered) = ([Vec::new(), Vec::new()], Vec::new());
+        for (partition, theirs) in roots.iter().filter(|(partition, _)| *partition < turn.view.partitions()) {
+            let mine = local.replica.digest(partition).root();
+            let serves =
+                local.states.is_current(partition) && !local.replica.completeness.is_lacking(partition);
+            Roots::push(&mut answers[usize::from(serves)], partition, mine);
+            let owns = turn.view.is_replica_of(partition, turn.view.me());
+            if let Some(item) = partner.items.get_mut(&partition) {
+                item.wiped_at = since.wiped_at;
+                // Only a question of this node's own tells when the other held this: one of the other's may
+                // have been on its way. Agreement has a margin for that, filling has none.
+                if mine == theirs {
+                    item.equal_at = turn.now;
+                }
+                if item.nothing_new == Some((mine, theirs)) {
+                    if !partner.uncopied.contains(&partition) {
+                        Roots::push(&mut covered, partition, theirs);
+                    }
+                    continue;
+                }
+                let is_routine = serves && turn.view.is_settled();
+                if is_routine
+                    && mine != theirs
+                    && item.postpones_repair(turn.now, repair_delay, (mine, theirs))
+                {
+                    continue;
+                }
+            }
+            if owns && mine == theirs && !turn.view.replicas_of(partition).contains(&from) {
+                Roots::push(&mut covered, partition, theirs);
+            }
+            if owns && theirs != 0 && mine != theirs && !partner.uncopied.contains(&partition) {
+                partner.wanted.insert(partition);
+            }
+        }
+        drop(state);
+        for (serves, answer) in [false, true].into_iter().zip(&answers) {
+            local.answer_compare(turn, from, asked_at, serves, Roots::over(answer));
+        }
+        local.claim(turn, from, covered);
+    }
+
+    /// The answer to a comparison.
+    pub fn on_compared(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
+        let local = &self.local;
+        let mut state = self.state.lock();
+        let State { partners, owned, since: counts_since, repair_delay, .. } = &mut *state;
+        let Some(partner) = partner_of(partners, turn, from) else { return };
+        partner.unanswered_since = None;
+        partner.tombstones_from = since.tombstones_from;
+        let asked_at = Instant::from_nanos(asked_at);
+        partner.answer_took = turn.now.since(asked_at).min(ASK_AGAIN);
+        let mut compared = 0;
+        for (partition, theirs) in roots.iter() {
+            let Some(item) = partner.items.get_mut(&partition).filter(|item| item.asked_at == asked_at)
+            else {
+                continue;
+            };
+            compared += 1;
+            item.wiped_at = since.wiped_at;
+            item.is_served = since.serves;
+            item.origin = since.origin;
+            let mine = local.replica.digest(partition).root();
+            if theirs == item.asked_root {
+                item.equal_at = asked_at;
+            }
+            if theirs == item.asked_root || theirs == 0 {
+                partner.uncopied.remove(&partition);
+            }
+            let is_known = item.nothing_new == Some((mine, theirs));
+            if theirs == item.asked_root || theirs == 0 || is_known {
+                item.verified_at = asked_at;
+            } else if owned.contains(&partition) {
+                let is_routine = local.states.is_current(partition) && turn.view.is_settled();
+                if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
+                    partner.wanted.insert(partition);
+                }
+            }
+            // What does not count yet is asked again soon.
+            let counts =
+                !local.states.is_syncing(partition) || counts_since.is_some_and(|since| since <= asked_at);
+            item.due = turn.now + if counts { COMPARE_EVERY } else { ASK_AGAIN_SOON };
+        }
+        turn.outbox.count_many(Metric::Compares, compared);
+    }
+
+    /// Another member holds what was here.
+    pub fn on_covered(&self, turn: &Turn<'_>, from: u16, roots: Roots<'_>) {
+        let local = &self.local;
+        let mut state = self.state.lock();
+        let Some(partner) = partner_of(&mut state.partners, turn, from) else { return };
+        for (partition, root) in roots.iter() {
+            if let Some(item) = partner.items.get_mut(&partition) {
+                item.covered = Some((root, turn.now));
+                if local.replica.digest(partition).root() == root {
+                    // It has all that is here, or has dropped it by agreement.
+                    item.equal_at = turn.now;
+                }
+            }
+        }
+    }
+}
+
+impl Local {
+    fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
+        self.link.send(turn.now, turn.view, to, message, turn.outbox);
+    }
+
+    /// Tells a member that all is here that it held in these partitions.
+    pub(super) fn claim(&self, turn: &mut Turn<'_>, to: u16, covered: Vec<u8>) {
+        if covered.is_empty() {
+            return;
+        }
+        if let Some(claim) = self.replica.claim(turn.view.member(to).id, Claim::Partitions(covered)) {
+            self.send(turn, to, &claim.message());
+        }
+    }
+
+    /// Sends one answer per group of origins.
+    fn answer_compare(&self, turn: &mut Turn<'_>, to: u16, asked_at: u64, serves: bool, roots: Roots<'_>) {
+        let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
+        let (completeness, has_origins) =
+            (&self.replica.completeness, self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));
+        // The returning replicas of an orphaned partition keep their own origin.
+        let origin_of = |partition| {
+            completeness.origin(partition).filter(|_| has_origins && !completeness.is_orphaned(partition))
+        };
+        let origins =
+            roots.iter().map(|(partition, _)| (partition, origin_of(partition).unwrap_or(u64::MAX)));
+        for (origin, partitions) in group_by_origin(origins.collect()) {
+            let mut group = Vec::new();
+            for (partition, root) in roots.iter().filter(|(partition, _)| partitions.contains(*partition)) {
+                Roots::push(&mut group, partition, root);
+            }
+            let (origin, roots) = (has_origins.then_some(origin), Roots::over(&group));
+            self.send(
+                turn,
+                to,
+                &Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots },
+            );
+        }
+    }
+
+    pub(super) fn compare(&self, turn: &mut Turn<'_>, with: u16, roots: &[u8]) {
+        let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
+        let (asked_at, roots) = (turn.now.as_nanos(), Roots::over(roots));
+        self.send(turn, with, &Message::Compare { asked_at, wiped_at, tombstones_from, roots });
+    }
+}

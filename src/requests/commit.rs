@@ -1,0 +1,130 @@
+//! The commit point: the one function that decides whether a mutation may be acknowledged.
+//!
+//! Three roles acknowledge writes: the coordinator, the tail of a chain, and the front end of a witnessed write. Each
+//! presents its [`Evidence`] to [`Shared::commit`] and gets a [`Committed`] token, which no other code can construct.
+//!
+//! Invariant: "success" and "no such key" reach the client of a mutation only through [`Shared::acknowledge`], which
+//! consumes a token. All other reply functions assert this.
+
+use super::coordinator::write_op::{Kind, Phase, TargetState, WriteOp};
+use super::front_end::batch;
+use super::{Client, Shared, Turn};
+use crate::config::WriteRule;
+use crate::ids::{MemberId, OwnAddress};
+use crate::metrics::Metric;
+use crate::peer::{Message, WriteOutcome};
+use violet_client::{Response, Status, Value, wire};
+
+/// Permission to acknowledge one mutation.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Committed(Status);
+
+impl Committed {
+    pub(super) fn status(&self) -> Status {
+        self.0
+    }
+}
+
+/// What a role knows about the copies of a write.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Evidence<'a> {
+    /// The coordinator's record of each holder.
+    Replicated(&'a WriteOp),
+    /// The result at one link of a chain. Earlier links forward only what they have stored.
+    Chained { outcome: WriteOutcome, next: Option<MemberId> },
+    /// The holders that have not confirmed a witnessed write.
+    Witnessed { missing: &'a [MemberId] },
+    /// The outcome that this or another member has already sent to the client.
+    Recorded(Status),
+    /// A WIPEOUT, which concerns only this node, was applied.
+    Wiped,
+}
+
+/// Whether this status tells the client of a mutation that it took effect.
+fn is_acknowledgement(status: Status) -> bool {
+    matches!(status, Status::Success | Status::NoSuchKey)
+}
+
+impl Shared {
+    /// Issues the token if the evidence satisfies the write rule.
+    #[inline]
+    pub(super) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
+        let (is_committed, status) = match evidence {
+            Evidence::Replicated(op) => (self.satisfies_rule(turn, op), op.status()),
+            Evidence::Chained { outcome, next } => {
+                (outcome == WriteOutcome::Applied && next.is_none(), Status::Success)
+            }
+            Evidence::Witnessed { missing } => (missing.is_empty(), Status::Success),
+            Evidence::Recorded(status) => (is_acknowledgement(status), status),
+            Evidence::Wiped => (true, Status::Success),
+        };
+        is_committed.then_some(Committed(status))
+    }
+
+    fn satisfies_rule(&self, turn: &Turn<'_>, op: &WriteOp) -> bool {
+        if op.phase != Phase::Writing {
+            return false;
+        }
+        let states = || op.targets.iter().map(|target| target.state);
+        if states().all(TargetState::is_settled) || inject!(self.replica, early_ack) {
+            return true;
+        }
+        match op.rule {
+            // Any holder may still find the key.
+            _ if op.kind == Kind::RemoveIfPresent => false,
+            WriteRule::AllLive => false,
+            WriteRule::Quorum => {
+                let copies = 1 + states().filter(|state| *state == TargetState::Acknowledged).count();
+                self.majority(turn, turn.view.members().len()) <= copies
+            }
+            WriteRule::One => true,
+        }
+    }
+
+    /// Sends the reply to a committed mutation. A success carries `payload` as its value.
+    #[inline]
+    pub(super) fn acknowledge(
+        &self,
+        turn: &mut Turn<'_>,
+        client: &Client,
+        Committed(status): Committed,
+        payload: Option<&[u8]>,
+    ) {
+        let value = payload.filter(|_| status == Status::Success).map(|bytes| Value { bytes, version: 0 });
+        self.route_reply(turn, client, &Response { value, ..Response::of_status(client.id, status) });
+    }
+
+    /// Sends any other reply.
+    #[inline]
+    pub(super) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
+        assert!(
+            !(client.mutates && is_acknowledgement(response.status)),
+            "a mutation bypasses the commit point"
+        );
+        self.route_reply(turn, client, response);
+    }
+
+    /// Sends a reply directly, or through the front end if the client needs that.
+    fn route_reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
+        let front_end = client.front_end.filter(|_| client.needs_proxy || client.fast_path != 0);
+        if let Some(front_end) = front_end.and_then(|member| turn.view.index_of(member)) {
+            turn.outbox.count(Metric::RepliesProxied);
+            let mut datagram = turn.outbox.lend();
+            wire::encode_response(client.format, response, &mut datagram);
+            let Client { address, asked, fast_path, .. } = *client;
+            let message = Message::Reply { client: address, asked, token: fast_path, datagram: &datagram };
+            self.link.send(turn.now, turn.view, front_end, &message, turn.outbox);
+            turn.outbox.give_back(datagram);
+        } else {
+            // A node that is not the front end was not asked at any address of its own.
+            let asked = if client.front_end.is_none() { client.asked } else { OwnAddress::default() };
+            let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
+            if client.front_end.is_none() {
+                self.send_reply(turn, asked, client.address, write);
+            } else if batch::place_of(client.address).is_none() {
+                turn.outbox.reply(asked, client.address, write);
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The state of one write at its coordinator.
+
+use crate::cluster::HOLDERS_MAX;
+use crate::config::WriteRule;
+use crate::ids::{MemberId, RequestKey, Version};
+use crate::peer::Write;
+use crate::replica::state::{LateReplica, Skip};
+use crate::requests::{Client, InlineVec};
+use crate::time::Instant;
+use violet_client::{Key, Status};
+
+/// Members that one write may be sent to: the holders, and fallbacks for late ones.
+pub(super) const TARGETS_MAX: usize = HOLDERS_MAX + 4;
+
+/// A mutation that waits for replicas.
+#[derive(Clone, Debug)]
+pub(crate) struct WriteOp {
+    /// When the front end received the request.
+    pub(super) began: Instant,
+    pub(super) request: RequestKey,
+    pub(super) client: Client,
+    pub(super) key: Key,
+    pub(super) partition: u16,
+    pub(super) version: Version,
+    pub(crate) kind: Kind,
+    pub(crate) rule: WriteRule,
+    pub(crate) phase: Phase,
+    pub(super) found: Found,
+    pub(super) ack: Ack,
+    pub(super) route: Route,
+    /// How often it got a new version because a replica was wiped.
+    pub(super) restarts: u8,
+    /// The newer write of the key that delays retransmissions of this one.
+    pub(super) waits_for: Option<Version>,
+    /// The value of a success reply.
+    pub(super) payload: Option<Box<[u8]>>,
+    pub(crate) targets: InlineVec<Target>,
+}
+
+/// What the holders are asked to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Put,
+    /// Store a tombstone.
+    Remove,
+    /// The coordinator has no record. Only holders that have a value store a tombstone.
+    RemoveIfPresent,
+    /// The coordinator has a tombstone that may still be in flight, so a value at another holder was already removed.
+    RemoveAgain,
+}
+
+/// Where the key had a value before the write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    /// Not at the coordinator, and no other holder has answered.
+    Unknown,
+    Nowhere,
+    Somewhere,
+    /// At every other holder that has answered.
+    Everywhere,
+}
+
+/// What the client may know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Ack {
+    /// Nothing, so the write can still be rolled back.
+    Pending,
+    /// The front end or the tail of the chain may have acknowledged it.
+    Delegated,
+    Sent,
+}
+
+/// How the write reaches the holders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    FanOut,
+    Chain,
+    /// The client retried a chained write, so it may be unable to receive the tail's reply.
+    FanOutAfterRetry,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Writing,
+    /// Rolling back, with the retries so far.
+    Undoing(u8),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    pub(super) member: MemberId,
+    /// The replica that it keeps a hint for.
+    pub(super) hint_for: Option<MemberId>,
+    pub(crate) state: TargetState,
+    pub(super) sent_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TargetState {
+    Waiting,
+    /// It is late and has a hint, but may still serve reads, so the write is retransmitted.
+    Overdue,
+    /// It has no memory for a new key. The other holders' answers decide whether the write is rolled back.
+    Refused,
+    Acknowledged,
+    Skipped(Skip),
+}
+
+impl TargetState {
+    /// Whether an answer is outstanding.
+    pub(super) fn is_open(self) -> bool {
+        matches!(self, Self::Waiting | Self::Overdue)
+    }
+
+    /// Whether the holder can no longer serve the previous value.
+    pub(crate) fn is_settled(self) -> bool {
+        matches!(self, Self::Acknowledged | Self::Skipped(_))
+    }
+}
+
+impl From<Target> for LateReplica {
+    fn from(Target { member, hint_for, sent_at, .. }: Target) -> Self {
+        Self { member, is_fallback: hint_for.is_some(), sent_at }
+    }
+}
+
+impl Found {
+    pub(super) fn at_coordinator(existed: bool) -> Self {
+        if existed { Self::Everywhere } else { Self::Unknown }
+    }
+
+    /// Adds the answer of another holder.
+    pub(super) fn with(self, existed: bool) -> Self {
+        match (self, existed) {
+            (Self::Unknown | Self::Everywhere, true) => Self::Everywhere,
+            (Self::Unknown | Self::Nowhere, false) => Self::Nowhere,
+            (Self::Nowhere, true) | (Self::Everywhere, false) | (Self::Somewhere, _) => Self::Somewhere,
+        }
+    }
+}
+
+impl WriteOp {
+    /// The reply if the write commits now.
+    pub(crate) fn status(&self) -> Status {
+        match self.kind {
+            Kind::Put => Status::Success,
+            Kind::Remove | Kind::RemoveIfPresent if self.existed() => Status::Success,
+            Kind::Remove | Kind::RemoveIfPresent | Kind::RemoveAgain => Status::NoSuchKey,
+        }
+    }
+
+    pub(super) fn existed(&self) -> bool {
+        matches!(self.found, Found::Somewhere | Found::Everywhere)
+    }
+
+    /// Whether it replaces or removes a value, and so may use reserved memory and cannot be rolled back.
+    pub(super) fn replaces(&self) -> bool {
+        self.existed() || self.kind != Kind::Put
+    }
+
+    /// Whether no answer is outstanding.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.targets.iter().any(|target| target.state.is_open())
+    }
+
+    /// A bit for each open target.
+    pub(super) fn open_mask(&self) -> u32 {
+        const { assert!(TARGETS_MAX <= u32::BITS as usize) };
+        let bit = |target: &Target| u32::from(target.state.is_open());
+        self.targets.iter().enumerate().fold(0, |mask, (place, target)| mask | bit(target) << place)
+    }
+
+    /// A tombstone with this write's version.
+    pub(super) fn tombstone(&self) -> Write<'static> {
+        // A completion record at the holders would turn a retry after a failover into a success.
+        let request = if self.kind == Kind::RemoveAgain { RequestKey(0) } else { self.request };
+        Write { key: self.key, version: self.version, value: None, is_set: false, request }
+    }
+}

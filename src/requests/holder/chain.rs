@@ -1,0 +1,52 @@
+//! One link of [chain replication](crate::requests::coordinator::chain). Invariant: it forwards only what it has stored.
+
+use crate::ids::{OwnAddress, Version};
+use crate::peer::{CHAINS_SINCE, Message, WriteOutcome};
+use crate::requests::commit::Evidence;
+use crate::requests::{Client, Holder, Turn};
+
+impl Holder {
+    /// A write on its way along its holders, of which this is one.
+    pub fn on_chained(&self, turn: &mut Turn<'_>, message: &Message<'_>) {
+        let Message::Chained { token, coordinator, next, replaces, client, format, id, write } = *message
+        else {
+            return;
+        };
+        if self.sheds(turn, &write) {
+            return;
+        }
+        let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
+        let (outcome, existed) = self.take_write(turn, &write, None, replaces, false);
+        let coordinated_by = turn.view.index_of(coordinator);
+        let goes_on = |to: &u16| {
+            turn.is_usable(*to) && self.shared.link.speaks(&turn.view.member(*to).peer, CHAINS_SINCE)
+        };
+        if let Some(committed) = self.shared.commit(turn, Evidence::Chained { outcome, next }) {
+            let me = turn.view.member(turn.view.me()).id;
+            let (asked, front_end, needs_proxy, fast_path) = (OwnAddress::default(), Some(me), false, 0);
+            let client = Client {
+                address: client,
+                asked,
+                format,
+                id,
+                front_end,
+                mutates: true,
+                needs_proxy,
+                fast_path,
+            };
+            self.shared.acknowledge(turn, &client, committed, None);
+            if let Some(coordinator) = coordinated_by {
+                // No read has this version.
+                self.queue_read_ack(turn, coordinator, token, Version::default());
+            }
+        } else if outcome == WriteOutcome::Applied
+            && let Some(to) = next.and_then(|next| turn.view.index_of(next)).filter(goes_on)
+        {
+            let next = None;
+            let onward = Message::Chained { token, coordinator, next, replaces, client, format, id, write };
+            self.shared.send(turn, to, &onward);
+        } else if let Some(coordinator) = coordinated_by {
+            self.shared.send(turn, coordinator, &Message::Stored { token, outcome, existed });
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Serves the reads of other front ends.
+//!
+//! A holder that replies to the client directly owes the front end an acknowledgement, which is piggybacked on the next
+//! frame. Invariant: no value or miss leaves this node unless [`may_read`](crate::replica::state::Rules::may_read) holds.
+
+use crate::ids::{MemberId, RequestKey, Token, Version};
+use crate::metrics::Metric;
+use crate::outbox::Lane;
+use crate::peer::{Message, ReadRole, Write};
+use crate::replica::state::Reader;
+use crate::requests::{Holder, Shared, Turn};
+use crate::storage::Record;
+use crate::time::Duration;
+use std::sync::atomic::Ordering;
+use violet_client::{Key, Response, Status, Value, wire};
+
+impl Holder {
+    /// Another front end's question, at a replica, which it has reached so late.
+    pub fn on_read(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, late_by: Duration) {
+        let Message::Read { token, role, client, format, id, key, at_least, as_owner } = *message else {
+            return;
+        };
+        // The front end may have asked another replica meanwhile, and the client is to get one reply.
+        let may_be_hedged = role == ReadRole::Answer && self.shared.settings.hedge_after <= late_by;
+        let role = if may_be_hedged { ReadRole::Return } else { role };
+        turn.outbox.count(Metric::ReadsServed);
+        if self.shared.watch.is_on(turn.now) {
+            let front_end = turn.view.member(from).address;
+            self.shared.watch.on_step(turn.now, &key, || format!("get: asked by {front_end}"));
+        }
+        let partition = Shared::partition_of(turn, &key);
+        let serves = self.shared.rules.may_read(
+            turn,
+            partition,
+            &key,
+            Reader::Peer { member: from, as_replica: as_owner },
+        );
+        let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
+        if role == ReadRole::Record {
+            return self.send_record(turn, from, token, &key, serves);
+        }
+        let mut bytes = turn.outbox.lend();
+        let meta = match role {
+            ReadRole::Confirm => self.shared.replica.meta(partition, &key),
+            _ => self.shared.replica.read(partition, &key, &mut bytes),
+        };
+        let hit = meta.filter(|meta| serves && !meta.removed && at_least <= meta.version);
+        let Some(meta) = hit else {
+            turn.outbox.give_back(bytes);
+            let removed = meta.filter(|meta| meta.removed).map_or(Version::default(), |meta| meta.version);
+            return self.shared.send(turn, from, &miss(removed));
+        };
+        let version = meta.version;
+        let value = Value { bytes: &bytes, version: meta.client_version };
+        match role {
+            ReadRole::Answer => {
+                let response = Response { value: Some(value), ..Response::of_status(id, Status::Success) };
+                turn.outbox.send(Lane::Client, client, |out| {
+                    wire::encode_response(format, &response, out);
+                });
+                self.queue_read_ack(turn, from, token, version);
+            }
+            ReadRole::Return => {
+                let message = Message::ReadValue { token, version, value };
+                self.shared.send(turn, from, &message);
+            }
+            ReadRole::Confirm | ReadRole::Record => {
+                let message = Message::ReadHit { token, version };
+                self.shared.send(turn, from, &message);
+            }
+        }
+        turn.outbox.give_back(bytes);
+    }
+
+    /// A front end reads siblings; answers for this holder.
+    fn send_record(&self, turn: &mut Turn<'_>, to: u16, token: Token, key: &Key, serves: bool) {
+        let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
+        let mut bytes = Vec::new();
+        let record = self.shared.replica.read_record(partition, key, &mut bytes).filter(|_| !unknown);
+        let Record { version, value, is_set, .. } = record.unwrap_or_default();
+        let message = Message::ReadRecord { token, unknown, version, value, is_set };
+        self.shared.send(turn, to, &message);
+    }
+
+    /// A front end found a replica without a record that this node has.
+    pub fn on_read_repair(&self, turn: &mut Turn<'_>, key: Key, to: MemberId) {
+        let partition = Shared::partition_of(turn, &key);
+        let Some(to) = turn.view.index_of(to).filter(|to| turn.view.is_replica_of(partition, *to)) else {
+            return;
+        };
+        let mut bytes = Vec::new();
+        let Some(record) = self.shared.replica.read_record(partition, &key, &mut bytes) else { return };
+        let Record { version, value, is_set, .. } = record;
+        let write = Write { key, version, value, is_set, request: RequestKey(0) };
+        turn.outbox.count(Metric::ReadRepairs);
+        self.shared.send(turn, to, &Message::Hint { write });
+    }
+
+    /// Has a front end told that its read was answered: with the next frame that goes there, soon in any case.
+    pub(crate) fn queue_read_ack(&self, turn: &mut Turn<'_>, front_end: u16, token: Token, version: Version) {
+        let hold = self.shared.settings.answer_hold;
+        let is_full = turn.view.member(front_end).peer.note_answered(turn.now, token, version);
+        if is_full || hold.is_zero() {
+            return self.shared.send(turn, front_end, &Message::Pong);
+        }
+        self.read_acks_due.fetch_min((turn.now + hold).as_nanos(), Ordering::SeqCst);
+    }
+
+    /// Tells the front ends that have waited for long enough.
+    pub(crate) fn flush_read_acks(&self, turn: &mut Turn<'_>) {
+        if turn.now.as_nanos() < self.read_acks_due.load(Ordering::Relaxed) {
+            return;
+        }
+        // Before the members are looked at, for all threads: what one of them notes later brings its own moment.
+        self.read_acks_due.swap(u64::MAX, Ordering::SeqCst);
+        if inject!(self.shared.replica, answers_wait_for_a_ride) {
+            return;
+        }
+        for index in 0..turn.view.members().len() as u16 {
+            let due =
+                || Some(turn.view.member(index).peer.ack_queued_at()? + self.shared.settings.answer_hold);
+            while due().is_some_and(|due| due <= turn.now) {
+                self.shared.send(turn, index, &Message::Pong);
+            }
+            if let Some(due) = due() {
+                self.read_acks_due.fetch_min(due.as_nanos(), Ordering::SeqCst);
+            }
+        }
+    }
+}
