@@ -1,0 +1,129 @@
+//! The enumerated setting types. One list per type defines its variants, its parser and its help text.
+
+use super::{Limits, SettingValue};
+
+macro_rules! choices {
+    ($( $(#[doc = $doc:literal])+ $name:ident { $( $(#[doc = $variant_doc:literal])+ $variant:ident $text:literal )* } )*) => { $(
+        $(#[doc = $doc])+
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name { $( $(#[doc = $variant_doc])+ $variant, )* }
+
+        impl SettingValue for $name {
+            fn parse(text: &str, _: Limits) -> Option<Self> {
+                match text { $( $text => Some(Self::$variant), )* _ => None }
+            }
+            fn allowed(_: Limits) -> String {
+                [$( $text ),*].join("|")
+            }
+        }
+    )* };
+}
+
+choices! {
+    /// When a PUT or REMOVE is acknowledged.
+    WriteRule {
+        /// All live members of the preference list have applied it.
+        AllLive "all-live"
+        /// A majority of the replicas has applied it.
+        Quorum "quorum"
+        /// The coordinator has applied it.
+        One "one"
+    }
+    /// How a GET decides which version it returns.
+    ReadRule {
+        /// The first replica that has the key answers.
+        First "first"
+        /// A majority of the replicas is asked for versions first; the newest one's body is sent.
+        Quorum "quorum"
+    }
+    /// How many replicas a GET asks at once.
+    FanOut {
+        /// All live replicas send the value; the client takes the first.
+        All "all"
+        /// All are asked while the node is idle, but only the best sends the value; under load only
+        /// the best is asked, and a second one when it is late.
+        Adaptive "adaptive"
+        /// The best one; others only after a miss.
+        One "1"
+    }
+    /// Who sends the reply to the client.
+    ReplyMode {
+        /// The member that has the answer.
+        Direct "direct"
+        /// The front end that the client asked.
+        Proxy "proxy"
+        /// Directly, until a client shows that it cannot take replies from another address.
+        Auto "auto"
+    }
+    /// Which layouts of the course protocol the port takes.
+    Protocol {
+        /// Both.
+        Auto "auto"
+        /// Only the raw format of 2015 and 2016.
+        Raw "raw"
+        /// Only the envelope of 2017 to 2025.
+        Protobuf "protobuf"
+    }
+    /// How the kernel spreads one port over sockets.
+    Lanes {
+        /// Separate sockets for clients, members and gossip, steered in the kernel (Linux).
+        Steered "steered"
+        /// One socket; the listener sorts. For systems without steering.
+        Shared "shared"
+    }
+    /// Whether something is done.
+    Switch {
+        /// Yes.
+        On "on"
+        /// No.
+        Off "off"
+    }
+    /// By which sockets replies leave.
+    ReplySockets {
+        /// The one that clients' requests come in by, which all threads share.
+        Shared "shared"
+        /// The same, one thread at a time.
+        Locked "locked"
+        /// One for every thread that sends.
+        PerWorker "per-worker"
+    }
+    /// By which sockets frames between replicas leave.
+    ReplicationSockets {
+        /// A new one for every datagram, closed behind it.
+        PerRequest "per-request"
+        /// One for every thread that sends.
+        PerWorker "per-worker"
+    }
+    /// By which sockets requests are passed on to other members.
+    ForwardingSockets {
+        /// One of its own for every thread that sends.
+        Own "own"
+        /// That thread's socket for replication.
+        SharedPerWorker "shared-per-worker"
+        /// One for forwarding and replication of all threads.
+        SharedAll "shared-all"
+    }
+    /// How events are written.
+    LogFormat {
+        /// Time, level and a sentence.
+        Text "text"
+        /// An object of JSON a line.
+        Json "json"
+    }
+    /// Which long frames leave in pieces.
+    CutFrames {
+        /// Those to members that are 2 ms or more away, there and back.
+        Far "far"
+        /// All of them.
+        Always "always"
+        /// None: the network cuts them, and loses them with any of their fragments.
+        Never "never"
+    }
+    /// Time-outs of the failure detector.
+    GossipPreset {
+        /// One machine or one site: a crash is noticed in 3 to 6 s.
+        Lan "lan"
+        /// Long links: a crash is noticed in about 40 s.
+        Wan "wan"
+    }
+}

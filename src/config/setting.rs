@@ -1,0 +1,108 @@
+//! The metadata of one setting: lookup by name, environment variable and help heading.
+
+use super::{Config, SETTINGS};
+use violet_cli_support::words::nearest;
+
+/// One row of the table, for help and for loading.
+#[derive(Clone, Copy)]
+pub struct Setting {
+    /// Name of the flag and the key in the file, with dashes.
+    pub name: &'static str,
+    /// Unit of the value.
+    pub unit: &'static str,
+    /// Default, as text.
+    pub default: &'static str,
+    /// One or two sentences.
+    pub doc: &'static str,
+    pub(super) allowed: fn() -> String,
+    pub(super) set: fn(&mut Config, &str) -> bool,
+}
+
+impl Setting {
+    /// The setting of this name.
+    ///
+    /// # Errors
+    /// There is none; the message has the one that may be meant.
+    pub fn named(name: &str) -> Result<&'static Self, String> {
+        SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| {
+            let near = nearest(name, SETTINGS.iter().map(|setting| setting.name));
+            let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
+            format!("there is no such setting{near}")
+        })
+    }
+
+    /// What is allowed, as text.
+    #[must_use]
+    pub fn allowed(&self) -> String {
+        (self.allowed)()
+    }
+
+    /// Under which heading help shows it, and at which place.
+    #[must_use]
+    pub fn group(&self) -> (&'static str, usize) {
+        let mut places =
+            GROUPS.iter().flat_map(|(group, names)| names.iter().map(move |name| (*group, name)));
+        let place = places.position(|(_, name)| *name == self.name);
+        let group = GROUPS.iter().find(|(_, names)| names.contains(&self.name));
+        (group.map_or("Tuning", |(group, _)| group), place.unwrap_or(usize::MAX))
+    }
+
+    /// The environment variable of this setting.
+    #[must_use]
+    pub fn env(&self) -> String {
+        format!("VIOLET_{}", self.name.replace('-', "_").to_uppercase())
+    }
+}
+
+/// Settings by what people look for, in the order in which help shows them. All others are for tuning.
+pub(super) const GROUPS: &[(&str, &[&str])] = &[
+    (
+        "General",
+        &[
+            "listen",
+            "advertise",
+            "servers",
+            "cluster-key-file",
+            "accepted-key-file",
+            "admin",
+            "admin-token-file",
+            "log",
+            "log-level",
+            "log-requests",
+        ],
+    ),
+    (
+        "Storage and replication",
+        &[
+            "data",
+            "flush-ms",
+            "await-members-s",
+            "replicas",
+            "site",
+            "write-rule",
+            "read-rule",
+            "fan-out",
+            "reply-mode",
+            "protocol",
+            "partitions-log2",
+        ],
+    ),
+    (
+        "Limits",
+        &["memory-mib", "reply-cache-mib", "hints-mib", "hint-keep-s", "reply-window-ms", "pending-max"],
+    ),
+    (
+        "Timeouts",
+        &[
+            "forget-after-ms",
+            "suspect-after-ms",
+            "hint-after-ms",
+            "hedge-after-ms",
+            "fence-after-ms",
+            "stale-after-ms",
+            "max-clock-offset-ms",
+            "patience-ms",
+            "gossip",
+        ],
+    ),
+];

@@ -1,0 +1,106 @@
+//! Layering, error messages and the generated settings reference.
+
+use super::setting::GROUPS;
+use super::*;
+use std::path::Path;
+
+#[test]
+fn groups_name_settings_that_there_are() {
+    let grouped = GROUPS.iter().flat_map(|(_, names)| names.iter());
+    grouped.for_each(|name| assert!(SETTINGS.iter().any(|setting| setting.name == *name), "{name}"));
+}
+
+fn check(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Config, String> {
+    let find = |pairs: &[(&str, &str)], name: &str| {
+        pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
+    };
+    Config::load(Some((Path::new("v.toml"), file)), |name| find(env, name), |name| find(flags, name))
+        .map_err(|error| error.0)
+}
+
+#[test]
+fn layers_override_each_other() {
+    let config = check("replicas = 2\nworkers = 5", &[("VIOLET_WORKERS", "6")], &[("workers", "7")]);
+    let config = config.expect("all values are allowed");
+    assert_eq!((config.replicas, config.workers, config.hint_after_ms), (2, 7, 50));
+}
+
+#[test]
+fn what_is_not_allowed_is_named_with_its_range() {
+    let error = |file, env, flags| check(file, env, flags).expect_err("not allowed");
+    assert_eq!(
+        error("", &[], &[("replicas", "9")]),
+        "--replicas: '9' is not allowed; allowed: 1 to 7 (members)"
+    );
+    assert_eq!(
+        error("", &[("VIOLET_WRITE_RULE", "two")], &[]),
+        "VIOLET_WRITE_RULE: 'two' is not allowed; allowed: all-live|quorum|one (rule)"
+    );
+    assert_eq!(
+        error("replica = 1", &[], &[]),
+        "v.toml: replica: there is no such setting; did you mean replicas?"
+    );
+    assert_eq!(error("colour = 1", &[], &[]), "v.toml: colour: there is no such setting");
+    assert!(error("gossip = 'lan'\nreplicas = [", &[], &[]).starts_with("v.toml line 2: "));
+    assert!(error("replicas = -1", &[], &[]).contains("'-1' is not allowed"));
+    assert_eq!(
+        error("workers = 2\nlisten = 127.0.0.1:47310 # here", &[], &[]),
+        "v.toml line 2: text needs quotes: listen = \"127.0.0.1:47310\""
+    );
+    assert!(!error("listen = '127.0.0.1:47310", &[], &[]).contains("text needs quotes"));
+}
+
+#[test]
+fn what_is_to_be_the_same_everywhere_is_shared() {
+    let said: Vec<&str> = SETTINGS
+        .iter()
+        .filter(|setting| setting.doc.contains("Must match "))
+        .map(|setting| setting.name)
+        .collect();
+    let shared: Vec<&str> = Config::default().shared().into_iter().map(|(name, _)| name).collect();
+    assert_eq!(shared, said);
+}
+
+#[test]
+fn names_are_unique_and_documented() {
+    let mut names: Vec<_> = SETTINGS.iter().map(|setting| setting.name).collect();
+    names.sort_unstable();
+    names.dedup();
+    assert_eq!(names.len(), SETTINGS.len());
+    assert!(SETTINGS.iter().all(|setting| setting.doc.ends_with('.')));
+}
+
+const REFERENCE_INTRO: &str = "\
+# Settings
+
+<!-- Generated from src/config.rs. To update: UPDATE_EXPECT=1 cargo test -p violet --lib reference_is_current -->
+
+`violet serve` takes each setting from the first of these sources that has it:
+
+1. The flag: `--memory-mib 512`.
+2. The environment variable: `VIOLET_MEMORY_MIB=512`.
+3. The TOML file given with `--config`: `memory-mib = 512`.
+4. The default.
+
+An invalid value in any source fails startup with exit status 2. On a node without a terminal, SIGHUP reloads `log`,
+`log-level` and `log-requests`. Other changes need a restart.
+";
+
+#[test]
+fn settings_reference_is_current() {
+    let mut settings = SETTINGS.to_vec();
+    settings.sort_by_key(|setting| setting.group().1);
+    let mut page = REFERENCE_INTRO.to_owned();
+    for group in settings.chunk_by(|a, b| a.group().0 == b.group().0) {
+        page += &format!("\n## {}\n\n", group[0].group().0);
+        page += "| Setting | Default | Allowed | Description |\n|---|---|---|---|\n";
+        for setting in group {
+            let Setting { name, default, doc, .. } = setting;
+            let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
+            let allowed = setting.allowed().replace('|', ", ");
+            page += &format!("| `{name}` | {default} | {allowed} | {doc} |\n");
+        }
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
+    expect_test::expect_file![path].assert_eq(&page);
+}
