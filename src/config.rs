@@ -17,7 +17,7 @@ pub use choices::{
     ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
 };
 pub use load::ConfigError;
-pub use setting::Setting;
+pub use setting::{Setting, UnknownSetting};
 pub use value::{Limits, OrAuto, SettingValue};
 
 use crate::events::Level;

@@ -15,7 +15,11 @@
 //! `cluster.lock` is empty; it is locked as long as a cluster uses the directory, so that a second one
 //! cannot write over the files of the first.
 
-use crate::config::{Config, ConfigError, Protocol, Setting};
+mod error;
+
+pub use error::{ClusterError, NodeDied, NotReady};
+
+use crate::config::{Config, Protocol, Setting};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::Signal;
@@ -74,8 +78,8 @@ pub struct Plan {
 /// Runs a cluster until the command ends or `interrupted` is set; returns the command's status.
 ///
 /// # Errors
-/// [`ConfigError`], one line, when the cluster cannot be started. Nothing is left running then.
-pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ConfigError> {
+/// [`ClusterError`], one line, when the cluster cannot be started. Nothing is left running then.
+pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     let format = format(plan)?;
     let addresses = addresses(plan)?;
     check_ports(&addresses)?;
@@ -120,13 +124,12 @@ const OWN_SETTINGS: [&str; 6] = ["listen", "advertise", "servers", "cluster-key-
 /// Checks the nodes' settings before any of them is started; returns the layout that they understand.
 /// Asking in the other one would not do: a raw node would run whatever command the envelope's bytes
 /// happen to spell.
-fn format(plan: &Plan) -> Result<Format, ConfigError> {
+fn format(plan: &Plan) -> Result<Format, ClusterError> {
     for (name, _) in &plan.settings {
         if OWN_SETTINGS.contains(&name.as_str()) {
-            let instead = if name == "data" { "; use --data" } else { "" };
-            return Err(ConfigError(format!("--set {name}: the cluster sets this for each node{instead}")));
+            return Err(ClusterError::ReservedSetting { name: name.clone() });
         }
-        Setting::named(name).map_err(|why| ConfigError(format!("--set {name}: {why}")))?;
+        Setting::named(name).map_err(|source| ClusterError::UnknownSetting { name: name.clone(), source })?;
     }
     let set = |name: &str| {
         plan.settings.iter().rev().find(|(known, _)| known == name).map(|(_, value)| value.clone())
@@ -138,45 +141,35 @@ fn format(plan: &Plan) -> Result<Format, ConfigError> {
     })
 }
 
-fn addresses(plan: &Plan) -> Result<Vec<SocketAddr>, ConfigError> {
+fn addresses(plan: &Plan) -> Result<Vec<SocketAddr>, ClusterError> {
     if plan.nodes == 0 || NODES_MAX < plan.nodes {
-        return Err(ConfigError(format!(
-            "--nodes: {} is not allowed; allowed: 1 to {NODES_MAX}",
-            plan.nodes
-        )));
+        return Err(ClusterError::NodeCount(plan.nodes));
     }
     if plan.host.is_unspecified() || plan.host.is_multicast() {
-        return Err(ConfigError(format!(
-            "--host: {} is not reachable by other hosts; use a specific address",
-            plan.host
-        )));
+        return Err(ClusterError::Host(plan.host));
     }
     if let Some(public) = &plan.public
         && (public.is_empty() || public.contains(|one: char| one.is_whitespace() || "#,/".contains(one)))
     {
-        return Err(ConfigError(format!(
-            "--public: '{public}' is not allowed; allowed: a name or an address"
-        )));
+        return Err(ClusterError::PublicName(public.clone()));
     }
     (0..plan.nodes).map(|index| nth_address(plan.host, plan.port, index)).collect()
 }
 
-fn nth_address(host: IpAddr, first_port: u16, index: usize) -> Result<SocketAddr, ConfigError> {
+fn nth_address(host: IpAddr, first_port: u16, index: usize) -> Result<SocketAddr, ClusterError> {
     let port = u16::try_from(usize::from(first_port) + index).ok().filter(|_| first_port != 0);
-    let port = port.ok_or_else(|| {
-        ConfigError(format!("port {first_port} + {index} exceeds 65535; choose a lower first port"))
-    })?;
+    let port = port.ok_or(ClusterError::PortRange { first_port, index })?;
     Ok((host, port).into())
 }
 
-fn check_ports(addresses: &[SocketAddr]) -> Result<(), ConfigError> {
+fn check_ports(addresses: &[SocketAddr]) -> Result<(), ClusterError> {
     // All at once, so that a list with a port twice would be noticed, too.
     let mut held = Vec::with_capacity(addresses.len());
     for address in addresses {
         let sockets = UdpSocket::bind(address).and_then(|udp| Ok((udp, TcpListener::bind(address)?)));
         held.push(sockets.map_err(|error| match error.kind() {
-            io::ErrorKind::AddrInUse => ConfigError(format!("{address} is already in use")),
-            _ => ConfigError(format!("cannot listen on {address}: {error}")),
+            io::ErrorKind::AddrInUse => ClusterError::PortInUse(*address),
+            _ => ClusterError::Listen(*address, error),
         })?);
     }
     Ok(())
@@ -196,11 +189,11 @@ struct Files {
 }
 
 impl Files {
-    fn write(plan: &Plan, addresses: &[SocketAddr]) -> Result<Self, ConfigError> {
-        fs::create_dir_all(&plan.directory).map_err(|error| cannot("create", &plan.directory, &error))?;
+    fn write(plan: &Plan, addresses: &[SocketAddr]) -> Result<Self, ClusterError> {
+        fs::create_dir_all(&plan.directory).map_err(|error| cannot("create", &plan.directory, error))?;
         // Absolute, because the command may change its directory before it reads the list.
         let directory =
-            fs::canonicalize(&plan.directory).map_err(|error| cannot("find", &plan.directory, &error))?;
+            fs::canonicalize(&plan.directory).map_err(|error| cannot("find", &plan.directory, error))?;
         let lock = lock(&directory)?;
         let (servers, key) = (directory.join("servers.txt"), directory.join("cluster.key"));
         let data = plan.keeps_data.then(|| directory.join("data"));
@@ -223,15 +216,15 @@ impl Files {
     }
 
     /// A cluster that keeps its data keeps its key, too.
-    fn cluster_key(&self) -> Result<Vec<u8>, ConfigError> {
+    fn cluster_key(&self) -> Result<Vec<u8>, ClusterError> {
         let new = random_bytes::<32>()?.to_vec();
         let Some(data) = &self.data else { return Ok(new) };
-        fs::create_dir_all(data).map_err(|error| cannot("create", data, &error))?;
+        fs::create_dir_all(data).map_err(|error| cannot("create", data, error))?;
         let path = data.join("cluster.key");
         match fs::read(&path) {
             Ok(key) => Ok(key),
             Err(error) if error.kind() == io::ErrorKind::NotFound => write_file(&path, &new).map(|()| new),
-            Err(error) => Err(cannot("read", &path, &error)),
+            Err(error) => Err(cannot("read", &path, error)),
         }
     }
 
@@ -239,10 +232,15 @@ impl Files {
         self.directory.join(format!("node-{index}.log"))
     }
 
-    fn start_node(&self, plan: &Plan, index: usize, address: SocketAddr) -> Result<NodeProcess, ConfigError> {
+    fn start_node(
+        &self,
+        plan: &Plan,
+        index: usize,
+        address: SocketAddr,
+    ) -> Result<NodeProcess, ClusterError> {
         let log = self.log(index);
-        let output = File::create(&log).map_err(|error| cannot("write", &log, &error))?;
-        let errors = output.try_clone().map_err(|error| cannot("write", &log, &error))?;
+        let output = File::create(&log).map_err(|error| cannot("write", &log, error))?;
+        let errors = output.try_clone().map_err(|error| cannot("write", &log, error))?;
         let mut command = Command::new(&plan.program);
         command.arg("serve").args(["--listen", &address.to_string()]);
         command.args([Path::new("--servers"), &self.servers, Path::new("--cluster-key-file"), &self.key]);
@@ -266,11 +264,11 @@ impl Files {
             .stdout(output)
             .stderr(errors)
             .spawn()
-            .map_err(|error| cannot("start", &plan.program, &error))?;
+            .map_err(|error| cannot("start", &plan.program, error))?;
         Ok(NodeProcess { index, address, log, child, ended: None })
     }
 
-    fn write_pids(&self, cluster: &Cluster) -> Result<(), ConfigError> {
+    fn write_pids(&self, cluster: &Cluster) -> Result<(), ClusterError> {
         let lines: Vec<String> = cluster.nodes.iter().map(|node| node.child.id().to_string()).collect();
         write_file(&self.directory.join("pids.txt"), lines.join("\n").as_bytes())
     }
@@ -278,33 +276,28 @@ impl Files {
 
 /// Takes a directory for this process. The system lets it go when the file is closed, and that is when
 /// the process ends at the latest, however it ends; the nodes do not inherit it.
-fn lock(directory: &Path) -> Result<File, ConfigError> {
+fn lock(directory: &Path) -> Result<File, ClusterError> {
     let path = directory.join("cluster.lock");
-    let file = File::create(&path).map_err(|error| cannot("write", &path, &error))?;
+    let file = File::create(&path).map_err(|error| cannot("write", &path, error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(ConfigError(format!(
-            "{} is in use by a running cluster; stop that one or choose another --dir",
-            directory.display()
-        ))),
-        Err(TryLockError::Error(error)) => Err(cannot("lock", &path, &error)),
+        Err(TryLockError::WouldBlock) => Err(ClusterError::DirectoryInUse(directory.to_owned())),
+        Err(TryLockError::Error(error)) => Err(cannot("lock", &path, error)),
     }
 }
 
-fn random_bytes<const N: usize>() -> Result<[u8; N], ConfigError> {
+fn random_bytes<const N: usize>() -> Result<[u8; N], ClusterError> {
     let mut bytes = [0; N];
-    let filled = SysRng.try_fill_bytes(&mut bytes);
-    filled
-        .map_err(|error| ConfigError(format!("cannot read the system's random number generator: {error}")))?;
+    SysRng.try_fill_bytes(&mut bytes).map_err(ClusterError::Random)?;
     Ok(bytes)
 }
 
-fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ConfigError> {
-    fs::write(path, bytes).map_err(|error| cannot("write", path, &error))
+fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
+    fs::write(path, bytes).map_err(|error| cannot("write", path, error))
 }
 
-fn cannot(what: &str, path: &Path, error: &io::Error) -> ConfigError {
-    ConfigError(format!("cannot {what} {}: {error}", path.display()))
+fn cannot(action: &'static str, path: &Path, source: io::Error) -> ClusterError {
+    ClusterError::File { action, path: path.to_owned(), source }
 }
 
 /// One node's process.
@@ -329,8 +322,8 @@ impl NodeProcess {
         self.ended
     }
 
-    fn describe(&self, status: ExitStatus) -> String {
-        format!("node {} ({}) died: {status}", self.index, self.address)
+    fn died(&self, status: ExitStatus) -> NodeDied {
+        NodeDied { index: self.index, address: self.address, status }
     }
 
     /// Shows the end of its log.
@@ -369,14 +362,14 @@ struct Cluster {
 
 impl Cluster {
     /// Waits until every node counts all members and has compared what it holds with the others.
-    fn wait_for_members(&mut self, format: Format, interrupted: &AtomicBool) -> Result<Joined, ConfigError> {
+    fn wait_for_members(&mut self, format: Format, interrupted: &AtomicBool) -> Result<Joined, ClusterError> {
         let any: IpAddr = match self.nodes[0].address {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
         let socket = UdpSocket::bind((any, 0))
             .and_then(|socket| socket.set_read_timeout(Some(ANSWER_TIME_MAX)).map(|()| socket))
-            .map_err(|error| ConfigError(format!("cannot open a socket: {error}")))?;
+            .map_err(ClusterError::Socket)?;
         let deadline = Instant::now() + JOIN_TIME_MAX;
         let mut waiting: VecDeque<usize> = (0..self.nodes.len()).collect();
         while let Some(index) = waiting.front().copied() {
@@ -386,7 +379,7 @@ impl Cluster {
             for node in &mut self.nodes {
                 if let Some(status) = node.check() {
                     node.show_log();
-                    return Err(ConfigError(format!("cluster startup failed: {}", node.describe(status))));
+                    return Err(node.died(status).into());
                 }
             }
             let counted = count_of(&socket, format, self.nodes[index].address);
@@ -406,20 +399,20 @@ impl Cluster {
         Ok(Joined::All)
     }
 
-    fn late(&self, waiting: &VecDeque<usize>, counted: Option<Count>) -> ConfigError {
+    fn late(&self, waiting: &VecDeque<usize>, counted: Option<Count>) -> ClusterError {
         let node = &self.nodes[waiting[0]];
-        let counts = match counted {
-            None => "does not answer".into(),
-            Some(Count { members, settled: true }) => format!("reports {members} members"),
-            Some(Count { members, .. }) => format!("reports {members} members and is not settled"),
+        let source = match counted {
+            None => NotReady::NoResponse,
+            Some(Count { members, settled: true }) => NotReady::MemberCount(members),
+            Some(Count { members, .. }) => NotReady::Unsettled(members),
         };
-        let (seconds, index, nodes) = (JOIN_TIME_MAX.as_secs(), node.index, self.nodes.len());
         node.show_log();
-        let others = waiting.len() - 1;
-        ConfigError(format!(
-            "startup timed out after {seconds} s: node {index} {counts} (expected {nodes} members); \
-             {others} other nodes are not ready either"
-        ))
+        ClusterError::Timeout {
+            index: node.index,
+            source,
+            nodes: self.nodes.len(),
+            others: waiting.len() - 1,
+        }
     }
 
     fn run_command(
@@ -427,14 +420,14 @@ impl Cluster {
         plan: &Plan,
         files: &Files,
         interrupted: &AtomicBool,
-    ) -> Result<u8, ConfigError> {
+    ) -> Result<u8, ClusterError> {
         let mut command = Command::new(&plan.command[0])
             .args(&plan.command[1..])
             .env("VIOLET_SERVERS", &files.servers)
             // A command that measures may wipe these nodes: they end with it.
             .env("VIOLET_ENDING_CLUSTER", &files.servers)
             .spawn()
-            .map_err(|error| cannot("start", Path::new(&plan.command[0]), &error))?;
+            .map_err(|error| cannot("start", Path::new(&plan.command[0]), error))?;
         let status = self.watch(interrupted, |_| command.try_wait().ok().flatten());
         let Some(status) = status else {
             // Interrupted: a command on our terminal was interrupted as well, any other must be told.
@@ -470,7 +463,7 @@ impl Cluster {
                         eprintln!("violet: node {} ({}) was shut down", node.index, node.address);
                     }
                     Some(status) => {
-                        eprintln!("violet: {}", node.describe(status));
+                        eprintln!("violet: {}", node.died(status));
                         node.show_log();
                     }
                     None => {}

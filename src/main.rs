@@ -8,6 +8,7 @@ extern crate violet_cli_support;
 mod cli;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use cli::failure::Failure;
 use cli::{log_command, notify, print_command, recorded};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -49,9 +50,6 @@ const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// The same for a node that may only not be heard, because it is not where it says. The others know that by then.
 const DOUBTFUL_SILENCE_MAX: Duration = Duration::from_secs(6);
 const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Why a command ends early: one line for the user.
-type Failure = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
     let matches = match command_line().try_get_matches() {
@@ -159,7 +157,9 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         exit_with_parent(*parent)?;
     }
     warn(&config, &members);
-    unknown.iter().for_each(|why| eprintln!("violet: {}; the lookup will be retried", text::shown(why)));
+    unknown
+        .iter()
+        .for_each(|why| eprintln!("violet: {}; the lookup will be retried", text::shown(&why.to_string())));
     unknown_variables().for_each(|line| eprintln!("violet: {line}"));
     let silence = if startup::is_at_home(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
     if is_let_in(&server, silence, matches, &mut signals) {
@@ -178,7 +178,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 
 /// The token of an admin server, if it has one.
 fn token(file: Option<&Path>) -> Result<Option<Token>, Failure> {
-    Ok(file.map(Token::read).transpose().map_err(|why| format!("admin-token-file: {why}"))?)
+    file.map(Token::read).transpose().map_err(Failure::TokenSetting)
 }
 
 fn load_config(matches: &ArgMatches) -> Result<Config, Failure> {
@@ -189,14 +189,14 @@ fn load_config(matches: &ArgMatches) -> Result<Config, Failure> {
     let is_unreadable =
         |setting: &&Setting| matches!(std::env::var(setting.env()), Err(VarError::NotUnicode(_)));
     if let Some(setting) = SETTINGS.iter().find(is_unreadable) {
-        return Err(format!("{}: the variable is not UTF-8", setting.env()).into());
+        return Err(Failure::NonUtf8Variable(setting.env()));
     }
     let environment = |name: &str| std::env::var(name).ok();
     let flag = |name: &str| matches.get_one::<String>(name).cloned();
     let mut config = Config::load(file, environment, flag)?;
     if let Some(index) = matches.get_one::<usize>("index") {
         if matches.contains_id("listen") {
-            return Err("--index and --listen both set the listen address; use only one".into());
+            return Err(Failure::IndexAndListen);
         }
         config.listen = startup::listed_at(&config, *index)?;
     }
@@ -222,7 +222,7 @@ fn unknown_variables() -> impl Iterator<Item = String> {
 }
 
 fn read_config(path: &Path) -> Result<String, Failure> {
-    text::read(path, TEXT_BYTES_MAX).map_err(|why| format!("config: {why}").into())
+    text::read(path, TEXT_BYTES_MAX).map_err(|reason| Failure::ConfigFile { reason })
 }
 
 /// Waits until a listed member has taken this node in, or all have been silent for so long: then it may be the first.
@@ -392,7 +392,7 @@ fn cluster(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let strings = |name: &str| matches.get_many::<String>(name).into_iter().flatten();
     let settings = strings("set").map(|text| match text.split_once('=') {
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-        None => Err(format!("--set: '{text}' is not allowed; allowed: name=value")),
+        None => Err(Failure::MalformedSet(text.clone())),
     });
     let plan = local_cluster::Plan {
         program: std::env::current_exe()?,
@@ -466,7 +466,7 @@ fn profile(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let token = matches.get_one::<PathBuf>("admin-token-file").map(|file| access::word(file)).transpose()?;
     let (node, seconds) = (given(matches, "node"), given(matches, "seconds"));
     let svg = profiles::fetch(node, seconds, matches.get_flag("system"), token.as_deref())?;
-    std::fs::write(&output, svg).map_err(|error| format!("{}: {error}", output.display()))?;
+    std::fs::write(&output, svg).map_err(|error| Failure::File(output.clone(), error))?;
     println!("{}", output.display());
     Ok(ExitCode::SUCCESS)
 }
@@ -481,12 +481,14 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     }
     let text_of = |file: &str| text::read(Path::new(file), TEXT_BYTES_MAX);
     if let Some(file) = command::script(matches) {
-        let played = script::play(&text_of(file)?).map_err(|why| format!("{file}: {why}"))?;
+        let text = text_of(file).map_err(|reason| Failure::SimInput { reason })?;
+        let played = script::play(&text).map_err(|reason| Failure::SimFile { path: file.into(), reason })?;
         say(&played);
         return Ok(ExitCode::SUCCESS);
     }
     let read = |file: &str| Timeline::read(file, &text_of(file)?);
-    let played = command::timeline(matches).map(read).transpose()?;
+    let played =
+        command::timeline(matches).map(read).transpose().map_err(|reason| Failure::SimInput { reason })?;
     let request = command::request(matches, played);
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = request.threads.unwrap_or_else(cores);

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use violet_cli_support::text;
 
 /// Longest token: it has to fit into a request with everything else.
@@ -33,7 +33,7 @@ impl Token {
     ///
     /// # Errors
     /// As [`word`].
-    pub fn read(path: &Path) -> Result<Self, String> {
+    pub fn read(path: &Path) -> Result<Self, TokenError> {
         word(path).map(|word| Self(blake3::hash(word.as_bytes())))
     }
 
@@ -53,27 +53,40 @@ impl Token {
     }
 }
 
-/// The token in a file, as callers send it. A line end behind it is no part of it.
+/// Why a token file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum TokenError {
+    #[error("{0}: {1}")]
+    Unreadable(PathBuf, #[source] std::io::Error),
+    #[error("{0} is empty")]
+    Empty(PathBuf),
+    #[error("{0} is world-readable; restrict it with chmod 600")]
+    WorldReadable(PathBuf),
+    #[error("{0}: allowed: one word of printable ASCII characters")]
+    Malformed(PathBuf),
+}
+
+/// Reads the token in a file, without its trailing newline.
 ///
 /// # Errors
 /// One line with the file's name: it cannot be read, everybody can read it, or what is in it is no token.
-pub fn word(path: &Path) -> Result<String, String> {
-    let shown = path.display();
-    let unreadable = |error: std::io::Error| format!("{shown}: {error}");
+pub fn word(path: &Path) -> Result<String, TokenError> {
+    let unreadable = |error| TokenError::Unreadable(path.to_owned(), error);
     let bytes = text::read_bytes(path, TOKEN_BYTES_MAX).map_err(unreadable)?;
     let line = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
     let word = line.strip_suffix(b"\r").unwrap_or(line);
     if word.is_empty() {
-        return Err(format!("{shown} is empty"));
+        return Err(TokenError::Empty(path.to_owned()));
     }
     let mode = std::fs::metadata(path).map_err(unreadable)?.permissions().mode();
     if mode & 0o004 != 0 {
-        return Err(format!("{shown} is world-readable; restrict it with chmod 600"));
+        return Err(TokenError::WorldReadable(path.to_owned()));
     }
     // Other characters do not come through HTTP as they are.
     let is_plain = word.iter().all(u8::is_ascii_graphic);
     let word = std::str::from_utf8(word).ok().filter(|_| is_plain);
-    word.map(str::to_owned).ok_or_else(|| format!("{shown}: allowed: one word of printable ASCII characters"))
+    word.map(str::to_owned).ok_or_else(|| TokenError::Malformed(path.to_owned()))
 }
 
 /// Why a request is not answered; `None` when it is.
@@ -107,7 +120,7 @@ mod tests {
         let path = directory.path().join("token");
         fs::write(&path, text).expect("a file");
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("it is ours");
-        Token::read(&path).map_err(|why| why.replace(&path.display().to_string(), "FILE"))
+        Token::read(&path).map_err(|why| why.to_string().replace(&path.display().to_string(), "FILE"))
     }
 
     #[test]
@@ -122,7 +135,7 @@ mod tests {
         assert_eq!(refused(b"s3cret", 0o644), everybody);
         assert!(refused(b"two words", 0o600).starts_with("FILE: allowed: one word"));
         assert!(refused(b"s3cret\n\n", 0o600).starts_with("FILE: allowed: one word"));
-        let missing = Token::read(Path::new("/no/such/token")).expect_err("missing");
+        let missing = Token::read(Path::new("/no/such/token")).expect_err("missing").to_string();
         assert!(missing.starts_with("/no/such/token: No such file"), "{missing}");
     }
 

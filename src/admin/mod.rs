@@ -27,7 +27,7 @@ use crate::node::Node;
 use acceptor::{Call, Head};
 use access::{Token, field};
 use profile::{Profiles, Refusal};
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -47,30 +47,17 @@ const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 /// Pause after a failed accept (out of descriptors), which would repeat at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why the admin server could not start; one line.
-#[derive(Debug)]
+/// Why the admin server could not start.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum AdminError {
-    /// The address is not loopback, and there is no token.
+    #[error("admin: {0} is not loopback, so admin-token-file is needed")]
     NotLoopback(SocketAddr),
-    /// The system refused the address.
-    Refused(SocketAddr, io::Error),
+    #[error("admin: {0} is already in use")]
+    InUse(SocketAddr),
+    #[error("admin: cannot listen on {0}: {1}")]
+    Refused(SocketAddr, #[source] io::Error),
 }
-
-impl fmt::Display for AdminError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotLoopback(address) => {
-                write!(f, "admin: {address} is not loopback, so admin-token-file is needed")
-            }
-            Self::Refused(address, error) if error.kind() == io::ErrorKind::AddrInUse => {
-                write!(f, "admin: {address} is already in use")
-            }
-            Self::Refused(address, error) => write!(f, "admin: cannot listen on {address}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for AdminError {}
 
 /// How it is set up.
 #[derive(Clone, Debug, Default)]
@@ -127,7 +114,10 @@ impl Admin {
         if !address.ip().is_loopback() && options.token.is_none() {
             return Err(AdminError::NotLoopback(address));
         }
-        let refused = |error| AdminError::Refused(address, error);
+        let refused = |error: io::Error| match error.kind() {
+            io::ErrorKind::AddrInUse => AdminError::InUse(address),
+            _ => AdminError::Refused(address, error),
+        };
         let listener = TcpListener::bind(address).map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
         listener.set_nonblocking(true).map_err(refused)?;
@@ -286,7 +276,7 @@ impl Desk {
             Err(Refusal::Busy) => {
                 Response::text(409, "another profile is in progress; retry when it finishes\n")
             }
-            Err(Refusal::Failed(why)) => Response::text(500, format!("{why}\n")),
+            Err(Refusal::Failed(why)) => Response::text(500, format!("the profiler failed: {why}\n")),
         }
     }
 }
@@ -503,7 +493,8 @@ mod tests {
         let loopback = "127.0.0.1:0".parse().expect("an address");
         let admin = Admin::bind(loopback, Options { token, data: None }).expect("it listens");
         admin.serve(&node(None));
-        let refusal = |token| profile::fetch(admin.address(), 1, false, token).expect_err("it is refused");
+        let refusal =
+            |token| profile::fetch(admin.address(), 1, false, token).expect_err("it is refused").to_string();
         assert!(refusal(None).ends_with(": a token is required; pass --admin-token-file"));
         assert!(refusal(Some("other")).ends_with(": the token in --admin-token-file was rejected"));
         admin.stop();

@@ -46,11 +46,51 @@ pub(super) struct Profiles {
 }
 
 /// Why there is no profile.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum Refusal {
-    BadQuery(String),
+    BadQuery(QueryError),
     Busy,
-    Failed(String),
+    Failed(SampleError),
+}
+
+/// Why a query string is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("{name}: '{value}' is not allowed; allowed: {min} to {max}")]
+    Number { name: &'static str, value: String, min: u64, max: u64 },
+    #[error("format: '{0}' is not allowed; allowed: svg|folded")]
+    Format(String),
+    #[error("system: '{0}' is not allowed; allowed: on|off")]
+    System(String),
+    #[error("{0}: unknown parameter; allowed: seconds, hz, format, system")]
+    Unknown(String),
+}
+
+/// Why sampling failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SampleError {
+    #[error(transparent)]
+    Spawn(#[from] io::Error),
+    #[error(transparent)]
+    Profiler(#[from] pprof::Error),
+    #[error("it panicked")]
+    Panicked,
+}
+
+/// Why [`fetch`] got no profile.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum FetchError {
+    #[error("{0}: {1}")]
+    Io(SocketAddr, #[source] io::Error),
+    #[error("{0}: not a Violet admin server")]
+    NotHttp(SocketAddr),
+    #[error("{0}: a token is required; pass --admin-token-file")]
+    TokenRequired(SocketAddr),
+    #[error("{0}: the token in --admin-token-file was rejected")]
+    TokenRejected(SocketAddr),
+    #[error("{admin}: {body}")]
+    Refused { admin: SocketAddr, body: String },
 }
 
 /// A profile, ready to send.
@@ -76,7 +116,7 @@ impl Profiles {
         }
         let profile = self.sample_on_a_thread(&wanted);
         self.is_running.store(false, Ordering::Release);
-        profile.map_err(|why| Refusal::Failed(format!("the profiler failed: {why}")))
+        profile.map_err(Refusal::Failed)
     }
 
     /// Whether one is being taken.
@@ -92,15 +132,14 @@ impl Profiles {
     }
 
     /// Samples on a thread of its own, which gives way to all others.
-    fn sample_on_a_thread(&self, wanted: &Wanted) -> Result<Profile, String> {
+    fn sample_on_a_thread(&self, wanted: &Wanted) -> Result<Profile, SampleError> {
         let sample = || {
             give_way();
-            self.sample(wanted).map_err(|error| error.to_string())
+            self.sample(wanted).map_err(SampleError::Profiler)
         };
         std::thread::scope(|scope| {
             let thread = Builder::new().name("v-profile".into()).spawn_scoped(scope, sample);
-            let ended = thread.map_err(|error| error.to_string())?.join();
-            ended.unwrap_or_else(|_| Err("it panicked".into()))
+            thread?.join().unwrap_or(Err(SampleError::Panicked))
         })
     }
 
@@ -147,7 +186,7 @@ const EMPTY_SVG: &str = concat!(
     "\n"
 );
 
-fn parse(query: &str) -> Result<Wanted, String> {
+fn parse(query: &str) -> Result<Wanted, QueryError> {
     let mut wanted = Wanted { seconds: 10, hz: HZ_DEFAULT, is_folded: false, with_system: false };
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
@@ -155,22 +194,20 @@ fn parse(query: &str) -> Result<Wanted, String> {
             ("hz", text) => wanted.hz = number("hz", text, &HZ)?,
             ("format", "svg") => wanted.is_folded = false,
             ("format", "folded") => wanted.is_folded = true,
-            ("format", text) => return Err(format!("format: '{text}' is not allowed; allowed: svg|folded")),
+            ("format", text) => return Err(QueryError::Format(text.to_owned())),
             ("system", "off") => wanted.with_system = false,
             ("system", "on") => wanted.with_system = true,
-            ("system", text) => return Err(format!("system: '{text}' is not allowed; allowed: on|off")),
-            (name, _) => {
-                return Err(format!("{name}: unknown parameter; allowed: seconds, hz, format, system"));
-            }
+            ("system", text) => return Err(QueryError::System(text.to_owned())),
+            (name, _) => return Err(QueryError::Unknown(name.to_owned())),
         }
     }
     Ok(wanted)
 }
 
-fn number(name: &str, text: &str, allowed: &RangeInclusive<u64>) -> Result<u64, String> {
+fn number(name: &'static str, text: &str, allowed: &RangeInclusive<u64>) -> Result<u64, QueryError> {
     let number = text.parse().ok().filter(|number| allowed.contains(number));
-    let (min, max) = (allowed.start(), allowed.end());
-    number.ok_or_else(|| format!("{name}: '{text}' is not allowed; allowed: {min} to {max}"))
+    let (min, max) = (*allowed.start(), *allowed.end());
+    number.ok_or_else(|| QueryError::Number { name, value: text.to_owned(), min, max })
 }
 
 /// The outermost frame that belongs to the work of a thread is called by this one.
@@ -216,7 +253,7 @@ pub fn fetch(
     seconds: u64,
     with_system: bool,
     token: Option<&str>,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, FetchError> {
     let talk = || -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect_timeout(&admin, Duration::from_secs(5))?;
         stream.set_read_timeout(Some(Duration::from_secs(seconds) + HAND_OVER_TIME_MAX))?;
@@ -230,20 +267,21 @@ pub fn fetch(
         stream.read_to_end(&mut response)?;
         Ok(response)
     };
-    let response = talk().map_err(|error| format!("{admin}: {error}"))?;
-    let no_http = || format!("{admin}: not a Violet admin server");
-    let end = response.windows(4).position(|window| window == b"\r\n\r\n").ok_or_else(no_http)?;
+    let response = talk().map_err(|error| FetchError::Io(admin, error))?;
+    let end =
+        response.windows(4).position(|window| window == b"\r\n\r\n").ok_or(FetchError::NotHttp(admin))?;
     let (head, body) = (&response[..end], &response[end + 4..]);
     if head.starts_with(b"HTTP/1.1 200 ") {
         return Ok(body.to_vec());
     }
-    // What the node says of that is for programs that speak HTTP.
-    let why = match token {
-        _ if !head.starts_with(b"HTTP/1.1 401 ") => String::from_utf8_lossy(body).trim().to_owned(),
-        None => "a token is required; pass --admin-token-file".to_owned(),
-        Some(_) => "the token in --admin-token-file was rejected".to_owned(),
-    };
-    Err(format!("{admin}: {why}"))
+    // The body of a 401 response names an HTTP header, but this caller needs the flag.
+    Err(match token {
+        _ if !head.starts_with(b"HTTP/1.1 401 ") => {
+            FetchError::Refused { admin, body: String::from_utf8_lossy(body).trim().to_owned() }
+        }
+        None => FetchError::TokenRequired(admin),
+        Some(_) => FetchError::TokenRejected(admin),
+    })
 }
 
 #[cfg(test)]
@@ -278,6 +316,7 @@ mod tests {
 
     #[test]
     fn queries_are_read_or_refused_with_what_is_allowed() {
+        let parse = |query| parse(query).map_err(|error| error.to_string());
         assert_eq!(parse(""), Ok(Wanted { seconds: 10, hz: 99, is_folded: false, with_system: false }));
         let wanted = Wanted { seconds: 60, hz: 1, is_folded: true, with_system: true };
         assert_eq!(parse("seconds=60&hz=1&format=folded&system=on"), Ok(wanted));

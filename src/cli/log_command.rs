@@ -5,6 +5,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,8 +17,6 @@ use violet_client::wire::KEY_BYTES_MAX;
 
 /// Status when something is damaged.
 const DAMAGED_STATUS: u8 = 1;
-/// Folders with a log that are named in place of one without.
-const FOLDERS_NAMED_MAX: usize = 8;
 
 /// The command as clap shows it.
 pub fn command() -> Command {
@@ -83,10 +82,8 @@ impl History {
 
 /// Writes what is left of a log anew.
 fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure> {
-    let found = salvage(slots, &mut |_| Ok(()))?;
-    let id = SysRng
-        .try_next_u64()
-        .map_err(|error| format!("cannot read the system's random number generator: {error}"))?;
+    let Ok(found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
+    let id = SysRng.try_next_u64().map_err(Failure::Random)?;
     let mut log = NewLog::create(new, (id, found.latest))?;
     log.note_wiped(found.wiped_at);
     salvage(slots, &mut |entry| log.append(entry))?;
@@ -103,17 +100,11 @@ fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure>
 }
 
 /// What to say of a directory that has no log. Who names the one above the nodes' directories learns of these.
-fn no_log(directory: &Path) -> String {
+fn no_log(directory: &Path) -> Failure {
     let folders = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut with_log: Vec<PathBuf> = folders.filter(|folder| data::has_log(folder)).collect();
     with_log.sort_unstable();
-    let more = with_log.len().saturating_sub(FOLDERS_NAMED_MAX);
-    with_log.truncate(FOLDERS_NAMED_MAX);
-    let names: Vec<String> = with_log.iter().map(|folder| folder.display().to_string()).collect();
-    let elsewhere =
-        if names.is_empty() { String::new() } else { format!("; found logs in {}", names.join(", ")) };
-    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    format!("{}: no log in this directory{elsewhere}{more}", directory.display())
+    Failure::NoLog { directory: directory.to_owned(), found: with_log }
 }
 
 /// Shows a directory: status 0 when all of it can be read, 1 when something is damaged.
@@ -125,10 +116,10 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         bytes.resize(bytes.len().max(if is_raw { KEY_BYTES_MAX } else { 0 }), 0);
         Key::parse(&bytes)
     });
-    let wanted = wanted.transpose().map_err(|_| "--key: allowed: 1 to 32 bytes")?;
+    let wanted = wanted.transpose().map_err(|_| Failure::KeyLength)?;
     let mut slots = data::files(directory)?;
     if !data::has_log(directory) {
-        return Err(no_log(directory).into());
+        return Err(no_log(directory));
     }
     if let Some(new) = matches.get_one::<PathBuf>("accept-loss") {
         return accept_loss(&mut slots, new);

@@ -43,6 +43,6 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         (Some(_), Some((_, _, text))) => text().into_bytes(),
         (Some(_), None) => Page::from_arg_matches(matches)?.about(command_line()),
     };
-    manual::write_out(&text)?;
+    manual::write_out(&text).map_err(|reason| Failure::Stdout { reason })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -58,22 +58,20 @@ fn lock(file: &Path) -> Result<File, Failure> {
         fs::create_dir_all(directory)?;
     }
     let path = beside(file, ".lock");
-    let lock = File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let lock = File::create(&path).map_err(|error| Failure::File(path.clone(), error))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(TryLockError::WouldBlock) => {
-            Err(format!("{}: in use by another simulation", file.display()).into())
-        }
-        Err(TryLockError::Error(error)) => Err(format!("{}: {error}", path.display()).into()),
+        Err(TryLockError::WouldBlock) => Err(Failure::RecordInUse(file.to_owned())),
+        Err(TryLockError::Error(error)) => Err(Failure::File(path, error)),
     }
 }
 
 fn read(file: &Path, build: &str) -> Result<Record, Failure> {
     let text = match fs::read_to_string(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Record::new(build)),
-        text => text.map_err(|error| format!("{}: {error}", file.display()))?,
+        text => text.map_err(|error| Failure::File(file.to_owned(), error))?,
     };
-    let record = Record::parse(&text).map_err(|why| format!("{}: {why}", file.display()))?;
+    let record = Record::parse(&text).map_err(|reason| Failure::SimFile { path: file.to_owned(), reason })?;
     if record.build() == build {
         return Ok(record);
     }
@@ -91,5 +89,5 @@ fn read(file: &Path, build: &str) -> Result<Record, Failure> {
 fn write(file: &Path, record: &Record) -> Result<(), Failure> {
     let new = beside(file, ".new");
     let written = fs::write(&new, record.to_string()).and_then(|()| fs::rename(&new, file));
-    written.map_err(|error| format!("{}: {error}", file.display()).into())
+    written.map_err(|error| Failure::File(file.to_owned(), error))
 }

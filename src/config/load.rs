@@ -2,21 +2,22 @@
 //!
 //! Invariant: every given value is validated, even if it is overridden.
 
-use super::{Config, SETTINGS, Setting};
-use std::fmt;
-use std::path::Path;
+use super::{Config, SETTINGS, Setting, UnknownSetting};
+use std::path::{Path, PathBuf};
 
-/// Why a configuration cannot be used; one line.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ConfigError(pub String);
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+/// Why the settings cannot be loaded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum ConfigError {
+    #[error("{path} line {line}: {}", .source.message().replace('\n', ", "))]
+    Syntax { path: PathBuf, line: usize, source: Box<toml::de::Error> },
+    #[error("{path} line {line}: text needs quotes: {corrected}")]
+    Unquoted { path: PathBuf, line: usize, corrected: String, source: Box<toml::de::Error> },
+    #[error("{origin}: {source}")]
+    Unknown { origin: String, source: UnknownSetting },
+    #[error("{origin}: '{value}' is not allowed; allowed: {allowed} ({unit})")]
+    Invalid { origin: String, value: String, allowed: String, unit: &'static str },
 }
-
-impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Puts the layers together. `file` is the path and text of the TOML file, `env` looks a variable
@@ -48,27 +49,33 @@ impl Config {
         let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
             let at = error.span().map_or(0, |span| span.start);
             let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
-            let message = match text.lines().nth(line - 1).and_then(quoted) {
-                Some(quoted) => format!("text needs quotes: {quoted}"),
-                None => error.message().replace('\n', ", "),
-            };
-            ConfigError(format!("{} line {line}: {message}", path.display()))
+            let (path, source) = (path.to_owned(), Box::new(error));
+            match text.lines().nth(line - 1).and_then(quoted) {
+                Some(corrected) => ConfigError::Unquoted { path, line, corrected, source },
+                None => ConfigError::Syntax { path, line, source },
+            }
         })?;
         for (name, value) in &table {
-            let source = format!("{}: {name}", path.display());
-            let setting = Setting::named(name).map_err(|why| ConfigError(format!("{source}: {why}")))?;
+            let origin = format!("{}: {name}", path.display());
+            let setting = Setting::named(name)
+                .map_err(|source| ConfigError::Unknown { origin: origin.clone(), source })?;
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            self.apply(setting, &text, &source)?;
+            self.apply(setting, &text, &origin)?;
         }
         Ok(())
     }
 
-    fn apply(&mut self, setting: &Setting, text: &str, source: &str) -> Result<(), ConfigError> {
+    fn apply(&mut self, setting: &Setting, text: &str, origin: &str) -> Result<(), ConfigError> {
         if (setting.set)(self, text) {
             return Ok(());
         }
         let allowed = setting.allowed();
-        Err(ConfigError(format!("{source}: '{text}' is not allowed; allowed: {allowed} ({})", setting.unit)))
+        Err(ConfigError::Invalid {
+            origin: origin.to_owned(),
+            value: text.to_owned(),
+            allowed,
+            unit: setting.unit,
+        })
     }
 }
 

@@ -23,11 +23,9 @@ impl Setting {
     ///
     /// # Errors
     /// There is none; the message has the one that may be meant.
-    pub fn named(name: &str) -> Result<&'static Self, String> {
-        SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| {
-            let near = nearest(name, SETTINGS.iter().map(|setting| setting.name));
-            let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-            format!("there is no such setting{near}")
+    pub fn named(name: &str) -> Result<&'static Self, UnknownSetting> {
+        SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| UnknownSetting {
+            suggestion: nearest(name, SETTINGS.iter().map(|setting| setting.name)),
         })
     }
 
@@ -52,6 +50,13 @@ impl Setting {
     pub fn env(&self) -> String {
         format!("VIOLET_{}", self.name.replace('-', "_").to_uppercase())
     }
+}
+
+/// No setting has the given name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("there is no such setting{}", .suggestion.map_or(String::new(), |name| format!("; did you mean {name}?")))]
+pub struct UnknownSetting {
+    suggestion: Option<&'static str>,
 }
 
 /// Settings by what people look for, in the order in which help shows them. All others are for tuning.

@@ -10,12 +10,11 @@ fn groups_name_settings_that_there_are() {
     grouped.for_each(|name| assert!(SETTINGS.iter().any(|setting| setting.name == *name), "{name}"));
 }
 
-fn check(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Config, String> {
+fn check(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
     let find = |pairs: &[(&str, &str)], name: &str| {
         pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
     };
     Config::load(Some((Path::new("v.toml"), file)), |name| find(env, name), |name| find(flags, name))
-        .map_err(|error| error.0)
 }
 
 #[test]
@@ -27,7 +26,7 @@ fn layers_override_each_other() {
 
 #[test]
 fn what_is_not_allowed_is_named_with_its_range() {
-    let error = |file, env, flags| check(file, env, flags).expect_err("not allowed");
+    let error = |file, env, flags| check(file, env, flags).expect_err("not allowed").to_string();
     assert_eq!(
         error("", &[], &[("replicas", "9")]),
         "--replicas: '9' is not allowed; allowed: 1 to 7 (members)"

@@ -84,12 +84,14 @@ pub enum Entry<'a> {
     },
 }
 
-/// Why an entry cannot be read although its bytes are those that were written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why an entry with a valid checksum cannot be decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    /// A later version of the program has written it, and it must not be passed over.
+    /// A later release wrote it, and it must not be skipped.
+    #[error("an entry needs a later version of Violet")]
     Unknown,
-    /// It contradicts itself.
+    /// Its fields contradict each other.
+    #[error("an entry is inconsistent")]
     Malformed,
 }
 

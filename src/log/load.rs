@@ -9,7 +9,7 @@ use super::{EPOCHS_MAX, Entry, Log, Unreadable};
 use crate::ids::Generation;
 use crate::time::Instant;
 use std::collections::BTreeMap;
-use std::fmt::{self, Display, Formatter};
+use std::io;
 
 /// Entries that are handed over at once: enough for several threads, and little memory.
 const GATHERED_MAX: usize = 4_096;
@@ -23,83 +23,51 @@ pub trait Slots {
     ///
     /// # Errors
     /// Why it cannot be read.
-    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> Result<(), String>;
+    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()>;
 
     /// This slot is read next, the whole of it: who can reads it meanwhile.
     fn prepare(&mut self, _slot: u32) {}
 }
 
 /// Gets the entries of a log, the oldest first: some that follow each other at a time.
-pub type Apply<'a> = &'a mut dyn FnMut(&[Entry<'_>]) -> Result<(), String>;
+pub type Apply<'a> = &'a mut dyn FnMut(&[Entry<'_>]) -> Result<(), ReplayError>;
 
-/// Why a log cannot be used as it is. No slot was changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Damage {
-    /// A slot cannot be read.
-    Unreadable {
-        /// Which.
-        slot: u32,
-        /// What the system says.
-        why: String,
-    },
-    /// A later version of the program has written it, in this format.
-    Newer {
-        /// Which slot.
-        slot: u32,
-        /// The format.
-        format: u32,
-    },
-    /// A slot belongs to another log than the first one.
-    Foreign {
-        /// Which.
-        slot: u32,
-    },
-    /// Two slots say that they have the same segment.
-    Copied {
-        /// One of them.
-        slot: u32,
-    },
-    /// A segment is gone that was there.
-    Missing {
-        /// Which.
-        segment: u64,
-        /// Slots that cannot be told; it may have been in one of them.
-        damaged: Vec<u32>,
-    },
-    /// Entries that were safe cannot be read.
-    Lost {
-        /// In which slot.
-        slot: u32,
-        /// From this byte on.
-        at: usize,
-    },
-    /// An entry does not fit into the memory, or is of a kind that this version does not know.
-    Refused {
-        /// In which slot.
-        slot: u32,
-        /// Why.
-        why: String,
-    },
+/// Why valid entries cannot be applied to memory.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum ReplayError {
+    #[error("the data needs more memory than memory-mib allows")]
+    MemoryLimit,
+    #[error("the operating system could not allocate memory for the data")]
+    Allocation,
 }
 
-impl Display for Damage {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable { slot, why } => write!(f, "{} cannot be read: {why}", slot_name(*slot)),
-            Self::Newer { slot, format } => {
-                write!(f, "{} has format {format}, which needs a later version of Violet", slot_name(*slot))
-            }
-            Self::Foreign { slot } => write!(f, "{} belongs to another node's data", slot_name(*slot)),
-            Self::Copied { slot } => write!(f, "{} is a copy of another slot", slot_name(*slot)),
-            Self::Missing { segment, damaged } => {
-                write!(f, "segment {segment} is missing")?;
-                let names: Vec<String> = damaged.iter().map(|slot| slot_name(*slot)).collect();
-                if names.is_empty() { Ok(()) } else { write!(f, "; cannot identify {}", names.join(", ")) }
-            }
-            Self::Lost { slot, at } => write!(f, "{} is damaged from byte {at} on", slot_name(*slot)),
-            Self::Refused { slot, why } => write!(f, "{}: {why}", slot_name(*slot)),
-        }
-    }
+/// Why a log cannot be loaded. No slot was modified.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum Damage {
+    #[error("{} cannot be read: {source}", slot_name(*.slot))]
+    Unreadable { slot: u32, source: io::Error },
+    #[error("{} has format {format}, which needs a later version of Violet", slot_name(*.slot))]
+    Newer { slot: u32, format: u32 },
+    #[error("{} belongs to another node's data", slot_name(*.slot))]
+    Foreign { slot: u32 },
+    #[error("{} is a copy of another slot", slot_name(*.slot))]
+    Copied { slot: u32 },
+    #[error("segment {segment} is missing{}", unidentified(.damaged))]
+    Missing { segment: u64, damaged: Vec<u32> },
+    #[error("{} is damaged from byte {at} on", slot_name(*.slot))]
+    Lost { slot: u32, at: usize },
+    #[error("{}: {source}", slot_name(*.slot))]
+    Undecodable { slot: u32, source: Unreadable },
+    #[error("{}: {source}", slot_name(*.slot))]
+    Refused { slot: u32, source: ReplayError },
+}
+
+/// Lists the slots with a corrupt header, any of which may have held a missing segment.
+fn unidentified(slots: &[u32]) -> String {
+    let names: Vec<String> = slots.iter().copied().map(slot_name).collect();
+    if names.is_empty() { String::new() } else { format!("; cannot identify {}", names.join(", ")) }
 }
 
 /// The name of a slot's file.
@@ -263,7 +231,7 @@ fn read_segment(
     (slot, head): (u32, Head),
     mut bytes: Vec<u8>,
 ) -> Result<Segment, Damage> {
-    slots.read(slot, SEGMENT_BYTES, &mut bytes).map_err(|why| Damage::Unreadable { slot, why })?;
+    slots.read(slot, SEGMENT_BYTES, &mut bytes).map_err(|source| Damage::Unreadable { slot, source })?;
     if bytes.len() < SEGMENT_BYTES {
         return Err(Damage::Lost { slot, at: bytes.len() });
     }
@@ -277,7 +245,7 @@ fn apply_segment(
     loaded: &mut Loaded,
     apply: Apply<'_>,
 ) -> Result<(usize, bool), Damage> {
-    let refused = |why: String| Damage::Refused { slot: segment.slot, why };
+    let refused = |source| Damage::Refused { slot: segment.slot, source };
     let mut batches = segment.batches();
     // The first segment may have the end of an epoch that has gone. It counts as the oldest one that can be told.
     loaded.filled.push(0);
@@ -301,10 +269,7 @@ fn apply_segment(
             }
             match Entry::decode(&mut entries) {
                 Ok(entry) => gathered.extend(entry),
-                Err(Unreadable::Unknown) => {
-                    return Err(refused("an entry needs a later version of Violet".into()));
-                }
-                Err(Unreadable::Malformed) => return Err(refused("an entry is inconsistent".into())),
+                Err(source) => return Err(Damage::Undecodable { slot: segment.slot, source }),
             }
         }
     }
@@ -328,7 +293,7 @@ impl Catalogue {
         let mut damaged = Vec::new();
         let mut page = Vec::new();
         for slot in 0..slots.count() {
-            slots.read(slot, PAGE_BYTES, &mut page).map_err(|why| Damage::Unreadable { slot, why })?;
+            slots.read(slot, PAGE_BYTES, &mut page).map_err(|source| Damage::Unreadable { slot, source })?;
             match Page::decode(&page) {
                 Page::Head(head) => heads.push((slot, head)),
                 Page::Blank => {}
@@ -342,7 +307,7 @@ impl Catalogue {
             for slot in 0..slots.count() {
                 slots
                     .read(slot, SEGMENT_BYTES, &mut bytes)
-                    .map_err(|why| Damage::Unreadable { slot, why })?;
+                    .map_err(|source| Damage::Unreadable { slot, source })?;
                 if !damaged.contains(&slot) && bytes.chunks(PAGE_BYTES).any(BatchHead::had_durable_data) {
                     damaged.push(slot);
                 }

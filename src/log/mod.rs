@@ -21,7 +21,7 @@ mod writer;
 pub use entry::{Entry, Unreadable};
 use format::BATCH_HEAD_BYTES;
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
-pub use load::{Apply, Damage, Loaded, Slots, load, slot_name};
+pub use load::{Apply, Damage, Loaded, ReplayError, Slots, load, slot_name};
 pub use salvage::{Salvaged, salvage};
 pub use writer::{Outcome, Task, Times, Writer};
 

@@ -28,10 +28,10 @@ pub struct Salvaged {
 ///
 /// # Errors
 /// What `apply` says.
-pub fn salvage(
+pub fn salvage<E>(
     slots: &mut dyn Slots,
-    apply: &mut dyn FnMut(&Entry<'_>) -> Result<(), String>,
-) -> Result<Salvaged, String> {
+    apply: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
+) -> Result<Salvaged, E> {
     let mut salvaged = Salvaged::default();
     let mut logs: BTreeMap<u64, Vec<(u32, Head)>> = BTreeMap::new();
     let mut bytes = Vec::new();

@@ -256,7 +256,7 @@ fn damage_to_the_last_entries_is_known_after_an_orderly_end() {
     }
     disk.damage(0, 2 * PAGE_BYTES);
     let damage = Node::start(&mut disk, now, 100, Bugs::default()).err();
-    assert_eq!(damage, Some(Damage::Lost { slot: 0, at: PAGE_BYTES }));
+    assert!(matches!(damage, Some(Damage::Lost { slot: 0, at: PAGE_BYTES })), "{damage:?}");
 }
 
 #[test]
@@ -280,7 +280,8 @@ fn a_segment_is_missed_also_when_the_next_one_holds_nothing() {
         let mut damaged = disk.clone();
         damaged.damage(slot, 20);
         let damage = Node::start(&mut damaged, now, 100, Bugs::default()).err();
-        assert_eq!(damage, Some(Damage::Missing { segment, damaged: vec![slot] }));
+        let Some(Damage::Missing { segment: missing, damaged }) = damage else { panic!("{damage:?}") };
+        assert_eq!((missing, damaged), (segment, vec![slot]));
     }
 }
 
@@ -299,7 +300,7 @@ fn whoever_accepts_a_loss_is_told_all_of_it() {
     let lost_after = |slot: u32, at: usize, bytes: Vec<u8>| {
         let mut disk = disk.clone();
         disk.obey(&Task::Write { slot, at, bytes });
-        let salvaged = salvage(&mut disk, &mut |_| Ok(())).expect("every entry is taken");
+        let salvaged = salvage::<()>(&mut disk, &mut |_| Ok(())).expect("every entry is taken");
         (salvaged.entries, salvaged.damaged, salvaged.missing)
     };
     assert_eq!(lost_after(free, 0, vec![0; PAGE_BYTES]), (20, vec![], 0));

@@ -213,6 +213,7 @@ mod tests {
     use crate::config::Config;
     use crate::control::Control;
     use crate::ids::Version;
+    use crate::log::ReplayError;
     use crate::metrics::Metrics;
     use crate::node::Boot;
     use crate::peer::greeting::Accord;
@@ -272,9 +273,8 @@ mod tests {
         let (next, _) = start_with(&config, &mut disk, now).expect("it loads what it wrote");
         assert!((0..node.view().partitions()).all(|at| node.replica.digest(at) == next.replica.digest(at)));
         let smaller = Config { memory_mib: memory_mib * 3 / 4, ..config };
-        let refusal =
-            start_with(&smaller, &mut disk, now).map(drop).expect_err("it does not fit").to_string();
-        assert!(refusal.ends_with("needs more memory than memory-mib allows"), "{refusal}");
+        let refusal = start_with(&smaller, &mut disk, now).map(drop).expect_err("it does not fit");
+        assert!(matches!(refusal, Damage::Refused { source: ReplayError::MemoryLimit, .. }), "{refusal}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::Replica;
 use crate::cluster::ClusterView;
 use crate::cluster::placement::key_hash;
 use crate::ids::Version;
-use crate::log::Entry;
+use crate::log::{Entry, ReplayError};
 use crate::storage::Record;
 use crate::storage::digest::ALL_LEAVES;
 use std::sync::OnceLock;
@@ -35,7 +35,12 @@ impl Replica {
     ///
     /// # Errors
     /// There is no memory for them.
-    pub fn restore(&self, entries: &[Entry<'_>], view: &ClusterView, hands: Hands) -> Result<(), String> {
+    pub fn restore(
+        &self,
+        entries: &[Entry<'_>],
+        view: &ClusterView,
+        hands: Hands,
+    ) -> Result<(), ReplayError> {
         // The number of partitions may have been another one by then: such an entry has its place among those of all partitions.
         let is_for_all = |entry: &Entry<'_>| matches!(*entry, Entry::Forgotten { partitions_log2, .. } if !has_so_many(view, partitions_log2));
         let failure = OnceLock::new();
@@ -52,7 +57,7 @@ impl Replica {
             }
         }
         if !self.engine.replay_fits() {
-            return Err("the data needs more memory than memory-mib allows".into());
+            return Err(ReplayError::MemoryLimit);
         }
         failure.into_inner().map_or(Ok(()), Err)
     }
@@ -63,7 +68,7 @@ impl Replica {
         entries: &[Entry<'_>],
         view: &ClusterView,
         (piece, pieces): (usize, usize),
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplayError> {
         for entry in entries {
             let partition = match *entry {
                 Entry::Record { key, .. } | Entry::Gone { key } => view.partition_of(key.as_bytes()),
@@ -79,12 +84,12 @@ impl Replica {
         Ok(())
     }
 
-    fn restore_one(&self, partition: u16, entry: &Entry<'_>) -> Result<(), String> {
+    fn restore_one(&self, partition: u16, entry: &Entry<'_>) -> Result<(), ReplayError> {
         match *entry {
             Entry::Record { key, version, value, is_set, request } => {
                 let record = Record { version, value, is_set, request };
                 if !self.engine.replay(partition, &key, &record) {
-                    return Err("the operating system could not allocate memory for the data".into());
+                    return Err(ReplayError::Allocation);
                 }
             }
             Entry::Gone { key } => self.engine.undo(partition, &key, LATEST),

@@ -1,7 +1,7 @@
 //! The slots of a data directory, as files that are read.
 
 pub use super::disk::NewLog;
-use crate::log::{PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
+use crate::log::{Damage, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read};
@@ -15,7 +15,38 @@ const FILE_MODE: u32 = 0o600;
 /// How many slots are open at once: the system gives a process few files, and a log may have thousands.
 const OPEN_MAX: usize = 8;
 
-/// The files of a directory's slots.
+/// Why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum DataError {
+    #[error("{path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
+    #[error("{0}: not a directory")]
+    NotADirectory(PathBuf),
+    #[error("{0} already exists")]
+    AlreadyExists(PathBuf),
+    #[error("{path}: lock cannot be opened: {source}")]
+    LockFile { path: PathBuf, source: io::Error },
+    #[error("{path} belongs to the running process {owner}")]
+    Locked { path: PathBuf, owner: String },
+    #[error("{0} belongs to a running process, whose lock was removed")]
+    LockRemoved(PathBuf),
+    #[error("{path}: {} is missing", slot_name(*.slot))]
+    MissingSlot { path: PathBuf, slot: u32 },
+    #[error("{path}: {source}")]
+    Damaged { path: PathBuf, source: Damage },
+    #[error("{0}: the disk is full")]
+    DiskFull(PathBuf),
+}
+
+impl DataError {
+    /// Adds the path to an I/O error.
+    pub(super) fn io(path: &Path, source: io::Error) -> Self {
+        Self::Io { path: path.to_owned(), source }
+    }
+}
+
+/// The slot files of a data directory.
 #[derive(Debug)]
 pub struct Files {
     directory: PathBuf,
@@ -44,7 +75,7 @@ pub fn has_log(directory: &Path) -> bool {
 ///
 /// # Errors
 /// One line that names the directory, and what is missing.
-pub fn files(directory: &Path) -> Result<Files, String> {
+pub fn files(directory: &Path) -> Result<Files, DataError> {
     let mut lock = open_file(&directory.join("lock"), false, false).ok();
     lock.as_mut().map_or(Ok(()), |lock| take(lock, directory))?;
     let locks = lock.into_iter().chain([take_itself(directory)?]).collect();
@@ -52,39 +83,37 @@ pub fn files(directory: &Path) -> Result<Files, String> {
 }
 
 /// Takes the lock of a directory for as long as the file is open.
-pub(super) fn take(lock: &mut File, directory: &Path) -> Result<(), String> {
+pub(super) fn take(lock: &mut File, directory: &Path) -> Result<(), DataError> {
     match lock.try_lock() {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
             let mut owner = String::new();
             // The number is for the message only.
             let _ = lock.read_to_string(&mut owner);
-            Err(format!("{} belongs to the running process {}", directory.display(), owner.trim()))
+            Err(DataError::Locked { path: directory.to_owned(), owner: owner.trim().to_owned() })
         }
-        Err(TryLockError::Error(error)) => Err(format!("{}: {error}", directory.display())),
+        Err(TryLockError::Error(error)) => Err(DataError::io(directory, error)),
     }
 }
 
 /// Locks the directory itself for as long as the file is open. Somebody may have removed the lock of a running process.
-pub(super) fn take_itself(directory: &Path) -> Result<File, String> {
-    let itself = File::open(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+pub(super) fn take_itself(directory: &Path) -> Result<File, DataError> {
+    let itself = File::open(directory).map_err(|error| DataError::io(directory, error))?;
     match itself.try_lock() {
-        Err(TryLockError::WouldBlock) => {
-            Err(format!("{} belongs to a running process, whose lock was removed", directory.display()))
-        }
+        Err(TryLockError::WouldBlock) => Err(DataError::LockRemoved(directory.to_owned())),
         // Some file systems lock only what can be written.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(itself),
     }
 }
 
 impl Files {
-    pub(super) fn open(directory: &Path, may_write: bool) -> Result<Self, String> {
-        let fail = |error: io::Error| format!("{}: {error}", directory.display());
+    pub(super) fn open(directory: &Path, may_write: bool) -> Result<Self, DataError> {
+        let fail = |error: io::Error| DataError::io(directory, error);
         let entries = fs::read_dir(directory).map_err(fail)?.flatten();
         let slots = entries.filter(|entry| is_slot(&entry.path())).count() as u32;
         let is_there = |slot: &u32| directory.join(slot_name(*slot)).exists();
         if let Some(missing) = (0..slots).find(|slot| !is_there(slot)) {
-            return Err(format!("{}: {} is missing", directory.display(), slot_name(missing)));
+            return Err(DataError::MissingSlot { path: directory.to_owned(), slot: missing });
         }
         let mut files = Self {
             directory: directory.to_owned(),
@@ -96,9 +125,9 @@ impl Files {
             spare: Vec::new(),
             _locks: Vec::new(),
         };
-        files.leave_unfinished().map_err(|error| {
-            let last = slot_name(slots.saturating_sub(1));
-            format!("{}: {last} cannot be read: {error}", directory.display())
+        files.leave_unfinished().map_err(|source| DataError::Damaged {
+            path: directory.to_owned(),
+            source: Damage::Unreadable { slot: slots.saturating_sub(1), source },
         })?;
         Ok(files)
     }
@@ -147,14 +176,13 @@ impl Slots for Files {
         self.count
     }
 
-    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> Result<(), String> {
-        let done = match self.next.take_if(|(next, _)| *next == slot && bytes == SEGMENT_BYTES) {
+    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()> {
+        match self.next.take_if(|(next, _)| *next == slot && bytes == SEGMENT_BYTES) {
             Some((_, thread)) => thread.join().expect("reading does not panic").map(|next| {
                 self.spare = std::mem::replace(read, next);
             }),
             None => self.get(slot).and_then(|file| read_at_most(file, bytes, read)),
-        };
-        done.map_err(|error| error.to_string())
+        }
     }
 
     fn prepare(&mut self, slot: u32) {

@@ -8,14 +8,14 @@
 mod inventory;
 
 use super::clock::Clock;
-use super::data::{Files, open_file, take, take_itself};
+use super::data::{DataError, Files, open_file, take, take_itself};
 use super::logging::stderr;
 use super::spawn;
 use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Hands, Restored, Start};
 use crate::time::{Duration, Instant};
-use inventory::Inventory;
+use inventory::{Inventory, Loss};
 use rustix::fs::{Access, FallocateFlags, access, fallocate};
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -57,15 +57,15 @@ struct Directory {
 }
 
 impl Directory {
-    fn open(path: &Path) -> Result<Self, String> {
-        let fail = |error: io::Error| format!("{}: {error}", path.display());
+    fn open(path: &Path) -> Result<Self, DataError> {
+        let fail = |error| DataError::io(path, error);
         create(path).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => format!("{}: not a directory", path.display()),
+            io::ErrorKind::AlreadyExists => DataError::NotADirectory(path.to_owned()),
             _ => fail(error),
         })?;
         access(path, Access::WRITE_OK).map_err(|error| fail(error.into()))?;
         let mut lock = open_file(&path.join("lock"), true, true)
-            .map_err(|error| format!("{}: lock cannot be opened: {error}", path.display()))?;
+            .map_err(|source| DataError::LockFile { path: path.to_owned(), source })?;
         take(&mut lock, path)?;
         let itself = take_itself(path)?;
         // The number is for messages only, and a full disk may have no room for it.
@@ -182,15 +182,15 @@ impl NewLog {
     /// An empty one in a directory that is not there yet, of this name and time.
     ///
     /// # Errors
-    /// One line.
-    pub fn create(path: &Path, (id, latest): (u64, u64)) -> Result<Self, String> {
+    /// [`DataError`] if the directory cannot be written.
+    pub fn create(path: &Path, (id, latest): (u64, u64)) -> Result<Self, DataError> {
         // Without a slash at the end.
         let path: PathBuf = path.components().collect();
         let mut unfinished = path.clone().into_os_string();
         unfinished.push(".unfinished");
         let unfinished = PathBuf::from(unfinished);
         if let Some(known) = [&path, &unfinished].into_iter().find(|path| path.exists()) {
-            return Err(format!("{} already exists", known.display()));
+            return Err(DataError::AlreadyExists(known.clone()));
         }
         let (directory, now) = (Directory::open(&unfinished)?, Instant::from_nanos(latest));
         let log = Log::new(LOG_BYTES, 0);
@@ -203,8 +203,8 @@ impl NewLog {
     /// Appends an entry.
     ///
     /// # Errors
-    /// One line.
-    pub fn append(&mut self, entry: &Entry<'_>) -> Result<(), String> {
+    /// [`DataError`] if the directory cannot be written.
+    pub fn append(&mut self, entry: &Entry<'_>) -> Result<(), DataError> {
         self.log.append(entry);
         if self.log.is_crowded() { self.write() } else { Ok(()) }
     }
@@ -217,8 +217,8 @@ impl NewLog {
     /// Makes everything safe.
     ///
     /// # Errors
-    /// One line.
-    pub fn finish(mut self) -> Result<(), String> {
+    /// [`DataError`] if the directory cannot be written.
+    pub fn finish(mut self) -> Result<(), DataError> {
         self.writer.close();
         while !(self.writer.is_ready()
             && self.writer.is_settled()
@@ -227,16 +227,17 @@ impl NewLog {
             self.write()?;
         }
         let named = fs::rename(&self.directory.path, &self.path).and_then(|()| keep_name(&self.path));
-        named.map_err(|error| format!("{}: {error}", self.path.display()))
+        named.map_err(|error| DataError::io(&self.path, error))
     }
 
-    fn write(&mut self) -> Result<(), String> {
-        let place = self.directory.path.display().to_string();
-        let fail = |why: &dyn std::fmt::Display| format!("{place}: {why}");
+    fn write(&mut self) -> Result<(), DataError> {
         while let Some(task) = self.writer.next_task(self.now, &self.log) {
-            let outcome = self.directory.obey(&task, false).map_err(|error| fail(&error))?;
+            let outcome = self
+                .directory
+                .obey(&task, false)
+                .map_err(|error| DataError::io(&self.directory.path, error))?;
             if outcome == Outcome::NoRoom {
-                return Err(fail(&"the disk is full"));
+                return Err(DataError::DiskFull(self.directory.path.clone()));
             }
             self.writer.on_done(self.now, &self.log, outcome);
         }
@@ -263,17 +264,17 @@ impl Disk {
         log: &Arc<Log>,
         (seed, flush_after): (u64, Duration),
         clock: Clock,
-    ) -> Result<(Self, Restored), String> {
+    ) -> Result<(Self, Restored), DataError> {
         let mut directory = Directory::open(path)?;
-        let fail = |why: String| format!("{}: {why}", path.display());
+        let fail = |error| DataError::io(path, error);
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
         let begin = Start { id: seed, now: clock.now(), flush_after, hands: hands() };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), &mut directory.files, begin);
-        let mut plane = opened.map_err(|damage| fail(damage.to_string()))?;
-        directory.adopt_slots().map_err(|error| fail(error.to_string()))?;
+        let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
+        directory.adopt_slots().map_err(fail)?;
         while !plane.may_serve() {
-            let task = plane.next_task(clock.now()).ok_or_else(|| fail("the disk is full".into()))?;
-            let outcome = directory.obey(&task, true).map_err(|error| fail(error.to_string()))?;
+            let task = plane.next_task(clock.now()).ok_or_else(|| DataError::DiskFull(path.to_owned()))?;
+            let outcome = directory.obey(&task, true).map_err(fail)?;
             plane.on_done(clock.now(), task, outcome);
         }
         let restored = plane.restored();
@@ -289,7 +290,7 @@ impl Disk {
             worker.close();
             Ok(())
         };
-        let thread = spawn("v-disk".into(), run).map_err(|error| fail(error.to_string()))?;
+        let thread = spawn("v-disk".into(), run).map_err(fail)?;
         Ok((Self { thread, stop }, restored))
     }
 
@@ -324,7 +325,7 @@ struct Worker {
     clock: Clock,
     checked_at: Instant,
     /// What is missing from the directory. No task runs meanwhile.
-    loss: Option<String>,
+    loss: Option<Loss>,
     /// The task that was next when the loss was found.
     postponed: Option<Task>,
 }

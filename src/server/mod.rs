@@ -61,7 +61,6 @@ use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
 use sockets::{Plan, SendSockets, Sharing, Sockets};
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,45 +92,20 @@ fn is_gossip(bytes: &[u8]) -> bool {
     bytes.starts_with(&GOSSIP_MAGIC)
 }
 
-/// Why a server could not start; one line.
-#[derive(Debug)]
+/// Why a server could not start.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum StartError {
-    /// The sockets could not be opened.
-    Sockets(OpenError),
-    /// The port could not be opened for bulk transfers.
-    Bulk(SocketAddr, io::Error),
-    /// The data directory cannot be used.
-    Data(String),
-    /// The system refused a poll, a waker or a thread.
-    System(io::Error),
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Sockets(error) => error.fmt(f),
-            Self::Bulk(address, error) if error.kind() == io::ErrorKind::AddrInUse => {
-                write!(f, "{address} is already in use (TCP, for bulk transfers)")
-            }
-            Self::Bulk(address, error) => write!(f, "cannot listen on {address} (TCP): {error}"),
-            Self::Data(why) => write!(f, "data: {why}"),
-            Self::System(error) => write!(f, "cannot create a thread or poller: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
-
-impl From<OpenError> for StartError {
-    fn from(error: OpenError) -> Self {
-        Self::Sockets(error)
-    }
-}
-
-impl From<io::Error> for StartError {
-    fn from(error: io::Error) -> Self {
-        Self::System(error)
-    }
+    #[error(transparent)]
+    Sockets(#[from] OpenError),
+    #[error("{0} is already in use (TCP, for bulk transfers)")]
+    BulkInUse(SocketAddr),
+    #[error("cannot listen on {0} (TCP): {1}")]
+    Bulk(SocketAddr, #[source] io::Error),
+    #[error("data: {0}")]
+    Data(#[from] data::DataError),
+    #[error("cannot create a thread or poller: {0}")]
+    System(#[from] io::Error),
 }
 
 /// A running node.
@@ -337,7 +311,11 @@ fn open(plan: Plan) -> Result<(Sockets, TcpListener), StartError> {
         draws -= 1;
         match bulk::bind(sockets.address) {
             Ok(listener) => return Ok((sockets, listener)),
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && 0 < draws => {}
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                if draws == 0 {
+                    return Err(StartError::BulkInUse(sockets.address));
+                }
+            }
             Err(error) => return Err(StartError::Bulk(sockets.address, error)),
         }
     }

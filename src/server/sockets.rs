@@ -112,32 +112,15 @@ impl Sharing {
     }
 }
 
-/// Why the sockets could not be opened; one line.
-#[derive(Debug)]
+/// Why the sockets could not be opened.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum OpenError {
-    /// Another process has the port.
+    #[error("{0} is already in use")]
     Taken(SocketAddr),
-    /// Anything else.
-    Refused {
-        /// What we were about to do.
-        attempt: &'static str,
-        /// With which address.
-        address: SocketAddr,
-        /// What the system said.
-        error: io::Error,
-    },
+    #[error("cannot {attempt} {address}: {source}")]
+    Refused { attempt: &'static str, address: SocketAddr, source: io::Error },
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Taken(address) => write!(f, "{address} is already in use"),
-            Self::Refused { attempt, address, error } => write!(f, "cannot {attempt} {address}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 /// One thread's sockets for sending, opened at start (but see [`Sharing`]).
 #[derive(Clone, Debug)]
@@ -437,7 +420,7 @@ fn local_address(socket: &Socket, asked: SocketAddr) -> Result<SocketAddr, OpenE
 }
 
 fn refused(attempt: &'static str, address: SocketAddr) -> impl Fn(io::Error) -> OpenError {
-    move |error| OpenError::Refused { attempt, address, error }
+    move |source| OpenError::Refused { attempt, address, source }
 }
 
 /// Asks for a receive buffer and returns what was granted.

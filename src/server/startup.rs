@@ -2,19 +2,20 @@
 //!
 //! Every error here is one clear line that names the file or address and what is allowed.
 
-use crate::config::{Config, ConfigError};
+use crate::config::Config;
 use crate::ids::Site;
 use crate::log::Log;
 use crate::node::Boot;
 use crate::peer::greeting::Accord;
 use crate::time::Instant;
 use rand::TryRng;
-use rand::rngs::SysRng;
+use rand::rngs::{SysError, SysRng};
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use violet_client::members::key;
-use violet_client::servers;
+use violet_client::servers::{self, ServersError};
 
 /// What waits for the disk may take one part in so many of the memory, and so many bytes at least and at most.
 const LOG_SHARE: usize = 16;
@@ -22,20 +23,64 @@ const LOG_BYTES: (usize, usize) = (1 << 20, 64 << 20);
 /// Most members of a list.
 const MEMBERS_MAX: usize = 4_096;
 
-/// The first list of members.
+/// Why the addresses, keys or seed list cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum BootError {
+    #[error("listen: {0} is not reachable by other hosts; set advertise to a specific address")]
+    Unspecified(SocketAddr),
+    #[error("advertise: {advertise} is not of the same family as listen {listen}")]
+    AdvertiseFamily { advertise: SocketAddr, listen: SocketAddr },
+    #[error("listen: {0} is not loopback, so cluster-key-file is needed")]
+    KeyRequired(SocketAddr),
+    #[error(
+        "{setting}: {address} selects an ephemeral port, which only a standalone node can use; set a fixed port"
+    )]
+    EphemeralPort { setting: &'static str, address: SocketAddr },
+    #[error(
+        "advertise: {advertise} and the listen address {listen} are different members in servers; list this node once"
+    )]
+    TwoIdentities { advertise: SocketAddr, listen: SocketAddr },
+    #[error("{setting}: {reason}")]
+    Key { setting: &'static str, reason: String },
+    #[error("servers: {0}")]
+    Servers(#[from] ServersError),
+    #[error("servers: {path}: {source}")]
+    ServersUnreadable { path: String, source: io::Error },
+    #[error("servers: cannot resolve any other member: {0}")]
+    Unresolved(#[source] ServersError),
+    #[error("servers: {path} lists {count} members; allowed: 1 to {MEMBERS_MAX}")]
+    TooManyMembers { path: String, count: usize },
+    #[error("servers: {path}: \"{server}\" is not of the same address family as listen")]
+    MemberFamily { path: String, server: String },
+    #[error("servers: {path}: \"{server}\" is listed twice")]
+    DuplicateMember { path: String, server: String },
+    #[error("servers: {path}: site of \"{server}\": allowed: up to 32 bytes")]
+    InvalidSite { path: String, server: String },
+    #[error("--index needs servers: a list that names this node")]
+    IndexWithoutServers,
+    #[error("--index: {0}")]
+    IndexUnresolved(#[source] ServersError),
+    #[error("--index: {index} is not allowed; allowed: 0 to {last}, for {list}")]
+    IndexOutOfRange { index: usize, last: usize, list: String },
+    #[error("cannot read the system's random number generator: {0}")]
+    Random(#[source] SysError),
+}
+
+/// The seed list.
 #[derive(Debug, Default)]
 pub struct Listed {
     /// Where they are, and on which sites.
     pub members: Vec<(SocketAddr, Site)>,
-    /// A sentence about each that has no address now.
-    pub unknown: Vec<String>,
+    /// One error per host name that does not resolve now.
+    pub unknown: Vec<ServersError>,
 }
 
 /// All that a process begins with, and what the user should know about the list of members.
 ///
 /// # Errors
-/// [`ConfigError`] when a file cannot be used, or the settings do not fit together.
-pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<String>), ConfigError> {
+/// [`BootError`] when a file cannot be used, or the settings do not fit together.
+pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), BootError> {
     check_addresses(config)?;
     let mut accord = Accord::new(cluster_key(config)?, config.shared());
     if let Some(path) = &config.accepted_key_file {
@@ -79,54 +124,42 @@ pub fn has_development_key(config: &Config) -> bool {
     config.cluster_key_file.is_none()
 }
 
-fn random_seed() -> Result<u64, ConfigError> {
-    SysRng
-        .try_next_u64()
-        .map_err(|error| ConfigError(format!("cannot read the system's random number generator: {error}")))
+fn random_seed() -> Result<u64, BootError> {
+    SysRng.try_next_u64().map_err(BootError::Random)
 }
 
-fn check_addresses(config: &Config) -> Result<(), ConfigError> {
-    let fail = |text: String| Err(ConfigError(text));
+fn check_addresses(config: &Config) -> Result<(), BootError> {
     let address = config.address();
     if address.ip().is_unspecified() {
-        return fail(format!(
-            "listen: {address} is not reachable by other hosts; set advertise to a specific address"
-        ));
+        return Err(BootError::Unspecified(address));
     }
     if address.is_ipv4() != config.listen.is_ipv4() {
-        return fail(format!("advertise: {address} is not of the same family as listen {}", config.listen));
+        return Err(BootError::AdvertiseFamily { advertise: address, listen: config.listen });
     }
     let is_open = [config.listen, address].iter().any(|address| !address.ip().is_loopback());
     if is_open && config.cluster_key_file.is_none() {
-        return fail(format!("listen: {} is not loopback, so cluster-key-file is needed", config.listen));
+        return Err(BootError::KeyRequired(config.listen));
     }
     Ok(())
 }
 
 /// A member is named after its address, which the others must know before it is there.
-fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), ConfigError> {
+fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> {
     let own = config.address();
     let unset = [("listen", config.listen), ("advertise", own)].into_iter().find(|(_, it)| it.port() == 0);
     let has_others = members.iter().any(|member| *member != own);
     let Some((name, unset)) = unset.filter(|_| has_others) else { return Ok(()) };
-    Err(ConfigError(format!(
-        "{name}: {unset} selects an ephemeral port, which only a standalone node can use; set a fixed \
-         port"
-    )))
+    Err(BootError::EphemeralPort { setting: name, address: unset })
 }
 
 /// Only the others can tell whether they reach this node at `advertise`, for there may be something between. But two
 /// members of the list are not one.
-fn check_advertised(config: &Config, members: &[SocketAddr]) -> Result<(), ConfigError> {
+fn check_advertised(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> {
     let own = config.address();
     if own == config.listen || !(members.contains(&own) && members.contains(&config.listen)) {
         return Ok(());
     }
-    let listen = config.listen;
-    Err(ConfigError(format!(
-        "advertise: {own} and the listen address {listen} are different members in servers; list this \
-         node once"
-    )))
+    Err(BootError::TwoIdentities { advertise: own, listen: config.listen })
 }
 
 /// What to tell the user when the system may give this node's port to any other program while the node is down: that
@@ -149,15 +182,15 @@ fn lent_port_of(port: u16, range: &str) -> Option<String> {
     })
 }
 
-fn cluster_key(config: &Config) -> Result<[u8; 32], ConfigError> {
+fn cluster_key(config: &Config) -> Result<[u8; 32], BootError> {
     let Some(path) = &config.cluster_key_file else {
         return Ok(key::development());
     };
     read_key("cluster-key-file", path)
 }
 
-fn read_key(setting: &str, path: &Path) -> Result<[u8; 32], ConfigError> {
-    key::read(path).map_err(|error| ConfigError(format!("{setting}: {error}")))
+fn read_key(setting: &'static str, path: &Path) -> Result<[u8; 32], BootError> {
+    key::read(path).map_err(|reason| BootError::Key { setting, reason })
 }
 
 /// The member list; this node alone when there is none.
@@ -165,76 +198,69 @@ fn read_key(setting: &str, path: &Path) -> Result<[u8; 32], ConfigError> {
 /// # Errors
 /// The list cannot be read, names something that is no member, or no other member has an address: this node would be a
 /// cluster of its own.
-pub fn members(config: &Config) -> Result<Listed, ConfigError> {
+pub fn members(config: &Config) -> Result<Listed, BootError> {
     let own = config.address();
     let Some(path) = &config.servers else {
         return Ok(Listed { members: vec![(own, Site::default())], unknown: Vec::new() });
     };
-    let listed = read_members(config, path)?;
-    match listed.unknown.first() {
-        Some(why) if listed.members.iter().all(|(address, _)| *address == own) => {
-            Err(ConfigError(format!("servers: cannot resolve any other member: {why}")))
-        }
-        _ => Ok(listed),
+    let mut listed = read_members(config, path)?;
+    if !listed.unknown.is_empty() && listed.members.iter().all(|(address, _)| *address == own) {
+        return Err(BootError::Unresolved(listed.unknown.remove(0)));
     }
+    Ok(listed)
 }
 
 /// Where the server at this place of the list is, counted from 0.
 ///
 /// # Errors
 /// There is no list, or it is shorter.
-pub fn listed_at(config: &Config, index: usize) -> Result<SocketAddr, ConfigError> {
+pub fn listed_at(config: &Config, index: usize) -> Result<SocketAddr, BootError> {
     let Some(path) = &config.servers else {
-        return Err(ConfigError("--index needs servers: a list that names this node".to_owned()));
+        return Err(BootError::IndexWithoutServers);
     };
     let given = path.to_string_lossy();
-    let listed = servers::find(&given).map_err(|error| ConfigError(format!("servers: {error}")))?;
-    if let Some(why) = listed.unknown.first() {
-        // Places would be counted wrongly.
-        return Err(ConfigError(format!("--index: {why}")));
+    let listed = servers::find(&given)?;
+    if let Some(error) = listed.unknown.into_iter().next() {
+        // An unresolved entry would shift the positions.
+        return Err(BootError::IndexUnresolved(error));
     }
     let count = listed.servers.len();
     let server = listed.servers.get(index).map(|server| server.address);
-    server.ok_or_else(|| {
-        ConfigError(format!("--index: {index} is not allowed; allowed: 0 to {}, for {given}", count - 1))
-    })
+    server.ok_or_else(|| BootError::IndexOutOfRange { index, last: count - 1, list: given.into_owned() })
 }
 
-fn read_members(config: &Config, path: &Path) -> Result<Listed, ConfigError> {
+fn read_members(config: &Config, path: &Path) -> Result<Listed, BootError> {
     // As the clients take it: a file, or the servers themselves.
     let given = path.to_string_lossy();
     if given.contains(':') && !path.exists() {
         return parse_members(path, &given.replace(',', "\n"), config.listen.is_ipv4());
     }
-    let text = servers::read_file(path).map_err(|error| {
-        ConfigError(match error {
-            servers::ServersError::Unreadable { path, source } => format!("servers: {path}: {source}"),
-            error => format!("servers: {error}"),
-        })
+    let text = servers::read_file(path).map_err(|error| match error {
+        ServersError::Unreadable { path, source } => BootError::ServersUnreadable { path, source },
+        error => BootError::Servers(error),
     })?;
     parse_members(path, &text, config.listen.is_ipv4())
 }
 
 /// Reads a list of members: no member twice, and all within reach of one socket.
-fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, ConfigError> {
-    let fail = |why: String| ConfigError(format!("servers: {why}"));
+fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootError> {
     let path = path.display().to_string();
-    let found = servers::find_in_file(&path, text).map_err(|error| fail(error.to_string()))?;
-    let (servers, unknown) = (found.servers, found.unknown.iter().map(ToString::to_string).collect());
+    let servers::Found { servers, unknown } = servers::find_in_file(&path, text)?;
     if MEMBERS_MAX < servers.len() {
-        return Err(fail(format!("{path} lists {} members; allowed: 1 to {MEMBERS_MAX}", servers.len())));
+        return Err(BootError::TooManyMembers { path, count: servers.len() });
     }
     let mut members: Vec<(SocketAddr, Site)> = Vec::with_capacity(servers.len());
     for server in &servers {
         if server.address.is_ipv4() != is_ipv4 {
-            return Err(fail(format!("{path}: \"{server}\" is not of the same address family as listen")));
+            return Err(BootError::MemberFamily { path, server: server.to_string() });
         }
         if members.iter().any(|(address, _)| *address == server.address) {
-            return Err(fail(format!("{path}: \"{server}\" is listed twice")));
+            return Err(BootError::DuplicateMember { path, server: server.to_string() });
         }
         let site = server.site.as_deref().map_or(Some(Site::default()), Site::parse);
-        let site =
-            site.ok_or_else(|| fail(format!("{path}: site of \"{server}\": allowed: up to 32 bytes")))?;
+        let Some(site) = site else {
+            return Err(BootError::InvalidSite { path, server: server.to_string() });
+        };
         members.push((server.address, site));
     }
     Ok(Listed { members, unknown })
@@ -245,8 +271,8 @@ mod tests {
     use super::*;
     use std::path::PathBuf;
 
-    fn check(text: &str) -> Result<String, String> {
-        let members = parse_members(Path::new("s.txt"), text, true).map_err(|error| error.0)?.members;
+    fn check(text: &str) -> Result<String, BootError> {
+        let members = parse_members(Path::new("s.txt"), text, true)?.members;
         let text = |(address, site): &(SocketAddr, Site)| match site.is_none() {
             true => address.to_string(),
             false => format!("{address}={site}"),
@@ -257,19 +283,24 @@ mod tests {
     #[test]
     fn a_member_list_is_read_or_what_is_wrong_is_named() {
         assert_eq!(
-            check("127.0.0.1:1\n\n# x\n 127.0.0.2:2 # y\r\n").as_deref(),
-            Ok("127.0.0.1:1 127.0.0.2:2")
+            check("127.0.0.1:1\n\n# x\n 127.0.0.2:2 # y\r\n").expect("a list"),
+            "127.0.0.1:1 127.0.0.2:2"
         );
-        let error = |text| check(text).expect_err("not a list");
+        let error = |text| check(text).expect_err("not a list").to_string();
         assert_eq!(
             check("127.0.0.1:1 eu\n127.0.0.1:2\t us # far\n127.0.0.1:3").expect("a list"),
             "127.0.0.1:1=eu 127.0.0.1:2=us 127.0.0.1:3"
         );
         let long = "x".repeat(33);
         let too_long = format!("127.0.0.1:1 {long}");
-        assert!(check(&too_long).unwrap_err().ends_with("site of \"127.0.0.1:1\": allowed: up to 32 bytes"));
+        assert!(
+            check(&too_long)
+                .unwrap_err()
+                .to_string()
+                .ends_with("site of \"127.0.0.1:1\": allowed: up to 32 bytes")
+        );
         assert!(error("127.0.0.1:1\n127.0.0.1\n").starts_with("servers: s.txt line 2: "));
-        let many = check(&"127.0.0.1:1\n".repeat(5_000)).expect_err("too many");
+        let many = check(&"127.0.0.1:1\n".repeat(5_000)).expect_err("too many").to_string();
         assert!(many.ends_with("lists 5000 members; allowed: 1 to 4096"), "{many}");
         assert!(error("# none\n").starts_with("servers: server list s.txt has no"));
         assert_eq!(error("127.0.0.1:1\n127.0.0.1:1"), "servers: s.txt: \"127.0.0.1:1\" is listed twice");
@@ -285,7 +316,7 @@ mod tests {
             let parse = |text: &str| text.parse().expect("an address");
             let config =
                 Config { listen: parse(listen), advertise: advertise.map(parse), ..Config::default() };
-            boot(&config, Instant::ZERO).map(|(boot, _)| boot.members).map_err(|error| error.0)
+            boot(&config, Instant::ZERO).map(|(boot, _)| boot.members).map_err(|error| error.to_string())
         };
         assert_eq!(check("127.0.0.1:9", None), Ok(vec!["127.0.0.1:9".parse().expect("an address")]));
         assert!(check("[::1]:9", None).is_ok());
@@ -305,7 +336,7 @@ mod tests {
             let parse = |text: &str| text.parse().expect("an address");
             let (listen, advertise, servers) = (parse(listen), advertise.map(parse), servers.cloned());
             let config = Config { listen, advertise, servers, ..Config::default() };
-            boot(&config, Instant::ZERO).map(|_| ()).map_err(|error| error.0)
+            boot(&config, Instant::ZERO).map(|_| ()).map_err(|error| error.to_string())
         };
         assert_eq!(check("127.0.0.1:0", None, None), Ok(()));
         assert_eq!(check("127.0.0.1:9", None, Some(&list)), Ok(()));
@@ -326,7 +357,7 @@ mod tests {
         };
         assert!(check("127.0.0.1:1", "127.0.0.1:1").is_ok() && check("0.0.0.0:1", "127.0.0.1:1").is_ok());
         assert!(check("127.0.0.3:1", "127.0.0.1:1").is_ok(), "something may be between");
-        let error = check("127.0.0.1:1", "127.0.0.1:2").expect_err("it is somebody else's").0;
+        let error = check("127.0.0.1:1", "127.0.0.1:2").expect_err("it is somebody else's").to_string();
         assert!(
             error.starts_with(
                 "advertise: 127.0.0.1:2 and the listen address 127.0.0.1:1 are different members"
@@ -364,15 +395,18 @@ mod tests {
             let path = directory.path().join("key");
             std::fs::write(&path, vec![7; bytes]).expect("a file");
             cluster_key(&Config { cluster_key_file: Some(path), ..Config::default() })
-                .map_err(|error| error.0)
+                .map_err(|error| error.to_string())
         };
         assert!(with_key(15).expect_err("short").ends_with("key has 15 bytes; allowed: 16 to 4096"));
         assert!(with_key(4_097).is_err());
         assert_ne!(with_key(16), with_key(17));
-        assert_ne!(with_key(16), cluster_key(&Config::default()).map_err(|error| error.0));
+        assert_ne!(with_key(16), cluster_key(&Config::default()).map_err(|error| error.to_string()));
         let missing = Config { cluster_key_file: Some(PathBuf::from("/no/such/key")), ..Config::default() };
         assert!(
-            cluster_key(&missing).expect_err("missing").0.starts_with("cluster-key-file: /no/such/key: ")
+            cluster_key(&missing)
+                .expect_err("missing")
+                .to_string()
+                .starts_with("cluster-key-file: /no/such/key: ")
         );
     }
 }

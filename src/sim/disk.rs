@@ -118,7 +118,7 @@ impl Slots for Disk {
         self.slots
     }
 
-    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> Result<(), String> {
+    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> std::io::Result<()> {
         assert!(slot < self.slots && bytes.is_multiple_of(PAGE_BYTES) && bytes <= SEGMENT_BYTES);
         read.clear();
         read.resize(bytes, 0);

@@ -228,7 +228,7 @@ impl Script {
             let config = Config::load(None, |_| None, |name| value(name).map(str::to_owned));
             let name = sites.map_or(String::new(), |sites| format!("site{}", node % sites));
             let site = Site::parse(&name).expect("it is short");
-            let config = Config { site, ..config.map_err(|error| error.0)? };
+            let config = Config { site, ..config.map_err(|error| error.to_string())? };
             Ok(Plan { config, skew_nanos, bugs: self.bugs, is_upgraded: false })
         };
         let plans = skews.into_iter().enumerate().map(plan).collect::<Result<_, String>>()?;

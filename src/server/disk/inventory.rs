@@ -7,7 +7,7 @@ use crate::log::slot_name;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use std::{fs, io};
+use std::{fs, io, mem};
 
 /// The files that belong to the log.
 #[derive(Debug)]
@@ -30,11 +30,11 @@ impl Inventory {
     }
 
     /// Checks the directory and those of these slots that were recorded; the error names the first difference.
-    pub(super) fn check(&self, slots: impl IntoIterator<Item = u32>) -> Result<(), String> {
-        self.directory.check(&self.path).map_err(|why| format!("the directory {why}"))?;
+    pub(super) fn check(&self, slots: impl IntoIterator<Item = u32>) -> Result<(), Loss> {
+        self.directory.check(&self.path).map_err(Loss::Directory)?;
         for slot in slots {
             let (Some(seen), name) = (self.slots.get(slot as usize), slot_name(slot)) else { continue };
-            seen.check(&self.path.join(&name)).map_err(|why| format!("{name} {why}"))?;
+            seen.check(&self.path.join(&name)).map_err(|source| Loss::Slot { slot, source })?;
         }
         Ok(())
     }
@@ -42,6 +42,38 @@ impl Inventory {
     /// Accepts a slot's current length, after the node itself has resized it.
     pub(super) fn note_resized(&mut self, slot: u32, bytes: u64) {
         self.slots[slot as usize].bytes = bytes;
+    }
+}
+
+/// A file that the next process would not find intact.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Loss {
+    #[error("the directory {0}")]
+    Directory(#[source] Change),
+    #[error("{} {source}", slot_name(*.slot))]
+    Slot { slot: u32, source: Change },
+}
+
+/// What happened to a file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Change {
+    #[error("was replaced")]
+    Replaced,
+    #[error("was truncated")]
+    Truncated,
+    #[error("was deleted or renamed")]
+    Deleted,
+    #[error("is inaccessible: {0}")]
+    Inaccessible(#[source] io::Error),
+}
+
+/// I/O errors compare by errno, so that a persistent one is logged once.
+impl PartialEq for Change {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Inaccessible(a), Self::Inaccessible(b)) => a.raw_os_error() == b.raw_os_error(),
+            _ => mem::discriminant(self) == mem::discriminant(other),
+        }
     }
 }
 
@@ -60,13 +92,13 @@ impl Seen {
         Ok(Self { identity: (file.dev(), file.ino(), file.created().ok()), bytes })
     }
 
-    fn check(&self, path: &Path) -> Result<(), String> {
+    fn check(&self, path: &Path) -> Result<(), Change> {
         match Self::at(path) {
-            Ok(now) if now.identity != self.identity => Err("was replaced".into()),
-            Ok(now) if now.bytes < self.bytes => Err("was truncated".into()),
+            Ok(now) if now.identity != self.identity => Err(Change::Replaced),
+            Ok(now) if now.bytes < self.bytes => Err(Change::Truncated),
             Ok(_) => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err("was deleted or renamed".into()),
-            Err(error) => Err(format!("is inaccessible: {error}")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Change::Deleted),
+            Err(error) => Err(Change::Inaccessible(error)),
         }
     }
 }
@@ -83,7 +115,7 @@ mod tests {
         let mut inventory = Inventory::new(&data).unwrap();
         inventory.add_slot().unwrap();
         change(&data, &slot).unwrap();
-        inventory.check(0..2).err().unwrap_or_default()
+        inventory.check(0..2).err().map(|loss| loss.to_string()).unwrap_or_default()
     }
 
     #[test]

@@ -1,0 +1,77 @@
+//! The top-level error of the `violet` binary. `main` prints it as one line and exits with status 2.
+
+use rand::rngs::SysError;
+use std::io;
+use std::path::PathBuf;
+use violet::admin::AdminError;
+use violet::admin::access::TokenError;
+use violet::admin::profile::FetchError;
+use violet::config::ConfigError;
+use violet::local_cluster::ClusterError;
+use violet::server::StartError;
+use violet::server::data::DataError;
+use violet::server::startup::BootError;
+
+/// Most directories that [`Failure::NoLog`] suggests.
+const SUGGESTIONS_MAX: usize = 8;
+
+/// Why a command failed. A `reason` comes from `violet_cli_support` or the simulator's parsers, which report text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Boot(#[from] BootError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Data(#[from] DataError),
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error(transparent)]
+    Usage(#[from] clap::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0}: {1}")]
+    File(PathBuf, #[source] io::Error),
+    #[error("admin-token-file: {0}")]
+    TokenSetting(#[source] TokenError),
+    #[error("config: {reason}")]
+    ConfigFile { reason: String },
+    #[error("{0}: the variable is not UTF-8")]
+    NonUtf8Variable(String),
+    #[error("--index and --listen both set the listen address; use only one")]
+    IndexAndListen,
+    #[error("--set: '{0}' is not allowed; allowed: name=value")]
+    MalformedSet(String),
+    #[error("--key: allowed: 1 to 32 bytes")]
+    KeyLength,
+    #[error("{directory}: no log in this directory{}", suggestions(.found))]
+    NoLog { directory: PathBuf, found: Vec<PathBuf> },
+    #[error("{reason}")]
+    Stdout { reason: String },
+    #[error("{reason}")]
+    SimInput { reason: String },
+    #[error("{path}: {reason}")]
+    SimFile { path: PathBuf, reason: String },
+    #[error("{0}: in use by another simulation")]
+    RecordInUse(PathBuf),
+    #[error("cannot read the system's random number generator: {0}")]
+    Random(#[source] SysError),
+}
+
+fn suggestions(found: &[PathBuf]) -> String {
+    let names: Vec<String> =
+        found.iter().take(SUGGESTIONS_MAX).map(|path| path.display().to_string()).collect();
+    match found.len() - names.len() {
+        _ if found.is_empty() => String::new(),
+        0 => format!("; found logs in {}", names.join(", ")),
+        more => format!("; found logs in {} and {more} more", names.join(", ")),
+    }
+}
