@@ -1,9 +1,8 @@
-//! Every setting of a node, one entry each: field, type, unit, default, allowed range, sentence.
+//! Table-driven, layered configuration: one row per setting, with its type, unit, default, range and description.
 //!
-//! Flags, environment variables, the TOML file and `--help` are all derived from the table below.
-//! Layers, later ones win: default, file, environment (`VIOLET_NAME`), flag (`--name`). A value that
-//! is not allowed stops the start with its source, the value and the allowed range; nothing is
-//! silently clamped.
+//! Flags (`--name`), environment variables (`VIOLET_NAME`), TOML keys and `--help` all derive from the table below.
+//! Invariant: every value of a loaded [`Config`] is within its range. An invalid value fails startup with its source
+//! and the allowed range; nothing is clamped.
 
 mod choices;
 mod load;
@@ -191,14 +190,14 @@ settings! {
 }
 
 impl Config {
-    /// What must be the same on all members, by name: with anything else here they would disagree on which members hold
-    /// a key. Other settings may differ, provided every `fence-after-ms` stays below every `suspect-after-ms`.
+    /// The settings that must match on all members, because they determine placement. Others may differ, provided
+    /// every `fence-after-ms` stays below every `suspect-after-ms`.
     #[must_use]
     pub fn shared(&self) -> Vec<(&'static str, String)> {
         vec![("replicas", self.replicas.to_string()), ("partitions-log2", self.partitions_log2.to_string())]
     }
 
-    /// The address under which others know this node.
+    /// The advertised address of this node.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.advertise.unwrap_or(self.listen)

@@ -1,6 +1,6 @@
-//! What happens to a node that matters to a person: one plain line each. The core says it by the
-//! [`Outbox`](crate::outbox::Outbox); how it is written, and whether, is the shell's. The last ones stay with the node, for
-//! those who ask later: [`Recent`].
+//! Structured operator events. The core emits them through the [`Outbox`](crate::outbox::Outbox), and the shell
+//! filters and formats them. [`Recent`] is a ring buffer of the latest ones. Invariant: emitting an event does no
+//! I/O.
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};

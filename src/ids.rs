@@ -1,4 +1,5 @@
-//! Names of members, versions and requests.
+//! Identifiers of members, sites, versions and requests. Invariant: those derived by hashing are equal on every
+//! machine.
 
 use std::fmt;
 pub use violet_client::members::{Generation, MemberId, Version};

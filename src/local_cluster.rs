@@ -1,4 +1,5 @@
-//! A whole cluster on this machine: one real `violet serve` process per node, on loopback.
+//! A process supervisor for a local cluster: one `violet serve` per node, on loopback by default. Invariant: nodes
+//! exit when the supervisor does, and it signals only its own children.
 //!
 //! [`run`] checks that all ports are free, writes the server list and a random key, starts the nodes,
 //! waits until every one of them counts all members, and then runs a command (or waits for Ctrl-C, or

@@ -1,6 +1,6 @@
 //! The `violet` binary: command line, exit codes, signals.
 //!
-//! Everything that can be wrong with a start ends it with status 2 and one line on stderr.
+//! Invariant: every startup error is a [`Failure`], reported as one line on stderr and exit status 2.
 
 #[macro_use]
 extern crate violet_cli_support;
@@ -33,11 +33,11 @@ use violet::sim::{command, many, message_count, report, script};
 use violet_cli_support::signals::heeded;
 use violet_cli_support::{text, usage, words};
 
-/// Puts values on large memory pages, which matters more than any other single choice here.
+/// Puts values on huge pages, the largest single performance gain here.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long an orphaned node may take to end in order.
+/// Time limit for the graceful shutdown of an orphaned node.
 const ORPHAN_TIME_MAX: Duration = Duration::from_secs(12);
 /// How often a node with `--exit-with-parent` looks for its parent.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,9 +45,9 @@ const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest file of settings, and longest script or scenario.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
-/// A node that hears nothing of the listed members for so long may be the first of them.
+/// A node whose seeds are silent for this long assumes that it is the first.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
-/// The same for a node that may only not be heard, because it is not where it says. The others know that by then.
+/// The same if the advertised address is not local and may be wrong. Peers have validated it by then.
 const DOUBTFUL_SILENCE_MAX: Duration = Duration::from_secs(6);
 const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -122,7 +122,7 @@ fn setting_flag(setting: &Setting) -> Arg {
         setting.env()
     );
     let (group, place) = setting.group();
-    // Bad values, negative numbers included, are the table's to refuse: it knows the range.
+    // The settings table rejects bad values, including negative numbers, because it has the range.
     Arg::new(setting.name)
         .long(setting.name)
         .help_heading(group)
@@ -136,7 +136,7 @@ fn setting_flag(setting: &Setting) -> Arg {
 fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let mut config = load_config(matches)?;
     config.memory_mib -= huge_pages::keep_for_values();
-    stderr::take_panics();
+    stderr::install_panic_hook();
     log_format::set(config.log, config.log_level);
     request_log::set(config.log_requests);
     let clock = Clock::start();
@@ -161,13 +161,13 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         .iter()
         .for_each(|why| eprintln!("violet: {}; the lookup will be retried", text::shown(&why.to_string())));
     unknown_variables().for_each(|line| eprintln!("violet: {line}"));
-    let silence = if startup::is_at_home(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
-    if is_let_in(&server, silence, matches, &mut signals) {
+    let silence = if startup::advertises_local_address(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
+    if await_admission(&server, silence, matches, &mut signals) {
         announce(&server, &members);
-        notify::tell(notify::READY);
-        wait_for_end(matches, &mut signals);
+        notify::send(notify::READY);
+        await_shutdown(matches, &mut signals);
     }
-    notify::tell(notify::STOPPING);
+    notify::send(notify::STOPPING);
     server.leave();
     if let Some(admin) = admin {
         admin.stop();
@@ -185,7 +185,7 @@ fn load_config(matches: &ArgMatches) -> Result<Config, Failure> {
     let path = matches.get_one::<PathBuf>("config");
     let text = path.map(|path| read_config(path)).transpose()?;
     let file = path.map(PathBuf::as_path).zip(text.as_deref());
-    // A variable that cannot be read must not be passed over: the default may be the wrong key or address.
+    // Do not ignore an unreadable variable: the default may be the wrong key or address.
     let is_unreadable =
         |setting: &&Setting| matches!(std::env::var(setting.env()), Err(VarError::NotUnicode(_)));
     if let Some(setting) = SETTINGS.iter().find(is_unreadable) {
@@ -203,7 +203,7 @@ fn load_config(matches: &ArgMatches) -> Result<Config, Failure> {
     Ok(config)
 }
 
-/// A misspelt variable would be passed over in silence.
+/// Warnings about misspelt variables, which would otherwise be ignored silently.
 fn unknown_variables() -> impl Iterator<Item = String> {
     /// Of the other programs.
     const OTHERS: [&str; 3] = ["VIOLET_ENDING_CLUSTER", "VIOLET_INVENTORY", "VIOLET_SERVERS"];
@@ -225,13 +225,12 @@ fn read_config(path: &Path) -> Result<String, Failure> {
     text::read(path, TEXT_BYTES_MAX).map_err(|reason| Failure::ConfigFile { reason })
 }
 
-/// Waits until a listed member has taken this node in, or all have been silent for so long: then it may be the first.
-/// While they refuse it, it is not ready, and both sides have written why; nor is it while it waits for others that may
-/// have newer data. `false` when the user ends it before that.
-fn is_let_in(server: &Server, silence: Duration, matches: &ArgMatches, signals: &mut Signals) -> bool {
+/// Waits until a seed admits this node or all have been silent for `silence`. The node is not ready while it is
+/// refused (both sides log why) or awaits members that may have newer data. Returns `false` on a shutdown signal.
+fn await_admission(server: &Server, silence: Duration, matches: &ArgMatches, signals: &mut Signals) -> bool {
     let begun = std::time::Instant::now();
     loop {
-        if signals.pending().any(|signal| is_end(signal, matches)) {
+        if signals.pending().any(|signal| is_shutdown(signal, matches)) {
             return false;
         }
         match server.node().admission() {
@@ -244,18 +243,17 @@ fn is_let_in(server: &Server, silence: Duration, matches: &ArgMatches, signals: 
     }
 }
 
-/// Waits until the user ends this node.
-fn wait_for_end(matches: &ArgMatches, signals: &mut Signals) {
+/// Waits for a shutdown signal.
+fn await_shutdown(matches: &ArgMatches, signals: &mut Signals) {
     for signal in signals.forever() {
-        if is_end(signal, matches) {
+        if is_shutdown(signal, matches) {
             return;
         }
     }
 }
 
-/// Whether a signal ends this node. SIGHUP does when its terminal is closed; without one it means that the settings have
-/// changed, and they are read again.
-fn is_end(signal: i32, matches: &ArgMatches) -> bool {
+/// Whether a signal shuts the node down. SIGHUP does on a terminal; otherwise it reloads the settings.
+fn is_shutdown(signal: i32, matches: &ArgMatches) -> bool {
     if signal != SIGHUP || std::io::stdin().is_terminal() || std::io::stderr().is_terminal() {
         return true;
     }
@@ -282,12 +280,12 @@ fn warn(config: &Config, members: &[SocketAddr]) {
     if let Some(notice) = startup::unlisted(config, members) {
         eprintln!("violet: {notice}");
     }
-    if let Some(notice) = startup::lent_port(config) {
+    if let Some(notice) = startup::ephemeral_port_warning(config) {
         eprintln!("violet: {notice}");
     }
 }
 
-/// The line that says the node is ready.
+/// Prints the ready line.
 fn announce(server: &Server, members: &[SocketAddr]) {
     let (listed, ending) = (members.len(), if members.len() == 1 { "" } else { "s" });
     let (workers, plural) = (server.workers(), if server.workers() == 1 { "" } else { "s" });
@@ -316,7 +314,7 @@ fn exit_with_parent(parent: u32) -> Result<(), Failure> {
             std::thread::sleep(PARENT_CHECK_INTERVAL);
         }
         stderr::write("violet: the parent process exited; shutting down\n".to_owned());
-        // In order, so that the last changes reach the disk.
+        // Shut down gracefully, so that the last writes are fsynced.
         let _ = signal_hook::low_level::raise(SIGTERM);
         std::thread::sleep(ORPHAN_TIME_MAX);
         std::process::exit(1);
@@ -474,16 +472,16 @@ fn profile(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 /// Runs the simulator: status 0 when every claim was kept, 1 when not.
 fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     // The reader may have closed the pipe, as `head` does; the exit status still tells.
-    let say = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
+    let print = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
     if command::wants_count(matches) {
-        say(&message_count::table());
+        print(&message_count::table());
         return Ok(ExitCode::SUCCESS);
     }
     let text_of = |file: &str| text::read(Path::new(file), TEXT_BYTES_MAX);
     if let Some(file) = command::script(matches) {
         let text = text_of(file).map_err(|reason| Failure::SimInput { reason })?;
         let played = script::play(&text).map_err(|reason| Failure::SimFile { path: file.into(), reason })?;
-        say(&played);
+        print(&played);
         return Ok(ExitCode::SUCCESS);
     }
     let read = |file: &str| Timeline::read(file, &text_of(file)?);
@@ -500,12 +498,12 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let begun = clock.now();
     let summary = many::run_many(&options, seeds, threads, |run| {
         if !run.findings.violations.is_empty() {
-            say(&format!("{}\n", report::story_of(run, &options)));
+            print(&format!("{}\n", report::story_of(run, &options)));
         }
     });
-    say(&summary.text());
+    print(&summary.text());
     let took = clock.now().since(begun);
-    say(&format!(
+    print(&format!(
         "{:.1} s elapsed on up to {threads} threads, {:.0} times real time\n",
         took.as_secs_f64(),
         summary.simulated().div_duration_f64(took)

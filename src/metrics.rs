@@ -1,9 +1,8 @@
-//! Every count that a node keeps, one line each: name, unit, sentence.
+//! Per-thread sharded counters, declared in one table of name, unit and description.
 //!
-//! Counts are kept on one [`Sheet`] per thread, written without contention and summed when read
-//! ([`Metrics::total`]). The *loss ledger* is the part of them that must add up: every request that
-//! enters (a client's datagram or a forwarded one) is answered, passed on, still in progress, or
-//! counted under exactly one reason. See "Request accounting" in docs/internals/architecture.md.
+//! Each thread writes its own [`Sheet`] without contention, and [`Metrics::total`] sums them. Invariant (the *loss
+//! ledger*): every request received from a client or peer is answered, forwarded, in flight, or counted under exactly
+//! one drop reason. See "Request accounting" in docs/internals/architecture.md.
 
 pub mod times;
 

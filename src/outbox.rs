@@ -1,8 +1,7 @@
-//! What the core wants done: datagrams to send and counts to keep.
+//! The output buffer of the sans-IO core: datagrams to send and metrics to count.
 //!
-//! An [`Outbox`] belongs to one thread (or one simulated node). The core pushes, the driver sends
-//! what is in it in batches and clears it. All bytes sit in one buffer that is reused,
-//! so a request allocates nothing. Sending is not here.
+//! The core pushes; the driver sends in batches and clears. All bytes share one reused buffer, so a request allocates
+//! nothing. Invariant: an [`Outbox`] belongs to one thread or simulated node, and does no I/O.
 
 use crate::events::{Event, Level};
 use crate::ids::{MemberId, OwnAddress};

@@ -1,8 +1,8 @@
-//! Time as the core sees it: a number handed in by the shell that drives it.
+//! Injected time: the shell passes the current instant to the sans-IO core.
 //!
-//! The server reads one steady clock and adds the wall clock of its start; the simulator counts. So
-//! an [`Instant`] never runs backwards inside a process and is roughly the same on all members, which
-//! version numbers like and nothing relies on.
+//! The server adds a monotonic clock to the wall time at startup; the simulator uses virtual time. Invariant: an
+//! [`Instant`] never decreases within a process. It is roughly equal across members, which helps to order versions
+//! but is not guaranteed.
 
 use std::fmt;
 use std::ops::{Add, Sub};

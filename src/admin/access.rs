@@ -1,9 +1,9 @@
-//! Who may ask the admin server.
+//! Admin authentication by bearer token, with cross-site request protection.
 //!
-//! Without a token that is whoever is on this machine: the server listens on loopback, and tells pages of other sites
-//! nothing. With a token it is whoever sends it, from anywhere and by any name, since no such page knows it. People give it
-//! to their browser as the password, whatever the user. A browser sends that by itself, so pages of other sites are refused
-//! here, too. Probes need none: those who send them can often send nothing else, and learn one word.
+//! Invariant: without a token the server listens only on loopback and refuses cross-site requests; with one, every
+//! request but a health check must carry it. Any host name is then allowed, because other sites lack the token.
+//! Browsers send it as the Basic password, with any user name, and do so automatically, so cross-site Basic requests
+//! are refused too. Health checks are exempt because probes often cannot send headers, and learn one word.
 
 use super::{Response, is_of_another_site};
 use base64::Engine as _;
@@ -15,10 +15,10 @@ use violet_cli_support::text;
 
 /// Longest token: it has to fit into a request with everything else.
 const TOKEN_BYTES_MAX: usize = 4_096;
-/// What may be asked without the token.
+/// Paths that need no token.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
-/// What a caller has to send. Only its hash is kept: two of these are compared in a time that depends on neither.
+/// The hash of the admin token, compared in constant time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Token(blake3::Hash);
 
@@ -70,7 +70,7 @@ pub enum TokenError {
 /// Reads the token in a file, without its trailing newline.
 ///
 /// # Errors
-/// One line with the file's name: it cannot be read, everybody can read it, or what is in it is no token.
+/// [`TokenError`] if the file is unreadable, world-readable or malformed.
 pub fn word(path: &Path) -> Result<String, TokenError> {
     let unreadable = |error| TokenError::Unreadable(path.to_owned(), error);
     let bytes = text::read_bytes(path, TOKEN_BYTES_MAX).map_err(unreadable)?;
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_a_word_in_a_file_that_not_everybody_reads() {
+    fn a_token_file_holds_one_word_and_is_not_world_readable() {
         let token = read(b"s3cret", 0o600).expect("a token");
         assert_eq!((read(b"s3cret\n", 0o640), read(b"s3cret\r\n", 0o400)), (Ok(token), Ok(token)));
         assert_ne!(read(b"s3cret2", 0o600), Ok(token));

@@ -1,4 +1,4 @@
-//! The admin HTTP server: metrics, counters, health, profiles. For people on this machine, and with a token for others.
+//! The admin HTTP server, an acceptor with a fixed thread pool. Invariant: no request modifies the node's data.
 //!
 //! ```text
 //! GET /                                   the whole cluster as a page, which reads /cluster.json (see `page`)

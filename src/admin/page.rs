@@ -1,8 +1,7 @@
-//! The whole cluster for a browser: `/` is a page, and `/cluster.json` is what it shows.
+//! The status page (`/`) and its data (`/cluster.json`), by cached scatter-gather.
 //!
-//! This node asks the others the same questions as any client does, and puts the answers together as `violet-client top` does.
-//! It asks at most once a second, however many browsers look, and never by itself. A browser that comes while others are being
-//! asked is given what was there before, so that silent members do not take all threads of the admin server.
+//! The node queries its peers as `violet-client top` does. Invariant: it does so only on demand and at most once a
+//! second. Requests during a refresh get the cached result, so unresponsive members cannot occupy every admin thread.
 //!
 //! The page is one file. Its policy lets a browser load nothing but `/cluster.json`, and run no other script than the page's own.
 //! Deliberately not here: figures of the time before somebody looked; the page remembers what it has seen itself.

@@ -1,4 +1,5 @@
-//! Flame graphs of the running process, and the client that fetches them.
+//! A signal-driven sampling CPU profiler with flame graph output, and its client. Invariant: one profile runs at a
+//! time.
 //!
 //! A sampling profiler counts where the process spends processor time, by thread. Samples inside the C
 //! library are left out, because its frames cannot always be walked safely from a signal; and since
@@ -100,7 +101,7 @@ pub(super) struct Profile {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Wanted {
+struct Query {
     seconds: u64,
     hz: u64,
     is_folded: bool,
@@ -131,10 +132,10 @@ impl Profiles {
         self.cut.notify_all();
     }
 
-    /// Samples on a thread of its own, which gives way to all others.
-    fn sample_on_a_thread(&self, wanted: &Wanted) -> Result<Profile, SampleError> {
+    /// Samples on a separate thread with the lowest priority.
+    fn sample_on_a_thread(&self, wanted: &Query) -> Result<Profile, SampleError> {
         let sample = || {
-            give_way();
+            lower_priority();
             self.sample(wanted).map_err(SampleError::Profiler)
         };
         std::thread::scope(|scope| {
@@ -143,7 +144,7 @@ impl Profiles {
         })
     }
 
-    fn sample(&self, wanted: &Wanted) -> Result<Profile, pprof::Error> {
+    fn sample(&self, wanted: &Query) -> Result<Profile, pprof::Error> {
         let hz = i32::try_from(wanted.hz).expect("the query's range is smaller");
         let blocklist = if wanted.with_system { &[][..] } else { &BLOCKLIST };
         let guard = ProfilerGuardBuilder::default().frequency(hz).blocklist(blocklist).build()?;
@@ -170,7 +171,7 @@ impl Profiles {
 
 /// Gives this thread the lowest priority.
 #[cfg(target_os = "linux")]
-fn give_way() {
+fn lower_priority() {
     // On Linux "the calling process" of this call is the calling thread. If it is refused, the profile
     // costs what it costs.
     let _ = rustix::process::setpriority_process(None, NICENESS_MAX);
@@ -178,7 +179,7 @@ fn give_way() {
 
 /// Elsewhere priorities belong to whole processes.
 #[cfg(not(target_os = "linux"))]
-fn give_way() {}
+fn lower_priority() {}
 
 const EMPTY_SVG: &str = concat!(
     r#"<svg xmlns="http://www.w3.org/2000/svg" width="600" height="40">"#,
@@ -186,8 +187,8 @@ const EMPTY_SVG: &str = concat!(
     "\n"
 );
 
-fn parse(query: &str) -> Result<Wanted, QueryError> {
-    let mut wanted = Wanted { seconds: 10, hz: HZ_DEFAULT, is_folded: false, with_system: false };
+fn parse(query: &str) -> Result<Query, QueryError> {
+    let mut wanted = Query { seconds: 10, hz: HZ_DEFAULT, is_folded: false, with_system: false };
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             ("seconds", text) => wanted.seconds = number("seconds", text, &SECONDS)?,
@@ -247,7 +248,7 @@ fn folded(report: &Report) -> String {
 /// Fetches a flame graph from a node's admin server; `with_system` as in the file's introduction, `token` if it asks for one.
 ///
 /// # Errors
-/// One line: no node answers there, or what the node said.
+/// [`FetchError`] if the node is unreachable or refuses the request.
 pub fn fetch(
     admin: SocketAddr,
     seconds: u64,
@@ -289,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_threads_start_is_cut_off() {
+    fn thread_startup_frames_are_trimmed() {
         let symbol = |name: &str| pprof::Symbol {
             name: Some(name.as_bytes().to_vec()),
             addr: None,
@@ -317,8 +318,8 @@ mod tests {
     #[test]
     fn queries_are_read_or_refused_with_what_is_allowed() {
         let parse = |query| parse(query).map_err(|error| error.to_string());
-        assert_eq!(parse(""), Ok(Wanted { seconds: 10, hz: 99, is_folded: false, with_system: false }));
-        let wanted = Wanted { seconds: 60, hz: 1, is_folded: true, with_system: true };
+        assert_eq!(parse(""), Ok(Query { seconds: 10, hz: 99, is_folded: false, with_system: false }));
+        let wanted = Query { seconds: 60, hz: 1, is_folded: true, with_system: true };
         assert_eq!(parse("seconds=60&hz=1&format=folded&system=on"), Ok(wanted));
         assert_eq!(parse("seconds=61"), Err("seconds: '61' is not allowed; allowed: 1 to 60".into()));
         assert_eq!(parse("hz=0"), Err("hz: '0' is not allowed; allowed: 1 to 1000".into()));

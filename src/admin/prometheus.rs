@@ -1,5 +1,5 @@
-//! What a node tells Prometheus beside its older names, which stand before it and stay as they are: base units, `_total`
-//! behind what only grows, and labels for what is summed.
+//! Metrics under Prometheus naming conventions: base units, `_total` for counters, and labels. Invariant: the legacy
+//! names, which are printed first, stay unchanged.
 
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};

@@ -1,4 +1,4 @@
-//! `violet log`: what a data directory holds, whether anything is damaged, and the history of a key.
+//! `violet log`: offline inspection, verification and salvage of a data directory, which it never modifies.
 
 use crate::Failure;
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -15,10 +15,10 @@ use violet::server::data::{self, NewLog};
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
 
-/// Status when something is damaged.
+/// Exit status for a corrupt log.
 const DAMAGED_STATUS: u8 = 1;
 
-/// The command as clap shows it.
+/// The subcommand's definition.
 pub fn command() -> Command {
     Command::new("log")
         .about("Inspect a data directory and check its log for corruption")
@@ -50,7 +50,7 @@ pub fn command() -> Command {
         )
 }
 
-/// What became of one key.
+/// The changes to one key.
 #[derive(Default)]
 struct History {
     lines: Vec<(u64, String)>,
@@ -59,14 +59,14 @@ struct History {
 
 impl History {
     fn note(&mut self, wanted: &Key, entry: &Entry<'_>) {
-        let said = match *entry {
+        let change = match *entry {
             Entry::Record { key, version, value, .. } => {
                 self.latest = self.latest.max(version.time);
                 let what =
                     value.map_or("removed".into(), |value| format!("a value of {} bytes", value.bytes.len()));
                 (key == *wanted).then_some((version.time, what))
             }
-            // What a removal leaves goes some time later, and what was refused at once.
+            // A tombstone is purged after a delay, a rejected write immediately.
             Entry::Gone { key } => (key == *wanted).then(|| (self.latest, "record purged".into())),
             Entry::Forgotten { partitions_log2, partition } => {
                 let is_in =
@@ -75,12 +75,12 @@ impl History {
             }
             Entry::Done { .. } | Entry::Cluster { .. } => None,
         };
-        // What is appended anew says nothing new.
-        self.lines.extend(said.filter(|line| self.lines.last() != Some(line)));
+        // Compaction appends unchanged records again; skip these duplicates.
+        self.lines.extend(change.filter(|line| self.lines.last() != Some(line)));
     }
 }
 
-/// Writes what is left of a log anew.
+/// Copies the readable entries into a new log.
 fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure> {
     let Ok(found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
     let id = SysRng.try_next_u64().map_err(Failure::Random)?;
@@ -99,7 +99,7 @@ fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure>
     Ok(ExitCode::SUCCESS)
 }
 
-/// What to say of a directory that has no log. Who names the one above the nodes' directories learns of these.
+/// The error for a directory without a log. It lists subdirectories with one, in case the user gave their parent.
 fn no_log(directory: &Path) -> Failure {
     let folders = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut with_log: Vec<PathBuf> = folders.filter(|folder| data::has_log(folder)).collect();

@@ -1,15 +1,15 @@
-//! Tells the service manager that started this node how it stands: systemd's `Type=notify`, one datagram a message.
+//! The `sd_notify` protocol for systemd's `Type=notify`: one datagram per state change.
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The node takes requests.
+/// The node accepts requests.
 pub const READY: &str = "READY=1";
-/// The node ends.
+/// The node is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
 
-/// Sends a message to the manager, if there is one. A node serves clients whether or not its manager hears it.
-pub fn tell(message: &str) {
+/// Notifies the service manager, if there is one. A failure is logged and does not stop the node.
+pub fn send(message: &str) {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else { return };
     let sent = address(name.as_encoded_bytes())
         .and_then(|address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address));
@@ -18,7 +18,7 @@ pub fn tell(message: &str) {
     }
 }
 
-/// A path, or behind an `@` a name that is in no file system, which only Linux has.
+/// A socket path or, after an `@`, a name in Linux's abstract namespace.
 fn address(name: &[u8]) -> io::Result<SocketAddr> {
     use std::os::unix::ffi::OsStrExt as _;
     #[cfg(target_os = "linux")]

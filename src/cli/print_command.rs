@@ -1,4 +1,4 @@
-//! `violet print`: what an installation needs besides the programs. The program carries it, so that it fits.
+//! `violet print`: deployment files, embedded in the binary so that they always match its version.
 
 use crate::{Failure, command_line};
 use clap::{ArgMatches, Command, FromArgMatches as _, Subcommand as _};
@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use violet::admin::print as printed;
 use violet_cli_support::manual::{self, Page};
 
-/// Name, what it is, and what makes the text.
-type Carried = (&'static str, &'static str, fn() -> String);
+/// Name, description and generator of a file.
+type EmbeddedFile = (&'static str, &'static str, fn() -> String);
 
-const FILES: [Carried; 6] = [
+const FILES: [EmbeddedFile; 6] = [
     ("systemd", "systemd unit, /etc/systemd/system/violet.service", || {
         include_str!("../packaging/violet.service").to_owned()
     }),
@@ -26,7 +26,7 @@ const FILES: [Carried; 6] = [
     ("alerts", "Prometheus alert rules", printed::alerts),
 ];
 
-/// The command as clap shows it.
+/// The subcommand's definition.
 pub fn command() -> Command {
     let files = FILES.iter().map(|(name, about, _)| Command::new(*name).about(*about));
     Page::augment_subcommands(Command::new("print").subcommands(files))

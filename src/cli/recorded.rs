@@ -1,6 +1,7 @@
-//! Long simulations that can be stopped at any moment: what is done is written to a file at once.
+//! Resumable simulations: results are checkpointed to a file after every seed.
 //!
-//! No signal is caught. What ends the process, Ctrl-C or a power cut, takes no more than the seeds in progress.
+//! Invariant: the file is replaced by an atomic rename, so killing the process loses only the seeds in progress and
+//! no signal handler is needed.
 
 use crate::Failure;
 use std::fs::{self, File, TryLockError};
@@ -11,16 +12,16 @@ use violet::sim::command::Request;
 use violet::sim::record::Record;
 use violet::sim::{many, report};
 
-/// Runs what the record does not have; returns how many seeds have failed, the record's earlier ones included.
+/// Runs the seeds that the record lacks. Returns the number of failed seeds, including earlier ones.
 pub fn run(file: &Path, request: &Request, threads: NonZeroUsize) -> Result<usize, Failure> {
-    // The reader may have closed the pipe; the record goes on.
-    let say = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
+    // Keep recording even if stdout is closed.
+    let print = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
     let _lock = lock(file)?;
     let mut record = read(file, &build()?)?;
     let all = request.runs().count();
     let missing: Vec<_> = request.runs().filter(|options| !record.has(options)).collect();
     let mut done = all - missing.len();
-    say(&format!(
+    print(&format!(
         "{done} of {all} seeds are done. After Ctrl-C, rerun the same command to resume. {}\n",
         file.display()
     ));
@@ -28,36 +29,36 @@ pub fn run(file: &Path, request: &Request, threads: NonZeroUsize) -> Result<usiz
         record.add(&options, &run);
         write(file, &record)?;
         if !run.findings.violations.is_empty() {
-            say(&format!("{}\n", report::story_of(&run, &options)));
+            print(&format!("{}\n", report::story_of(&run, &options)));
         }
         done += 1;
         if done * 100 / all != (done - 1) * 100 / all {
-            say(&format!("{done} of {all} seeds\n"));
+            print(&format!("{done} of {all} seeds\n"));
         }
     }
-    say(&record.verdict());
+    print(&record.verdict());
     Ok(record.failed())
 }
 
-/// What tells builds of the program apart: the program.
+/// Identifies the build by a hash of the executable.
 fn build() -> Result<String, Failure> {
     let program = fs::read(std::env::current_exe()?)?;
     Ok(blake3::hash(&program).to_hex()[..16].to_owned())
 }
 
-/// The file beside the record that has this at its end.
-fn beside(file: &Path, end: &str) -> PathBuf {
+/// The record's path with a suffix.
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(end);
+    name.push(suffix);
     name.into()
 }
 
-/// Two at once would write over each other's seeds.
+/// Locks the record; concurrent runs would overwrite each other's results.
 fn lock(file: &Path) -> Result<File, Failure> {
     if let Some(directory) = file.parent() {
         fs::create_dir_all(directory)?;
     }
-    let path = beside(file, ".lock");
+    let path = with_suffix(file, ".lock");
     let lock = File::create(&path).map_err(|error| Failure::File(path.clone(), error))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
@@ -75,7 +76,7 @@ fn read(file: &Path, build: &str) -> Result<Record, Failure> {
     if record.build() == build {
         return Ok(record);
     }
-    let old = beside(file, ".old");
+    let old = with_suffix(file, ".old");
     fs::rename(file, &old)?;
     eprintln!(
         "violet: {} is from another build, starting over; previous results: {}",
@@ -85,9 +86,9 @@ fn read(file: &Path, build: &str) -> Result<Record, Failure> {
     Ok(Record::new(build))
 }
 
-/// At no moment is there half a record.
+/// Replaces the record atomically.
 fn write(file: &Path, record: &Record) -> Result<(), Failure> {
-    let new = beside(file, ".new");
+    let new = with_suffix(file, ".new");
     let written = fs::write(&new, record.to_string()).and_then(|()| fs::rename(&new, file));
     written.map_err(|error| Failure::File(file.to_owned(), error))
 }

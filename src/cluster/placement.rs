@@ -1,24 +1,23 @@
-//! Where keys live: a table of 2^q partitions, each with its replicas and the members that stand in for them.
+//! Key placement by rendezvous hashing with bounded loads: 2^q partitions, each with a preference list of replicas
+//! and fallback replicas.
 //!
-//! The table is a pure function of the list of *known* members. Members with the same list have the same table,
-//! whatever came before it, so members need not agree on anything else. Whether a member is alive plays no part: while
-//! it is down, the entries behind the replicas stand in for it.
+//! Invariant: the table is a pure function of the *known* members, whatever their history, so nodes only have to
+//! agree on that list. Liveness is not an input: fallback replicas cover for a member that is down.
 //!
-//! **The rule.** Every member shuffles the partitions by a hash of its id and bids for them in that order, one per
-//! round. A bid is granted while the partition has a free place and the member holds fewer than 1.1 times the mean,
-//! rounded down. All bids of a partition, in the order heard, are its preference list. The replicas are moved to the
-//! front. Of these, the first bidder that does not lead too many partitions yet becomes the coordinator (at most 1.25
-//! times the mean). Where a limit leaves a place that no bid could fill, two members swap. All of it is integer
-//! arithmetic on xxh3 hashes, hence the same on every machine.
+//! **Algorithm.** Every member shuffles the partitions by a hash of its id and bids for them in that order, one per
+//! round (`bids`). A bid wins if the partition has a free slot and the member holds fewer than 1.1 times the mean,
+//! rounded down; if this bound leaves a slot empty, two members swap (`slots`). A partition's bids, in order and with
+//! the replicas moved to the front, are its preference list. The coordinator is the first replica that coordinates
+//! fewer than 1.25 times the mean (`leaders`). Only integer arithmetic on xxh3 hashes is used, so every machine
+//! computes the same table.
 //!
-//! It is rendezvous hashing with two changes. A newcomer outbids some holders and otherwise leaves the table alone. The
-//! shuffle in place of independent scores makes chance differences between members nearly half as large (standard
-//! deviation 10 % instead of 18 % of the mean, 100 members, 1024 partitions, 3 replicas), and the limit cuts the rest.
+//! As in plain rendezvous hashing, a new member displaces some replicas and changes nothing else. Using a shuffle
+//! instead of independent scores nearly halves the load's standard deviation (10 % of the mean instead of 18 %, with
+//! 100 members, 1024 partitions and 3 replicas), and the bound caps the rest.
 //!
-//! **What it reaches.** Clusters that grow one by one from 1 to 100 members, several sets of addresses (4 to 40) for
-//! each line. The load limit of 1.1 times the mean was never exceeded. Moved is the share of replica slots that one
-//! join or leave gives to a member that did not hold them, in units of 1/n of the larger list (1 is the fair share of
-//! one member):
+//! **Measurements.** Clusters were grown one member at a time from 1 to 100, with 4 to 40 address sets per row. The
+//! load bound always held. "Moved" is the share of replica slots that one join or leave reassigns, in units of 1/n of
+//! the larger cluster (1 is optimal):
 //!
 //! | replicas | q | moved, mean | worst up to 80 members | worst, 81 to 100 |
 //! |---|---|---|---|---|
@@ -32,32 +31,29 @@
 //! | 4 | 10 | 1.05 | 1.28 | 1.41 |
 //! | 7 | 10 | 1.01 | 1.12 | 1.17 |
 //!
-//! The bold cases miss the goal of 1.5, and no rule of this kind was found that meets it there. With 100 members and
-//! 1024 partitions there are 31 slots per member and the limit is 33, so that a third of the members are full. Each
-//! time the limit sinks, they must give up slots to others than the newcomer. Variants (random scores, a limit that
-//! sinks for one member at a time, slots given up by likelihood of loss) missed it too, by less or by more. More
-//! partitions cure it: [`suggested_partitions_log2`]. With fewer than ten slots per member there may be no whole number
-//! between the mean and 1.1 times the mean; then the limit is the next whole number above the mean.
+//! The bold cases miss the goal of 1.5. With 100 members and 1024 partitions the mean is 31 slots and the bound is
+//! 33, so a third of the members are full. Whenever the bound drops, they lose slots to members other than the new
+//! one. Variants (random scores, lowering the bound for one member at a time, releasing the slots most likely to be
+//! lost) also missed the goal. More partitions fix it: see [`suggested_partitions_log2`]. Below ten slots per member
+//! there may be no integer between the mean and 1.1 times the mean; the bound is then the mean rounded up.
 //!
-//! The coordinator changes for 1.04/n of the partitions on average with q = 11 (worst 1.84/n), 1.18/n with q = 10
-//! (worst 4.0/n). The first stand-in is the member that inherits the slot in 99 % of the cases. A table for 100 members
-//! takes some 10 ms with q = 10, 20 ms with q = 11 and 60 ms with q = 13 and one replica.
+//! The coordinator changes for 1.04/n of the partitions on average with q = 11 (worst 1.84/n), and 1.18/n with q = 10
+//! (worst 4.0/n). The first fallback replica inherits a vacated slot in 99 % of cases. A table for 100 members takes
+//! about 10 ms with q = 10, 20 ms with q = 11, and 60 ms with q = 13 and one replica.
 //!
-//! **Sites.** A member may be on a named site, which stands for what fails together. Then no two replicas of a
-//! partition are on one site, while there are as many sites as replicas. With fewer sites, none holds more of them than
-//! it must ([`Sites::copies_max`]). A bid for a partition whose places for that site are taken is not granted, and
-//! places that are left over are filled along the shortest chain of handovers. Sites come before balance: a site with
-//! few members must hold a copy of nearly everything. So the mean of which a member may hold 1.1 times is that of its
-//! site if the site is one of those, and that of all the others else. A member without a site is a site of its own, and
-//! when no two members share a site the table is the one without sites, to the byte.
+//! **Sites** are failure domains (`sites`). Replicas of a partition go to distinct sites if there are enough;
+//! otherwise no site holds more than necessary ([`Sites::copies_max`]). Bids beyond that quota lose, and the
+//! remaining slots are filled along shortest augmenting paths. Sites take priority over balance: even a small site
+//! must hold a copy of nearly everything. A site at its quota therefore has its own mean for the load bound, and the
+//! other sites share one. A member without a site counts as its own site. If no site is shared, the table is
+//! identical to the one without sites.
 //!
-//! Measured (3 replicas, q = 11, up to 46 members dealt out to sites in turn, grown one by one from two for each site):
-//! whenever all sites have the same size the fullest member holds at most 1.1 times the mean and leads 1.25 times, and
-//! one join or leave moves at most 1.08/n with 3 sites, 1.17/n with 4, 1.16/n with 5 and 1.11/n with 15. (While sites
-//! differ in size by one, members of the smaller ones hold more when there are just as many sites as replicas.)
-//! Stand-ins for absent replicas are not chosen by site.
+//! Measured with 3 replicas, q = 11 and members assigned to sites round-robin, from two per site up to 46: both
+//! bounds hold whenever the sites are equal in size, and one join or leave moves at most 1.08/n with 3 sites, 1.17/n
+//! with 4, 1.16/n with 5 and 1.11/n with 15. With exactly as many sites as replicas, members of smaller sites hold
+//! more. Fallback replicas are not chosen by site.
 //!
-//! Not here: which members are alive, copying data when the table changes, weights for machines of different size.
+//! Out of scope: liveness, moving data when the table changes, and weights for machines of different sizes.
 
 mod bids;
 mod leaders;
@@ -73,8 +69,8 @@ use sites::Sites;
 use slots::Slots;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Entries kept per partition. A hundred members fit in full; in a cluster so large that they do not, a list on which
-/// all of these are down at once is no longer the problem.
+/// Longest preference list. It covers a hundred members in full; a larger cluster with this many members down has
+/// worse problems than a truncated list.
 const LISTED_MAX: usize = 128;
 
 /// Fewest partitions, as a power of two.
@@ -83,8 +79,8 @@ pub const PARTITIONS_LOG2_MIN: u8 = 6;
 /// Most partitions, as a power of two.
 pub const PARTITIONS_LOG2_MAX: u8 = 14;
 
-/// Stands for "no member yet" while a table is being computed; no member has this index.
-const NOBODY: u16 = u16::MAX;
+/// Marks an empty slot while a table is computed; no member has this index.
+const UNASSIGNED: u16 = u16::MAX;
 
 /// The hash that decides a key's partition: stable across machines, processes and versions.
 #[must_use]
@@ -94,8 +90,7 @@ pub fn key_hash(key: &[u8]) -> u64 {
 
 /// The smallest q with which both bounds of this module held in every measured cluster of up to 100 members.
 ///
-/// Fewer replicas mean fewer slots per member, and so larger chance differences to even out; see the table in the
-/// module's text.
+/// Fewer replicas mean fewer slots per member and so more variance; see the table in the module documentation.
 #[must_use]
 pub const fn suggested_partitions_log2(replicas: usize) -> u8 {
     match replicas {
@@ -111,7 +106,7 @@ pub const fn suggested_partitions_log2(replicas: usize) -> u8 {
 /// Members are named by their index in the sorted list of ids that the table was computed from.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PartitionTable {
-    /// All lists, one behind the other.
+    /// All preference lists, concatenated.
     lists: Box<[u16]>,
     /// Length of each list.
     listed: usize,
@@ -121,7 +116,7 @@ pub struct PartitionTable {
 }
 
 impl PartitionTable {
-    /// Computes the table for `members`, which are stable ids in rising order without duplicates.
+    /// Computes the table for `members`, which are stable ids in strictly ascending order.
     ///
     /// With fewer members than `replicas`, every member holds every partition. Without members all lists are empty.
     ///
@@ -134,8 +129,7 @@ impl PartitionTable {
         Self::on_sites(members, &vec![0; members.len()], replicas, partitions_log2)
     }
 
-    /// [`PartitionTable::new`] for members of which some are on sites: a number for each member that stands for its
-    /// site, 0 for none.
+    /// Like [`PartitionTable::new`], with a site id per member (0 for none).
     ///
     /// # Panics
     ///
@@ -144,7 +138,7 @@ impl PartitionTable {
     pub fn on_sites(members: &[u64], sites: &[u64], replicas: usize, partitions_log2: u8) -> Self {
         assert!(members.len() == sites.len(), "one site for each member");
         assert!(members.is_sorted_by(|a, b| a < b), "member ids must rise strictly");
-        assert!(members.len() <= usize::from(NOBODY), "member indices must fit 16 bits");
+        assert!(members.len() <= usize::from(UNASSIGNED), "member indices must fit 16 bits");
         assert!((1..=REPLICAS_MAX).contains(&replicas), "replicas out of range");
         assert!(
             (PARTITIONS_LOG2_MIN..=PARTITIONS_LOG2_MAX).contains(&partitions_log2),
@@ -171,8 +165,7 @@ impl PartitionTable {
         Self { lists, listed, replicas, partitions_log2 }
     }
 
-    /// The same table with other names for its members: `names[i]` in place of `i`. Members without a name are left
-    /// out.
+    /// The same table with member `i` renumbered to `names[i]`, or removed if that is `None`.
     #[must_use]
     pub fn renamed(&self, names: &[Option<u16>]) -> Self {
         let missing = names.iter().filter(|name| name.is_none()).count();
@@ -180,7 +173,7 @@ impl PartitionTable {
             let lists = self.lists.iter().filter_map(|&member| names[usize::from(member)]).collect();
             return Self { lists, ..*self };
         }
-        // Cut to what every list still has, so that all lists have one length.
+        // Truncate all lists to the same length.
         let listed = self.listed - missing.min(self.listed);
         let list = |partition| {
             let list = self.preference_list(partition);
@@ -203,8 +196,7 @@ impl PartitionTable {
         (key_hash >> (64 - u32::from(self.partitions_log2))) as u16
     }
 
-    /// The members responsible for a partition: first the [`replicas`](Self::replicas), the coordinator at their head,
-    /// then the members that stand in for them, in the order in which they are asked.
+    /// The [`replicas`](Self::replicas) of a partition, coordinator first, then its fallback replicas in order.
     ///
     /// # Panics
     ///
@@ -248,8 +240,8 @@ impl std::fmt::Debug for PartitionTable {
 
 /// Writes out the lists: the leader, the other replicas, then all other members, each in the order of their bids.
 fn write_lists(bids: &[Bid], slots: &Slots<'_>, leaders: &[u16], listed: usize) -> Box<[u16]> {
-    let mut lists = vec![NOBODY; slots.partitions() * listed];
-    // Next free place of each list, for replicas behind the leader and for the others.
+    let mut lists = vec![UNASSIGNED; slots.partitions() * listed];
+    // Next free index of each list, for replicas and for fallback replicas.
     let mut next: Vec<(usize, usize)> = vec![(1, slots.replicas); slots.partitions()];
     for bid in bids {
         let partition = usize::from(bid.partition);

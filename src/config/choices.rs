@@ -46,7 +46,7 @@ choices! {
         /// The best one; others only after a miss.
         One "1"
     }
-    /// Who sends the reply to the client.
+    /// Which node sends the reply to the client.
     ReplyMode {
         /// The member that has the answer.
         Direct "direct"
@@ -55,7 +55,7 @@ choices! {
         /// Directly, until a client shows that it cannot take replies from another address.
         Auto "auto"
     }
-    /// Which layouts of the course protocol the port takes.
+    /// Which client wire formats the node accepts.
     Protocol {
         /// Both.
         Auto "auto"
@@ -71,32 +71,32 @@ choices! {
         /// One socket; the listener sorts. For systems without steering.
         Shared "shared"
     }
-    /// Whether something is done.
+    /// A boolean setting.
     Switch {
         /// Yes.
         On "on"
         /// No.
         Off "off"
     }
-    /// By which sockets replies leave.
+    /// The sockets that send replies.
     ReplySockets {
-        /// The one that clients' requests come in by, which all threads share.
+        /// The client receive socket, shared by all threads.
         Shared "shared"
         /// The same, one thread at a time.
         Locked "locked"
         /// One for every thread that sends.
         PerWorker "per-worker"
     }
-    /// By which sockets frames between replicas leave.
+    /// The sockets that send replication frames.
     ReplicationSockets {
-        /// A new one for every datagram, closed behind it.
+        /// A new socket per datagram.
         PerRequest "per-request"
         /// One for every thread that sends.
         PerWorker "per-worker"
     }
-    /// By which sockets requests are passed on to other members.
+    /// The sockets that forward requests.
     ForwardingSockets {
-        /// One of its own for every thread that sends.
+        /// A dedicated socket per sending thread.
         Own "own"
         /// That thread's socket for replication.
         SharedPerWorker "shared-per-worker"
@@ -107,23 +107,23 @@ choices! {
     LogFormat {
         /// Time, level and a sentence.
         Text "text"
-        /// An object of JSON a line.
+        /// One JSON object per line.
         Json "json"
     }
-    /// Which long frames leave in pieces.
+    /// Which large frames are fragmented.
     CutFrames {
-        /// Those to members that are 2 ms or more away, there and back.
+        /// Those to members with an RTT of 2 ms or more.
         Far "far"
         /// All of them.
         Always "always"
-        /// None: the network cuts them, and loses them with any of their fragments.
+        /// None: IP fragments them, and one lost fragment loses the frame.
         Never "never"
     }
-    /// Time-outs of the failure detector.
+    /// Timeouts of the failure detector.
     GossipPreset {
         /// One machine or one site: a crash is noticed in 3 to 6 s.
         Lan "lan"
-        /// Long links: a crash is noticed in about 40 s.
+        /// High-latency links: a crash is detected in about 40 s.
         Wan "wan"
     }
 }

@@ -20,8 +20,7 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Puts the layers together. `file` is the path and text of the TOML file, `env` looks a variable
-    /// up, `flag` a flag.
+    /// Merges the layers. `file` is the path and text of the TOML file; `env` and `flag` look a value up by name.
     ///
     /// # Errors
     /// [`ConfigError`] names the source, the value and what is allowed.
@@ -79,7 +78,7 @@ impl Config {
     }
 }
 
-/// A line of a file that is wrong for want of quotes, with them.
+/// The corrected TOML line, if quoting its value makes it valid.
 fn quoted(line: &str) -> Option<String> {
     let (name, value) = line.split_once('=')?;
     let value = value.split('#').next().unwrap_or_default().trim();

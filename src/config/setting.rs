@@ -22,7 +22,7 @@ impl Setting {
     /// The setting of this name.
     ///
     /// # Errors
-    /// There is none; the message has the one that may be meant.
+    /// [`UnknownSetting`], with the closest name if one is similar.
     pub fn named(name: &str) -> Result<&'static Self, UnknownSetting> {
         SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| UnknownSetting {
             suggestion: nearest(name, SETTINGS.iter().map(|setting| setting.name)),
@@ -35,7 +35,7 @@ impl Setting {
         (self.allowed)()
     }
 
-    /// Under which heading help shows it, and at which place.
+    /// The setting's heading and position in `--help`.
     #[must_use]
     pub fn group(&self) -> (&'static str, usize) {
         let mut places =
@@ -59,7 +59,7 @@ pub struct UnknownSetting {
     suggestion: Option<&'static str>,
 }
 
-/// Settings by what people look for, in the order in which help shows them. All others are for tuning.
+/// Help headings and their settings, in display order. All other settings appear under "Tuning".
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     (
         "General",

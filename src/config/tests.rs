@@ -5,7 +5,7 @@ use super::*;
 use std::path::Path;
 
 #[test]
-fn groups_name_settings_that_there_are() {
+fn groups_list_only_existing_settings() {
     let grouped = GROUPS.iter().flat_map(|(_, names)| names.iter());
     grouped.for_each(|name| assert!(SETTINGS.iter().any(|setting| setting.name == *name), "{name}"));
 }
@@ -25,7 +25,7 @@ fn layers_override_each_other() {
 }
 
 #[test]
-fn what_is_not_allowed_is_named_with_its_range() {
+fn errors_name_the_source_and_the_allowed_range() {
     let error = |file, env, flags| check(file, env, flags).expect_err("not allowed").to_string();
     assert_eq!(
         error("", &[], &[("replicas", "9")]),
@@ -50,14 +50,14 @@ fn what_is_not_allowed_is_named_with_its_range() {
 }
 
 #[test]
-fn what_is_to_be_the_same_everywhere_is_shared() {
-    let said: Vec<&str> = SETTINGS
+fn shared_settings_match_their_documentation() {
+    let documented: Vec<&str> = SETTINGS
         .iter()
         .filter(|setting| setting.doc.contains("Must match "))
         .map(|setting| setting.name)
         .collect();
     let shared: Vec<&str> = Config::default().shared().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(shared, said);
+    assert_eq!(shared, documented);
 }
 
 #[test]

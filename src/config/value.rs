@@ -5,7 +5,7 @@ use crate::ids::Site;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// What a number may be.
+/// The inclusive range of a numeric setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Smallest allowed number.
@@ -38,12 +38,12 @@ macro_rules! numbers {
 }
 numbers! { u8 u32 u64 usize }
 
-/// A number, or whatever suits the machine.
+/// A number, or `auto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OrAuto {
-    /// What suits the machine.
+    /// Derived from the hardware.
     Auto,
-    /// So many.
+    /// An explicit value.
     Number(usize),
 }
 

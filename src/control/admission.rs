@@ -1,5 +1,6 @@
-//! Which processes are let in: what becomes of frames that do not open, and of members that are not where they say
-//! ([`crate::cluster::admission`]).
+//! Peer admission on the gossip lane: drives the handshake and address validation of [`crate::cluster::admission`].
+//!
+//! Invariant: gossip is accepted only from an authenticated sender with a validated address in the same cluster.
 
 use super::Control;
 use crate::cluster::admission::Outcome;
@@ -15,7 +16,7 @@ use crate::time::Instant;
 use std::net::SocketAddr;
 
 impl Control {
-    /// A datagram of the gossip lane does not open.
+    /// Handles a datagram on the gossip lane that is not an authentic frame.
     pub(super) fn on_unopened(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         if !Greeting::claims(datagram.bytes) {
             outbox.count(Metric::PeerForged);
@@ -32,7 +33,7 @@ impl Control {
         }
         let outcome = self.applicants.hear(now, datagram.from, &greeting);
         if let Some(peer) = self.peers.get(&greeting.address).filter(|_| !outcome.is_refused) {
-            // It may have come back with an older release, which does not open what it is sent.
+            // The peer may have restarted with an older release, which cannot decode newer frames.
             peer.note_newest_frames(greeting.frame_versions.newest);
         }
         let mut sends = Vec::new();
@@ -42,14 +43,15 @@ impl Control {
         let is_believed = !inject!(self.node.replica(), earlier_starts_are_ghosts);
         if let Some((address, start)) = outcome.proven.filter(|_| is_believed) {
             self.peers.entry(address).or_default().prove(start);
-            // What it has said so far was not heard.
+            // Its gossip has been dropped until now.
             self.membership.announce_to(now, address, &mut sends);
         }
-        self.follow(now, datagram.from, outcome, outbox);
+        self.apply_admission(now, datagram.from, outcome, outbox);
         self.send(now, sends, outbox);
     }
 
-    /// Whether the sender of a frame that was opened is at home, or has answered there. If not it is asked there.
+    /// Whether an authentic frame's sender sends from its advertised address or has answered a challenge there.
+    /// Challenges it otherwise.
     pub(super) fn is_proven(
         &mut self,
         now: Instant,
@@ -67,20 +69,20 @@ impl Control {
             Membership::sender_of(packet).filter(|address| MemberId::of(*address) == envelope.sender);
         let Some(address) = address.filter(|address| *address != self.me.address) else { return false };
         let start = envelope.generation;
-        let is_home = || self.node.is_at(address, datagram);
+        let is_at_address = || self.node.is_at(address, datagram);
         let is_known = match self.peers.get(&address) {
-            Some(peer) => peer.knows(start, is_home),
-            None => is_home(),
+            Some(peer) => peer.knows(start, is_at_address),
+            None => is_at_address(),
         };
         if !is_known {
             let knows = self.membership.latest_start_of(address);
             let outcome = self.applicants.doubt(now, datagram.from, (address, start), knows);
-            self.follow(now, datagram.from, outcome, outbox);
+            self.apply_admission(now, datagram.from, outcome, outbox);
         }
         is_known
     }
 
-    /// Whether the sender of a frame is of this node's cluster, and not of one that has come to use an address of it.
+    /// Whether the sender belongs to this cluster, rather than to one that reuses a member's address.
     pub(super) fn is_same_cluster(
         &mut self,
         now: Instant,
@@ -100,12 +102,12 @@ impl Control {
             self.admitted.insert(envelope.sender, envelope.generation);
         } else {
             let outcome = self.applicants.turn_away(now, datagram.from);
-            self.follow(now, datagram.from, outcome, outbox);
+            self.apply_admission(now, datagram.from, outcome, outbox);
         }
         is_same_cluster
     }
 
-    fn follow(&mut self, now: Instant, from: SocketAddr, outcome: Outcome, outbox: &mut Outbox) {
+    fn apply_admission(&mut self, now: Instant, from: SocketAddr, outcome: Outcome, outbox: &mut Outbox) {
         for (to, greeting) in &outcome.greetings {
             self.greet(*to, greeting, outbox);
         }
@@ -120,8 +122,8 @@ impl Control {
         outbox.send(Lane::Gossip, to, |out| greeting.seal(self.applicants.accord(), out));
     }
 
-    /// Whether this process, which takes no part yet, was refused by a member that it was told to join, and taken in by none.
-    /// Where all are merely silent it begins alone.
+    /// Whether a seed has refused this joining node and no member has admitted it. If the seeds are only
+    /// unresponsive, the node starts alone.
     pub(super) fn is_kept_out(&self, now: Instant) -> bool {
         let is_heard = || self.peers.values().any(|peer| Instant::ZERO < peer.heard_at());
         let is_listed = |address: &SocketAddr| self.membership.known().contains_key(address);

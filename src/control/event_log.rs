@@ -1,9 +1,8 @@
-//! What a node tells its user of the cluster and of itself: who went and who is back, what it does about that, and where it
-//! is at its limits.
+//! Edge-triggered, rate-limited operator events: membership changes, sync progress and resource limits.
 //!
-//! It compares how things are with how they were before. Members are told of together: the first one at once, those that
-//! follow within a second in one line. Other events have a line a second at most, and those that go on while a node is
-//! overloaded one in ten.
+//! Events come from comparing the current state with the previous snapshot. The first membership change of a kind is
+//! logged immediately, and those within the next second share a line. Overload warnings recur every ten seconds at
+//! most. Invariant: this module only observes; it changes no state but its own.
 
 use super::Control;
 use crate::cluster::MemberState;
@@ -14,37 +13,36 @@ use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Members of which the same is said within this time share a line.
-const TOGETHER: Duration = Duration::from_secs(1);
-/// How often things are compared.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How often a node says that it still refuses requests.
+/// Membership changes of one kind within this window share a line.
+const COALESCE_WINDOW: Duration = Duration::from_secs(1);
+/// Interval between snapshots.
+const POLL_EVERY: Duration = Duration::from_millis(250);
+/// Minimum interval between warnings that requests are still refused.
 const REMIND_EVERY: Duration = Duration::from_secs(10);
-/// Members that a line names; of more it says how many there are.
+/// Most members named in a line; the rest are counted.
 const NAMED_MAX: usize = 5;
-/// Catching up that is over sooner concerns nobody. After each change of members it takes some 2 s on all nodes, even without
-/// any data.
-const CATCH_UP_UNTOLD: Duration = Duration::from_secs(3);
+/// Shorter syncs are not logged: every membership change causes one of about 2 s on all nodes, even without data.
+const CATCH_UP_LOG_AFTER: Duration = Duration::from_secs(3);
 
-/// What can be said of a member.
+/// A change in a member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum News {
+enum MemberChange {
     Joined,
     Down,
-    GivenUp,
+    Evicted,
     Back,
     Left,
-    Late,
-    InTime,
+    Ejected,
+    Readmitted,
 }
 
-impl News {
-    /// Level, name of the event, and what is said of one member and of several.
-    fn words(self) -> (Level, &'static str, &'static str, &'static str) {
+impl MemberChange {
+    /// Level, event name, and the singular and plural text.
+    fn description(self) -> (Level, &'static str, &'static str, &'static str) {
         match self {
             Self::Joined => (Level::Info, "member-joined", "has joined", "have joined"),
             Self::Down => (Level::Warn, "member-down", "is down", "are down"),
-            Self::GivenUp => (
+            Self::Evicted => (
                 Level::Warn,
                 "member-given-up",
                 "was evicted; re-replicating its data",
@@ -52,72 +50,74 @@ impl News {
             ),
             Self::Back => (Level::Info, "member-back", "is back", "are back"),
             Self::Left => (Level::Info, "member-left", "has left the cluster", "have left the cluster"),
-            Self::Late => (
+            Self::Ejected => (
                 Level::Warn,
                 "member-late",
                 "is slow and has taken itself out of service",
                 "are slow and have taken themselves out of service",
             ),
-            Self::InTime => (Level::Info, "member-in-time", "is in service again", "are in service again"),
+            Self::Readmitted => {
+                (Level::Info, "member-in-time", "is in service again", "are in service again")
+            }
         }
     }
 }
 
-/// How a member was when it was looked at last.
+/// A member's state at the last poll.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct MemberSnapshot {
     is_down: bool,
-    is_given_up: bool,
+    is_evicted: bool,
     is_leaving: bool,
     is_ejected: bool,
 }
 
-/// A time in which this node copies partitions, or compares them, before it serves them.
+/// A period in which this node copies or compares partitions before serving them.
 #[derive(Clone, Copy, Debug)]
 struct CatchUp {
     since: Instant,
-    /// The most partitions that were left at one look.
+    /// The largest backlog seen.
     partitions: usize,
-    /// The user knows that it has begun, and is told of its end.
-    is_told: bool,
+    /// The start was logged, so the end will be too.
+    is_logged: bool,
 }
 
-/// What was said, and what is waited with.
+/// The last snapshot and the events that wait to be logged.
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
-    members: BTreeMap<SocketAddr, Seen>,
-    /// Members of which this is to be said, and when it was said last.
-    held: BTreeMap<News, (Instant, Vec<String>)>,
-    takes_part: bool,
-    looked_at: Instant,
-    /// When this node was last found to have been away.
-    gap_at: Instant,
+    members: BTreeMap<SocketAddr, MemberSnapshot>,
+    /// Per kind of change: when it was last logged, and the members still to log.
+    pending: BTreeMap<MemberChange, (Instant, Vec<String>)>,
+    has_joined: bool,
+    polled_at: Instant,
+    /// When this node last detected a pause.
+    resumed_at: Instant,
     catch_up: Option<CatchUp>,
-    is_cut_off: bool,
+    is_isolated: bool,
     is_ejected: bool,
     is_short: bool,
     is_disk_full: bool,
-    /// Counts that were told, and when.
-    told: BTreeMap<&'static str, (Instant, u64)>,
+    /// Per warning: when it was last logged, and the counter's value then.
+    logged: BTreeMap<&'static str, (Instant, u64)>,
 }
 
-/// Requests that a node could not take, as one number.
+/// The counters of shed requests, reported as one sum.
 const SHED: &[Metric] = &[Metric::ShedFull, Metric::ShedPending, Metric::ShedPeerFull, Metric::ShedDisk];
 
 impl Control {
-    /// Tells of what has changed since the last call.
+    /// Logs the changes since the last call.
     pub(super) fn tell_news(&mut self, now: Instant, outbox: &mut Outbox) {
         let states = self.node.states();
-        if !states.condition().has_joined() || now.since(self.event_log.looked_at) < LOOK_EVERY {
+        if !states.condition().has_joined() || now.since(self.event_log.polled_at) < POLL_EVERY {
             return;
         }
         let mut event_log = std::mem::take(&mut self.event_log);
-        event_log.looked_at = now;
-        if event_log.takes_part {
+        event_log.polled_at = now;
+        if event_log.has_joined {
             self.compare_members(now, &mut event_log);
         } else {
-            event_log.takes_part = true;
-            event_log.gap_at = states.resumed_at();
+            event_log.has_joined = true;
+            event_log.resumed_at = states.resumed_at();
             event_log.members = self.members_now(now);
             let (alive, all) = self.count_alive();
             if 1 < all {
@@ -126,11 +126,11 @@ impl Control {
             }
         }
         let (alive, all) = self.count_alive();
-        event_log.tell_of_members(now, (alive, all), outbox);
+        event_log.log_members(now, (alive, all), outbox);
         self.compare_self(now, &mut event_log, outbox);
         let backlog = self.node.anti_entropy().backlog();
-        let left = if !states.condition().is_fenced() { backlog.syncing } else { backlog.owned };
-        event_log.tell_of_catch_up(now, (left, backlog.owned), outbox);
+        let left = if states.condition().is_fenced() { backlog.owned } else { backlog.syncing };
+        event_log.log_catch_up(now, (left, backlog.owned), outbox);
         self.event_log = event_log;
     }
 
@@ -141,17 +141,25 @@ impl Control {
         (alive + 1, known.len() + 1)
     }
 
-    fn members_now(&self, now: Instant) -> BTreeMap<SocketAddr, Seen> {
-        let seen = |(address, state): (&SocketAddr, &MemberState)| {
+    fn members_now(&self, now: Instant) -> BTreeMap<SocketAddr, MemberSnapshot> {
+        let snapshot = |(address, state): (&SocketAddr, &MemberState)| {
             let status = self.peers.get(address).map(|peer| peer.member_status()).unwrap_or_default();
-            let is_given_up = match state {
+            let is_evicted = match state {
                 MemberState::Alive => false,
                 MemberState::Down(since) => self.forget_after < now.since(*since),
             };
             let is_down = *state != MemberState::Alive;
-            (*address, Seen { is_down, is_given_up, is_leaving: status.leaving, is_ejected: status.ejected })
+            (
+                *address,
+                MemberSnapshot {
+                    is_down,
+                    is_evicted,
+                    is_leaving: status.leaving,
+                    is_ejected: status.ejected,
+                },
+            )
         };
-        self.membership.known().iter().map(seen).collect()
+        self.membership.known().iter().map(snapshot).collect()
     }
 
     fn compare_members(&self, now: Instant, event_log: &mut EventLog) {
@@ -159,24 +167,36 @@ impl Control {
         for (address, is) in &current {
             let Some(was) = event_log.members.get(address).copied() else {
                 if !is.is_down {
-                    event_log.hold(News::Joined, self.name_of(*address));
+                    event_log.enqueue(MemberChange::Joined, self.name_of(*address));
                 }
                 continue;
             };
-            let news = match (was, *is) {
-                (Seen { is_down: false, .. }, Seen { is_down: true, is_leaving: true, .. }) => News::Left,
-                (Seen { is_down: false, .. }, Seen { is_down: true, .. }) => News::Down,
-                (Seen { is_down: true, .. }, Seen { is_down: false, .. }) => News::Back,
-                (Seen { is_given_up: false, .. }, Seen { is_given_up: true, is_leaving: false, .. }) => {
-                    News::GivenUp
+            let change = match (was, *is) {
+                (
+                    MemberSnapshot { is_down: false, .. },
+                    MemberSnapshot { is_down: true, is_leaving: true, .. },
+                ) => MemberChange::Left,
+                (MemberSnapshot { is_down: false, .. }, MemberSnapshot { is_down: true, .. }) => {
+                    MemberChange::Down
                 }
-                (Seen { is_ejected: false, .. }, Seen { is_ejected: true, is_down: false, .. }) => News::Late,
-                (Seen { is_ejected: true, .. }, Seen { is_ejected: false, is_down: false, .. }) => {
-                    News::InTime
+                (MemberSnapshot { is_down: true, .. }, MemberSnapshot { is_down: false, .. }) => {
+                    MemberChange::Back
                 }
+                (
+                    MemberSnapshot { is_evicted: false, .. },
+                    MemberSnapshot { is_evicted: true, is_leaving: false, .. },
+                ) => MemberChange::Evicted,
+                (
+                    MemberSnapshot { is_ejected: false, .. },
+                    MemberSnapshot { is_ejected: true, is_down: false, .. },
+                ) => MemberChange::Ejected,
+                (
+                    MemberSnapshot { is_ejected: true, .. },
+                    MemberSnapshot { is_ejected: false, is_down: false, .. },
+                ) => MemberChange::Readmitted,
                 _ => continue,
             };
-            event_log.hold(news, self.name_of(*address));
+            event_log.enqueue(change, self.name_of(*address));
         }
         event_log.members = current;
     }
@@ -191,12 +211,12 @@ impl Control {
 
     fn compare_self(&self, now: Instant, event_log: &mut EventLog, outbox: &mut Outbox) {
         let (states, replica) = (self.node.states(), self.node.replica());
-        if event_log.gap_at < states.resumed_at() {
-            event_log.gap_at = states.resumed_at();
+        if event_log.resumed_at < states.resumed_at() {
+            event_log.resumed_at = states.resumed_at();
             let away = states.resumed_at().since(states.absent_since()).as_secs_f64();
             let text = format!("paused for {away:.1} s; catching up on missed writes");
             outbox.say(Level::Warn, "away", text);
-            event_log.catch_up = Some(CatchUp { since: states.resumed_at(), partitions: 0, is_told: true });
+            event_log.catch_up = Some(CatchUp { since: states.resumed_at(), partitions: 0, is_logged: true });
         }
         let mut change = |was: &mut bool, is: bool, name: &'static str, [begins, ends]: [&str; 2]| {
             if std::mem::replace(was, is) != is {
@@ -204,8 +224,9 @@ impl Control {
                 outbox.say(level, name, text.to_owned());
             }
         };
-        let cut_off = ["most members are unreachable; delaying requests", "most members are reachable again"];
-        change(&mut event_log.is_cut_off, states.condition().is_isolated(), "cut-off", cut_off);
+        let isolated =
+            ["most members are unreachable; delaying requests", "most members are reachable again"];
+        change(&mut event_log.is_isolated, states.condition().is_isolated(), "cut-off", isolated);
         let ejected = ["out of service: peers report this node as slow", "back in service"];
         change(&mut event_log.is_ejected, states.condition().is_ejected(), "late", ejected);
         let memory = ["memory is nearly full: new keys may be refused", "memory is available again"];
@@ -216,10 +237,10 @@ impl Control {
         let total = |metrics: &[Metric]| metrics.iter().map(|one| self.node.metrics().total(*one)).sum();
         let mut remind = |name: &'static str, metrics: &[Metric], text: &dyn Fn(u64) -> String| {
             let total: u64 = total(metrics);
-            let (told_at, told) = event_log.told.entry(name).or_insert((Instant::ZERO, 0));
-            if *told < total && REMIND_EVERY <= now.since(*told_at) {
-                outbox.say(Level::Warn, name, text(total - *told));
-                (*told_at, *told) = (now, total);
+            let (logged_at, logged) = event_log.logged.entry(name).or_insert((Instant::ZERO, 0));
+            if *logged < total && REMIND_EVERY <= now.since(*logged_at) {
+                outbox.say(Level::Warn, name, text(total - *logged));
+                (*logged_at, *logged) = (now, total);
             }
         };
         remind("shed", SHED, &|more| format!("overloaded: {more} requests were shed"));
@@ -233,38 +254,38 @@ impl Control {
 }
 
 impl EventLog {
-    fn hold(&mut self, news: News, member: String) {
-        self.held.entry(news).or_default().1.push(member);
+    fn enqueue(&mut self, change: MemberChange, member: String) {
+        self.pending.entry(change).or_default().1.push(member);
     }
 
-    /// Says that this node catches up when that takes long, and that it has caught up when the user knows of it. Given are the
-    /// partitions that are left, and all that it owns; a node that leaves owns none in the end.
-    fn tell_of_catch_up(&mut self, now: Instant, (left, owned): (usize, usize), outbox: &mut Outbox) {
-        let begun = CatchUp { since: now, partitions: 0, is_told: false };
+    /// Logs a long sync, and its end if its start was logged. Takes the remaining and the owned partitions; a leaving
+    /// node ends up owning none.
+    fn log_catch_up(&mut self, now: Instant, (left, owned): (usize, usize), outbox: &mut Outbox) {
+        let begun = CatchUp { since: now, partitions: 0, is_logged: false };
         let Some(mut catch_up) = self.catch_up.take().or((0 < left).then_some(begun)) else { return };
         catch_up.partitions = catch_up.partitions.max(left);
         let time = now.since(catch_up.since);
         if 0 < left {
-            if !catch_up.is_told && CATCH_UP_UNTOLD <= time {
-                catch_up.is_told = true;
+            if !catch_up.is_logged && CATCH_UP_LOG_AFTER <= time {
+                catch_up.is_logged = true;
                 let text = format!("syncing: {left} of {owned} partitions remaining");
                 outbox.say(Level::Info, "catching-up", text);
             }
             self.catch_up = Some(catch_up);
-        } else if catch_up.is_told && 0 < owned {
+        } else if catch_up.is_logged && 0 < owned {
             let text =
                 format!("sync complete: {} partitions in {:.1} s", catch_up.partitions, time.as_secs_f64());
             outbox.say(Level::Info, "caught-up", text);
         }
     }
 
-    /// Says what is held and was not said for a second.
-    fn tell_of_members(&mut self, now: Instant, (alive, all): (usize, usize), outbox: &mut Outbox) {
-        for (news, (said_at, members)) in &mut self.held {
-            if members.is_empty() || now.since(*said_at) < TOGETHER {
+    /// Logs the pending membership changes whose window has passed.
+    fn log_members(&mut self, now: Instant, (alive, all): (usize, usize), outbox: &mut Outbox) {
+        for (change, (logged_at, members)) in &mut self.pending {
+            if members.is_empty() || now.since(*logged_at) < COALESCE_WINDOW {
                 continue;
             }
-            let (level, name, one, several) = news.words();
+            let (level, name, one, several) = change.description();
             let more = members.len().saturating_sub(NAMED_MAX);
             let named = members[..members.len() - more].join(", ");
             let text = match members.len() {
@@ -273,7 +294,7 @@ impl EventLog {
                 count => format!("{count} members {several}: {named} and {more} more"),
             };
             outbox.say(level, name, format!("{text}; {alive} of {all} are alive"));
-            *said_at = now;
+            *logged_at = now;
             members.clear();
         }
     }

@@ -1,7 +1,7 @@
-//! What an entry of the log says, and its bytes.
+//! Log entries and their encoding (value logging).
 //!
-//! Entries tell results, not operations: a set of siblings is written as it is after it was joined. So a later version of
-//! the program may join them otherwise, and still restores what stood there.
+//! Invariant: an entry records a result, not an operation. Siblings are logged after merging, so a release with
+//! different merge rules still restores the same state.
 
 use crate::ids::{RequestKey, Version};
 use violet_client::{Key, Value};

@@ -1,4 +1,5 @@
-//! How a log lies on the disk.
+//! The on-disk format: checksummed, page-aligned batches in recycled segment files. Invariant: an append never
+//! touches a page that is already durable.
 //!
 //! | | |
 //! |---|---|

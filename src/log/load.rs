@@ -1,8 +1,7 @@
-//! Reading a log: which segments it has, what stands in them, and whether anything is missing.
+//! Crash recovery: finds the segments of a log, verifies them and replays their entries in order.
 //!
-//! The entries come in their order, so whoever applies them to an empty memory passes through the states that the node had, and
-//! ends with the last one. What was not safe when the machine lost power may be missing from the end on; that is what the log
-//! promises, and no damage. Anything else that is missing or unreadable is damage, and is named.
+//! Invariant: replay passes through the node's former states, and only a tail that was not fsynced may be missing.
+//! Any other missing or unreadable data is reported as [`Damage`].
 
 use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position};
 use super::{EPOCHS_MAX, Entry, Log, Unreadable};
@@ -25,7 +24,7 @@ pub trait Slots {
     /// Why it cannot be read.
     fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()>;
 
-    /// This slot is read next, the whole of it: who can reads it meanwhile.
+    /// Hints that this whole slot is read next, for read-ahead.
     fn prepare(&mut self, _slot: u32) {}
 }
 

@@ -1,14 +1,15 @@
-//! The log: what a node holds, in the order in which it came to hold it, so that the next process of the node can go on with it.
+//! An append-only redo log with group commit and FIFO compaction, from which a restarted node restores its data.
 //!
-//! A worker that changes a record appends an [`Entry`] under the same lock, which copies some bytes into a buffer and never waits.
-//! The [`Writer`] says what to do with the buffer: it hands out one [`Task`] after the other, and one thread does them. [`load`]
-//! reads the entries back, in their order; each changes the memory as its write did.
+//! A worker appends an [`Entry`] under the lock of the record that it changes; this copies into a buffer and never
+//! waits for I/O. The [`Writer`] turns the buffer into [`Task`]s for the disk thread. [`load`] replays the entries in
+//! order.
 //!
-//! The log is a *queue*. When it has become much longer than what stands in memory, its oldest part has to go. What still stands from
-//! that part is appended anew before. So a value always leaves the log before the removal that ended it, and a removed key cannot come
-//! back. To know what stands from the oldest part, each record in memory carries the *epoch* of its last entry.
+//! When the log is much larger than the live data, compaction appends the live records of its oldest part again and
+//! frees that part. To find them, each record in memory carries the *epoch* of its last entry.
 //!
-//! Deliberately not here: threads, files and clocks. See `format` for what lies on the disk.
+//! Invariant: a value leaves the log before its tombstone does, so replay cannot resurrect a removed key.
+//!
+//! This module has no threads, files or clocks. See `format` for the on-disk layout.
 
 mod entry;
 mod format;

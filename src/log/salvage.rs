@@ -1,7 +1,7 @@
-//! Reading what is left of a damaged log.
+//! Best-effort recovery of a corrupt log. Invariant: only batches with a valid checksum are applied, in log order.
 //!
-//! [`super::load`] refuses such a log, because what is missing may be a removal: then the removed key is back. Whoever has
-//! no other copy may want the rest all the same.
+//! [`super::load`] refuses such a log, because a lost tombstone resurrects its key. An operator without another copy
+//! may want the rest anyway.
 
 use super::Entry;
 use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position};
@@ -27,7 +27,7 @@ pub struct Salvaged {
 /// Hands all entries that can be read to `apply`, in their order.
 ///
 /// # Errors
-/// What `apply` says.
+/// The first error of `apply`.
 pub fn salvage<E>(
     slots: &mut dyn Slots,
     apply: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,

@@ -1,8 +1,8 @@
-//! What to do with the buffer: which bytes go where, when they have to be safe, and which slots are free again.
+//! Group commit as a sans-IO state machine: schedules writes and fsyncs, and recycles slots.
 //!
-//! From one segment to the next the order is: the next head is safe, then the last batch of the old segment is safe, which says that
-//! another one follows, and only then entries go to the next. So a segment that is gone is missed, the newest one included, and a
-//! crash in between looks like no loss.
+//! Invariant: a rollover first fsyncs the next segment's header, then the old segment's last batch, which marks that
+//! a successor exists, and only then writes entries to the new segment. Recovery thus detects any missing segment,
+//! including the newest, and does not mistake a crash during rollover for loss.
 
 mod retry;
 

@@ -1,7 +1,7 @@
-//! The disk plane: what the thread runs that keeps a node's data on a disk.
+//! Crash recovery by log replay, and incremental log compaction: the sans-IO half of the disk thread.
 //!
-//! [`DiskPlane::open`] restores what the log has, before the node says anything to anybody. From then on the thread does one
-//! [`Task`] after the other. Between them this plane makes the log shorter, when it is too long for what stands.
+//! Invariant: [`DiskPlane::open`] replays the whole log before the node sends any datagram. The thread then runs one
+//! [`Task`] at a time, and compacts between tasks when the log is much larger than the live data.
 
 use super::Node;
 use super::persisted_state::PersistedState;

@@ -1,9 +1,8 @@
-//! What this node tells others that it has, so that they may forget it: said only when it is safe here.
+//! Durable handoff acknowledgements. A peer deletes its hint or partition copy when this node acknowledges it.
 //!
-//! A partition moves, its new owners say that they hold it, and the old one drops it. If the power failed a moment later,
-//! the copies of the new owners would be gone from their memory, and the old one's disk would say "dropped": lost would
-//! be old data, not the last moments. So these words wait for the disk. A node that keeps nothing on a disk says them at
-//! once.
+//! Invariant: an acknowledgement is sent only after the log is fsynced past the data. Otherwise a power failure could
+//! erase the new copies after the old one was dropped, and lose old data rather than only recent writes. A node
+//! without a log acknowledges immediately.
 
 use crate::ids::{MemberId, Version};
 use crate::log::Log;

@@ -1,9 +1,9 @@
-//! Hints: writes kept for members that were absent when they were made (Dynamo, section 4.6).
+//! Hinted handoff: writes stored for replicas that were unavailable (Dynamo, section 4.6).
 //!
-//! One hint per absent member and key, the newest write winning. Hints are delivered by the
-//! controller as soon as their owner is reachable, a bounded number at a time, and kept until the
-//! owner has acknowledged exactly that version or a newer one. They are bounded in bytes, and
-//! dropped (and counted) when older than the tombstones that could contradict them.
+//! There is one hint per replica and key; the newest write wins. The controller delivers hints in bounded batches
+//! once the replica is reachable. Their total size is bounded. Invariant: only an acknowledgement of its version or a
+//! newer one completes a hint, and a hint is dropped (and counted) before it outlives the tombstones that could
+//! supersede it.
 
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::peer::Write;

@@ -1,7 +1,7 @@
-//! What the log has comes back into memory.
+//! Parallel log replay into the storage engine.
 //!
-//! Each shard replays its entries in log order, so that it needs no more memory than it had. Shards replay in parallel
-//! if the shell has threads to spare.
+//! Invariant: each shard replays its entries in log order, so it needs no more memory than it had. Shards replay in
+//! parallel if the shell has threads to spare.
 
 use super::Replica;
 use crate::cluster::ClusterView;
@@ -16,17 +16,17 @@ use std::sync::atomic::Ordering;
 /// No version is later.
 const LATEST: Version = Version { time: u64::MAX, writer: u64::MAX };
 
-/// Who does work that falls into pieces.
+/// A fork-join executor supplied by the shell.
 #[derive(Clone, Copy, Debug)]
 pub struct Hands {
-    /// So many pieces are best.
+    /// The preferred number of tasks.
     pub count: usize,
-    /// Does them all, side by side or one after the other, and comes back when all are done.
+    /// Runs all tasks, in parallel or in sequence, and waits for them.
     pub work: fn(usize, &(dyn Fn(usize) + Sync)),
 }
 
 impl Hands {
-    /// Whoever calls does everything.
+    /// Runs everything on the calling thread.
     pub const ONE: Self = Self { count: 1, work: |_, piece| piece(0) };
 }
 

@@ -1,9 +1,8 @@
-//! Writes that this node has heard of from their front end, and has to keep if their coordinator cannot send them
-//! any more: it is their *witness* (Park and Ousterhout, CURP, NSDI 2019).
+//! CURP witnesses (Park and Ousterhout, NSDI 2019): writes received from a front end, kept in case their coordinator
+//! fails to replicate them.
 //!
-//! A client may have been told that such a write is done. So as long as the coordinator's own message is on its way
-//! this node does not say what it holds under that key. What is done with a witnessed write is decided in
-//! [`crate::requests::front_end::fast_path`].
+//! Such a write may already be acknowledged. Invariant: this node serves no read of the key while the coordinator's
+//! message is in flight. [`crate::requests::front_end::fast_path`] resolves witnessed writes.
 
 use crate::ids::{Generation, MemberId, RequestKey, Version};
 use crate::peer::Write;

@@ -1,4 +1,5 @@
-//! Wakes the listener at a deadline.
+//! A lazily rearmed timer for the listener. Invariant: it may be armed for earlier than the next deadline, never
+//! later.
 //!
 //! A time-out given to every poll costs a hardware timer set and cancelled for every sleep, and a busy
 //! node sleeps a hundred thousand times a second. Its deadlines hardly ever come true: an operation

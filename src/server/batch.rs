@@ -1,4 +1,4 @@
-//! Receive batches: the memory that datagrams are received into, and the pool they come from.
+//! A fixed pool of receive buffers. Invariant: a batch has one owner at a time.
 //!
 //! A [`Batch`] holds a fixed number of slots, each large enough for every datagram that UDP can carry.
 //! The listener fills one, a job carries it to a worker, and dropping the [`PooledBatch`] brings it

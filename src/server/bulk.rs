@@ -1,5 +1,5 @@
-//! The bulk transport's thread: flow-controlled TCP on the node's port number, for copying partitions
-//! and comparing them between members.
+//! The bulk transport: a non-blocking TCP event loop on the node's port, for partition transfer and anti-entropy.
+//! Invariant: no connection blocks the thread.
 //!
 //! One thread, `v-bulk`, has the listening socket and all connections, none of which ever blocks it.
 //! [`answering`] is the side that others connect to, [`asking`] the one that connects. A connection is a

@@ -1,8 +1,8 @@
-//! The one clock of a process: the wall clock at its start plus the time that has passed since then.
+//! A monotonic clock anchored to the wall time at startup.
 //!
-//! So the core's [`Instant`] never runs backwards, whatever is done to the wall clock later, and is
-//! still roughly the same on all members. The time that the machine was suspended is counted, unlike by the standard
-//! library's steady clock: a node that slept must find the gap, and must not be behind the others afterwards.
+//! Invariant: [`Instant`] never decreases, even if the wall clock is stepped; it stays roughly equal across members.
+//! Unlike the standard library's clock it counts suspended time, so a resumed node detects the pause and does not lag
+//! its peers.
 
 use crate::time::Instant;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

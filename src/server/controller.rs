@@ -1,9 +1,8 @@
-//! The controller's thread: drives the control plane.
+//! The event loop of the control plane.
 //!
-//! It has the gossip lane to itself, so that heartbeats never queue behind requests. In every round it
-//! reads *all* waiting gossip before it looks at deadlines: an expired suspicion must not win over the
-//! refutation that is already in the buffer. A panic here ends the process: a node without membership
-//! must not go on pretending.
+//! It has its own gossip lane, so heartbeats never queue behind requests. Invariant: each round drains gossip before
+//! it checks deadlines, so a suspicion cannot expire while its refutation is buffered. A panic exits the process,
+//! because a node must not serve without membership.
 
 use super::batch::PooledBatch;
 use super::bulk::BulkLine;

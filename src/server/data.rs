@@ -1,4 +1,6 @@
-//! The slots of a data directory, as files that are read.
+//! Read access to a data directory: advisory locks, an LRU cache of open slot files, and read-ahead.
+//!
+//! Invariant: one process at a time uses a directory, and its slots are numbered without gaps.
 
 pub use super::disk::NewLog;
 use crate::log::{Damage, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
@@ -12,7 +14,7 @@ use std::thread::JoinHandle;
 /// Only the node's user may read values.
 const FILE_MODE: u32 = 0o600;
 
-/// How many slots are open at once: the system gives a process few files, and a log may have thousands.
+/// Most open slots: file descriptors are limited, and a log may have thousands of slots.
 const OPEN_MAX: usize = 8;
 
 /// Why a data directory cannot be used.
@@ -52,14 +54,14 @@ pub struct Files {
     directory: PathBuf,
     may_write: bool,
     count: u32,
-    /// Those that were used last.
+    /// Most recently used first.
     open: VecDeque<(u32, File)>,
     /// There is memory for one slot more.
     pub(super) reads_ahead: bool,
     /// A slot that a thread reads, and memory for the next one.
     next: Option<(u32, JoinHandle<io::Result<Vec<u8>>>)>,
     spare: Vec<u8>,
-    /// Of a directory that is only looked at.
+    /// The locks of a directory opened read-only.
     _locks: Vec<File>,
 }
 
@@ -71,14 +73,14 @@ pub fn has_log(directory: &Path) -> bool {
     names.into_iter().any(|path| path.ends_with("lock") || path.extension().is_some_and(|it| it == "slot"))
 }
 
-/// The slots of a directory that is only looked at.
+/// Opens a directory read-only.
 ///
 /// # Errors
-/// One line that names the directory, and what is missing.
+/// [`DataError`] if it is locked, unreadable or lacks a slot.
 pub fn files(directory: &Path) -> Result<Files, DataError> {
     let mut lock = open_file(&directory.join("lock"), false, false).ok();
     lock.as_mut().map_or(Ok(()), |lock| take(lock, directory))?;
-    let locks = lock.into_iter().chain([take_itself(directory)?]).collect();
+    let locks = lock.into_iter().chain([lock_directory(directory)?]).collect();
     Ok(Files { _locks: locks, ..Files::open(directory, false)? })
 }
 
@@ -96,8 +98,8 @@ pub(super) fn take(lock: &mut File, directory: &Path) -> Result<(), DataError> {
     }
 }
 
-/// Locks the directory itself for as long as the file is open. Somebody may have removed the lock of a running process.
-pub(super) fn take_itself(directory: &Path) -> Result<File, DataError> {
+/// Locks the directory itself while the file is open, in case a running process's lock file was deleted.
+pub(super) fn lock_directory(directory: &Path) -> Result<File, DataError> {
     let itself = File::open(directory).map_err(|error| DataError::io(directory, error))?;
     match itself.try_lock() {
         Err(TryLockError::WouldBlock) => Err(DataError::LockRemoved(directory.to_owned())),
@@ -125,15 +127,15 @@ impl Files {
             spare: Vec::new(),
             _locks: Vec::new(),
         };
-        files.leave_unfinished().map_err(|source| DataError::Damaged {
+        files.skip_unfinished().map_err(|source| DataError::Damaged {
             path: directory.to_owned(),
             source: Damage::Unreadable { slot: slots.saturating_sub(1), source },
         })?;
         Ok(files)
     }
 
-    /// A process that ended while it made a slot has left a part of it, which is made again.
-    fn leave_unfinished(&mut self) -> io::Result<()> {
+    /// Ignores a last slot whose creation was interrupted; it will be created again.
+    fn skip_unfinished(&mut self) -> io::Result<()> {
         let Some(last) = self.count.checked_sub(1) else { return Ok(()) };
         let file = self.get(last)?;
         let is_short = file.metadata()?.len() < SEGMENT_BYTES as u64;
@@ -163,7 +165,7 @@ impl Files {
         Ok(&self.open[0].1)
     }
 
-    /// Takes in the next slot, which was just made.
+    /// Adds a newly created slot.
     pub(super) fn add(&mut self, file: File) {
         self.open.truncate(OPEN_MAX - 1);
         self.open.push_front((self.count, file));
@@ -198,7 +200,7 @@ impl Slots for Files {
     }
 }
 
-/// Whether a file has the name of a slot. What somebody has put beside them, as `0001 (copy).slot`, does not count.
+/// Whether a file has a slot's exact name; `0001 (copy).slot` does not.
 fn is_slot(path: &Path) -> bool {
     let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u32>().ok());
     let name = number.and_then(|number| number.checked_sub(1)).map(slot_name);

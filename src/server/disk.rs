@@ -1,4 +1,5 @@
-//! The data directory: its lock, its slots, and the thread that works on them.
+//! The log's I/O thread, with group commit to preallocated files. Invariant: a failed write or fsync is never
+//! reported as done.
 //!
 //! Every slot is a preallocated file, so that a write needs no directory fsync and, except on copy-on-write filesystems,
 //! no new space. While writes fail for lack of space, or the files are missing from the directory, the node is read-only:
@@ -8,7 +9,7 @@
 mod inventory;
 
 use super::clock::Clock;
-use super::data::{DataError, Files, open_file, take, take_itself};
+use super::data::{DataError, Files, lock_directory, open_file, take};
 use super::logging::stderr;
 use super::spawn;
 use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
@@ -25,15 +26,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
-/// How long entries may gather before they are written, and how long while many bytes come: they are written while the
-/// processor's cache still has them.
+/// How long entries are batched before a write, normally and under load. Under load they are written while still in
+/// the CPU cache.
 const WRITE_EVERY: Duration = Duration::from_millis(10);
 const WRITE_SOON: Duration = Duration::from_millis(1);
 const MANY_BYTES: usize = 64 * 1024;
-/// Memory for what waits when a log is written without a node.
+/// Buffer size of a log that is written without a node.
 const LOG_BYTES: usize = 32 << 20;
-/// Most threads that apply what is read: a single one reads it.
-const HANDS_MAX: usize = 4;
+/// Most replay threads; a single thread reads for all of them.
+const REPLAY_THREADS_MAX: usize = 4;
 /// Longest wait for the disk when the node ends.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(10);
 /// How often the files are looked up by path.
@@ -42,8 +43,8 @@ const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
 const DISK_STATUS: i32 = 5;
 /// Only the node's user may read values.
 const DIRECTORY_MODE: u32 = 0o700;
-/// What the system counts a file's room in.
-const ROOM_BYTES: u64 = 512;
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
 
 /// A data directory that belongs to this process.
 #[derive(Debug)]
@@ -67,15 +68,15 @@ impl Directory {
         let mut lock = open_file(&path.join("lock"), true, true)
             .map_err(|source| DataError::LockFile { path: path.to_owned(), source })?;
         take(&mut lock, path)?;
-        let itself = take_itself(path)?;
-        // The number is for messages only, and a full disk may have no room for it.
+        let itself = lock_directory(path)?;
+        // The PID is only for messages, and a full disk may have no space for it.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         let (files, inventory) = (Files::open(path, true)?, Inventory::new(path).map_err(fail)?);
         Ok(Self { path: path.to_owned(), files, inventory, itself, _lock: lock })
     }
 
     /// Does a task. A full disk is an outcome, not an error, wherever the task can be retried.
-    fn obey(&mut self, task: &Task, may_retry_fsync: bool) -> io::Result<Outcome> {
+    fn execute(&mut self, task: &Task, may_retry_fsync: bool) -> io::Result<Outcome> {
         let may_retry = may_retry_fsync || !matches!(task, Task::Sync { .. });
         match self.run(task) {
             Ok(()) => Ok(Outcome::Done),
@@ -98,7 +99,7 @@ impl Directory {
                 let file = self.files.get(*slot)?;
                 if *at == 0 && file.metadata()?.len() < SEGMENT_BYTES as u64 {
                     // This free slot was truncated before the node started.
-                    let filled = fill(file);
+                    let filled = preallocate(file);
                     self.inventory.note_resized(*slot, file.metadata()?.len());
                     filled?;
                 }
@@ -112,7 +113,7 @@ impl Directory {
     fn adopt_slots(&mut self) -> io::Result<()> {
         for slot in 0..self.files.count() {
             let file = self.files.get(slot)?;
-            if file.metadata()?.blocks() * ROOM_BYTES < SEGMENT_BYTES as u64 {
+            if file.metadata()?.blocks() * BLOCK_BYTES < SEGMENT_BYTES as u64 {
                 match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
                     // Without preallocation a later write may find the disk full; it is retried then.
                     Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOSPC | Errno::DQUOT) => {}
@@ -127,9 +128,9 @@ impl Directory {
     fn make(&self, slot: u32) -> io::Result<File> {
         let path = self.path.join(slot_name(slot));
         let file = open_file(&path, true, true)?;
-        let made = fill(&file).and_then(|()| File::open(&self.path)?.sync_all());
+        let made = preallocate(&file).and_then(|()| File::open(&self.path)?.sync_all());
         if let Err(error) = made {
-            // What is there of it only takes room; the next process would pass it over.
+            // A partial slot only wastes space; the next process would ignore it.
             let _ = fs::remove_file(&path);
             return Err(error);
         }
@@ -137,26 +138,26 @@ impl Directory {
     }
 }
 
-/// Makes a directory whose name outlives a power cut.
+/// Creates a directory durably.
 fn create(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
-    missing.into_iter().try_for_each(keep_name)
+    missing.into_iter().try_for_each(sync_parent)
 }
 
-/// The name of a directory outlives a power cut from now on.
-fn keep_name(directory: &Path) -> io::Result<()> {
+/// Makes a directory's entry durable by fsyncing its parent.
+fn sync_parent(directory: &Path) -> io::Result<()> {
     let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Gives a slot room for all its bytes, which are zeros.
-fn fill(file: &File) -> io::Result<()> {
+/// Preallocates a zeroed slot.
+fn preallocate(file: &File) -> io::Result<()> {
     const PIECE_BYTES: usize = 256 << 10;
     file.set_len(0)?;
     match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
         Ok(()) => {}
-        // Some file systems can only be given room by writing to it.
+        // Some filesystems allocate space only on write.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
             for at in (0..SEGMENT_BYTES as u64).step_by(PIECE_BYTES) {
                 file.write_all_at(&[0; PIECE_BYTES], at)?;
@@ -170,7 +171,7 @@ fn fill(file: &File) -> io::Result<()> {
 /// A log that is written without a node.
 #[derive(Debug)]
 pub struct NewLog {
-    /// It gets its name when all of the log is there, because a part looks like a whole one.
+    /// Renamed to `path` when complete, because a partial log looks valid.
     directory: Directory,
     path: PathBuf,
     log: Log,
@@ -179,7 +180,7 @@ pub struct NewLog {
 }
 
 impl NewLog {
-    /// An empty one in a directory that is not there yet, of this name and time.
+    /// Creates an empty log with this ID and latest version time, in a directory that must not exist.
     ///
     /// # Errors
     /// [`DataError`] if the directory cannot be written.
@@ -214,7 +215,7 @@ impl NewLog {
         self.log.note_wiped(time);
     }
 
-    /// Makes everything safe.
+    /// Fsyncs the log and renames it into place.
     ///
     /// # Errors
     /// [`DataError`] if the directory cannot be written.
@@ -226,7 +227,7 @@ impl NewLog {
         {
             self.write()?;
         }
-        let named = fs::rename(&self.directory.path, &self.path).and_then(|()| keep_name(&self.path));
+        let named = fs::rename(&self.directory.path, &self.path).and_then(|()| sync_parent(&self.path));
         named.map_err(|error| DataError::io(&self.path, error))
     }
 
@@ -234,7 +235,7 @@ impl NewLog {
         while let Some(task) = self.writer.next_task(self.now, &self.log) {
             let outcome = self
                 .directory
-                .obey(&task, false)
+                .execute(&task, false)
                 .map_err(|error| DataError::io(&self.directory.path, error))?;
             if outcome == Outcome::NoRoom {
                 return Err(DataError::DiskFull(self.directory.path.clone()));
@@ -257,7 +258,7 @@ impl Disk {
     /// Restores the node from its directory, and keeps its data there from now on.
     ///
     /// # Errors
-    /// One line. No slot was changed.
+    /// [`DataError`]; no slot was modified.
     pub(super) fn start(
         path: &Path,
         node: &Arc<Node>,
@@ -274,7 +275,7 @@ impl Disk {
         directory.adopt_slots().map_err(fail)?;
         while !plane.may_serve() {
             let task = plane.next_task(clock.now()).ok_or_else(|| DataError::DiskFull(path.to_owned()))?;
-            let outcome = directory.obey(&task, true).map_err(fail)?;
+            let outcome = directory.execute(&task, true).map_err(fail)?;
             plane.on_done(clock.now(), task, outcome);
         }
         let restored = plane.restored();
@@ -285,7 +286,7 @@ impl Disk {
         let run = move || {
             let mut pause = WRITE_EVERY;
             while is_stopped.recv_timeout(pause) == Err(flume::RecvTimeoutError::Timeout) {
-                pause = if worker.work_off() < MANY_BYTES { WRITE_EVERY } else { WRITE_SOON };
+                pause = if worker.run_due_tasks() < MANY_BYTES { WRITE_EVERY } else { WRITE_SOON };
             }
             worker.close();
             Ok(())
@@ -294,14 +295,14 @@ impl Disk {
         Ok((Self { thread, stop }, restored))
     }
 
-    /// Ends when everything that was changed is safe.
+    /// Returns once all changes are durable.
     pub(super) fn stop(self) {
         drop(self.stop);
         super::join(self.thread);
     }
 }
 
-/// A thread for each processor, each for a part of the partitions.
+/// One replay thread per core, each for a share of the partitions.
 fn hands() -> Hands {
     let work = |pieces: usize, piece: &(dyn Fn(usize) + Sync)| {
         std::thread::scope(|scope| {
@@ -314,7 +315,7 @@ fn hands() -> Hands {
             piece(0);
         });
     };
-    Hands { count: super::cores().min(HANDS_MAX), work }
+    Hands { count: super::cores().min(REPLAY_THREADS_MAX), work }
 }
 
 /// The state of the disk thread.
@@ -332,10 +333,10 @@ struct Worker {
 
 impl Worker {
     /// Does all tasks that are due; returns the bytes written.
-    fn work_off(&mut self) -> usize {
+    fn run_due_tasks(&mut self) -> usize {
         let mut written = 0;
         while let Some(task) = self.next_task() {
-            let outcome = self.directory.obey(&task, !self.plane.is_ready()).unwrap_or_else(|error| {
+            let outcome = self.directory.execute(&task, !self.plane.is_ready()).unwrap_or_else(|error| {
                 fail_with(
                     &self.directory,
                     &format!(
@@ -397,7 +398,7 @@ impl Worker {
         self.check_files();
         let until = self.clock.now() + LAST_WRITES_MAX;
         loop {
-            self.work_off();
+            self.run_due_tasks();
             if let Some(loss) = &self.loss {
                 fail_with(&self.directory, &format!("{loss}; the data of this node is not saved there"));
             }
@@ -416,7 +417,7 @@ impl Worker {
 }
 
 fn fail_with(directory: &Directory, why: &str) -> ! {
-    // Where nobody reads them, lines of one's own would keep the node alive without a disk.
+    // A direct write could block on stderr and keep the node alive without a disk.
     stderr::write(format!("violet: data: {}: {why}\n", directory.path.display()));
     stderr::finish();
     std::process::exit(DISK_STATUS);

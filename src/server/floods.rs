@@ -1,11 +1,9 @@
-//! Who floods a node, and has a receive buffer of its own therefore.
+//! Heavy-hitter detection, which isolates flooding clients in a separate receive buffer.
 //!
-//! All clients share one receive buffer. Once it is full the kernel drops whatever comes next, and so one sender that
-//! floods the node would leave nothing to the others. So the listener counts, while the kernel drops, who sends how much.
-//! Who has a large share is a flooder: the kernel puts what it sends into a buffer of its own, and the two are
-//! served in turn. A
-//! sender is an address with its port, because a class behind one address is many clients. Only where no single sender
-//! stands out, a whole range of addresses is taken for one.
+//! Clients share one receive buffer, so one sender that fills it starves the rest. While the kernel drops datagrams,
+//! the listener counts traffic per sender; heavy senders are steered to a second buffer, and the two are served in
+//! turn. A sender is an address and port, because many clients may share an address. Invariant: an address range is
+//! isolated only if no single sender stands out.
 //!
 //! Deliberately not here: sockets. This only counts and decides.
 

@@ -1,14 +1,13 @@
-//! Large memory pages are for values, which ask for them, and for nothing else.
+//! Restricts transparent huge pages (THP) to value memory, which opts in with `madvise`.
 //!
-//! Some systems give them to all memory that can have them (`transparent_hugepage/enabled` is `always`). The
-//! allocator's many small heaps then grow to megabytes each, which no budget knows of. Linux 6.18 can be told to leave
-//! them alone; before, as much as they may take is set aside.
+//! With `transparent_hugepage/enabled` set to `always`, each of the allocator's many small heaps grows to megabytes,
+//! outside any budget. Invariant: this overhead is either disabled (Linux 6.18 and later) or deducted from the memory
+//! limit.
 
-/// What the heaps take more on large pages, in a process with 64 MiB that was filled to the last.
+/// THP overhead of the heaps, measured in a full node with 64 MiB.
 const HEAPS_MIB: u64 = 12;
 
-/// Keeps the allocator off large pages, for the whole process; returns how much memory is to be set aside because the
-/// system cannot do that, in MiB.
+/// Disables THP for the allocator, process-wide. Returns the MiB to reserve if the kernel cannot do that.
 #[must_use]
 pub fn keep_for_values() -> u64 {
     #[cfg(target_os = "linux")]
@@ -19,7 +18,7 @@ pub fn keep_for_values() -> u64 {
     0
 }
 
-/// The same for what the system says of large pages.
+/// The MiB to reserve under the given THP mode.
 #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
 fn heaps_mib(enabled: &str) -> u64 {
     if enabled.contains("[always]") { HEAPS_MIB } else { 0 }
@@ -30,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_set_aside_only_where_everybody_gets_large_pages() {
+    fn memory_is_reserved_only_when_thp_is_always_on() {
         let cases = ["[always] madvise never", "always [madvise] never", "always madvise [never]", ""];
         assert_eq!(cases.map(heaps_mib), [HEAPS_MIB, 0, 0, 0]);
     }

@@ -1,8 +1,7 @@
-//! Jobs: running a batch of datagrams through the data plane, on whichever thread holds it.
+//! Run-to-completion processing of a batch of datagrams, on a worker or, for small batches, on the listener.
 //!
-//! The worker and the listener (for small batches) run the same code. A job never blocks; a panic in
-//! it costs the one datagram that caused it; and what the core wants sent is sent after every batch,
-//! or earlier when much has gathered.
+//! Invariant: a job never blocks, and a panic loses only the datagram that caused it. The outbox is flushed after
+//! every batch, or earlier when it is large.
 
 use super::batch::{Batch, BatchPool, PooledBatch};
 use super::clock::Clock;

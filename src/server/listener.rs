@@ -1,4 +1,5 @@
-//! The listener: the one thread that receives clients' and members' datagrams.
+//! The reactor thread that receives client and peer datagrams and sheds load. Invariant: peer frames that arrived
+//! before a client batch are dispatched before it.
 //!
 //! It polls the lanes, receives a batch at a time into pooled memory, and hands each batch to the workers. What
 //! members had sent when a batch of clients was received comes before it. So work that was begun is ended before more

@@ -1,4 +1,5 @@
-//! The server: threads, sockets and channels around the core.
+//! The I/O shell around the sans-IO core: a reactor with a worker pool. Invariant: if one of its threads fails, the
+//! process exits.
 //!
 //! ```text
 //! clients ─▶ client lane ─┐                 ┌─▶ worker 1 … N ─▶ own send sockets

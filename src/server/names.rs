@@ -1,8 +1,8 @@
-//! Looks the names of the member list up again: a member that was moved has another address behind its old name.
+//! Periodic DNS re-resolution of the seed list, which finds members that moved.
 //!
-//! That may take seconds, so it has a thread of its own, which does nothing while all members are there. The list is
-//! read again, too, so a line that was added is found. Deliberately not here: taking a member out; a server that has
-//! left the list is missed like any other.
+//! Lookups can take seconds, so they run on their own thread, which idles while all members are up. The list is
+//! reread too, to find added lines. Invariant: this only adds addresses; a member deleted from the list is still
+//! expected.
 
 use super::controller::Command;
 use super::startup;

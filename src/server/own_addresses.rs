@@ -1,4 +1,5 @@
-//! The addresses of this machine at which a node was asked that listens on all of them.
+//! Source address selection for a node bound to the wildcard address, so that a reply leaves from the address that
+//! received the request.
 //!
 //! A client may take a reply only from the address that it asked: connected sockets and address translators do. The
 //! kernel says with each datagram where it arrived, and takes an address to send from; in between the core carries a

@@ -1,4 +1,4 @@
-//! Which sockets a node has, and how they are opened.
+//! Traffic isolation with an `SO_REUSEPORT` socket group. Invariant: replies leave from the service port.
 //!
 //! With steered lanes there is one receive socket each for clients, members, gossip and clients that flood the node
 //! ([`super::floods`]), and three send sockets for every thread that sends, all bound to one address. The kernel picks

@@ -1,6 +1,6 @@
-//! What a process must know before it can serve: the cluster's key, the first member list, a seed.
+//! Fail-fast startup validation: addresses, cluster keys, the seed list and the random seed.
 //!
-//! Every error here is one clear line that names the file or address and what is allowed.
+//! Invariant: a node on a non-loopback address never starts with the development key.
 
 use crate::config::Config;
 use crate::ids::Site;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use violet_client::members::key;
 use violet_client::servers::{self, ServersError};
 
-/// What waits for the disk may take one part in so many of the memory, and so many bytes at least and at most.
+/// The log buffer's share of memory (one part in this many), and its bounds in bytes.
 const LOG_SHARE: usize = 16;
 const LOG_BYTES: (usize, usize) = (1 << 20, 64 << 20);
 /// Most members of a list.
@@ -76,7 +76,7 @@ pub struct Listed {
     pub unknown: Vec<ServersError>,
 }
 
-/// All that a process begins with, and what the user should know about the list of members.
+/// The node's startup state, and the seeds that did not resolve.
 ///
 /// # Errors
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
@@ -96,12 +96,12 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     Ok((Boot { now, pid, seed, accord, members, sites, log, huge_pages: true }, unknown))
 }
 
-/// Memory for what waits for the disk.
+/// Size of the log buffer.
 fn log_bytes(config: &Config) -> usize {
     (config.memory_mib as usize * 1024 * 1024 / LOG_SHARE).clamp(LOG_BYTES.0, LOG_BYTES.1)
 }
 
-/// What to tell the user when the first list does not name this node. That is allowed: it joins.
+/// A warning if the seed list lacks this node, which then joins the listed members.
 #[must_use]
 pub fn unlisted(config: &Config, members: &[SocketAddr]) -> Option<String> {
     let own = config.address();
@@ -110,9 +110,9 @@ pub fn unlisted(config: &Config, members: &[SocketAddr]) -> Option<String> {
     Some(format!("{own} is not in {}; it joins the {count} member{plural} listed there", list.display()))
 }
 
-/// Whether this machine itself has the address at which the others are to reach this node.
+/// Whether the advertised address is local to this machine.
 #[must_use]
-pub fn is_at_home(config: &Config) -> bool {
+pub fn advertises_local_address(config: &Config) -> bool {
     let address = config.address();
     address == config.listen
         || (address.port() == config.listen.port() && UdpSocket::bind((address.ip(), 0)).is_ok())
@@ -143,7 +143,7 @@ fn check_addresses(config: &Config) -> Result<(), BootError> {
     Ok(())
 }
 
-/// A member is named after its address, which the others must know before it is there.
+/// A member's ID derives from its address, which peers must know before it starts.
 fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> {
     let own = config.address();
     let unset = [("listen", config.listen), ("advertise", own)].into_iter().find(|(_, it)| it.port() == 0);
@@ -152,8 +152,7 @@ fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> 
     Err(BootError::EphemeralPort { setting: name, address: unset })
 }
 
-/// Only the others can tell whether they reach this node at `advertise`, for there may be something between. But two
-/// members of the list are not one.
+/// Only peers can validate `advertise`, because of NAT. But one node cannot be two entries of the seed list.
 fn check_advertised(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> {
     let own = config.address();
     if own == config.listen || !(members.contains(&own) && members.contains(&config.listen)) {
@@ -162,19 +161,18 @@ fn check_advertised(config: &Config, members: &[SocketAddr]) -> Result<(), BootE
     Err(BootError::TwoIdentities { advertise: own, listen: config.listen })
 }
 
-/// What to tell the user when the system may give this node's port to any other program while the node is down: that
-/// one then gets what is meant for the node.
+/// A warning if the port is ephemeral: another program could bind it while the node is down and get its traffic.
 #[must_use]
-pub fn lent_port(config: &Config) -> Option<String> {
+pub fn ephemeral_port_warning(config: &Config) -> Option<String> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
-    lent_port_of(config.listen.port(), &range)
+    ephemeral_port_warning_for(config.listen.port(), &range)
 }
 
-fn lent_port_of(port: u16, range: &str) -> Option<String> {
+fn ephemeral_port_warning_for(port: u16, range: &str) -> Option<String> {
     let mut ends = range.split_whitespace().map(str::parse::<u16>);
     let (first, last) = (ends.next()?.ok()?, ends.next()?.ok()?);
-    let is_lent = port != 0 && (first..=last).contains(&port);
-    is_lent.then(|| {
+    let is_ephemeral = port != 0 && (first..=last).contains(&port);
+    is_ephemeral.then(|| {
         format!(
             "port {port} is in the ephemeral range ({first} to {last}, ip_local_port_range): another \
              program may bind it while this node is down"
@@ -281,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_list_is_read_or_what_is_wrong_is_named() {
+    fn seed_lists_are_parsed_or_rejected_with_the_cause() {
         assert_eq!(
             check("127.0.0.1:1\n\n# x\n 127.0.0.2:2 # y\r\n").expect("a list"),
             "127.0.0.1:1 127.0.0.2:2"
@@ -311,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn open_addresses_need_a_key_and_a_name() {
+    fn public_addresses_need_a_key_and_a_specific_host() {
         let check = |listen: &str, advertise: Option<&str>| {
             let parse = |text: &str| text.parse().expect("an address");
             let config =
@@ -328,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_alone_may_leave_its_port_to_the_system() {
+    fn only_a_standalone_node_may_use_port_zero() {
         let directory = tempfile::tempdir().expect("a directory");
         let list = directory.path().join("servers.txt");
         std::fs::write(&list, "127.0.0.1:8\n").expect("a file");
@@ -348,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_advertises_another_member_of_its_list() {
+    fn advertising_another_seed_is_rejected() {
         let parse = |text: &str| text.parse::<SocketAddr>().expect("an address");
         let members = [parse("127.0.0.1:1"), parse("127.0.0.1:2")];
         let check = |listen: &str, advertise: &str| {
@@ -367,25 +365,27 @@ mod tests {
     }
 
     #[test]
-    fn who_advertises_an_address_of_another_machine_or_port_may_not_be_there() {
-        let is_at_home = |listen: &str, advertise: &str| {
+    fn another_host_or_port_is_not_local() {
+        let advertises_local_address = |listen: &str, advertise: &str| {
             let [listen, advertise] = [listen, advertise].map(|text| text.parse().expect("an address"));
-            is_at_home(&Config { listen, advertise: Some(advertise), ..Config::default() })
+            advertises_local_address(&Config { listen, advertise: Some(advertise), ..Config::default() })
         };
         assert!(
-            is_at_home("0.0.0.0:4410", "127.0.0.1:4410") && is_at_home("127.0.0.1:4410", "127.0.0.1:4410")
+            advertises_local_address("0.0.0.0:4410", "127.0.0.1:4410")
+                && advertises_local_address("127.0.0.1:4410", "127.0.0.1:4410")
         );
         // The second is kept for documents.
         assert!(
-            !is_at_home("0.0.0.0:4410", "127.0.0.1:4411") && !is_at_home("0.0.0.0:4410", "192.0.2.1:4410")
+            !advertises_local_address("0.0.0.0:4410", "127.0.0.1:4411")
+                && !advertises_local_address("0.0.0.0:4410", "192.0.2.1:4410")
         );
     }
 
     #[test]
-    fn a_port_that_clients_may_get_is_named() {
-        let is_named = |port: u16| lent_port_of(port, "32768\t60999\n").is_some();
+    fn an_ephemeral_port_causes_a_warning() {
+        let is_named = |port: u16| ephemeral_port_warning_for(port, "32768\t60999\n").is_some();
         assert!(is_named(32_768) && is_named(60_999) && !is_named(32_767) && !is_named(61_000));
-        assert!(!is_named(0) && lent_port_of(40_000, "strange").is_none());
+        assert!(!is_named(0) && ephemeral_port_warning_for(40_000, "strange").is_none());
     }
 
     #[test]

@@ -1,9 +1,8 @@
-//! Receiving batches and sending outboxes, by the best means the system has.
+//! Batched datagram I/O with a portable fallback.
 //!
-//! [`Receiver`] and [`Sender`] hide whether the batched system calls of `udp` or the plain ones of
-//! `portable` do the work. Neither ever blocks, and neither lets an error of one datagram, or an echo
-//! of an earlier one (ICMP), stop the others: what cannot be sent is counted, what cannot be received
-//! is the network's affair.
+//! [`Receiver`] and [`Sender`] hide the choice between `udp` and `portable`. Invariant: neither blocks, and an error
+//! for one datagram, including a delayed ICMP error, does not affect others. Failed sends are counted; failed
+//! receives are treated as packet loss.
 
 use super::batch::Batch;
 use super::clock::Clock;

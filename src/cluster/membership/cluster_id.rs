@@ -1,13 +1,12 @@
-//! Which processes belong to one cluster. An address does not tell it, because a process of another cluster may use it
-//! by now.
+//! Cluster IDs, which keep two clusters from merging when one reuses an address of the other.
 //!
-//! Each gossip frame names its sender's cluster, and says how the sender knows the receiver ([`ClusterTag`]): from
-//! its list of members, or as a certain start of it that took part. Two processes are of one cluster when their
-//! clusters have one name, or when one of them knows the other itself. So are the halves of a split. So are nodes that
-//! start apart, when one has the other on its list and has never heard of any process there. A node that looks for a
-//! member that is gone, and finds a process that has never heard of it, has found another cluster.
+//! Each gossip frame carries a [`ClusterTag`]: the sender's cluster ID, and whether it knows the receiver as a seed
+//! or by generation. Two processes belong together if their IDs match or one knows the other's generation, as after a
+//! network partition. So do nodes that start separately, if one has the other as a seed and has seen no process
+//! there. A node that dials a dead member and reaches a process that does not know it has found another cluster.
 //!
-//! A member that has heard no name makes one. Members that have different ones all take the lowest.
+//! A member that has received no ID generates one. Invariant: a member's ID only decreases, so all converge on the
+//! lowest.
 
 use super::compare::{Comparison, KIND_FOCA};
 use super::{FocaRuntime, MemberState, Membership, Name, SEED_GRACE};
@@ -17,26 +16,26 @@ use foca::{Codec, Member, PostcardCodec};
 use std::net::SocketAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How one process knows another.
+/// What the sender of a gossip frame knows about the receiver and the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterTag {
-    /// The latest start of it that took part; 0 = none is known.
+    /// The receiver's latest generation that joined; 0 if unknown.
     pub start: Generation,
-    /// It is on the list of members that the process was started with.
+    /// The receiver is on the sender's seed list.
     pub is_listed: bool,
-    /// The name of that process's own cluster; 0 = it has none yet.
+    /// The sender's cluster ID; 0 if it has none yet.
     pub cluster: u64,
     /// How many replicas the cluster has changed to ([`crate::node::Node::replicas_change`]).
     pub replicas: u64,
 }
 
 impl ClusterTag {
-    /// What it takes in a frame.
+    /// Encoded size.
     pub const BYTES: usize = 3 * size_of::<u64>();
-    /// No start has this bit.
+    /// No generation has this bit set.
     const LISTED: u64 = 1 << 63;
 
-    /// As bytes.
+    /// Encodes the tag.
     #[must_use]
     pub fn encode(self) -> [u8; Self::BYTES] {
         let start = self.start | if self.is_listed { Self::LISTED } else { 0 };
@@ -47,7 +46,7 @@ impl ClusterTag {
         bytes
     }
 
-    /// Takes it off the front of a frame's body.
+    /// Decodes the tag at the start of a frame body, and returns the rest too.
     #[must_use]
     pub fn split(body: &[u8]) -> Option<(Self, &[u8])> {
         let (bytes, rest) = body.split_first_chunk::<{ Self::BYTES }>()?;
@@ -60,15 +59,14 @@ impl ClusterTag {
 }
 
 impl Membership {
-    /// How this process knows the member at an address.
+    /// The tag for frames to `address`.
     #[must_use]
     pub fn cluster_tag(&self, address: SocketAddr) -> ClusterTag {
         let (start, is_listed) = (self.latest_start_of(address), self.listed.contains(&address));
         ClusterTag { start, is_listed, cluster: self.cluster, replicas: 0 }
     }
 
-    /// Whether this `start` of the member at `address`, which knows this node as `theirs` says, is of this node's
-    /// cluster.
+    /// Whether generation `start` of the member at `address`, which sent `theirs`, belongs to this cluster.
     #[must_use]
     pub fn is_same_cluster(
         &self,
@@ -80,23 +78,22 @@ impl Membership {
         let mine = self.cluster_tag(address);
         let is_known = start <= mine.start;
         let knows_me = (self.first_start..=self.foca.identity().generation).contains(&theirs.start);
-        let looks_for_somebody = |one: ClusterTag| one.start == 0 && one.is_listed;
+        let is_unseen_seed = |one: ClusterTag| one.start == 0 && one.is_listed;
         let list_each_other = mine.is_listed && theirs.is_listed;
-        // The members on its list may be gone for good, and other processes know its address: better with those than
-        // alone.
+        // The seeds may be gone permanently. Joining processes that know this address is better than staying alone.
         let is_alone =
             self.foca.num_members() == 0 && !self.listed.is_empty() && SEED_GRACE <= now.since(self.born);
-        let is_of_one_name = theirs.cluster != 0 && theirs.cluster == self.cluster;
-        is_of_one_name
+        let has_same_id = theirs.cluster != 0 && theirs.cluster == self.cluster;
+        has_same_id
             || is_known
             || knows_me
-            || looks_for_somebody(mine)
-            || looks_for_somebody(theirs)
+            || is_unseen_seed(mine)
+            || is_unseen_seed(theirs)
             || list_each_other
             || is_alone
     }
 
-    /// The address that the sender of a packet names as its own.
+    /// The advertised address of a packet's sender.
     #[must_use]
     pub fn sender_of(packet: &[u8]) -> Option<SocketAddr> {
         let (kind, rest) = packet.split_first()?;
@@ -107,15 +104,15 @@ impl Membership {
         Some(header.src.address)
     }
 
-    /// The latest start under which a member is known; 0 = none.
+    /// A member's latest known generation; 0 if unknown.
     #[must_use]
     pub fn latest_start_of(&self, address: SocketAddr) -> Generation {
         let names = self.foca.iter_membership_state().map(Member::id);
         names.filter(|name| name.address == address).map(|name| name.generation).max().unwrap_or(0)
     }
 
-    /// Others know this member under a later start than this one, because its clock was set back. It takes a name that
-    /// is later still, or no member would listen to it.
+    /// Advances this member's generation past the one that peers know, after its clock was set back. They would
+    /// ignore it otherwise.
     pub fn outbid(&mut self, now: Instant, known: Generation, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let name = self.foca.identity().clone();
         if self.leaving || known <= name.generation {
@@ -126,42 +123,42 @@ impl Membership {
         self.grant(now, runtime, sends);
     }
 
-    /// A member of the first list refuses this node: it is not taken for alive before it is heard.
+    /// Marks a seed that refuses this node as down, unless gossip shows it alive.
     pub fn give_up(&mut self, now: Instant, address: SocketAddr) {
-        let is_heard = self.foca.iter_members().any(|member| member.id().address == address);
+        let is_active = self.foca.iter_members().any(|member| member.id().address == address);
         if let Some(state @ MemberState::Alive) = self.known.get_mut(&address)
-            && !is_heard
+            && !is_active
         {
             *state = MemberState::Down(now);
             self.changes += 1;
         }
     }
 
-    /// A member has said what it calls the cluster.
+    /// Merges a cluster ID received from a member.
     pub fn hear_name(&mut self, cluster: u64) {
         if cluster != 0 && (self.cluster == 0 || cluster < self.cluster) {
             self.cluster = cluster;
         }
     }
 
-    /// What this process calls its cluster; 0 = it does not know yet.
+    /// The cluster ID; 0 if there is none yet.
     #[must_use]
     pub fn name(&self) -> u64 {
         self.cluster
     }
 
-    /// This process takes part from now on: its cluster needs a name.
+    /// Generates a cluster ID on joining, unless one was received.
     pub fn give_name(&mut self) {
         if self.cluster == 0 {
             self.cluster = xxh3_64(format!("{} {}", self.me, self.first_start).as_bytes()).max(1);
         }
     }
 
-    /// Looks for members at these addresses as well: names on its list have come to resolve to them.
+    /// Adds addresses that seed host names now resolve to.
     pub fn look_for(&mut self, addresses: &[SocketAddr]) {
         for address in addresses.iter().filter(|address| **address != self.me) {
             self.listed.insert(*address);
-            // A member that was never there is not waited for.
+            // Do not wait for a member that never joined.
             self.known.entry(*address).or_insert_with(|| {
                 self.changes += 1;
                 MemberState::Down(Instant::ZERO)
@@ -191,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_alone_makes_nobody_a_member() {
+    fn a_reused_address_does_not_grant_membership() {
         let is_same_cluster = |listed: &[u16], start: u64, is_listed: bool| {
             let theirs = ClusterTag { start, is_listed, cluster: 7, replicas: 0 };
             process(listed).is_same_cluster(at(101), address(2), 100, theirs)
@@ -207,25 +204,19 @@ mod tests {
         assert!(!one.is_same_cluster(at(101), address(2), 100, theirs));
         one.hear_name(7);
         one.hear_name(8);
-        assert!(
-            one.is_same_cluster(at(101), address(2), 100, theirs),
-            "all who knew each other are gone, the name is left"
-        );
+        assert!(one.is_same_cluster(at(101), address(2), 100, theirs), "a matching ID is enough");
         let later = at(100) + SEED_GRACE + Duration::from_millis(1);
-        assert!(
-            process(&[1, 3]).is_same_cluster(later, address(2), 100, theirs),
-            "nobody of its list is there"
-        );
-        assert!(!process(&[1]).is_same_cluster(later, address(2), 100, theirs), "it is to be alone");
+        assert!(process(&[1, 3]).is_same_cluster(later, address(2), 100, theirs), "no seed is reachable");
+        assert!(!process(&[1]).is_same_cluster(later, address(2), 100, theirs), "a standalone node");
     }
 
     #[test]
-    fn it_is_said_in_sixteen_bytes() {
+    fn a_tag_round_trips() {
         for (start, is_listed, cluster) in [(0, true, 0), (0, false, u64::MAX), (1_790_000_000_000, true, 5)]
         {
-            let said = ClusterTag { start, is_listed, cluster, replicas: 9 };
-            let bytes = [&said.encode()[..], b"rest"].concat();
-            assert_eq!(ClusterTag::split(&bytes), Some((said, &b"rest"[..])));
+            let tag = ClusterTag { start, is_listed, cluster, replicas: 9 };
+            let bytes = [&tag.encode()[..], b"rest"].concat();
+            assert_eq!(ClusterTag::split(&bytes), Some((tag, &b"rest"[..])));
         }
         assert_eq!(ClusterTag::split(b"12345678901234567890123"), None);
     }

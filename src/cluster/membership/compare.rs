@@ -1,4 +1,5 @@
-//! Packets beside foca's: comparing whole lists, so that no member misses for long what gossip lost.
+//! Anti-entropy for the member list: digest comparison repairs what gossip lost. Invariant: received records are
+//! merged by the same rules as gossip.
 //!
 //! ```text
 //! kind(1) = 0   what foca made

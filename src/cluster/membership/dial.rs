@@ -1,4 +1,5 @@
-//! Looking for members that are not there: seeds, dead members, and the other side of a split.
+//! Partition healing by periodic announcements to seeds and dead members. Invariant: a known address without an
+//! active member is retried indefinitely.
 
 use super::{FocaRuntime, Membership, Name, pace};
 use crate::ids::{MemberId, Site};

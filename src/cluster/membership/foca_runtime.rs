@@ -1,4 +1,4 @@
-//! What foca asks of its surroundings, collected until the call is over.
+//! The sans-IO adapter for foca. Invariant: its effects are only buffered here, and applied after the call returns.
 
 use super::Name;
 use super::compare::KIND_FOCA;

@@ -1,5 +1,5 @@
-//! How well this node itself is doing: local health in the spirit of Lifeguard (Dadgar, Phillips and
-//! Currey 2017, sections IV.A and IV.B).
+//! A local health multiplier, after Lifeguard (Dadgar, Phillips and Currey 2017, sections IV.A and IV.B). Invariant:
+//! a node's own pause never counts as a peer's failure.
 //!
 //! A node that loses its core, or whose network is bad, sees every other member fail. It must doubt
 //! itself first. [`Health`] keeps a score. It goes up when the loop came round late, when this node had

@@ -1,4 +1,4 @@
-//! Which members are alive: SWIM (Das et al. 2002) by the `foca` crate, and what it lacks.
+//! Membership and failure detection by SWIM (Das et al. 2002), built on the `foca` crate.
 //!
 //! [`Membership`] owns a `Foca` and its timers, and is driven from outside: packets and the time come
 //! in, packets go out. It adds:
@@ -12,10 +12,9 @@
 //! * dropping the suspicion timer of a member that has refuted it: foca 2.0 would force that healthy
 //!   member to rejoin.
 //!
-//! An address has one entry, here and in foca, whatever its generations: the larger generation wins,
-//! and what is said about a smaller one is not believed. Every start and every rejoin has a larger one;
-//! placement never looks at it. No member that was ever known is forgotten: placement needs the same list
-//! on all members, and foca's forgetting (a timer on each node) would bring dead members back.
+//! Invariant: an address has one entry, here and in foca; the highest generation wins and gossip about lower ones is
+//! ignored. Every start and rejoin raises the generation, which placement does not use. Known members are never
+//! removed: placement needs the same list everywhere, and foca's per-node expiry would resurrect dead members.
 //!
 //! What it costs and takes, measured by this module's tests (`lan`, a hundred members, 1 % loss): in calm
 //! 4.6 packets and 400 B sent by each member a second, envelope included. With a restart or a pause every 15 s and up

@@ -1,5 +1,5 @@
-//! How a member's name is written. A site is written only when there is one, behind a generation whose highest bit says
-//! so: a cluster without sites speaks as it always did.
+//! The wire encoding of a SWIM identity. The generation's top bit flags an optional site. Invariant: an identity
+//! without a site keeps its original encoding.
 
 use super::Name;
 use crate::ids::Site;

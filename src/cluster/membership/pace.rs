@@ -1,8 +1,8 @@
-//! How fast gossip goes: time-outs, rates and packet sizes, by preset and by the number of members.
+//! SWIM parameters: timeouts, rates and packet sizes, by preset and cluster size.
 //!
-//! All of them are written down here, so that a bound on detection time or on traffic can be read off one page. The
-//! time-outs are floors: when a member is far away they are stretched in proportion to the longest round trip
-//! ([`Pace::allow_for`]). What stretches the time-outs of a node that is itself in trouble is in [`super::health`].
+//! They are all here, so that bounds on detection time and traffic follow from one file. Invariant: the preset
+//! timeouts are minimums. They grow with the largest RTT ([`Pace::allow_for`]) and with poor local health
+//! ([`super::health`]).
 
 use super::cluster_id::ClusterTag;
 use crate::config::GossipPreset;

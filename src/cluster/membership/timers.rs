@@ -1,4 +1,4 @@
-//! Foca's timers, in the order in which it wants them back.
+//! A priority queue of foca's timers. Invariant: due timers fire in the order that foca requires.
 
 use super::Name;
 use crate::time::Instant;

@@ -1,4 +1,4 @@
-//! A test network of members only: one event queue, virtual time, everything drawn from one seed.
+//! A discrete-event simulation of membership alone. Invariant: the seed determines the run.
 //!
 //! Packets are lost, delayed and cut off. A host runs its loop like the controller does: all waiting
 //! packets, then the tick if it is due. A host that is starved runs it late, and loses its core between

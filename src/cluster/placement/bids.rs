@@ -4,18 +4,17 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// One member's wish to hold one partition.
+/// One member's bid for one partition.
 #[derive(Clone, Copy)]
 pub(super) struct Bid {
     pub(super) member: u16,
     pub(super) partition: u16,
 }
 
-/// The bids of all members for all partitions, in the order in which they are heard.
+/// The bids of all members for all partitions, in processing order.
 ///
-/// Each member shuffles the partitions by hash and bids for one per round. So in every round each member has had the
-/// same number of bids, which already evens the loads more than independent random scores would. Within a round the
-/// low half of the same hash decides which member speaks first.
+/// Each member bids once per round, which balances load better than independent random scores. The low half of the
+/// shuffle's hash orders the members within a round.
 pub(super) fn all_bids(members: &[u64], partitions: usize) -> Vec<Bid> {
     let shuffled: Vec<Vec<(u64, u16)>> =
         members.iter().map(|&id| shuffled_partitions(id, partitions)).collect();
@@ -23,8 +22,8 @@ pub(super) fn all_bids(members: &[u64], partitions: usize) -> Vec<Bid> {
     let mut round = Vec::with_capacity(members.len());
     for turn in 0..partitions {
         round.clear();
-        round.extend((0u16..).zip(&shuffled).map(|(member, wishes)| {
-            let (hash, partition) = wishes[turn];
+        round.extend((0u16..).zip(&shuffled).map(|(member, preferences)| {
+            let (hash, partition) = preferences[turn];
             (hash as u32, Bid { member, partition })
         }));
         round.sort_unstable_by_key(|&(turn_hash, bid)| (turn_hash, bid.member));
@@ -33,9 +32,9 @@ pub(super) fn all_bids(members: &[u64], partitions: usize) -> Vec<Bid> {
     bids
 }
 
-/// The partitions in the order in which the member wants them, each with the hash that put it there.
+/// The partitions in the member's order of preference, each with its hash.
 fn shuffled_partitions(member: u64, partitions: usize) -> Vec<(u64, u16)> {
-    let mut wishes: Vec<(u64, u16)> = (0..partitions as u16)
+    let mut preferences: Vec<(u64, u16)> = (0..partitions as u16)
         .map(|partition| {
             let mut input = [0; 10];
             input[..8].copy_from_slice(&member.to_le_bytes());
@@ -43,6 +42,6 @@ fn shuffled_partitions(member: u64, partitions: usize) -> Vec<(u64, u16)> {
             (xxh3_64(&input), partition)
         })
         .collect();
-    wishes.sort_unstable();
-    wishes
+    preferences.sort_unstable();
+    preferences
 }

@@ -2,39 +2,40 @@
 //!
 //! Invariant: every partition gets exactly one coordinator, which is one of its replicas.
 
-use super::NOBODY;
+use super::UNASSIGNED;
 use super::bids::Bid;
 use super::slots::Slots;
 
-/// The first places of the member that coordinates most, as a fraction of the mean.
+/// Most partitions that a member coordinates, as a fraction of the mean.
 const LEAD_MAX: (usize, usize) = (5, 4);
 
 /// Chooses each partition's coordinator among its replicas: the one that bid first, unless it leads too many already.
 pub(super) fn choose_leaders(bids: &[Bid], slots: &Slots<'_>) -> Vec<u16> {
     let (partitions, members) = (slots.partitions(), slots.loads.len());
-    // A third of its replicas (for three) is what a full member leads when all share alike; less would be impossible.
+    // With an even split a full member coordinates 1/replicas of its partitions; a lower bound is infeasible.
     let load_max = slots.load_max.iter().copied().min().unwrap_or_default();
     let fair_share = load_max.div_ceil(slots.replicas);
     let leads_max = (partitions * LEAD_MAX.0 / (members * LEAD_MAX.1)).max(fair_share);
-    let mut leaders = vec![NOBODY; partitions];
+    let mut leaders = vec![UNASSIGNED; partitions];
     let mut leads = vec![0; members];
     for bid in bids {
         let (member, partition) = (usize::from(bid.member), usize::from(bid.partition));
-        if leaders[partition] == NOBODY && leads[member] < leads_max && slots.holds(partition, bid.member) {
+        if leaders[partition] == UNASSIGNED && leads[member] < leads_max && slots.holds(partition, bid.member)
+        {
             leaders[partition] = bid.member;
             leads[member] += 1;
         }
     }
     for partition in 0..partitions {
-        if leaders[partition] == NOBODY {
+        if leaders[partition] == UNASSIGNED {
             lead_leftover(partition, slots, &mut leaders, &mut leads, leads_max);
         }
     }
     leaders
 }
 
-/// Finds a coordinator for a partition whose replicas all lead as much as they may: one of them hands another partition
-/// to a fellow replica that leads less. If none can, the one that leads least takes one more.
+/// Finds a coordinator for a partition whose replicas are all at the bound: one of them transfers another partition
+/// to a replica below the bound. If none can, the least loaded one exceeds the bound.
 fn lead_leftover(
     partition: usize,
     slots: &Slots<'_>,
@@ -45,13 +46,13 @@ fn lead_leftover(
     let leads_less = |leads: &[usize], member: u16| leads[usize::from(member)] < leads_max;
     let handover =
         (0..leaders.len()).filter(|&other| slots.holds(partition, leaders[other])).find_map(|other| {
-            let heir = slots.of(other).iter().copied().find(|&member| leads_less(leads, member))?;
-            Some((other, heir))
+            let successor = slots.of(other).iter().copied().find(|&member| leads_less(leads, member))?;
+            Some((other, successor))
         });
-    let leader = if let Some((other, heir)) = handover {
-        let leader = std::mem::replace(&mut leaders[other], heir);
+    let leader = if let Some((other, successor)) = handover {
+        let leader = std::mem::replace(&mut leaders[other], successor);
         leads[usize::from(leader)] -= 1;
-        leads[usize::from(heir)] += 1;
+        leads[usize::from(successor)] += 1;
         leader
     } else {
         let least =

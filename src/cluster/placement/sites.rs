@@ -33,16 +33,16 @@ impl Sites {
             number
         };
         let of = sites.iter().map(|site| number_of(*site)).collect();
-        let room = |copies: usize| members.iter().map(|count| copies.min(*count)).sum::<usize>();
-        let copies_max = (1..replicas).find(|copies| replicas <= room(*copies)).unwrap_or(replicas);
+        let capacity = |copies: usize| members.iter().map(|count| copies.min(*count)).sum::<usize>();
+        let copies_max = (1..replicas).find(|copies| replicas <= capacity(*copies)).unwrap_or(replicas);
         let are_shared = members.iter().any(|count| 1 < *count);
         Self { of, members, copies_max, are_shared }
     }
 
-    /// Most partitions that a member of each site may hold. A site that would hold more replicas than it may when all
-    /// members share alike holds as many as it may; the rest is shared by the others.
+    /// The load bound per member of each site. A site whose even share exceeds its quota gets the quota, and the
+    /// other sites share the rest.
     pub(super) fn load_max(&self, partitions: usize, replicas: usize) -> Vec<usize> {
-        // Where the mean is so small that the bound rounds below it, the next whole number has to do.
+        // For a small mean the bound rounds to less than the mean, so round the mean up instead.
         let bound = |slots: usize, members: usize| {
             (slots * LOAD_MAX.0 / (members * LOAD_MAX.1)).max(slots.div_ceil(members)).min(partitions)
         };

@@ -2,13 +2,13 @@
 //!
 //! Invariant: no member holds a partition twice, and the result respects the bounds of [`Sites`].
 
-use super::NOBODY;
+use super::UNASSIGNED;
 use super::bids::Bid;
 use super::sites::Sites;
 
-/// Which member holds what, while it is being decided.
+/// The assignment under construction.
 pub(super) struct Slots<'a> {
-    /// `replicas` places per partition; [`NOBODY`] where still free, free places last.
+    /// `replicas` slots per partition; [`UNASSIGNED`] ones come last.
     pub(super) holders: Vec<u16>,
     pub(super) replicas: usize,
     /// Partitions held, per member.
@@ -21,7 +21,7 @@ pub(super) struct Slots<'a> {
 impl<'a> Slots<'a> {
     pub(super) fn new(partitions: usize, sites: &'a Sites, replicas: usize) -> Self {
         let load_max = sites.load_max(partitions, replicas);
-        let holders = vec![NOBODY; partitions * replicas];
+        let holders = vec![UNASSIGNED; partitions * replicas];
         Self { holders, replicas, loads: vec![0; sites.of.len()], load_max, sites }
     }
 
@@ -29,10 +29,10 @@ impl<'a> Slots<'a> {
         self.sites.of[usize::from(member)]
     }
 
-    /// Whether a member may become a holder of a partition, if `leaver` is none any more.
+    /// Whether a member may hold a partition once `leaver` has released it.
     fn may_hold(&self, partition: usize, member: u16, leaver: u16) -> bool {
         let site = self.site_of(member);
-        let others = self.of(partition).iter().filter(|holder| **holder != NOBODY && **holder != leaver);
+        let others = self.of(partition).iter().filter(|holder| **holder != UNASSIGNED && **holder != leaver);
         let (mut copies, mut is_holder) = (0, member == leaver);
         for &holder in others {
             copies += usize::from(self.site_of(holder) == site);
@@ -57,40 +57,40 @@ impl<'a> Slots<'a> {
         self.of(partition).contains(&member)
     }
 
-    fn has_room(&self, member: u16) -> bool {
+    fn has_capacity(&self, member: u16) -> bool {
         self.loads[usize::from(member)] < self.load_max[usize::from(self.site_of(member))]
     }
 
-    /// Puts `new` in the place of `old` (or into a free place, if that is [`NOBODY`]); false if there is no such place.
+    /// Gives the slot of `old`, which may be [`UNASSIGNED`], to `new`. Returns false if there is no such slot.
     fn replace(&mut self, partition: usize, old: u16, new: u16) -> bool {
         let places = &mut self.holders[partition * self.replicas..][..self.replicas];
         let Some(place) = places.iter_mut().find(|place| **place == old) else { return false };
         *place = new;
         self.loads[usize::from(new)] += 1;
-        if old != NOBODY {
+        if old != UNASSIGNED {
             self.loads[usize::from(old)] -= 1;
         }
         true
     }
 
-    /// Hears every bid once: it is granted if the partition has a free place and the member has room.
+    /// Grants each bid whose partition has a free slot and whose member has capacity.
     pub(super) fn fill(&mut self, bids: &[Bid]) {
         for bid in bids {
             let partition = usize::from(bid.partition);
-            let fits = !self.sites.are_shared || self.may_hold(partition, bid.member, NOBODY);
-            if fits && self.has_room(bid.member) {
-                self.replace(partition, NOBODY, bid.member);
+            let fits = !self.sites.are_shared || self.may_hold(partition, bid.member, UNASSIGNED);
+            if fits && self.has_capacity(bid.member) {
+                self.replace(partition, UNASSIGNED, bid.member);
             }
         }
     }
 
-    /// Fills the places that no bid has filled where members share sites: each along the shortest chain of handovers
-    /// that ends at a member with room. There is one: shared alike, all places would be filled within the limits, so
-    /// this is a flow that is not the largest yet (Ford and Fulkerson).
+    /// Fills the remaining slots when sites are shared, each along the shortest augmenting path to a member with
+    /// capacity. The path exists: an even split would fill every slot within the bounds, so the flow is not yet
+    /// maximal (Ford-Fulkerson).
     pub(super) fn fill_leftovers_on_sites(&mut self) {
         for partition in 0..self.partitions() {
-            while self.holds(partition, NOBODY) {
-                let chain = self.chain_of_handovers(partition).expect("the limits leave room for every slot");
+            while self.holds(partition, UNASSIGNED) {
+                let chain = self.augmenting_path(partition).expect("the limits leave room for every slot");
                 for (partition, old, new) in chain {
                     self.replace(partition, old, new);
                 }
@@ -99,20 +99,20 @@ impl<'a> Slots<'a> {
     }
 
     /// Steps `(partition, giver, taker)`, the last one first.
-    fn chain_of_handovers(&self, partition: usize) -> Option<Vec<(usize, u16, u16)>> {
-        // A place to fill: its partition, the member that left it, and the step that freed it.
-        let mut places = vec![(partition, NOBODY, usize::MAX)];
-        let mut is_asked = vec![false; self.loads.len()];
+    fn augmenting_path(&self, partition: usize) -> Option<Vec<(usize, u16, u16)>> {
+        // Breadth-first queue of slots to fill: the partition, the member that released it, and the previous step.
+        let mut places = vec![(partition, UNASSIGNED, usize::MAX)];
+        let mut is_visited = vec![false; self.loads.len()];
         let mut next = 0;
         while let Some(&(place, leaver, _)) = places.get(next) {
             for member in self.members() {
-                if is_asked[usize::from(member)] || !self.may_hold(place, member, leaver) {
+                if is_visited[usize::from(member)] || !self.may_hold(place, member, leaver) {
                     continue;
                 }
-                if self.has_room(member) {
+                if self.has_capacity(member) {
                     return Some(self.steps(&places, next, member));
                 }
-                is_asked[usize::from(member)] = true;
+                is_visited[usize::from(member)] = true;
                 let held = (0..self.partitions()).filter(|other| self.holds(*other, member));
                 places.extend(held.map(|other| (other, member, next)));
             }
@@ -121,7 +121,7 @@ impl<'a> Slots<'a> {
         None
     }
 
-    /// The steps that end with `taker` filling this place.
+    /// The steps that end with `taker` filling the slot `at`.
     fn steps(&self, places: &[(usize, u16, usize)], mut at: usize, mut taker: u16) -> Vec<(usize, u16, u16)> {
         let mut steps = Vec::new();
         while let Some(&(partition, leaver, before)) = places.get(at) {
@@ -131,29 +131,28 @@ impl<'a> Slots<'a> {
         steps
     }
 
-    /// Fills the places that no bid has filled, because every member with room already held that very partition.
+    /// Fills the slots that stayed empty because every member with capacity already held the partition.
     pub(super) fn fill_leftovers(&mut self) {
         for partition in 0..self.partitions() {
-            while self.holds(partition, NOBODY) {
-                let filler = self.freed_filler(partition);
-                self.replace(partition, NOBODY, filler);
+            while self.holds(partition, UNASSIGNED) {
+                let filler = self.free_a_member(partition);
+                self.replace(partition, UNASSIGNED, filler);
             }
         }
     }
 
-    /// A member that lacks the partition, after another member has taken over one of its partitions to make room.
+    /// Returns a member that lacks the partition, after moving one of its other partitions away to free capacity.
     ///
-    /// Let `taker` be a member with room, and `giver` one that lacks the partition and so is full. The giver holds more
-    /// partitions than the taker and lacks this one, hence it holds another that the taker lacks. Afterwards it is
-    /// still true that every member with room holds every partition with a free place: takers lose nothing, givers get
-    /// full again.
-    fn freed_filler(&mut self, partition: usize) -> u16 {
+    /// Let `taker` have capacity, and let `giver` lack the partition and therefore be full. The giver holds more
+    /// partitions than the taker, so it holds one that the taker lacks. Afterwards every member with capacity still
+    /// holds every partition with a free slot: takers lose nothing, and givers become full again.
+    fn free_a_member(&mut self, partition: usize) -> u16 {
         let taker =
-            self.members().find(|&member| self.has_room(member)).expect("there is room for every slot");
+            self.members().find(|&member| self.has_capacity(member)).expect("there is room for every slot");
         let giver =
             self.members().find(|&member| !self.holds(partition, member)).expect("replicas <= members");
-        let passed_on = (0..self.partitions()).find(|&p| self.holds(p, giver) && !self.holds(p, taker));
-        self.replace(passed_on.expect("the giver holds more than the taker"), giver, taker);
+        let moved = (0..self.partitions()).find(|&p| self.holds(p, giver) && !self.holds(p, taker));
+        self.replace(moved.expect("the giver holds more than the taker"), giver, taker);
         giver
     }
 }

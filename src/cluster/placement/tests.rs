@@ -162,9 +162,9 @@ fn it_does_not_matter_which_member_leaves() {
     }
 }
 
-/// So that what the stand-in collected while a member was down is already in the right place when it is forgotten.
+/// Writes that the fallback replica collected for a member are then in place when that member is evicted.
 #[test]
-fn the_first_stand_in_is_nearly_always_the_heir() {
+fn the_first_fallback_replica_nearly_always_inherits_the_slot() {
     let ids = ids(ADDRESS_STYLES[0], 40);
     let (before, after) = (Cluster::new(&ids, 3, 11), Cluster::new(&ids[1..], 3, 11));
     let orphaned: Vec<u16> =
@@ -184,7 +184,7 @@ fn the_coordinator_seldom_changes_without_need() {
     assert!(changed > 0 && changed * 41 * 10 <= 2048 * 15, "{changed} of 2048");
 }
 
-/// Two versions that place a key differently must not meet in one cluster: these values are for ever.
+/// Releases in one cluster must agree on placement, so these values must never change.
 #[test]
 fn hashes_and_tables_never_change() {
     assert_eq!(key_hash(b"abc"), 0x78af_5f94_892f_3950);
@@ -210,10 +210,10 @@ fn keys_that_are_small_integers_spread_over_the_partitions() {
     }
 }
 
-/// Here the limit is the mean itself, so the last places can only be filled by passing partitions on.
+/// The bound equals the mean here, so only swaps can fill the last slots.
 #[test]
 fn a_limit_without_any_slack_is_met() {
-    let mut filled_by_passing_on = 0;
+    let mut filled_by_swaps = 0;
     for first in 0..20 {
         let ids: Vec<u64> = (first..first + 64).collect();
         let cluster = Cluster::new(&ids, 3, 6);
@@ -221,9 +221,9 @@ fn a_limit_without_any_slack_is_met() {
         let sites = Sites::new(&[0; 64], 3);
         let mut slots = Slots::new(64, &sites, 3);
         slots.fill(&all_bids(&ids, 64));
-        filled_by_passing_on += slots.holders.iter().filter(|&&holder| holder == NOBODY).count();
+        filled_by_swaps += slots.holders.iter().filter(|&&holder| holder == UNASSIGNED).count();
     }
-    assert!(filled_by_passing_on > 0, "the case that this test is about did not occur");
+    assert!(filled_by_swaps > 0, "the case that this test is about did not occur");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn few_members_hold_everything() {
     }
 }
 
-/// Members dealt out to sites in turn, and how many replicas of a partition are on one site at most.
+/// A cluster with sites, and the most replicas of a partition on one site.
 fn on_sites(ids: &[u64], site_of: impl Fn(usize) -> u64, replicas: usize, log2: u8) -> (Cluster, usize) {
     let mut members: Vec<(u64, u64)> =
         ids.iter().enumerate().map(|(place, id)| (*id, site_of(place))).collect();
@@ -283,7 +283,7 @@ fn sites_keep_balance_and_move_little() {
 }
 
 #[test]
-fn a_small_site_holds_all_it_must_and_few_sites_share() {
+fn replicas_spread_over_uneven_or_too_few_sites() {
     let ids = ids(ADDRESS_STYLES[0], 15);
     // Ten, three and two members: each site has one replica of everything.
     let uneven = |place: usize| [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 3, 3][place];
@@ -300,7 +300,7 @@ fn a_small_site_holds_all_it_must_and_few_sites_share() {
 }
 
 #[test]
-fn who_is_alone_on_its_site_changes_nothing() {
+fn single_member_sites_do_not_change_the_table() {
     let ids = sorted(&ids(ADDRESS_STYLES[0], 15));
     let without = PartitionTable::new(&ids, 3, 11);
     let each: Vec<u64> = (1..=15).collect();
@@ -317,7 +317,7 @@ fn no_members_means_empty_lists() {
 }
 
 #[test]
-fn lists_of_a_large_cluster_are_cut_short() {
+fn lists_of_a_large_cluster_are_truncated() {
     let ids: Vec<u64> = (0..200).collect();
     let table = PartitionTable::new(&ids, 3, 6);
     assert_eq!(table.preference_list(0).len(), LISTED_MAX);

@@ -1,4 +1,5 @@
-//! The side that others connect to: verifies them, and answers one request after the other.
+//! The server side of the bulk transport. Invariant: a connection is authenticated first, and has at most one request
+//! in progress.
 //!
 //! A connection is unproven until its first frame verifies, and gets little time for it. Then it is
 //! idle, or at work on one request: receiving it, answering it, until the response is written; only

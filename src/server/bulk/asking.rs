@@ -1,5 +1,5 @@
-//! The side that connects: one connection to each member that is asked something, one request at a
-//! time on it.
+//! The client side of the bulk transport: a bounded connection pool. Invariant: each member has at most one
+//! connection, with one request in flight.
 //!
 //! Requests wait at their member, in order. A connection is opened when the first one comes, and kept
 //! for a while after the last. When it breaks, everything that was asked of that member fails: the caller

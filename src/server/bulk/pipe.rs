@@ -1,5 +1,4 @@
-//! One TCP connection with a conversation on it: reads what the conversation wants, writes what it has
-//! said.
+//! Non-blocking I/O for one bulk connection, with TCP backpressure. Invariant: it never reads ahead of the protocol.
 //!
 //! Nothing here blocks. What is written is kept only until the kernel has taken it. Reading takes no more
 //! than the next thing needs, so a side that stops reading leaves the rest to the kernel, whose flow

@@ -1,5 +1,6 @@
-//! How events are written for this node's user: with the time for people, with a priority for systemd's journal, which has
-//! the time itself, or as JSON for programs.
+//! Event formatting: timestamped text, text with a syslog priority for journald (which adds the time), or JSON lines.
+//!
+//! Invariant: an event is exactly one line, whatever its text contains.
 
 use super::stderr;
 use crate::config::LogFormat;
@@ -9,7 +10,7 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::SystemTime;
 
-/// Written are levels up to this one, by their place in [`Level::ALL`].
+/// The most verbose enabled level, as an index into [`Level::ALL`].
 static LEVEL: AtomicU8 = AtomicU8::new(Level::Info as u8);
 static STYLE: AtomicU8 = AtomicU8::new(Style::Timed as u8);
 
@@ -21,7 +22,7 @@ enum Style {
     Json,
 }
 
-/// Sets how events are written from now on, and which.
+/// Sets the format and the minimum level.
 pub fn set(format: LogFormat, level: Level) {
     let style = match format {
         LogFormat::Json => Style::Json,
@@ -32,7 +33,7 @@ pub fn set(format: LogFormat, level: Level) {
     LEVEL.store(level as u8, Ordering::Relaxed);
 }
 
-/// Writes an event soon, if its level is written. Returns when it was, in milliseconds since 1970.
+/// Queues an event if its level is enabled. Returns its Unix time in milliseconds.
 pub(crate) fn tell(event: &Event) -> u64 {
     let now = SystemTime::now();
     if event.level as u8 <= LEVEL.load(Ordering::Relaxed) {
@@ -49,10 +50,10 @@ pub(crate) fn tell(event: &Event) -> u64 {
 fn line(event: &Event, style: Style, now: SystemTime) -> String {
     let time = || humantime::format_rfc3339_millis(now);
     let Event { level, name, text } = event;
-    // Sites and addresses are others' words: they must not become lines of their own.
+    // Sites and addresses come from peers; escaping prevents log injection.
     let shown = violet_cli_support::text::shown(text);
     match style {
-        // Scripts wait for this line as it was before there were any others.
+        // Scripts wait for this line in its original format.
         Style::Timed if *name == "refused" => format!("violet: {shown}\n"),
         Style::Timed => format!("{} {:5} {shown}\n", time(), level.name()),
         Style::Prioritised => {
@@ -73,7 +74,7 @@ fn line(event: &Event, style: Style, now: SystemTime) -> String {
     }
 }
 
-/// Whether standard error is the stream that systemd gave this process to its journal.
+/// Whether systemd connected stderr to the journal.
 fn is_journal() -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
     let _ = std::io::stderr().flush();

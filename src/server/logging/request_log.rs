@@ -1,12 +1,10 @@
-//! The way of each request, as lines on standard error, for users who want to follow one through a cluster
-//! (`log-requests`).
+//! Request tracing on stderr (`log-requests`): arrival, forwarding, replica reads and reply, correlated by request
+//! ID.
 //!
-//! A node writes down what clients ask it, what it passes on, which members it asks for a value, and what it answers,
-//! each with the request's id. Ids are in the datagrams, so this looks at what comes and goes, and the core knows
-//! nothing of it. Writes that a coordinator sends to each replica itself are left out, because they name a request by its
-//! hash. So is what leaves in
-//! pieces ([`crate::peer::fragments`]): of a long value that is passed on to a distant member, only the ends are written
-//! down. Off, it costs a comparison for each datagram.
+//! Invariant: tracing only inspects datagrams; the core is unaware of it. It therefore omits a coordinator's direct
+//! writes to replicas, which carry only the request's hash, and fragmented frames ([`crate::peer::fragments`]): a
+//! large value forwarded to a distant member shows only its arrival and reply. When disabled, it costs one comparison
+//! per datagram.
 
 use super::stderr;
 use crate::config::Switch;
@@ -19,17 +17,17 @@ use violet_client::wire::{self, Accept, Format, MessageId, Operation, Status};
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
-/// Whether requests are written down.
+/// Whether request logging is enabled.
 pub(crate) fn is_on() -> bool {
     IS_ON.load(Ordering::Relaxed)
 }
 
-/// Has requests written down from now on, or no more.
+/// Enables or disables request logging.
 pub fn set(switch: Switch) {
     IS_ON.store(switch == Switch::On, Ordering::Relaxed);
 }
 
-/// Writes down a client's request.
+/// Logs a client's request.
 pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
     if crate::server::is_peer(datagram.bytes) {
         return;
@@ -42,13 +40,13 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
     stderr::write(format!("request {what} from {}, waited {waited_ms:.3} ms\n", datagram.from));
 }
 
-/// Writes down what of an outbox concerns requests.
+/// Logs the datagrams of an outbox that belong to requests.
 pub(crate) fn note_sends(outbox: &Outbox) {
     let mut lines = String::new();
     for send in outbox.sends() {
         let (bytes, to) = (outbox.bytes(send), send.to);
         if send.lane == Lane::Client {
-            if let Some((id, status)) = answer_of(bytes) {
+            if let Some((id, status)) = decode_reply(bytes) {
                 writeln!(lines, "request {id:?} answered to {to}: {status:?}")
                     .expect("a string takes any text");
             }
@@ -80,11 +78,11 @@ fn name_of(operation: &Operation<'_>) -> String {
     format!("{name} {}", operation.key().map_or(&[][..], |key| key.as_bytes()).escape_ascii())
 }
 
-/// The id and the status in a reply of either layout.
-fn answer_of(reply: &[u8]) -> Option<(MessageId, Status)> {
+/// The ID and status of a reply in either wire format.
+fn decode_reply(reply: &[u8]) -> Option<(MessageId, Status)> {
     const PUT: u32 = 1;
     let response = wire::decode_response(Format::Protobuf, PUT, reply);
-    // Read as the answer to a PUT, a raw reply may have anything behind its status.
+    // Decoding a raw reply as a PUT reply ignores the bytes after its status.
     let response = response.or_else(|_| wire::decode_response(Format::Raw, PUT, reply)).ok()?;
     Some((response.id, response.status))
 }
@@ -95,13 +93,13 @@ mod tests {
     use violet_client::wire::Response;
 
     #[test]
-    fn replies_of_both_layouts_are_known_by_their_ids() {
+    fn replies_decode_in_both_wire_formats() {
         let id = MessageId([7; 16]);
         for format in [Format::Raw, Format::Protobuf] {
             let mut reply = Vec::new();
             wire::encode_response(format, &Response::of_status(id, Status::NoSuchKey), &mut reply);
-            assert_eq!(answer_of(&reply), Some((id, Status::NoSuchKey)), "{format:?}");
+            assert_eq!(decode_reply(&reply), Some((id, Status::NoSuchKey)), "{format:?}");
         }
-        assert_eq!(answer_of(b"short"), None);
+        assert_eq!(decode_reply(b"short"), None);
     }
 }

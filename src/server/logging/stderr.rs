@@ -1,7 +1,7 @@
-//! Lines for the user on standard error, which no thread of a node waits for.
+//! Asynchronous logging to stderr, through a bounded queue and a writer thread.
 //!
-//! A pipe that is not read, a stopped terminal and a slow disk hold up the thread that writes to them. So a thread of
-//! its own writes, and what it cannot take in time is lost and counted.
+//! A full pipe, a stopped terminal or a slow disk blocks the thread that writes to it. Invariant: logging never
+//! blocks the caller; messages that overflow the queue are dropped and counted.
 
 use crossbeam_channel::{Sender, bounded};
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -11,33 +11,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
-/// So many messages may wait to be written.
+/// Capacity of the queue, in messages.
 const WAITING_MAX: usize = 1_024;
-/// At its end a node waits this long for its last lines to be taken.
-const FAREWELL: Duration = Duration::from_millis(200);
+/// Longest wait for the queue to drain at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
-static INLET: OnceLock<Sender<String>> = OnceLock::new();
-/// Messages given to the thread, and those that it has done with.
-static GIVEN: AtomicU64 = AtomicU64::new(0);
+static QUEUE: OnceLock<Sender<String>> = OnceLock::new();
+/// Messages queued, processed and dropped.
+static QUEUED: AtomicU64 = AtomicU64::new(0);
 static DONE: AtomicU64 = AtomicU64::new(0);
-static LOST: AtomicU64 = AtomicU64::new(0);
+static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// Writes some lines soon, each with its end.
+/// Queues newline-terminated lines.
 pub fn write(lines: String) {
     if lines.is_empty() {
         return;
     }
-    match INLET.get_or_init(start).try_send(lines) {
-        Ok(()) => GIVEN.fetch_add(1, Ordering::Relaxed),
-        Err(_) => LOST.fetch_add(1, Ordering::Relaxed),
+    match QUEUE.get_or_init(start).try_send(lines) {
+        Ok(()) => QUEUED.fetch_add(1, Ordering::Relaxed),
+        Err(_) => DROPPED.fetch_add(1, Ordering::Relaxed),
     };
 }
 
-/// Has panics written here, too. A worker goes on after one, and the end of any other thread is that of the process: neither
-/// may wait for who reads.
-pub fn take_panics() {
-    // Later the system may refuse the thread that writes.
-    let _ = INLET.get_or_init(start);
+/// Routes panic messages through the queue. A worker continues after a panic and any other thread exits the process;
+/// neither may block on stderr.
+pub fn install_panic_hook() {
+    // Start the writer now, because spawning may fail later.
+    let _ = QUEUE.get_or_init(start);
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let trace = Backtrace::capture();
@@ -48,20 +48,20 @@ pub fn take_panics() {
     }));
 }
 
-/// Waits a moment for the last lines.
+/// Waits briefly for the queue to drain.
 pub(crate) fn finish() {
     let begun = Instant::now();
-    while DONE.load(Ordering::Relaxed) < GIVEN.load(Ordering::Relaxed) && begun.elapsed() < FAREWELL {
+    while DONE.load(Ordering::Relaxed) < QUEUED.load(Ordering::Relaxed) && begun.elapsed() < FLUSH_TIMEOUT {
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
 fn start() -> Sender<String> {
-    let (inlet, outlet) = bounded::<String>(WAITING_MAX);
+    let (sender, receiver) = bounded::<String>(WAITING_MAX);
     let work = move || {
-        for lines in outlet {
-            let lost = LOST.swap(0, Ordering::Relaxed);
-            // What cannot be written is lost; the node goes on.
+        for lines in receiver {
+            let lost = DROPPED.swap(0, Ordering::Relaxed);
+            // A write error loses the message but does not stop the node.
             let mut stderr = std::io::stderr();
             if 0 < lost {
                 let _ =
@@ -71,7 +71,7 @@ fn start() -> Sender<String> {
             DONE.fetch_add(1, Ordering::Relaxed);
         }
     };
-    // Without the thread all lines are lost, which is no reason to end.
+    // Without the thread all messages are lost, but the node can still serve.
     let _ = Builder::new().name("lines".into()).spawn(work);
-    inlet
+    sender
 }
