@@ -183,12 +183,12 @@ impl Control {
 
     /// Handles one datagram of the gossip lane.
     pub fn handle(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
-        self.node.notice_gap(now, outbox);
+        self.node.detect_pause(now, outbox);
         if datagram.received_at < self.node.states().fenced_at() {
             return outbox.count(Metric::PeerFenced);
         }
         let Some((envelope, packet)) = self.key.open(self.me.id, datagram.bytes) else {
-            return self.on_unopened(now, datagram, outbox);
+            return self.on_unauthenticated(now, datagram, outbox);
         };
         let Some((theirs, packet)) = ClusterTag::split(packet) else {
             return outbox.count(Metric::GossipRejected);
@@ -209,14 +209,14 @@ impl Control {
                 self.node.answer_stale(now, &view, from, metric, outbox);
                 return outbox.count(metric);
             }
-            self.node.notice_lost_time(now, peer, heard_at, envelope.sent_at, outbox);
-            if self.node.ends_cut(peer, envelope.member_status) {
+            self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
+            if self.node.ends_partition(peer, envelope.member_status) {
                 // What gossip has to say is of use all the same.
                 self.node.rejoin(now, heard_at, outbox);
             }
         }
-        self.applicants.welcome(datagram.from);
-        self.membership.hear_name(theirs.cluster);
+        self.applicants.clear_refusal(datagram.from);
+        self.membership.merge_cluster_id(theirs.cluster);
         self.node.hear_replicas(theirs.replicas);
         let mut sends = Vec::new();
         if !self.membership.handle(now, packet, &mut sends) {
@@ -226,14 +226,14 @@ impl Control {
     }
 
     /// Looks for members at these addresses as well, which names on its list have come to mean.
-    pub fn look_for(&mut self, addresses: &[SocketAddr]) {
-        self.membership.look_for(addresses);
+    pub fn add_seeds(&mut self, addresses: &[SocketAddr]) {
+        self.membership.add_seeds(addresses);
     }
 
     /// Takes the outcome of [`Outbox::ask_bulk`]: the response, or `None` when there is none (no member
     /// there, too slow, too much asked at once, a wrong key). Every ticket comes here exactly once.
     pub fn on_bulk(&mut self, now: Instant, ticket: u64, response: Option<&[u8]>, outbox: &mut Outbox) {
-        self.node.notice_gap(now, outbox);
+        self.node.detect_pause(now, outbox);
         let (node, view) = (&self.node, self.node.view());
         let mut turn = Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox };
         node.anti_entropy().on_bulk(&mut turn, ticket, response);
@@ -276,7 +276,7 @@ impl Control {
     }
 
     /// Tells members that they are late, and ejects itself while others say so of this node.
-    fn give_way(&mut self, now: Instant, outbox: &mut Outbox) {
+    fn review_ejection(&mut self, now: Instant, outbox: &mut Outbox) {
         let view = self.node.view();
         if ejection::PROBE_EVERY <= now.since(self.probed_at) {
             self.probed_at = now;
@@ -345,7 +345,7 @@ impl Control {
 
     fn advance_join(&mut self, now: Instant, verdict: Verdict) {
         let condition = self.node.states().condition();
-        let join = if !condition.has_joined() && self.is_kept_out(now) {
+        let join = if !condition.has_joined() && self.is_refused(now) {
             Join::Refused
         } else if self.others_await(now) {
             Join::AwaitingMembers
@@ -358,7 +358,7 @@ impl Control {
         };
         self.node.states().advance_join(join);
         if join == Join::Joined {
-            self.membership.give_name();
+            self.membership.ensure_cluster_id();
             self.layouts.found();
             if !condition.has_joined() {
                 self.note_cluster(now);
@@ -382,7 +382,7 @@ impl Control {
 
     /// Every frame carries this node's status. All members hear of a change at once. While some use another layout or are not full,
     /// this node asks them now and then.
-    fn tell_member_status(&mut self, now: Instant, verdict: Verdict, outbox: &mut Outbox) {
+    fn advertise_status(&mut self, now: Instant, verdict: Verdict, outbox: &mut Outbox) {
         let member_status = self.member_status(now, verdict.full);
         let has_changed = member_status != self.node.link().member_status();
         self.node.link().say(member_status);

@@ -256,7 +256,7 @@ impl Node {
 
     /// Handles one datagram of the client or peer lane to completion; never blocks.
     pub fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
-        self.notice_work_gap(now, outbox);
+        self.detect_worker_pause(now, outbox);
         self.note_lateness(now, now.since(datagram.received_at));
         let view = self.view.load();
         let mut turn = Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
@@ -387,7 +387,7 @@ impl Node {
 
     /// Works off what is due; called by the listener when [`Node::next_deadline`] has come.
     pub fn tick(&self, now: Instant, outbox: &mut Outbox) {
-        self.notice_work_gap(now, outbox);
+        self.detect_worker_pause(now, outbox);
         let view = self.view.load();
         let mut turn = Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
         self.roles.tick(&mut turn);
@@ -399,7 +399,7 @@ impl Node {
         self.roles.shared.expire(now);
         self.roles.shared.reply_cache().look_for_room();
         self.note_synced();
-        self.ping_the_silent(&mut turn);
+        self.ping_silent_peers(&mut turn);
         while let Some((to, claim)) = self.replica.claim_again() {
             if let Some(to) = turn.view.index_of(to) {
                 self.answer_peer(&mut turn, to, &claim.message());
@@ -410,7 +410,7 @@ impl Node {
 
     /// A member that owes a sign of life is asked for one: some questions (a forwarded request) are
     /// answered to the client and not to this node.
-    fn ping_the_silent(&self, turn: &mut Turn<'_>) {
+    fn ping_silent_peers(&self, turn: &mut Turn<'_>) {
         for index in 0..turn.view.members().len() as u16 {
             let peer = &turn.view.member(index).peer;
             let silent_for = peer.silent_for(turn.now);

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a challenge proves only the generation that echoes the nonce sent to its advertised address.
 //!
-//! A starting node checks [`Applicants::refuse_me`]. This module sends nothing and is not on the request path.
+//! A starting node checks [`Applicants::is_refused_by`]. This module sends nothing and is not on the request path.
 
 use crate::ids::Generation;
 use crate::peer::greeting::{Accord, Greeting};
@@ -97,7 +97,12 @@ impl Applicants {
     }
 
     /// Handles a frame that claims generation `start` and failed authentication. Returns a greeting, if one is due.
-    pub fn knock(&mut self, now: Instant, from: SocketAddr, start: Generation) -> Option<Greeting> {
+    pub fn on_unauthenticated(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        start: Generation,
+    ) -> Option<Greeting> {
         let asks = self.nonce_for(now, from);
         let applicant = self.applicant(now, from)?;
         let is_known = applicant.refused_at != Instant::ZERO && applicant.start == start;
@@ -109,7 +114,7 @@ impl Applicants {
     }
 
     /// Clears the refusal of a sender whose frame was authenticated.
-    pub fn welcome(&mut self, from: SocketAddr) {
+    pub fn clear_refusal(&mut self, from: SocketAddr) {
         if !self.refused.is_empty() {
             self.refused.remove(&from);
         }
@@ -188,7 +193,7 @@ impl Applicants {
 
     /// Refuses a process whose cluster used to have a member at this address. A node that just started may know too
     /// little to decide, so it refuses only after a grace period.
-    pub fn turn_away(&mut self, now: Instant, from: SocketAddr) -> Outcome {
+    pub fn refuse_foreign(&mut self, now: Instant, from: SocketAddr) -> Outcome {
         let Some(applicant) = self.applicant(now, from) else { return Outcome::default() };
         if applicant.foreign_since == Instant::ZERO {
             applicant.foreign_since = now;
@@ -208,7 +213,7 @@ impl Applicants {
 
     /// Whether a process selected by `is_one` currently refuses this node.
     #[must_use]
-    pub fn refuse_me(&self, now: Instant, is_one: impl Fn(&SocketAddr) -> bool) -> bool {
+    pub fn is_refused_by(&self, now: Instant, is_one: impl Fn(&SocketAddr) -> bool) -> bool {
         let is_fresh = |applicant: &Applicant| now.since(applicant.refused_at) < REFUSED_FOR;
         self.refused.iter().any(|(address, applicant)| is_fresh(applicant) && is_one(address))
     }
@@ -275,25 +280,26 @@ mod tests {
     #[test]
     fn both_nodes_log_a_mismatch_once() {
         let (mut here, mut there) = (node(1, "3"), node(2, "2"));
-        let greeting = here.knock(at(0), address(2), 7).expect("the first greeting");
-        assert_eq!(here.knock(at(100), address(2), 7), None, "not at once again");
+        let greeting = here.on_unauthenticated(at(0), address(2), 7).expect("the first greeting");
+        assert_eq!(here.on_unauthenticated(at(100), address(2), 7), None, "not at once again");
         let outcome = deliver(&here, 1, &greeting, &mut there, 1);
         let line = "127.0.0.1:1 and this node refuse each other: replicas is 3 there and 2 here";
         assert_eq!(outcome.news, [line]);
-        assert!(there.refuse_me(at(2), |other| *other == address(1)));
-        assert!(!there.refuse_me(at(2), |other| *other == address(3)), "it is on no list");
+        assert!(there.is_refused_by(at(2), |other| *other == address(1)));
+        assert!(!there.is_refused_by(at(2), |other| *other == address(3)), "it is on no list");
         let [(to, answer)] = &outcome.greetings[..] else { panic!("an answer") };
         assert_eq!(*to, address(1));
         let outcome = deliver(&there, 2, answer, &mut here, 2);
         let line = "127.0.0.1:2 and this node refuse each other: replicas is 2 there and 3 here";
         assert_eq!((&outcome.news[..], outcome.greetings.len()), (&[line.to_owned()][..], 0));
-        let mut knock = |start: u64| here.knock(at(1_000), address(2), start).is_some();
-        assert!(!knock(7) && knock(8), "another start may be different");
+        let mut on_unauthenticated =
+            |start: u64| here.on_unauthenticated(at(1_000), address(2), start).is_some();
+        assert!(!on_unauthenticated(7) && on_unauthenticated(8), "another start may be different");
         assert!(deliver(&there, 2, answer, &mut here, 600_001).news.is_empty());
         assert_eq!(deliver(&there, 2, answer, &mut here, 600_002).news.len(), 1, "now and then again");
-        here.welcome(address(2));
-        assert!(!here.refuse_me(at(600_003), |_| true), "an authentic frame clears the refusal");
-        assert!(!there.refuse_me(at(30_002), |_| true), "the refusal expired");
+        here.clear_refusal(address(2));
+        assert!(!here.is_refused_by(at(600_003), |_| true), "an authentic frame clears the refusal");
+        assert!(!there.is_refused_by(at(30_002), |_| true), "the refusal expired");
     }
 
     #[test]
@@ -315,7 +321,7 @@ mod tests {
         let outcome = deliver(&here, 1, &outcome.greetings[0].1, &mut impostor, 401);
         let line = "127.0.0.1:1 and this node refuse each other: advertise: this node does not answer at 127.0.0.1:2";
         assert_eq!(outcome.news, [line]);
-        assert!(impostor.refuse_me(at(402), |_| true));
+        assert!(impostor.is_refused_by(at(402), |_| true));
     }
 
     #[test]

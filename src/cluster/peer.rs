@@ -180,7 +180,7 @@ impl Peer {
         }
         drop(inbound);
         self.heard_at.fetch_max(now.as_nanos(), Ordering::Relaxed);
-        self.forgive();
+        self.reset_silence();
         Ok(age.lag)
     }
 
@@ -284,7 +284,7 @@ impl Peer {
     }
 
     /// Forgets open questions: it was heard, or this node was away and could not hear it.
-    pub fn forgive(&self) {
+    pub fn reset_silence(&self) {
         self.asked_at.store(0, Ordering::Relaxed);
         self.first_ping_at.store(0, Ordering::Relaxed);
     }

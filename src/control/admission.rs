@@ -17,10 +17,12 @@ use std::net::SocketAddr;
 
 impl Control {
     /// Handles a datagram on the gossip lane that is not an authentic frame.
-    pub(super) fn on_unopened(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+    pub(super) fn on_unauthenticated(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         if !Greeting::claims(datagram.bytes) {
             outbox.count(Metric::PeerForged);
-            if let Some(greeting) = self.applicants.knock(now, datagram.from, claimed_start(datagram.bytes)) {
+            if let Some(greeting) =
+                self.applicants.on_unauthenticated(now, datagram.from, claimed_start(datagram.bytes))
+            {
                 self.greet(datagram.from, &greeting, outbox);
             }
             return;
@@ -38,7 +40,7 @@ impl Control {
         }
         let mut sends = Vec::new();
         if greeting.is_signed && !outcome.is_refused {
-            self.membership.outbid(now, greeting.knows, &mut sends);
+            self.membership.advance_generation(now, greeting.knows, &mut sends);
         }
         let is_believed = !inject!(self.node.replica(), earlier_starts_are_ghosts);
         if let Some((address, start)) = outcome.proven.filter(|_| is_believed) {
@@ -101,7 +103,7 @@ impl Control {
         if is_same_cluster {
             self.admitted.insert(envelope.sender, envelope.generation);
         } else {
-            let outcome = self.applicants.turn_away(now, datagram.from);
+            let outcome = self.applicants.refuse_foreign(now, datagram.from);
             self.apply_admission(now, datagram.from, outcome, outbox);
         }
         is_same_cluster
@@ -124,9 +126,9 @@ impl Control {
 
     /// Whether a seed has refused this joining node and no member has admitted it. If the seeds are only
     /// unresponsive, the node starts alone.
-    pub(super) fn is_kept_out(&self, now: Instant) -> bool {
+    pub(super) fn is_refused(&self, now: Instant) -> bool {
         let is_heard = || self.peers.values().any(|peer| Instant::ZERO < peer.heard_at());
         let is_listed = |address: &SocketAddr| self.membership.known().contains_key(address);
-        self.applicants.refuse_me(now, is_listed) && !is_heard()
+        self.applicants.is_refused_by(now, is_listed) && !is_heard()
     }
 }

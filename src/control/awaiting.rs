@@ -52,8 +52,8 @@ impl Control {
             self.node.states().advance_join(Join::AwaitingMembers);
         }
         if persisted != PersistedState::default() {
-            self.membership.hear_name(persisted.cluster);
-            self.membership.look_for(&persisted.addresses().collect::<Vec<_>>());
+            self.membership.merge_cluster_id(persisted.cluster);
+            self.membership.add_seeds(&persisted.addresses().collect::<Vec<_>>());
             self.node.recall(now);
         }
     }

@@ -106,7 +106,7 @@ const SHED: &[Metric] = &[Metric::ShedFull, Metric::ShedPending, Metric::ShedPee
 
 impl Control {
     /// Logs the changes since the last call.
-    pub(super) fn tell_news(&mut self, now: Instant, outbox: &mut Outbox) {
+    pub(super) fn log_events(&mut self, now: Instant, outbox: &mut Outbox) {
         let states = self.node.states();
         if !states.condition().has_joined() || now.since(self.event_log.polled_at) < POLL_EVERY {
             return;

@@ -65,18 +65,18 @@ impl Control {
             Step::Ejection => {
                 self.check_directory(now, outbox);
                 self.keep_time(now);
-                self.give_way(now, outbox);
+                self.review_ejection(now, outbox);
                 Step::Repair
             }
             Step::Repair => Step::Status(self.repair(now, outbox)),
             Step::Status(verdict) => {
                 self.note_who_shares();
-                self.tell_member_status(now, verdict, outbox);
+                self.advertise_status(now, verdict, outbox);
                 Step::Housekeeping
             }
             Step::Housekeeping => {
                 self.deliver_hints(now, outbox);
-                self.tell_news(now, outbox);
+                self.log_events(now, outbox);
                 self.log_warnings(now, outbox);
                 if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
                     self.note_cluster(now);
@@ -89,7 +89,7 @@ impl Control {
 
     /// Runs the gossip timers, and returns whether the periodic steps are due as well.
     fn tick_membership(&mut self, now: Instant, outbox: &mut Outbox) -> bool {
-        self.node.notice_gap(now, outbox);
+        self.node.detect_pause(now, outbox);
         self.node.states().beat(now);
         self.membership.dials_alone = inject!(self.node.replica(), all_look_for_the_dead);
         let mut sends = Vec::new();

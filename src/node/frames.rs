@@ -39,10 +39,10 @@ impl Node {
                 return turn.outbox.count(metric);
             }
         };
-        if self.notice_lost_time(turn.now, peer, heard_at, envelope.sent_at, turn.outbox) {
+        if self.detect_frozen_clock(turn.now, peer, heard_at, envelope.sent_at, turn.outbox) {
             return turn.outbox.count(Metric::PeerFenced);
         }
-        if self.ends_cut(peer, envelope.member_status) {
+        if self.ends_partition(peer, envelope.member_status) {
             self.rejoin(turn.now, heard_at, turn.outbox);
             // The other side may be as large, and hold requests until it hears whether the cut is over.
             self.answer_peer(turn, from, &Message::Pong);

@@ -16,23 +16,23 @@ const LATENESS_KEPT: Duration = Duration::from_secs(1);
 impl Node {
     /// Looks for a gap in time. After one, this node gives up what it began before, and blames no member for its silence
     /// meanwhile: it was away itself.
-    pub(crate) fn notice_gap(&self, now: Instant, outbox: &mut Outbox) {
+    pub(crate) fn detect_pause(&self, now: Instant, outbox: &mut Outbox) {
         if self.states.check_controller(now) {
-            self.end_gap(now, outbox);
+            self.on_pause(now, outbox);
         }
     }
 
     /// The same, for a thread that works on requests.
-    pub(super) fn notice_work_gap(&self, now: Instant, outbox: &mut Outbox) {
-        self.notice_gap(now, outbox);
+    pub(super) fn detect_worker_pause(&self, now: Instant, outbox: &mut Outbox) {
+        self.detect_pause(now, outbox);
         if !inject!(self.replica, only_the_controller_looks_for_gaps) && self.states.check_workers(now) {
-            self.end_gap(now, outbox);
+            self.on_pause(now, outbox);
         }
     }
 
     /// Looks whether a member's frames show that the clock of this node stood still, as that of a paused guest does. No clock
     /// here tells; until the first frame comes old values may be served.
-    pub(crate) fn notice_lost_time(
+    pub(crate) fn detect_frozen_clock(
         &self,
         now: Instant,
         peer: &Peer,
@@ -49,20 +49,20 @@ impl Node {
             && !inject!(self.replica, lost_time_is_not_noticed);
         let is_lost = has_lost && self.states.on_frozen_clock(now, heard_at);
         if is_lost {
-            self.end_gap(now, outbox);
+            self.on_pause(now, outbox);
         }
         is_lost
     }
 
-    fn end_gap(&self, now: Instant, outbox: &mut Outbox) {
+    fn on_pause(&self, now: Instant, outbox: &mut Outbox) {
         // Before anything is sent: members that hear this node again must know that it was not on another side.
         self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });
-        self.give_up_what_was_begun(now, outbox);
+        self.abandon_requests(now, outbox);
     }
 
     /// Whether a frame shows that this node is cut off no more: it comes from the other side, or from a member that
     /// hears both. A member that stood still was on no side, and has done nothing that this node could have missed.
-    pub(crate) fn ends_cut(&self, peer: &Peer, member_status: MemberStatus) -> bool {
+    pub(crate) fn ends_partition(&self, peer: &Peer, member_status: MemberStatus) -> bool {
         let hears_both = !member_status.cut_off && self.states.condition().is_isolated();
         let was_lost = peer.take_lost();
         let paused = member_status.paused && !inject!(self.replica, standing_still_is_a_cut);
@@ -73,14 +73,14 @@ impl Node {
     pub(crate) fn rejoin(&self, now: Instant, heard_at: Instant, outbox: &mut Outbox) {
         self.states.fence(now, SyncReason::Reconnected, heard_at);
         outbox.count(Metric::Rejoins);
-        self.give_up_what_was_begun(now, outbox);
+        self.abandon_requests(now, outbox);
     }
 
-    fn give_up_what_was_begun(&self, now: Instant, outbox: &mut Outbox) {
+    fn abandon_requests(&self, now: Instant, outbox: &mut Outbox) {
         outbox.count(Metric::Fences);
         let view = self.view.load();
         for member in view.members() {
-            member.peer.forgive();
+            member.peer.reset_silence();
         }
         let suspect_after = self.suspect_after(now);
         self.roles.abandon(&mut Turn { now, view: &view, suspect_after, outbox });

@@ -130,7 +130,7 @@ impl Controller {
             while let Ok(command) = self.commands.try_recv() {
                 match command {
                     Command::Leave(done) => leaving = Some(self.leave(done)),
-                    Command::LookFor(addresses) => self.control.look_for(&addresses),
+                    Command::LookFor(addresses) => self.control.add_seeds(&addresses),
                     Command::Stop => return Ok(()),
                 }
             }

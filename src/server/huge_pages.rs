@@ -11,7 +11,7 @@ const HEAPS_MIB: u64 = 12;
 #[must_use]
 pub fn keep_for_values() -> u64 {
     #[cfg(target_os = "linux")]
-    if !super::udp::keep_large_pages_for_who_asks() {
+    if !super::udp::restrict_thp_to_madvise() {
         let enabled = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
         return heaps_mib(&enabled.unwrap_or_default());
     }

@@ -13,7 +13,7 @@
 //! handed over as one message (`UDP_SEGMENT`), or that the network card has put together again,
 //! arrives as one message, too, when the socket asks for it (`UDP_GRO`): [`BatchReceiver`] cuts it.
 //!
-//! *Pages.* [`keep_large_pages_for_who_asks`] has nothing to do with all that, but is `unsafe`, too.
+//! *Pages.* [`restrict_thp_to_madvise`] has nothing to do with all that, but is `unsafe`, too.
 //!
 //! Deliberately not here: which sockets there are (`sockets`), what other systems do instead
 //! (`portable`), `io_uring` and busy polling (measured, slower).
@@ -163,7 +163,7 @@ pub(super) fn force_receive_buffer(socket: &impl AsRawFd, bytes: usize) -> io::R
 
 /// Has the kernel give large memory pages only to memory of this process that asks for them, whatever it does
 /// elsewhere. Returns whether it can: Linux 6.18 and later.
-pub(super) fn keep_large_pages_for_who_asks() -> bool {
+pub(super) fn restrict_thp_to_madvise() -> bool {
     // Not in the C library's headers yet.
     const EXCEPT_ADVISED: libc::c_ulong = 1 << 1;
     let (on, none): (libc::c_ulong, libc::c_ulong) = (1, 0);
@@ -408,7 +408,7 @@ mod tests {
 
     #[test]
     fn large_pages_are_for_who_asks_where_the_kernel_can_do_that() {
-        if !keep_large_pages_for_who_asks() {
+        if !restrict_thp_to_madvise() {
             return eprintln!("skipped: this takes Linux 6.18");
         }
         let none: libc::c_ulong = 0;

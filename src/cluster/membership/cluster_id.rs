@@ -113,7 +113,12 @@ impl Membership {
 
     /// Advances this member's generation past the one that peers know, after its clock was set back. They would
     /// ignore it otherwise.
-    pub fn outbid(&mut self, now: Instant, known: Generation, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
+    pub fn advance_generation(
+        &mut self,
+        now: Instant,
+        known: Generation,
+        sends: &mut Vec<(SocketAddr, Vec<u8>)>,
+    ) {
         let name = self.foca.identity().clone();
         if self.leaving || known <= name.generation {
             return;
@@ -135,7 +140,7 @@ impl Membership {
     }
 
     /// Merges a cluster ID received from a member.
-    pub fn hear_name(&mut self, cluster: u64) {
+    pub fn merge_cluster_id(&mut self, cluster: u64) {
         if cluster != 0 && (self.cluster == 0 || cluster < self.cluster) {
             self.cluster = cluster;
         }
@@ -148,14 +153,14 @@ impl Membership {
     }
 
     /// Generates a cluster ID on joining, unless one was received.
-    pub fn give_name(&mut self) {
+    pub fn ensure_cluster_id(&mut self) {
         if self.cluster == 0 {
             self.cluster = xxh3_64(format!("{} {}", self.me, self.first_start).as_bytes()).max(1);
         }
     }
 
     /// Adds addresses that seed host names now resolve to.
-    pub fn look_for(&mut self, addresses: &[SocketAddr]) {
+    pub fn add_seeds(&mut self, addresses: &[SocketAddr]) {
         for address in addresses.iter().filter(|address| **address != self.me) {
             self.listed.insert(*address);
             // Do not wait for a member that never joined.
@@ -200,10 +205,10 @@ mod tests {
         assert!(is_same_cluster(&[1, 2], 50, true), "each has the other on its list");
         let theirs = ClusterTag { start: 50, is_listed: true, cluster: 7, replicas: 0 };
         let mut one = process(&[1, 3]);
-        one.hear_name(9);
+        one.merge_cluster_id(9);
         assert!(!one.is_same_cluster(at(101), address(2), 100, theirs));
-        one.hear_name(7);
-        one.hear_name(8);
+        one.merge_cluster_id(7);
+        one.merge_cluster_id(8);
         assert!(one.is_same_cluster(at(101), address(2), 100, theirs), "a matching ID is enough");
         let later = at(100) + SEED_GRACE + Duration::from_millis(1);
         assert!(process(&[1, 3]).is_same_cluster(later, address(2), 100, theirs), "no seed is reachable");
@@ -224,7 +229,7 @@ mod tests {
     #[test]
     fn a_new_address_is_dialled_and_not_waited_for() {
         let mut process = process(&[1, 2]);
-        process.look_for(&[address(1), address(2), address(3)]);
+        process.add_seeds(&[address(1), address(2), address(3)]);
         let known: Vec<_> = process.known().iter().map(|(address, state)| (address.port(), *state)).collect();
         assert_eq!(known, [(2, MemberState::Alive), (3, MemberState::Down(Instant::ZERO))]);
         let mut sends = Vec::new();

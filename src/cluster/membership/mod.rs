@@ -24,7 +24,7 @@
 //! What foca cannot do is not here. Only the accuser's clock runs on a suspicion, so a suspicion whose
 //! accuser dies is raised again by the next failing probe. A member wrongly called down cannot object,
 //! only come back under a larger generation. A process whose wall clock was set back before its restart
-//! looks like its own ghost until it is told ([`Membership::outbid`]).
+//! looks like its own ghost until it is told ([`Membership::advance_generation`]).
 
 pub mod cluster_id;
 mod compare;
