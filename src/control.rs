@@ -455,10 +455,10 @@ impl Control {
         match self.node.states().poll_catch_up(now, living, &self.awaited.members) {
             Progress::Idle => {}
             Progress::Complete(round) => {
-                let after = self.node.states().end_catch_up(now, round).unwrap_or_default();
-                outbox.count_many(Metric::FenceMillis, after.as_millis() as u64);
-                // The members that answered have told their layouts, too: nothing is begun by old ones.
+                // Workers must see the members' layouts before they may coordinate again.
                 self.follow_members(now, outbox);
+                let fenced_for = self.node.states().end_catch_up(now, round).unwrap_or_default();
+                outbox.count_many(Metric::FenceMillis, fenced_for.as_millis() as u64);
             }
             Progress::Poll(round, members) => {
                 for index in members.into_iter().filter_map(|member| view.index_of(member)) {

@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A node that is no replica serves a reader that takes it for one, if the reader advertises the same layout.
+    pub reader_status_is_trusted: bool,
     /// Replicas append to the log buffer however far the disk is behind.
     pub replicas_ignore_backpressure: bool,
     /// A replica that skipped a write keeps serving the partition.

@@ -191,11 +191,13 @@ impl Rules {
         }
     }
 
-    /// Whether the reader knows that this node is no replica.
+    /// Whether the reader knows that this node is no replica. If it routed by a layout that has not arrived here, this
+    /// copy is not synced. Only `as_replica` shows that reliably: the status in its frames lags behind its view.
     fn expects_fallback(&self, view: &ClusterView, reader: Reader) -> bool {
         let Reader::Peer { member, as_replica } = reader else { return true };
         let (theirs, settled) = (view.member(member).peer.member_status(), view.is_settled());
-        (theirs.layout == view.layout() && theirs.settled == settled && (settled || !as_replica))
+        let trusts_status = settled && inject!(self.replica, reader_status_is_trusted);
+        (theirs.layout == view.layout() && theirs.settled == settled && (!as_replica || trusts_status))
             || inject!(self.replica, strangers_know_what_is_missing)
     }
 
@@ -239,7 +241,7 @@ impl Rules {
 fn unassigned_state(view: &ClusterView, partition: u16) -> ReplicaState {
     if !view.former_replicas(partition).any(|former| former == view.me()) {
         ReplicaState::Fallback
-    } else if view.all_write_to_former_replicas() {
+    } else if view.oldest_replicas(partition).contains(&view.me()) && view.all_write_to_former_replicas() {
         ReplicaState::HandingOff
     } else {
         ReplicaState::Degraded(Degradation::Superseded)
