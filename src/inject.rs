@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// An overloaded coordinator sheds the retry of a write that it has executed.
+    pub retries_are_shed: bool,
     /// A node that is no replica serves a reader that takes it for one, if the reader advertises the same layout.
     pub reader_status_is_trusted: bool,
     /// Replicas append to the log buffer however far the disk is behind.

@@ -150,7 +150,7 @@ impl Coordinator {
     /// replicated by a coordinator that may not have finished it (`true`). `Err` = it is settled.
     pub(super) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, token: Token) -> Result<bool, ()> {
         if turn.outbox.serves_flooders() && self.shared.reply_cache.is_nearly_full() {
-            self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+            self.shed_write(turn, arrival, Metric::ShedPending);
             return Err(());
         }
         match self.shared.reply_cache.begin(turn.now, arrival.request, token) {

@@ -50,22 +50,8 @@ enum Plan {
 
 impl Coordinator {
     pub(crate) fn start_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
-        if self.writes.is_full() {
-            return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
-        }
-        // A read-only node refuses in `run_write`, once it knows that the request is not a retry of an executed one.
-        if self.shared.replica.is_behind() && !self.shared.replica.is_read_only() {
-            return self.shared.shed(turn, &arrival.client, Metric::ShedDisk);
-        }
-        let me = turn.view.me();
-        if mutation
-            .holders
-            .iter()
-            .any(|holder| holder.member != me && self.shared.is_full(turn, holder.member))
-        {
-            // No other stands in: a member that is merely congested goes on serving what it has, and must not miss a
-            // write.
-            return self.shared.shed(turn, &arrival.client, Metric::ShedPeerFull);
+        if let Some(reason) = self.overload(turn, mutation.holders) {
+            return self.shed_write(turn, arrival, reason);
         }
         if let Some(other) = self.holder.take_over(turn, &mutation.key) {
             return self.shared.forward(turn, other, arrival);
@@ -94,6 +80,35 @@ impl Coordinator {
             }
         }
         self.run_write(turn, token, arrival, mutation, resumed);
+    }
+
+    /// The reason to shed a write, if there is one.
+    fn overload(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> Option<Metric> {
+        let is_congested =
+            |holder: &HolderInfo| holder.member != turn.view.me() && self.shared.is_full(turn, holder.member);
+        if self.writes.is_full() {
+            Some(Metric::ShedPending)
+        } else if self.shared.replica.is_behind() && !self.shared.replica.is_read_only() {
+            // A read-only node answers "out of space" instead.
+            Some(Metric::ShedDisk)
+        } else {
+            // A congested replica still serves reads, so no fallback can take its place.
+            holders.iter().any(is_congested).then_some(Metric::ShedPeerFull)
+        }
+    }
+
+    /// Sheds a request unless it is a retry: after "overloaded" a client resends under a new ID, which executes again.
+    pub(crate) fn shed_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, reason: Metric) {
+        let known = self.shared.reply_cache.look_up(turn.now, arrival.request);
+        match known.filter(|_| !inject!(self.shared.replica, retries_are_shed)) {
+            None => self.shared.shed(turn, &arrival.client, reason),
+            Some(Progress::Done(status)) => {
+                self.shared.answer_again(turn, &arrival.client, arrival.datagram, status)
+            }
+            Some(Progress::Running(_) | Progress::Asking(_) | Progress::Replicated) => {
+                turn.outbox.count(Metric::DroppedDuplicate)
+            }
+        }
     }
 
     /// Executes an admitted mutation, or finishes one that another coordinator began (`resumed`).

@@ -205,7 +205,7 @@ impl FrontEnd {
     /// Keeps a request back for this long: this node is cut off, and looks whether it still is.
     fn defer(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, received_at: Instant, time: Duration) {
         if self.deferred.is_full() {
-            return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+            return self.coordinator.shed_write(turn, arrival, Metric::ShedPending);
         }
         turn.outbox.count(Metric::RequestsHeld);
         let has_asked = self.ask_the_lost(turn);
