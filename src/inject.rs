@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A REMOVE that finds no value writes no new tombstone.
+    pub absent_keys_get_no_tombstone: bool,
     /// An overloaded coordinator sheds the retry of a write that it has executed.
     pub retries_are_shed: bool,
     /// A node that is no replica serves a reader that takes it for one, if the reader advertises the same layout.

@@ -24,9 +24,12 @@ use claims::{Claim, Claims};
 use completeness::Completeness;
 use hint::Hints;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::{Key, Value};
 use witness::Witnesses;
+
+/// Deletes of absent keys may leave one tombstone, of about 150 bytes, per this many bytes of capacity.
+const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 
 /// This node's share of the data.
 #[derive(Debug)]
@@ -46,6 +49,7 @@ pub struct Replica {
     wipe_floor: AtomicU64,
     /// Tombstones from this time on are kept here, whatever the other owners do.
     tombstones_from: AtomicU64,
+    has_many_tombstones: AtomicBool,
     /// Planted bugs, for proving that the simulator finds them.
     #[cfg(test)]
     pub bugs: std::sync::OnceLock<Bugs>,
@@ -65,6 +69,7 @@ impl Replica {
             limits: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
+            has_many_tombstones: AtomicBool::new(false),
             #[cfg(test)]
             bugs: std::sync::OnceLock::new(),
         }
@@ -348,6 +353,14 @@ impl Replica {
                 .for_each(|partition| self.engine.agree(partition, u64::MAX));
         }
         self.engine.sweep(tombstones_before);
+        let are_many = self.capacity_bytes() / CAPACITY_PER_TOMBSTONE <= self.usage().tombstones;
+        self.has_many_tombstones.store(are_many, Ordering::Relaxed);
+    }
+
+    /// Whether tombstones exceeded their share of the memory at the last sweep.
+    #[must_use]
+    pub fn has_many_tombstones(&self) -> bool {
+        self.has_many_tombstones.load(Ordering::Relaxed)
     }
 
     /// Tells a member that this node has something: at once if that is safe here, or else when it is

@@ -72,7 +72,7 @@ impl Shared {
         }
         match op.rule {
             // Any holder may still find the key.
-            _ if op.kind == Kind::RemoveIfPresent => false,
+            _ if op.kind.polls_holders() => false,
             WriteRule::AllLive => false,
             WriteRule::Quorum => {
                 let copies = 1 + states().filter(|state| *state == TargetState::Acknowledged).count();

@@ -2,7 +2,7 @@
 
 use super::{ReplicaStates, SyncReason};
 use crate::clock::HybridClock;
-use crate::cluster::{ClusterView, Turn};
+use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::MemberId;
 use crate::replica::Replica;
 use crate::time::{Duration, Instant};
@@ -189,6 +189,22 @@ impl Rules {
             (turn.suspect_after + turn.round_trip(late.member) <= turn.now.since(late.sent_at))
                 .then_some(Skip::TimedOut)
         }
+    }
+
+    /// Whether a REMOVE that finds no value must still write a new tombstone.
+    ///
+    /// The value may exist behind a network partition that this node has not detected, so the answer is normally yes. The
+    /// exceptions keep deletes of absent keys from filling the node.
+    #[must_use]
+    pub fn needs_tombstone(&self, turn: &Turn<'_>, is_memory_short: bool) -> bool {
+        let members = turn.view.members();
+        let may_have_diverged =
+            |member: &Member| !member.has_left() && member.peer.apart_since(turn.now).is_some();
+        1 < members.len()
+            && !inject!(self.replica, absent_keys_get_no_tombstone)
+            && !self.replica.is_disk_full()
+            && !is_memory_short
+            && (!self.replica.has_many_tombstones() || members.iter().any(may_have_diverged))
     }
 
     /// Whether the reader knows that this node is no replica. If it routed by a layout that has not arrived here, this

@@ -137,7 +137,7 @@ impl Coordinator {
             plan = self.plan(turn, arrival, mutation, meta, &mut op);
             matches!(plan, Plan::Store | Plan::StoreWitnessed).then_some(op.version)
         });
-        write.version = op.version;
+        (write.version, write.request) = (op.version, op.recorded_request());
         match if outcome == Some(WriteOutcome::NoSpace) { Plan::Refuse } else { plan } {
             Plan::Refuse => return self.refuse_space(turn, partition, &op.client, op.request),
             Plan::UpdateSet => return self.run_set_write(turn, token, op, &change, holders),
@@ -196,6 +196,22 @@ impl Coordinator {
         op: &mut WriteOp,
     ) -> Plan {
         let (clock, holders) = (&self.shared.clock, mutation.holders);
+        if op.kind == Kind::Remove
+            && meta.is_none_or(|meta| meta.removed)
+            && self.shared.rules.needs_tombstone(turn, self.shared.is_short(turn, holders))
+        {
+            let removed_at = meta.map_or(0, |tombstone| tombstone.version.time);
+            clock.observe(removed_at);
+            op.version = clock.next(turn.now);
+            op.kind = if meta.is_some() { Kind::RemoveAgain } else { Kind::RemoveAbsent };
+            // With no replica reachable the key is assumed to exist.
+            op.found = Found::at_coordinator(!holders.iter().any(|holder| holder.primary));
+            return if inject!(self.shared.replica, absence_is_not_awaited) && meta.is_some() {
+                Plan::Nothing
+            } else {
+                Plan::Store
+            };
+        }
         if let Some(tombstone) = meta.filter(|meta| meta.removed && op.kind == Kind::Remove) {
             // The client may rely on "no such key", so every replica must have the tombstone first.
             (op.kind, op.version) = (Kind::RemoveAgain, tombstone.version);
@@ -283,7 +299,7 @@ impl Coordinator {
                 status.code(Format::Protobuf),
             );
         }
-        if op.kind == Kind::RemoveIfPresent || status == Status::NoSuchKey {
+        if op.kind.polls_holders() || status == Status::NoSuchKey {
             self.tell_holders(turn, op);
         }
         turn.outbox.count(Metric::Answered);

@@ -43,6 +43,8 @@ pub(crate) enum Kind {
     Put,
     /// Store a tombstone.
     Remove,
+    /// The same for a key that has no value at the coordinator.
+    RemoveAbsent,
     /// The coordinator has no record. Only holders that have a value store a tombstone.
     RemoveIfPresent,
     /// The coordinator has a tombstone that may still be in flight, so a value at another holder was already removed.
@@ -124,6 +126,13 @@ impl From<Target> for LateReplica {
     }
 }
 
+impl Kind {
+    /// Whether the status depends on what the other holders find.
+    pub(crate) fn polls_holders(self) -> bool {
+        matches!(self, Self::RemoveAbsent | Self::RemoveIfPresent)
+    }
+}
+
 impl Found {
     pub(super) fn at_coordinator(existed: bool) -> Self {
         if existed { Self::Everywhere } else { Self::Unknown }
@@ -144,8 +153,10 @@ impl WriteOp {
     pub(crate) fn status(&self) -> Status {
         match self.kind {
             Kind::Put => Status::Success,
-            Kind::Remove | Kind::RemoveIfPresent if self.existed() => Status::Success,
-            Kind::Remove | Kind::RemoveIfPresent | Kind::RemoveAgain => Status::NoSuchKey,
+            Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent if self.existed() => Status::Success,
+            Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent | Kind::RemoveAgain => {
+                Status::NoSuchKey
+            }
         }
     }
 
@@ -170,10 +181,20 @@ impl WriteOp {
         self.targets.iter().enumerate().fold(0, |mask, (place, target)| mask | bit(target) << place)
     }
 
+    /// The request that holders record with the write. A retry of a recorded request succeeds after a failover, so a
+    /// REMOVE that found nothing leaves its record only when it is finished.
+    pub(super) fn recorded_request(&self) -> RequestKey {
+        if matches!(self.kind, Kind::RemoveAbsent | Kind::RemoveAgain) { RequestKey(0) } else { self.request }
+    }
+
     /// A tombstone with this write's version.
     pub(super) fn tombstone(&self) -> Write<'static> {
-        // A completion record at the holders would turn a retry after a failover into a success.
-        let request = if self.kind == Kind::RemoveAgain { RequestKey(0) } else { self.request };
-        Write { key: self.key, version: self.version, value: None, is_set: false, request }
+        Write {
+            key: self.key,
+            version: self.version,
+            value: None,
+            is_set: false,
+            request: self.recorded_request(),
+        }
     }
 }
