@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A peer that sends but never replies is not bypassed.
+    pub any_frame_proves_liveness: bool,
     /// A REMOVE that finds no value writes no new tombstone.
     pub absent_keys_get_no_tombstone: bool,
     /// An overloaded coordinator sheds the retry of a write that it has executed.

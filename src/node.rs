@@ -416,10 +416,14 @@ impl Node {
             let silent_for = peer.silent_for(turn.now);
             // Gossip looks for those that were called down.
             let is_there = || turn.view.is_there(index, turn.now, turn.suspect_after);
-            if index == turn.view.me() || silent_for < self.suspect_after / PING_SHARE || !is_there() {
-                continue;
-            }
-            if peer.take_ping(turn.now, self.suspect_after / 4) {
+            let quiet_for = turn.now.since(peer.heard_at());
+            let may_be_deaf = !inject!(self.replica, any_frame_proves_liveness)
+                && peer.reachability.review(turn.now, quiet_for, turn.suspect_after, peer.round_trip());
+            let may_be_silent = self.suspect_after / PING_SHARE <= silent_for && is_there();
+            if index != turn.view.me()
+                && (may_be_deaf || may_be_silent)
+                && peer.take_ping(turn.now, self.suspect_after / 4)
+            {
                 self.answer_peer(turn, index, &Message::Ping);
             }
         }

@@ -14,6 +14,7 @@ pub mod link;
 pub mod membership;
 pub mod peer;
 pub mod placement;
+mod reachability;
 mod turn;
 
 use crate::ids::MemberId;
@@ -372,7 +373,9 @@ impl ClusterView {
             MemberState::Alive => true,
             // Gossip may be late: a member that was heard just before it was called down is there, and serves what it
             // holds.
-            MemberState::Down(since) => since < member.peer.heard_at() + HEARD_LATELY,
+            MemberState::Down(since) => {
+                since < member.peer.heard_at() + HEARD_LATELY && !member.peer.reachability.is_deaf()
+            }
         }
     }
 
@@ -388,7 +391,8 @@ impl ClusterView {
         if index == self.me {
             return true;
         }
-        self.is_up(index) && !self.member(index).peer.is_silent(now, suspect_after)
+        let peer = &self.member(index).peer;
+        self.is_up(index) && !peer.reachability.is_deaf() && !peer.is_silent(now, suspect_after)
     }
 
     /// Whether a member takes part, for those who are told of it: alive, or called down and still answering. A member

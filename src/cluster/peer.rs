@@ -4,6 +4,7 @@
 
 use super::ejection::Lateness;
 use super::inbound::Inbound;
+use super::reachability::Reachability;
 use crate::ids::{Generation, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::message::ANSWERED_MAX;
@@ -50,6 +51,8 @@ pub struct Peer {
     pub min_rtt: LeastDuration,
     /// Whether its answers are late too often.
     pub lateness: Lateness,
+    /// Whether it receives this node's frames.
+    pub reachability: Reachability,
     /// What it last said of itself ([`MemberStatus`], packed).
     member_status: AtomicU64,
     /// The newest version of frames that it speaks; 0 = it has not said so.
@@ -149,6 +152,7 @@ impl Peer {
             }
             inbound.begin(envelope.generation);
             self.proven.store(0, Ordering::Release);
+            self.reachability.reset();
             self.apart_at.store(0, Ordering::Relaxed);
             self.shared.store(0, Ordering::Release);
             // A new process has nothing to tell of the time when the other one was out of reach.
@@ -307,6 +311,7 @@ impl Peer {
 
     /// Notes that it was asked something.
     pub fn note_asked(&self, now: Instant) {
+        self.reachability.on_request(now);
         let _ = self.asked_at.compare_exchange(0, now.as_nanos(), Ordering::Relaxed, Ordering::Relaxed);
     }
 

@@ -20,10 +20,12 @@ impl Node {
         } else {
             self.states.restored_until()
         };
+        // Writes skip a deaf member, so more hints may follow.
+        let hints = self.replica.hints.count_for(member.id) + usize::from(member.peer.reachability.is_deaf());
         let message = Message::HintsLeft {
             times: is_current.then(|| (time.as_nanos(), self.purged_until())),
             round,
-            hints: (self.replica.hints.count_for(member.id) + self.anti_entropy.keeps_for(turn, from)) as u64,
+            hints: (hints + self.anti_entropy.keeps_for(turn, from)) as u64,
             remembers: 0 < self.roles.shared.reply_cache_bytes(),
             seen_at,
             outlived: outlived.as_bytes(),

@@ -82,8 +82,11 @@ impl Node {
         let Some((answered, body)) = split_answered(body) else {
             return turn.outbox.count(Metric::PeerMalformed);
         };
+        let reachability = &turn.view.member(from).peer.reachability;
+        let mut ends_chain = false;
         for one in answered {
             if one.version == Version::default() {
+                ends_chain = true;
                 self.roles.coordinator.on_chain_end(turn, from, &one);
             } else {
                 self.roles.front_end.on_answered(turn, from, &one);
@@ -91,7 +94,13 @@ impl Node {
         }
         match Message::decode(body) {
             Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, generation, &fragment, late_by),
-            Some(message) => self.on_message(turn, from, &message, late_by),
+            Some(message) => {
+                // The tail of a chain got the write from another member.
+                if !ends_chain && message.is_reply() {
+                    reachability.reset();
+                }
+                self.on_message(turn, from, &message, late_by);
+            }
             None => turn.outbox.count(Metric::PeerMalformed),
         }
     }

@@ -81,6 +81,7 @@ impl Node {
         let view = self.view.load();
         for member in view.members() {
             member.peer.reset_silence();
+            member.peer.reachability.reset();
         }
         let suspect_after = self.suspect_after(now);
         self.roles.abandon(&mut Turn { now, view: &view, suspect_after, outbox });

@@ -380,6 +380,24 @@ pub enum Message<'a> {
 }
 
 impl Message<'_> {
+    /// Whether it shows that the sender receives the receiver's frames.
+    #[must_use]
+    pub fn is_reply(&self) -> bool {
+        matches!(
+            self,
+            Self::Pong
+                | Self::Echo { .. }
+                | Self::Stored { .. }
+                | Self::HintStored { .. }
+                | Self::ReadHit { .. }
+                | Self::ReadMiss { .. }
+                | Self::ReadValue { .. }
+                | Self::Completion { .. }
+                | Self::Compared { .. }
+                | Self::HintsLeft { .. }
+        )
+    }
+
     /// Whether the receiver sends something back to the sender.
     #[must_use]
     pub fn wants_answer(&self) -> bool {

@@ -1,0 +1,51 @@
+//! Detects a one-way link: a peer whose frames arrive, but which receives none from this node.
+//!
+//! Any frame ends a peer's [silence](super::Peer::is_silent), so a deaf peer would stay coordinator. Only replies prove
+//! that it receives. Invariant: a peer is deaf only after it kept sending while several pings went unanswered, and it
+//! cannot finish a catch-up with this node until it has replied again.
+
+use crate::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Whether this node's frames reach one peer.
+#[derive(Debug, Default)]
+pub struct Reachability {
+    /// The time of the first request since its last reply, in nanoseconds; 0 if there is none.
+    unanswered_since: AtomicU64,
+    is_deaf: AtomicBool,
+}
+
+impl Reachability {
+    pub(super) fn on_request(&self, now: Instant) {
+        if self.unanswered_since.load(Ordering::Relaxed) == 0 {
+            self.unanswered_since.store(now.as_nanos(), Ordering::Relaxed);
+        }
+    }
+
+    /// The peer has replied or restarted, or this node has dropped the frames that it had received.
+    pub fn reset(&self) {
+        self.unanswered_since.store(0, Ordering::Relaxed);
+        self.is_deaf.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the peer is bypassed although its frames arrive.
+    #[must_use]
+    pub fn is_deaf(&self) -> bool {
+        self.is_deaf.load(Ordering::Relaxed)
+    }
+
+    /// Updates the verdict, and returns whether the peer needs a ping. `quiet_for` is the time since its last frame.
+    pub fn review(&self, now: Instant, quiet_for: Duration, suspect_after: Duration, rtt: Duration) -> bool {
+        let since = self.unanswered_since.load(Ordering::Relaxed);
+        if suspect_after + rtt < quiet_for {
+            // A paused peer must be usable again with its first frame.
+            self.unanswered_since.store(0, Ordering::Relaxed);
+            return false;
+        }
+        let overdue = if since == 0 { Duration::ZERO } else { now.since(Instant::from_nanos(since) + rtt) };
+        if suspect_after * 5 / 2 + rtt < overdue {
+            self.is_deaf.store(true, Ordering::Relaxed);
+        }
+        self.is_deaf() || suspect_after / 2 < overdue
+    }
+}
