@@ -139,9 +139,10 @@ settings! {
     gossip "gossip": GossipPreset, "preset", "lan", ANY,
         "Minimum timeouts of the SWIM failure detector, which grow with the measured RTT. A crash is \
          detected in 3 to 6 s with lan and in about 40 s with wan.";
-    cut_frames "cut-frames": CutFrames, "which", "far", ANY,
+    cut_frames "cut-frames": CutFrames, "which", "auto", ANY,
         "When to split peer frames over 1,232 bytes into fragments with parity, which tolerates the loss \
-         of one in each group of ten. With far, only for members with an RTT of 2 ms or more.";
+         of one in each group of ten. With far, only for members with an RTT of 2 ms or more. With auto, \
+         also for all members that are not on a loopback address.";
     lanes "lanes": Lanes, "mode", "steered", ANY,
         "Receive sockets: steered (the Linux kernel separates client, peer and gossip traffic) or shared \
          (one socket).";

@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A write skips a responsive replica after a timeout, without fencing it.
+    pub late_replicas_are_not_fenced: bool,
     /// A peer that sends but never replies is not bypassed.
     pub any_frame_proves_liveness: bool,
     /// A REMOVE that finds no value writes no new tombstone.

@@ -7,12 +7,12 @@
 pub mod capacity;
 mod catch_up;
 pub mod disk;
+mod fencing;
 mod frames;
 pub mod health;
 mod import;
 pub mod operations;
 mod outdated;
-mod pauses;
 pub mod persisted_state;
 pub mod state;
 mod statistics;

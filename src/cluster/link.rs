@@ -7,7 +7,7 @@ use crate::metrics::Metric;
 use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
 use crate::peer::message::answered::push_answered;
-use crate::peer::{Envelope, FrameKey, MemberStatus, Message};
+use crate::peer::{Envelope, FrameKey, JOINED_BYTES_MAX, MemberStatus, Message};
 use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -107,30 +107,40 @@ impl Link {
             | Message::Echo { .. } => Lane::Replication,
         };
         let answered = member.peer.take_answered(now);
-        let write = |out: &mut Vec<u8>| {
+        let mut more_fragments = Vec::new();
+        self.seal(now, member, lane, outbox, |out| {
+            let start = out.len();
             push_answered(out, answered.iter().copied());
             message.encode(out);
-        };
-        if !self.cuts(&member.peer) {
-            return self.seal(now, member, lane, outbox, write);
-        }
-        let mut body = Vec::new();
-        write(&mut body);
-        if body.len() <= FRAGMENT_BYTES_MAX {
-            return self.seal(now, member, lane, outbox, |out| out.extend_from_slice(&body));
-        }
-        outbox.count(Metric::FramesCut);
-        fragments::cut(member.peer.next_sequence(FrameLane::Peer), &body, |fragment| {
-            self.seal(now, member, lane, outbox, |out| {
-                push_answered(out, [].into_iter());
-                Message::Fragment(fragment).encode(out);
-            });
+            if FRAGMENT_BYTES_MAX < out.len() - start && self.cuts(member) {
+                more_fragments = fragment_bodies(&member.peer, &out[start..]);
+                out.splice(start.., more_fragments.remove(0));
+            }
         });
+        if !more_fragments.is_empty() {
+            self.send_fragments(now, member, lane, outbox, &more_fragments);
+        }
     }
 
-    fn cuts(&self, peer: &Peer) -> bool {
+    #[inline(never)]
+    fn send_fragments(
+        &self,
+        now: Instant,
+        member: &Member,
+        lane: Lane,
+        outbox: &mut Outbox,
+        bodies: &[Vec<u8>],
+    ) {
+        outbox.count(Metric::FramesCut);
+        for body in bodies {
+            self.seal(now, member, lane, outbox, |out| out.extend_from_slice(body));
+        }
+    }
+
+    fn cuts(&self, member: &Member) -> bool {
         match self.cut_frames {
-            CutFrames::Far => peer.is_far(),
+            CutFrames::Auto => member.peer.is_far() || !member.address.ip().is_loopback(),
+            CutFrames::Far => member.peer.is_far(),
             CutFrames::Always => true,
             CutFrames::Never => false,
         }
@@ -155,4 +165,17 @@ impl Link {
         let to = (member.id, member.peer.newest_frames());
         outbox.send(lane, member.address, |out| self.key.seal(to, &envelope, out, body));
     }
+}
+
+/// Splits the body of a long frame into the bodies of its fragments.
+#[inline(never)]
+fn fragment_bodies(peer: &Peer, whole: &[u8]) -> Vec<Vec<u8>> {
+    let mut bodies = Vec::new();
+    fragments::cut(peer.next_sequence(FrameLane::Peer), whole, |fragment| {
+        let mut body = Vec::with_capacity(JOINED_BYTES_MAX);
+        push_answered(&mut body, [].into_iter());
+        Message::Fragment(fragment).encode(&mut body);
+        bodies.push(body);
+    });
+    bodies
 }

@@ -112,6 +112,8 @@ choices! {
     }
     /// Which large frames are fragmented.
     CutFrames {
+        /// As with `Far`, and those to any member that is not on a loopback address.
+        Auto "auto"
         /// Those to members with an RTT of 2 ms or more.
         Far "far"
         /// All of them.

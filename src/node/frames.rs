@@ -224,6 +224,12 @@ impl Node {
                     turn.outbox.count(Metric::HintsDropped);
                 }
             }
+            Some(Notice::Fence { token, key, version: (time, writer), is_set }) => {
+                let Ok(key) = Key::parse(&key) else { return turn.outbox.count(Metric::PeerMalformed) };
+                self.on_fence(turn, from, &key, Version { time, writer }, is_set);
+                self.send_notice(turn, from, &Notice::Fenced(token));
+            }
+            Some(Notice::Fenced(token)) => self.roles.coordinator.on_fenced(turn, from, token),
             Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),
             None => turn.outbox.count(Metric::PeerMalformed),
         }

@@ -27,6 +27,19 @@ pub enum Notice {
     GcHistory(GcHistory),
     /// The hint with this key, version time and writer did not fit. The receiver drops the hint and keeps its record.
     HintRefused(Vec<u8>, u64, u64),
+    /// The sender is about to acknowledge a write without the receiver, which must not serve the previous value.
+    Fence {
+        /// The sender's operation.
+        token: u64,
+        /// The key.
+        key: Vec<u8>,
+        /// The write's time and writer.
+        version: (u64, u64),
+        /// It is a set of siblings, which a newer version need not contain.
+        is_set: bool,
+    },
+    /// The answer to the [`Notice::Fence`] with this token.
+    Fenced(u64),
 }
 
 /// A node's fill level and the state of its copies.

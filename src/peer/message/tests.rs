@@ -146,6 +146,8 @@ fn samples_3() -> Vec<Message<'static>> {
             seen_at: 4,
             vouched: set(5),
         }),
+        Notice::Fence { token: 1, key: b"a key".to_vec(), version: (7, 9), is_set: true },
+        Notice::Fenced(1),
     ];
     let mut samples = vec![
         Message::HintsLeft {

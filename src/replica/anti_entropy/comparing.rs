@@ -1,9 +1,20 @@
 //! Sends the digest comparisons that are due.
 
-use super::{ASK_AGAIN, ASK_AGAIN_SOON, Local, Partner, State};
+use super::{ASK_AGAIN, ASK_AGAIN_SOON, AntiEntropy, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::peer::Roots;
 use crate::time::{Duration, Instant};
+
+impl AntiEntropy {
+    /// Compares a partition with its other replicas at the next tick.
+    pub fn compare_soon(&self, partition: u16) {
+        for partner in self.state.lock().partners.values_mut() {
+            if let Some(item) = partner.items.get_mut(&partition) {
+                (item.due, partner.due) = (Instant::ZERO, Instant::ZERO);
+            }
+        }
+    }
+}
 
 impl State {
     pub(super) fn send_compares(&mut self, local: &Local, turn: &mut Turn<'_>) {

@@ -104,8 +104,9 @@ impl AntiEntropy {
                 }
             }
             // What does not count yet is asked again soon.
-            let counts =
-                !local.states.is_syncing(partition) || counts_since.is_some_and(|since| since <= asked_at);
+            let counts = !local.states.is_syncing(partition)
+                || counts_since
+                    .is_some_and(|since| since.max(local.states.missed_write_at(partition)) <= asked_at);
             item.due = turn.now + if counts { COMPARE_EVERY } else { ASK_AGAIN_SOON };
         }
         turn.outbox.count_many(Metric::Compares, compared);

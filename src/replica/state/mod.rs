@@ -30,7 +30,7 @@ mod tests;
 pub use condition::{
     Completions, Condition, Directory, FullySynced, Join, Leave, Network, Service, SyncReason, Unready,
 };
-pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules, Skip};
+pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules, Skip, Wait};
 
 use crate::clock::HybridClock;
 use crate::ids::MemberId;
@@ -40,7 +40,7 @@ use condition::Event;
 use crossbeam_utils::atomic::AtomicCell;
 use parking_lot::Mutex;
 use pauses::Heartbeats;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const _: () = assert!(AtomicCell::<Condition>::is_lock_free());
@@ -71,6 +71,8 @@ struct History {
     isolation: Option<(Instant, Duration)>,
     /// When the node first dropped a replicated write in this round.
     dropped_write_at: Option<Instant>,
+    /// By partition: when a coordinator last fenced it.
+    missed_write_at: BTreeMap<u16, Instant>,
     /// When a data directory was restored, and its latest version in cluster time.
     restored: Option<(Instant, Instant)>,
     /// Partitions that were synced while none of their earlier replicas was reachable.
@@ -94,6 +96,7 @@ impl ReplicaStates {
                 absent_since: now,
                 isolation: None,
                 dropped_write_at: None,
+                missed_write_at: BTreeMap::new(),
                 restored: None,
                 orphans: BTreeSet::new(),
             }),
@@ -174,7 +177,10 @@ impl ReplicaStates {
     /// If the comparisons were accepted during the catch-up.
     pub fn end_sync(&self, proof: &sync_guard::Synced) {
         let history = self.history.lock();
-        if history.catch_up.round == proof.round && history.dropped_write_at.is_none() {
+        if history.catch_up.round == proof.round
+            && history.missed_write_at.get(&proof.partition) <= Some(&proof.since)
+            && history.dropped_write_at.is_none()
+        {
             let condition = self.condition();
             assert!(!condition.is_fenced() && !condition.is_unverified(), "a sync ends in {condition:?}");
             self.syncing[usize::from(proof.partition)].store(None);
@@ -201,6 +207,14 @@ impl ReplicaStates {
     pub fn on_dropped_write(&self, now: Instant, partition: u16) {
         let mut history = self.history.lock();
         history.dropped_write_at.get_or_insert(now);
+        self.syncing[usize::from(partition)].store(Some(SyncReason::MissedWrite));
+    }
+
+    /// Another replica commits a write without this node. The partition stays out of service until it is compared again.
+    pub fn on_missed_write(&self, now: Instant, partition: u16) {
+        let mut history = self.history.lock();
+        let latest = history.missed_write_at.entry(partition).or_default();
+        *latest = now.max(*latest);
         self.syncing[usize::from(partition)].store(Some(SyncReason::MissedWrite));
     }
 
@@ -331,6 +345,12 @@ impl ReplicaStates {
     #[must_use]
     pub fn dropped_write_at(&self) -> Option<Instant> {
         self.history.lock().dropped_write_at
+    }
+
+    /// See [`Self::on_missed_write`].
+    #[must_use]
+    pub fn missed_write_at(&self, partition: u16) -> Instant {
+        self.history.lock().missed_write_at.get(&partition).copied().unwrap_or_default()
     }
 
     /// How long an isolated node holds a request.

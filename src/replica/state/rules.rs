@@ -2,8 +2,10 @@
 
 use super::{ReplicaStates, SyncReason};
 use crate::clock::HybridClock;
+use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::MemberId;
+use crate::peer::NOTICES_SINCE;
 use crate::replica::Replica;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
@@ -78,6 +80,8 @@ pub enum Candidacy {
 pub struct LateReplica {
     /// The holder.
     pub member: MemberId,
+    /// The partition of the write.
+    pub partition: u16,
     /// It got the write on behalf of another member.
     pub is_fallback: bool,
     /// When the write was first sent to it.
@@ -93,8 +97,19 @@ pub enum Skip {
     Fallback,
     /// It answered that it holds no value of the key: it is full, or was wiped.
     HoldsNothing,
-    /// It has not acknowledged within `suspect-after-ms`, so the link counts as partitioned.
-    TimedOut,
+    /// It has confirmed that it does not serve the partition before another sync.
+    Fenced,
+    /// It runs a release that cannot be fenced, and has not acknowledged within `suspect-after-ms`.
+    Legacy,
+}
+
+/// What a coordinator does about a late holder that may still serve reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Send the write again.
+    Retransmit,
+    /// Ask it to stop serving the partition. That request is small, so it passes where only large frames are lost.
+    Fence,
 }
 
 /// The state machine together with the data that its rules depend on.
@@ -178,16 +193,25 @@ impl Rules {
     }
 
     /// Whether a write may be acknowledged without a late holder, and why.
-    #[must_use]
-    pub fn may_skip(&self, turn: &Turn<'_>, late: LateReplica) -> Option<Skip> {
-        let is_available = |index: u16| turn.view.is_available(index, turn.now, turn.suspect_after);
-        if late.is_fallback || inject!(self.replica, late_holders_do_not_count) {
-            Some(Skip::Fallback)
-        } else if !turn.view.index_of(late.member).is_some_and(is_available) {
-            Some(Skip::Unavailable)
+    ///
+    /// # Errors
+    /// It may still serve reads.
+    pub fn may_skip(&self, turn: &Turn<'_>, link: &Link, late: LateReplica) -> Result<Skip, Wait> {
+        let is_available = |index: &u16| turn.view.is_available(*index, turn.now, turn.suspect_after);
+        let Some(index) = turn.view.index_of(late.member).filter(is_available) else {
+            return Ok(Skip::Unavailable);
+        };
+        let peer = &turn.view.member(index).peer;
+        if (late.is_fallback && !turn.view.is_replica_of(late.partition, index))
+            || inject!(self.replica, late_holders_do_not_count)
+        {
+            Ok(Skip::Fallback)
+        } else if turn.now.since(late.sent_at) < turn.suspect_after + peer.round_trip() {
+            Err(Wait::Retransmit)
+        } else if link.speaks(peer, NOTICES_SINCE) && !inject!(self.replica, late_replicas_are_not_fenced) {
+            Err(Wait::Fence)
         } else {
-            (turn.suspect_after + turn.round_trip(late.member) <= turn.now.since(late.sent_at))
-                .then_some(Skip::TimedOut)
+            Ok(Skip::Legacy)
         }
     }
 

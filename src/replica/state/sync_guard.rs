@@ -20,6 +20,7 @@ pub struct Source {
 pub struct Synced {
     pub(super) round: u64,
     pub(super) partition: u16,
+    pub(super) since: Instant,
 }
 
 impl Rules {
@@ -32,6 +33,7 @@ impl Rules {
         source: impl Fn(u16) -> Source,
     ) -> Option<Synced> {
         let (view, condition) = (turn.view, self.states.condition());
+        let since = since.max(self.states.missed_write_at(partition));
         let reachable = || view.other_replicas(partition).filter(|replica| turn.is_usable(*replica));
         if condition.is_fenced()
             || condition.is_unverified()
@@ -48,6 +50,6 @@ impl Rules {
         let only_former_has_all = !view.oldest_replicas(partition).contains(&view.me())
             && reachable().any(|replica| !is_current(replica) && source(replica).has_uncopied)
             && !in_sync().any(is_current);
-        (!newer_may_be_on_disk && !only_former_has_all).then_some(Synced { round, partition })
+        (!newer_may_be_on_disk && !only_former_has_all).then_some(Synced { round, partition, since })
     }
 }

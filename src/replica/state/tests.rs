@@ -36,7 +36,7 @@ fn answer(round: u64, hints: u64) -> Answer {
 }
 
 fn synced(round: u64, partition: u16) -> Synced {
-    Synced { round, partition }
+    Synced { round, partition, since: at(0) }
 }
 
 /// Explores all reachable conditions, which also runs the assertions of every transition.
@@ -79,6 +79,16 @@ fn a_sync_from_before_a_pause_does_not_count() {
     states.end_sync(&synced(1, 7));
     assert!(!states.is_current(7));
     states.end_sync(&synced(2, 7));
+    assert!(states.is_current(7));
+}
+
+#[test]
+fn a_sync_from_before_a_missed_write_does_not_count() {
+    let states = joined();
+    states.on_missed_write(at(50), 7);
+    [7, 8].into_iter().for_each(|partition| states.end_sync(&synced(1, partition)));
+    assert!(!states.is_current(7) && states.is_current(8));
+    states.end_sync(&Synced { since: at(50), ..synced(1, 7) });
     assert!(states.is_current(7));
 }
 

@@ -120,12 +120,6 @@ impl TargetState {
     }
 }
 
-impl From<Target> for LateReplica {
-    fn from(Target { member, hint_for, sent_at, .. }: Target) -> Self {
-        Self { member, is_fallback: hint_for.is_some(), sent_at }
-    }
-}
-
 impl Kind {
     /// Whether the status depends on what the other holders find.
     pub(crate) fn polls_holders(self) -> bool {

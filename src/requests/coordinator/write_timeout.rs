@@ -9,8 +9,9 @@ use super::undo::UNDO_TRIES_MAX;
 use super::write_op::{Kind, Phase, TARGETS_MAX, Target, TargetState, WriteOp};
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
-use crate::peer::Write;
-use crate::replica::state::Skip;
+use crate::peer::notice::Notice;
+use crate::peer::{Message, Write};
+use crate::replica::state::{LateReplica, Skip, Wait};
 use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
 
@@ -60,13 +61,34 @@ impl Coordinator {
             if target.state == TargetState::Waiting {
                 self.shared.note_late(turn, target.member, target.sent_at);
                 self.replace(turn, token, &target, &held);
-            } else if let Some(skip) = self.shared.rules.may_skip(turn, target.into()) {
-                self.skip(turn, token, target.member, skip);
-            } else {
-                turn.outbox.count(Metric::Retransmissions);
-                self.send_write(turn, token, &op, &target, &held);
+                continue;
+            }
+            match self.may_skip(turn, &op, &target) {
+                Ok(skip) => self.skip(turn, token, target.member, skip),
+                Err(Wait::Retransmit) => {
+                    turn.outbox.count(Metric::Retransmissions);
+                    self.send_write(turn, token, &op, &target, &held);
+                }
+                Err(Wait::Fence) => {
+                    let Some(to) = turn.view.index_of(target.member) else { continue };
+                    let (key, version) = (op.key.as_bytes().to_vec(), (op.version.time, op.version.writer));
+                    let fence = Notice::Fence { token, key, version, is_set: held.is_set };
+                    turn.view.member(to).peer.note_asked(turn.now);
+                    self.shared.send(turn, to, &Message::Notice(&fence.encode()));
+                }
             }
         }
+    }
+
+    fn may_skip(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> Result<Skip, Wait> {
+        let Target { member, hint_for, sent_at, .. } = *target;
+        let late = LateReplica { member, partition: op.partition, is_fallback: hint_for.is_some(), sent_at };
+        self.shared.rules.may_skip(turn, &self.shared.link, late)
+    }
+
+    /// An overdue replica has answered [`Notice::Fence`].
+    pub fn on_fenced(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
+        self.skip(turn, token, turn.view.member(from).id, Skip::Fenced);
     }
 
     /// A holder is late to say whether it has the key that is to be removed, and may remove it yet. From here on the
@@ -114,11 +136,7 @@ impl Coordinator {
             state: TargetState::Waiting,
             sent_at: turn.now,
         });
-        let state = self
-            .shared
-            .rules
-            .may_skip(turn, (*late).into())
-            .map_or(TargetState::Overdue, TargetState::Skipped);
+        let state = self.may_skip(turn, &op, late).map_or(TargetState::Overdue, TargetState::Skipped);
         let changed = self.update_write(turn, token, |op| {
             let still_late = op
                 .targets

@@ -1,14 +1,15 @@
-//! Times in which this node did not run or heard nobody, and what it makes of them. The rules are in
-//! [`crate::replica::state`].
+//! Feeds pauses, healed partitions and missed writes into the [state machine](crate::replica::state).
 
 use super::Node;
 use crate::cluster::{Peer, Turn};
+use crate::ids::Version;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::peer::MemberStatus;
 use crate::replica::state::SyncReason;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
+use violet_client::Key;
 
 /// For how long this node's own lateness excuses others.
 const LATENESS_KEPT: Duration = Duration::from_secs(1);
@@ -74,6 +75,31 @@ impl Node {
         self.states.fence(now, SyncReason::Reconnected, heard_at);
         outbox.count(Metric::Rejoins);
         self.abandon_requests(now, outbox);
+    }
+
+    /// A coordinator will acknowledge this write without waiting for this node.
+    pub(super) fn on_fence(
+        &self,
+        turn: &Turn<'_>,
+        coordinator: u16,
+        key: &Key,
+        version: Version,
+        is_set: bool,
+    ) {
+        let (view, partition) = (turn.view, turn.view.partition_of(key.as_bytes()));
+        self.clock().observe(version.time);
+        let held = self.replica.meta(partition, key).filter(|held| !is_set && !held.is_set());
+        if held.is_some_and(|held| version <= held.version) || !view.is_replica_of(partition, view.me()) {
+            return;
+        }
+        turn.outbox.count(Metric::WritesMissed);
+        if view.is_replica_of(partition, coordinator) {
+            self.states.on_missed_write(turn.now, partition);
+            self.anti_entropy.compare_soon(partition);
+        } else {
+            // Possibly only hints have the write, so a comparison with the other replicas proves nothing.
+            self.states.on_dropped_write(turn.now, partition);
+        }
     }
 
     fn abandon_requests(&self, now: Instant, outbox: &mut Outbox) {
