@@ -108,13 +108,13 @@ settings! {
          hinted handoff.";
     suspect_after_ms "suspect-after-ms": u64, "ms", "350", range(20, 60_000),
         "Time without a response, in addition to the RTT, after which requests bypass a member until it \
-         responds. Keep it above every node's fence-after-ms.";
+         responds. Values below 175 are raised to that, with a warning.";
     hedge_after_ms "hedge-after-ms": u64, "ms", "25", range(1, 60_000),
         "Delay, in addition to the RTT, before a read is also sent to a second replica. It grows while \
          all replicas are slow.";
     fence_after_ms "fence-after-ms": u64, "ms", "300", range(50, 60_000),
         "A node that was paused or starved of CPU for longer than this stops serving until it has caught \
-         up. Keep it below every node's suspect-after-ms, or reads can be stale.";
+         up. It is capped at 6/7 of the peers' lowest suspect-after-ms, with a warning.";
     max_clock_offset_ms "max-clock-offset-ms": u64, "ms", "30000", range(1_000, 86_400_000),
         "A clock that differs from the median of all member clocks by more than this is reported and not used for versions.";
     stale_after_ms "stale-after-ms": u64, "ms", "2000", range(100, 60_000),

@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// `fence-after-ms` applies even above a peer's `suspect-after-ms`.
+    pub fence_timeout_is_not_lowered: bool,
     /// A write skips a responsive replica after a timeout, without fencing it.
     pub late_replicas_are_not_fenced: bool,
     /// A peer that sends but never replies is not bypassed.

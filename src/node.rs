@@ -17,6 +17,7 @@ pub mod persisted_state;
 pub mod state;
 mod statistics;
 mod sweep;
+mod timeouts;
 
 use crate::clock::HybridClock;
 use crate::cluster::layout::Layout;
@@ -34,6 +35,7 @@ use crate::peer::transfer::{REPLICAS, WATCH};
 use crate::peer::{FrameKey, Message, frames};
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::hint::Hints;
+use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
 use crate::replica::{Replica, listing};
@@ -124,6 +126,7 @@ pub struct Node {
     budget: Arc<Budget>,
     metrics: Arc<Metrics>,
     events: Recent,
+    configured: timeouts::Configured,
     suspect_after: Duration,
     stale_after: Duration,
     hint_keep: Duration,
@@ -232,7 +235,11 @@ impl Node {
             budget,
             metrics,
             events: Recent::default(),
-            suspect_after: Duration::from_millis(config.suspect_after_ms),
+            configured: timeouts::Configured {
+                fence_after: Duration::from_millis(config.fence_after_ms),
+                suspect_after: Duration::from_millis(config.suspect_after_ms),
+            },
+            suspect_after: suspect_after(config.suspect_after_ms),
             stale_after,
             hint_keep,
             ticked_at: AtomicU64::new(0),
@@ -399,6 +406,7 @@ impl Node {
         self.roles.shared.expire(now);
         self.roles.shared.reply_cache().look_for_room();
         self.note_synced();
+        self.update_fence_timeout(&view);
         self.ping_silent_peers(&mut turn);
         while let Some((to, claim)) = self.replica.claim_again() {
             if let Some(to) = turn.view.index_of(to) {

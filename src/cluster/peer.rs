@@ -42,6 +42,8 @@ pub struct Peer {
     lost: AtomicBool,
     reads_in_flight: AtomicI64,
     writes_in_flight: AtomicI64,
+    /// 0 until its current process has reported it.
+    suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
     /// How long it usually takes to answer a read.
     pub usual_read: UsualDuration,
@@ -153,6 +155,7 @@ impl Peer {
             inbound.begin(envelope.generation);
             self.proven.store(0, Ordering::Release);
             self.reachability.reset();
+            self.set_suspect_after_ms(0);
             self.apart_at.store(0, Ordering::Relaxed);
             self.shared.store(0, Ordering::Release);
             // A new process has nothing to tell of the time when the other one was out of reach.
@@ -285,6 +288,17 @@ impl Peer {
         if self.newest_frames() != version {
             self.newest_frames.store(version, Ordering::Relaxed);
         }
+    }
+
+    /// The silence after which it skips this node, once it has reported that.
+    #[must_use]
+    pub fn suspect_after_ms(&self) -> Option<u64> {
+        Some(self.suspect_after_ms.load(Ordering::Relaxed)).filter(|timeout| *timeout != 0)
+    }
+
+    /// See [`Peer::suspect_after_ms`].
+    pub fn set_suspect_after_ms(&self, timeout: u64) {
+        self.suspect_after_ms.store(timeout, Ordering::Relaxed);
     }
 
     /// Forgets open questions: it was heard, or this node was away and could not hear it.

@@ -36,6 +36,7 @@ impl Node {
             // The member adopts the layouts being replaced here. It may ignore those of a node that was paused itself.
             member.peer.share(turn.view.common());
         }
+        self.announce_timeout(turn, from);
         self.answer_peer(turn, from, &message);
     }
 
@@ -61,6 +62,7 @@ impl Node {
             let peer = Some(Arc::clone(&member.peer));
             self.heard_layouts.lock().push(HeardLayouts { peer, lists, settled, after_gap, only_placed });
         }
+        self.announce_timeout(turn, from);
         let pending = hints + u64::from(!self.has_history_of(turn, from, round, (seen_at, outlived)));
         let responder = if was_there { Responder::Running } else { Responder::Paused };
         self.states.on_catch_up_answer(

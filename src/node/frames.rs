@@ -205,6 +205,7 @@ impl Node {
         let sender = turn.view.member(from);
         match Notice::decode(body) {
             Some(Notice::Report(serial, report)) => {
+                sender.peer.set_suspect_after_ms(report.suspect_after_ms);
                 self.reports.lock().on_report(sender, serial, report);
                 self.send_notice(turn, from, &Notice::ReportReceived(serial));
             }
@@ -230,6 +231,10 @@ impl Node {
                 self.send_notice(turn, from, &Notice::Fenced(token));
             }
             Some(Notice::Fenced(token)) => self.roles.coordinator.on_fenced(turn, from, token),
+            Some(Notice::SuspectAfterMs(timeout)) => {
+                sender.peer.set_suspect_after_ms(timeout);
+                self.update_fence_timeout(turn.view);
+            }
             Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),
             None => turn.outbox.count(Metric::PeerMalformed),
         }

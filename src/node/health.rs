@@ -134,6 +134,7 @@ impl Node {
             lacking: self.replica.completeness.lacking(),
             orphaned: self.replica.completeness.orphans().partitions,
             wiped_replica: None,
+            suspect_after_ms: self.suspect_after.as_millis() as u64,
         }
     }
 

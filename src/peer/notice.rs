@@ -40,6 +40,8 @@ pub enum Notice {
     },
     /// The answer to the [`Notice::Fence`] with this token.
     Fenced(u64),
+    /// The sender's suspicion timeout.
+    SuspectAfterMs(u64),
 }
 
 /// A node's fill level and the state of its copies.
@@ -59,6 +61,8 @@ pub struct Report {
     pub orphaned: PartitionSet,
     /// A member that was wiped and refuses older values of this node.
     pub wiped_replica: Option<u64>,
+    /// Its suspicion timeout.
+    pub suspect_after_ms: u64,
 }
 
 /// What a member knows of the deletes that a returning node may have missed.

@@ -133,6 +133,7 @@ fn samples_3() -> Vec<Message<'static>> {
         lacking: set(9),
         orphaned: set(3),
         wiped_replica: Some(4),
+        suspect_after_ms: 350,
     };
     let notices = [
         Notice::Report(1, report),
@@ -148,6 +149,7 @@ fn samples_3() -> Vec<Message<'static>> {
         }),
         Notice::Fence { token: 1, key: b"a key".to_vec(), version: (7, 9), is_set: true },
         Notice::Fenced(1),
+        Notice::SuspectAfterMs(350),
     ];
     let mut samples = vec![
         Message::HintsLeft {

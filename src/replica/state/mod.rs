@@ -26,6 +26,7 @@ mod rules;
 pub mod sync_guard;
 #[cfg(test)]
 mod tests;
+pub mod timeouts;
 
 pub use condition::{
     Completions, Condition, Directory, FullySynced, Join, Leave, Network, Service, SyncReason, Unready,

@@ -32,6 +32,11 @@ impl ReplicaStates {
         Duration::from_nanos(self.heartbeats.fence_after.load(Ordering::Relaxed))
     }
 
+    /// See [`super::timeouts`].
+    pub fn set_fence_after(&self, timeout: Duration) {
+        self.heartbeats.fence_after.store(timeout.as_nanos() as u64, Ordering::Relaxed);
+    }
+
     /// The controller's heartbeat. Call [`Self::check_controller`] first.
     pub fn beat(&self, now: Instant) {
         self.heartbeats.controller.fetch_max(now.as_nanos(), Ordering::Release);

@@ -16,7 +16,7 @@ use crate::ids::{MemberId, OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{ClientAddress, FastPath, Message};
 use crate::replica::Replica;
-use crate::replica::state::{ReplicaStates, Rules};
+use crate::replica::state::{ReplicaStates, Rules, timeouts};
 use crate::requests::front_end::batch::{BATCHES_MAX, Batch};
 use crate::time::{Duration, Instant};
 use clients::Clients;
@@ -75,7 +75,7 @@ impl Settings {
             hint_after: Duration::from_millis(config.hint_after_ms),
             hedge_after: Duration::from_millis(config.hedge_after_ms),
             answer_hold: (Duration::from_millis(config.hedge_after_ms) / 3).min(ANSWER_HOLD_MAX),
-            suspect_after: Duration::from_millis(config.suspect_after_ms),
+            suspect_after: timeouts::suspect_after(config.suspect_after_ms),
             stale_after: Duration::from_millis(config.stale_after_ms),
             patience: Duration::from_millis(config.patience_ms),
             reply_window: Duration::from_millis(config.reply_window_ms),

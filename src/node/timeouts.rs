@@ -1,0 +1,71 @@
+//! Exchanges `suspect-after-ms` between members, and applies the [safe timeouts](crate::replica::state::timeouts).
+
+use super::Node;
+use crate::cluster::{ClusterView, Member, Turn};
+use crate::peer::NOTICES_SINCE;
+use crate::peer::notice::Notice;
+use crate::replica::state::timeouts::{self, SUSPECT_AFTER_ASSUMED};
+use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
+
+/// The two timeouts as configured.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Configured {
+    pub(super) fence_after: Duration,
+    pub(super) suspect_after: Duration,
+}
+
+impl Node {
+    /// Accompanies the catch-up handshake, which precedes a node's first write. Reports repeat the value reliably.
+    pub(super) fn announce_timeout(&self, turn: &mut Turn<'_>, to: u16) {
+        if self.suspect_after != SUSPECT_AFTER_ASSUMED
+            && self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE)
+        {
+            self.send_notice(turn, to, &Notice::SuspectAfterMs(self.suspect_after.as_millis() as u64));
+        }
+    }
+
+    /// Recomputes the fence timeout from the peers' suspicion timeouts.
+    pub(super) fn update_fence_timeout(&self, view: &ClusterView) {
+        let strictest =
+            self.strictest_peer(view).filter(|_| !inject!(self.replica, fence_timeout_is_not_lowered));
+        let setting = self.configured.fence_after;
+        self.states
+            .set_fence_after(strictest.map_or(setting, |(theirs, _)| timeouts::fence_after(setting, theirs)));
+    }
+
+    fn strictest_peer(&self, view: &ClusterView) -> Option<(Duration, SocketAddr)> {
+        let suspect_after = |member: &Member| match member.peer.suspect_after_ms() {
+            Some(reported) => timeouts::suspect_after(reported),
+            None if self.link.speaks(&member.peer, NOTICES_SINCE) => {
+                SUSPECT_AFTER_ASSUMED.min(self.suspect_after)
+            }
+            // An older release reports nothing, and is assumed to be configured like this node.
+            None => self.suspect_after,
+        };
+        let peers = view
+            .members()
+            .iter()
+            .filter(|member| Instant::ZERO < member.peer.heard_at() && !member.has_left());
+        peers.map(|member| (suspect_after(member), member.address)).min()
+    }
+
+    /// Describes the timeouts that differ from their settings.
+    pub(crate) fn timeout_warning(&self) -> Option<String> {
+        let Configured { fence_after, suspect_after } = self.configured;
+        let (theirs, peer) = self.strictest_peer(&self.view.load())?;
+        let safe = timeouts::fence_after(fence_after, theirs);
+        let mut problems = Vec::new();
+        if suspect_after < self.suspect_after {
+            let [setting, used] = [suspect_after, self.suspect_after].map(|timeout| timeout.as_millis());
+            problems.push(format!(
+                "suspect-after-ms={setting} is shorter than any pause that peers detect; using {used} ms"
+            ));
+        }
+        if safe < fence_after {
+            let [setting, theirs, used] = [fence_after, theirs, safe].map(|timeout| timeout.as_millis());
+            problems.push(format!("fence-after-ms={setting} would allow stale reads with suspect-after-ms={theirs} on {peer}; using {used} ms"));
+        }
+        (!problems.is_empty()).then(|| problems.join("; "))
+    }
+}

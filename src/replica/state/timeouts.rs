@@ -1,0 +1,23 @@
+//! Keeps the two timeouts of the invariant consistent across differently configured nodes.
+//!
+//! Invariant: a node fences itself after a shorter pause than the silence after which any peer skips it. Members report
+//! their `suspect-after-ms`, and each node lowers its own `fence-after-ms` as far as needed.
+
+use crate::time::Duration;
+
+/// A lower suspicion timeout would force a fence timeout that idle workers, which tick every 100 ms, exceed.
+const SUSPECT_AFTER_MIN: Duration = Duration::from_millis(175);
+/// The default suspicion timeout. A node with another one reports it before it joins.
+pub const SUSPECT_AFTER_ASSUMED: Duration = Duration::from_millis(350);
+
+/// The suspicion timeout to use for this setting.
+#[must_use]
+pub fn suspect_after(setting_ms: u64) -> Duration {
+    Duration::from_millis(setting_ms).max(SUSPECT_AFTER_MIN)
+}
+
+/// The fence timeout to use beside a peer with this suspicion timeout. The margin is that of the defaults.
+#[must_use]
+pub fn fence_after(setting: Duration, suspect_after: Duration) -> Duration {
+    setting.min(suspect_after * 6 / 7)
+}
