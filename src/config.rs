@@ -99,7 +99,8 @@ settings! {
          the duration of one fsync.";
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),
         "Time that a node with a data directory waits for the previous members when the whole cluster \
-         restarts. It then serves without them, possibly with stale data.";
+         restarts. It then serves without them, possibly with stale data. Also the time for which a \
+         minority does not answer 'no such key' for data that only the lost majority had.";
     memory_mib "memory-mib": u64, "MiB", "160", range(32, 1_048_576),
         "Process memory limit, including values, caches and queues. At the limit, PUT returns 'out of \
          space'.";

@@ -260,19 +260,27 @@ impl Control {
             return;
         }
         let review = isolation::review(&view, now, states.resumed_at(), self.node.suspect_after(now));
-        for to in review.ping.into_iter().chain(isolation::to_be_asked_for_the_time(&view, now)) {
+        let remembers = !inject!(self.node.replica(), evicted_majority_is_forgotten);
+        let evicted = isolation::evicted_to_ping(&view, now).filter(|_| remembers);
+        for to in
+            review.ping.iter().copied().chain(isolation::to_be_asked_for_the_time(&view, now)).chain(evicted)
+        {
             self.node.link().send(now, &view, to, &Message::Ping, outbox);
         }
         if review.is_cut_off {
             self.cut_off_until = (now + FORGOTTEN_WITHIN, states.round());
         }
         let mut heard_at = now;
-        for member in review.lost {
+        for &member in &review.lost {
             let peer = &view.member(member).peer;
             heard_at = heard_at.min(peer.heard_at());
             peer.mark_lost();
         }
-        states.set_isolation(review.is_cut_off.then_some(review.defer), heard_at);
+        states.on_isolation_review(
+            &review,
+            remembers && isolation::is_minority(&view, now, self.await_for),
+            heard_at,
+        );
     }
 
     /// Tells members that they are late, and ejects itself while others say so of this node.

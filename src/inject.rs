@@ -11,6 +11,8 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A minority that has evicted the majority behaves as if that had crashed.
+    pub evicted_majority_is_forgotten: bool,
     /// `fence-after-ms` applies even above a peer's `suspect-after-ms`.
     pub fence_timeout_is_not_lowered: bool,
     /// A write skips a responsive replica after a timeout, without fencing it.

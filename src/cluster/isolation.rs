@@ -38,6 +38,9 @@ const ASKED_PER_REQUEST: usize = 8;
 /// How long one that was asked is left alone.
 pub const ASK_EVERY: Duration = Duration::from_millis(5);
 
+/// Evicted members of a lost majority are pinged for this long. After that only gossip looks for them.
+const EVICTED_PINGED_FOR: Duration = Duration::from_secs(3_600);
+
 /// What follows from which members were heard.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Review {
@@ -110,6 +113,30 @@ pub fn to_be_asked(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16
         peer.is_lost() && peer.take_ping(now, ASK_EVERY)
     };
     (0..view.members().len() as u16).filter(is_due).take(ASKED_PER_REQUEST)
+}
+
+/// Members that fell silent together with most others, within this time.
+fn lost_within(view: &ClusterView, now: Instant, span: Duration) -> impl Iterator<Item = u16> + Clone + '_ {
+    (0..view.members().len() as u16).filter(move |index| {
+        let member = view.member(*index);
+        member.peer.is_lost() && !member.has_left() && now.since(member.peer.heard_at()) < span
+    })
+}
+
+/// Whether more members were lost within this time than remain.
+#[must_use]
+pub fn is_minority(view: &ClusterView, now: Instant, span: Duration) -> bool {
+    view.alive_count() < lost_within(view, now, span).count()
+}
+
+/// One lost and evicted member per review, in rotation, so that a healed partition is detected within one tick.
+#[must_use]
+pub fn evicted_to_ping(view: &ClusterView, now: Instant) -> Option<u16> {
+    let mut evicted =
+        lost_within(view, now, EVICTED_PINGED_FOR).filter(|index| !view.is_placed(view.member(*index).id));
+    let tick = (now.as_nanos() / LOOK_EVERY.as_nanos() as u64) as usize;
+    let place = tick.checked_rem(evicted.clone().count())?;
+    evicted.nth(place)
 }
 
 /// The next placed members after this node, in a ring. One that was never heard is not monitored.

@@ -6,7 +6,7 @@
 //! Invariant: "success" and "no such key" reach the client of a mutation only through [`Shared::acknowledge`], which
 //! consumes a token. All other reply functions assert this.
 
-use super::coordinator::write_op::{Kind, Phase, TargetState, WriteOp};
+use super::coordinator::write_op::{Phase, TargetState, WriteOp};
 use super::front_end::batch;
 use super::{Client, Shared, Turn};
 use crate::config::WriteRule;

@@ -61,6 +61,8 @@ pub enum Network {
     Connected,
     /// Most peers are silent.
     Isolated,
+    /// The node has recently evicted more members than it can reach. They may be running behind a network partition.
+    Minority,
 }
 
 /// The result of checking restored data against the members' GC histories.

@@ -34,6 +34,7 @@ pub use condition::{
 pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules, Skip, Wait};
 
 use crate::clock::HybridClock;
+use crate::cluster::isolation::Review;
 use crate::ids::MemberId;
 use crate::time::{Duration, Instant};
 use catch_up::{Answer, CatchUp, Progress, Responder};
@@ -239,12 +240,17 @@ impl ReplicaStates {
         has_changed
     }
 
-    /// Sets how long requests are held while the node is isolated, or `None` if it is not.
-    pub fn set_isolation(&self, hold: Option<Duration>, connected_at: Instant) {
+    /// Applies the latest review of the peers' silence.
+    pub fn on_isolation_review(&self, review: &Review, is_minority: bool, connected_at: Instant) {
         let mut history = self.history.lock();
         let since = history.isolation.map_or(connected_at, |(since, _)| since);
-        history.isolation = hold.map(|hold| (since, hold));
-        self.apply(&history, Event::Network(hold.map_or(Network::Connected, |_| Network::Isolated)));
+        history.isolation = review.is_cut_off.then_some((since, review.defer));
+        let network = match (review.is_cut_off, is_minority) {
+            (true, _) => Network::Isolated,
+            (false, true) => Network::Minority,
+            (false, false) => Network::Connected,
+        };
+        self.apply(&history, Event::Network(network));
     }
 
     /// The process has loaded a data directory that was written until this cluster time.

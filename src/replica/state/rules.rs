@@ -1,6 +1,6 @@
 //! The questions that the request path asks the state machine.
 
-use super::{ReplicaStates, SyncReason};
+use super::{Network, ReplicaStates, SyncReason};
 use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Member, Turn};
@@ -37,14 +37,17 @@ pub enum Degradation {
     Superseded,
     /// Some records did not fit. Those that did are current, and are served.
     Incomplete,
+    /// All earlier replicas are among a lost majority. Only what was written since is served.
+    Orphaned,
 }
 
 impl ReplicaState {
     fn is_serving(self) -> bool {
         match self {
-            Self::InSync | Self::HandingOff | Self::Fallback | Self::Degraded(Degradation::Incomplete) => {
-                true
-            }
+            Self::InSync
+            | Self::HandingOff
+            | Self::Fallback
+            | Self::Degraded(Degradation::Incomplete | Degradation::Orphaned) => true,
             Self::Joining
             | Self::Syncing(_)
             | Self::Degraded(Degradation::Ejected | Degradation::Superseded) => false,
@@ -150,6 +153,11 @@ impl Rules {
             return ReplicaState::Syncing(reason);
         }
         match view.replicas_of(partition).iter().any(|replica| *replica == view.me()) {
+            true if condition.network != Network::Connected
+                && self.replica.completeness.is_orphaned(partition) =>
+            {
+                ReplicaState::Degraded(Degradation::Orphaned)
+            }
             true if self.replica.completeness.is_lacking(partition) => {
                 ReplicaState::Degraded(Degradation::Incomplete)
             }
@@ -168,6 +176,7 @@ impl Rules {
             || self.replica.witnesses.awaits(key) && !inject!(self.replica, witnesses_say_what_they_hold);
         let is_current = match state {
             ReplicaState::InSync => true,
+            ReplicaState::Degraded(Degradation::Orphaned) => self.replica.meta(partition, key).is_some(),
             ReplicaState::Fallback => {
                 self.expects_fallback(turn.view, reader)
                     && !self.predates_outage(turn, partition, key)

@@ -47,7 +47,7 @@ fn no_sequence_of_events_serves_after_a_missed_write_without_a_catch_up() {
     events.extend([Pause, Reconnected, Readmitted, OutdatedDirectory, MissedWrite].map(Event::Fenced));
     events.extend([Completions::Complete, Completions::Incomplete].map(Event::CaughtUp));
     events.extend([Join::Discovering, Join::AwaitingMembers, Join::Refused, Join::Joined].map(Event::Join));
-    events.extend([Network::Connected, Network::Isolated].map(Event::Network));
+    events.extend([Network::Connected, Network::Isolated, Network::Minority].map(Event::Network));
     events.push(Event::Leave { from: Leave::None, to: Leave::HandingOff });
     events.extend([Leave::None, Leave::Exiting].map(|to| Event::Leave { from: Leave::HandingOff, to }));
     let mut reached = vec![(Condition::START, true)];

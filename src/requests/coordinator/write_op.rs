@@ -4,7 +4,7 @@ use crate::cluster::HOLDERS_MAX;
 use crate::config::WriteRule;
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::peer::Write;
-use crate::replica::state::{LateReplica, Skip};
+use crate::replica::state::Skip;
 use crate::requests::{Client, InlineVec};
 use crate::time::Instant;
 use violet_client::{Key, Status};
