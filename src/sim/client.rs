@@ -30,6 +30,8 @@ pub const REPEAT_WITHIN: Duration = Duration::from_secs(8);
 /// A datagram that a client wants sent.
 #[derive(Clone, Debug)]
 pub struct ClientDatagram {
+    /// The request that it carries, unless a script sent it by hand.
+    pub op: Option<OpId>,
     /// To which node.
     pub node: usize,
     /// From which port.
@@ -294,6 +296,7 @@ impl Client {
             // Refused for overload, the request starts over as another one. Repeats of the old one must not run late.
             let op = running.op;
             self.repeats.retain(|repeat| repeat.op != op);
+            history.ops[op].abandon_id();
             running.id = running.exchange.id();
             if history.ops[op].action != Action::Get {
                 self.answers.insert(running.id, (op, None));
@@ -302,11 +305,12 @@ impl Client {
         history.ops[running.op].last_sent = now;
         let bytes = running.exchange.datagram().to_vec();
         history.note_request(running.op, &bytes);
-        history.look_for_holders(running.op, now, hosts);
+        history.ops[running.op].front_ends.insert(running.node);
+        history.note_reachable(running.op, now, hosts);
         self.last_sent = Some(bytes.clone());
-        let node = running.node;
+        let (op, node) = (Some(running.op), running.node);
         let bytes = if is_wipe { bytes } else { self.perhaps_in_batch(bytes) };
-        datagrams.push(ClientDatagram { node, port: PORT, bytes });
+        datagrams.push(ClientDatagram { op, node, port: PORT, bytes });
         if is_first && !is_wipe {
             self.plan_repeats(now, hosts);
         }
@@ -318,6 +322,7 @@ impl Client {
         while self.rng.chance(habits.repeat) {
             let within = if self.rng.chance(600_000) { SHORTLY } else { REPEAT_WITHIN };
             let datagram = ClientDatagram {
+                op: Some(running.op),
                 node: pick(&mut self.rng, hosts),
                 port: PORT + 1 + self.rng.below(3) as u16,
                 bytes: running.exchange.datagram().to_vec(),
@@ -332,6 +337,9 @@ impl Client {
         for repeat in self.repeats.extract_if(.., due) {
             let op = &mut history.ops[repeat.op];
             op.last_sent = op.last_sent.max(now);
+            if op.returned.is_none() {
+                op.front_ends.insert(repeat.datagram.node);
+            }
             datagrams.push(repeat.datagram);
         }
     }
@@ -391,7 +399,7 @@ impl Client {
             Some(first) if *first == response.status => {}
             Some(first) => {
                 let line = format!("op {op}: answered '{first}', then n{node} said '{}'", response.status);
-                history.contradictions.push(line);
+                history.conflicting_replies.insert(*op, line);
             }
         }
     }

@@ -18,7 +18,7 @@ pub struct Request {
     pub options: Options,
     /// How many seeds to run.
     pub seeds: u64,
-    /// Whether each mood gets that many, and not only the one of the options.
+    /// Whether each profile gets that many, and not only the one of the options.
     pub each_profile: bool,
     /// On how many threads at once; as many as there are cores if not given.
     pub threads: Option<NonZeroUsize>,
@@ -188,7 +188,7 @@ pub fn flags(options: &Options) -> String {
         flags.push_str(&format!(" --nodes {size}"));
     }
     if let Some(profile) = options.profile {
-        flags.push_str(&format!(" --mood {}", profile.name()));
+        flags.push_str(&format!(" --profile {}", profile.name()));
     }
     flags
 }

@@ -1,7 +1,13 @@
-//! What goes wrong in a run, and when: a plan that follows from the seed.
+//! Fault injection: the kinds of fault, and a randomized schedule for each profile.
+//!
+//! Invariant: the schedule depends only on the seed and the options of the run.
+
+mod network;
+
+pub use network::LONG_PARTITION;
 
 use super::host::{Host, State};
-use super::profile::FaultProfile;
+use super::profile::{FaultProfile, Variant};
 use super::world::World;
 use crate::time::{Duration, Instant};
 use violet_link::Rng;
@@ -37,6 +43,10 @@ pub enum Fault {
     Split(Vec<usize>, Vec<usize>, bool),
     /// Joins what was cut.
     Heal,
+    /// Datagrams with more payload bytes than this are dropped from the first group to the second.
+    DropAbove(usize, Vec<usize>, Vec<usize>),
+    /// Size-dependent loss ends.
+    PassAllSizes,
     /// A machine without a process becomes a member, a process leaves or dies: what is possible then, by
     /// these dice.
     Change(u64),
@@ -115,6 +125,8 @@ impl Fault {
                 world.partition(some, others, *both_ways);
             }
             Self::Heal => world.heal(),
+            Self::DropAbove(bytes, senders, receivers) => world.drop_above(*bytes, senders, receivers),
+            Self::PassAllSizes => world.pass_all_sizes(),
             Self::Change(seed) => return change(world, &mut Rng::new(*seed), tally),
         }
         Vec::new()
@@ -194,6 +206,7 @@ fn pick(rng: &mut Rng, nodes: &[usize]) -> Option<usize> {
 #[must_use]
 pub fn plan(
     profile: FaultProfile,
+    variant: Variant,
     nodes: usize,
     from: Instant,
     until: Instant,
@@ -241,13 +254,16 @@ pub fn plan(
         plan_crashes(nodes, &mut plan, from, until, rng);
     }
     if all || profile == FaultProfile::Split {
-        plan_splits(nodes, &mut plan, (from, until), briefly, rng);
+        network::plan_partitions(nodes, &mut plan, (from, until), briefly, variant.long_partition, rng);
     }
     if matches!(profile, FaultProfile::Forget | FaultProfile::Tombstones) {
         plan_absences(nodes, &mut plan, (from, until), rng);
     }
     if all || profile == FaultProfile::Churn {
         plan_changes(&mut plan, from, until, rng);
+    }
+    if variant.size_loss {
+        network::plan_size_loss(nodes, &mut plan, (from, until), rng);
     }
     // A stable sort: what was planned first happens first.
     plan.sort_by_key(|(at, _)| *at);
@@ -260,7 +276,7 @@ type Faults = Vec<(Instant, Fault)>;
 fn plan_absences(nodes: usize, plan: &mut Faults, (from, until): (Instant, Instant), rng: &mut Rng) {
     let longest = until.since(from) / 4 + Duration::from_secs(rng.below(20));
     match rng.below(4) {
-        0 => plan_splits(nodes, plan, (from, until), longest, rng),
+        0 => network::plan_partitions(nodes, plan, (from, until), longest, false, rng),
         1 => {
             for node in 0..nodes {
                 let crash = rng.chance(500_000);
@@ -446,27 +462,5 @@ fn plan_crashes(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, 
         plan.push((at, Fault::Crash(node)));
         plan.push((back, Fault::Start(node)));
         at = back + rng.time(Duration::from_millis(500), Duration::from_secs(4));
-    }
-}
-
-fn plan_splits(
-    nodes: usize,
-    plan: &mut Faults,
-    (from, until): (Instant, Instant),
-    longest: Duration,
-    rng: &mut Rng,
-) {
-    const ONE_WAY: u32 = 300_000;
-    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
-    while at < until {
-        let mut order: Vec<usize> = (0..nodes).collect();
-        for last in (1..nodes).rev() {
-            order.swap(last, rng.index(last + 1));
-        }
-        let others = order.split_off(rng.index(nodes.max(2) - 1) + 1);
-        plan.push((at, Fault::Split(order, others, !rng.chance(ONE_WAY))));
-        at = at + rng.time(Duration::from_millis(200), longest);
-        plan.push((at, Fault::Heal));
-        at = at + rng.time(Duration::from_millis(200), Duration::from_secs(4));
     }
 }

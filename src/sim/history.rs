@@ -1,12 +1,13 @@
-//! What the clients have asked and been told, and what the nodes held at that moment.
+//! The operation history of a run, annotated with the ground truth that only a simulator has.
 //!
-//! A client knows when it asked, when it was answered and what the answer was. The simulator knows
-//! more: at the moment of an answer it looks into all nodes and notes which of them hold the write.
-//! From the frames between the nodes it learns which version each write was given. Whenever a process
-//! dies or is wiped, it looks which acknowledged writes no process holds any more, nor anything newer
-//! ([`History::note_losses`]). Only those are excused later; everything else must be there.
+//! Clients record the start, end and result of each request. The simulator adds the version of each write, taken from
+//! peer frames, and the nodes that held it at the time of the reply.
+//!
+//! Invariant: an acknowledged write counts as lost only when a fault leaves no node with it or a newer version.
 
+use super::fault_log::{FaultLog, Window};
 use super::host::{Host, State};
+use super::network::Place;
 use crate::ids::{RequestKey, Version};
 use crate::peer::Write;
 use crate::time::{Duration, Instant};
@@ -85,13 +86,20 @@ pub struct Op {
     /// The version that the nodes gave the write (or, for a GET, the newest version under which any
     /// node held the value that was returned), as found at the moment of the answer.
     pub version: Option<Version>,
-    /// The processes that held the write at the moment of the answer: node, and which start of it.
-    pub holders: Vec<(usize, u32)>,
+    /// The nodes that held this version or a newer one at the time of the reply.
+    pub holders: Vec<usize>,
+    /// The replicas of its key at that time, in the view of the node that replied.
+    pub replicas: Vec<usize>,
+    /// The nodes to which it was sent before the reply.
+    pub front_ends: BTreeSet<usize>,
+    /// How often it was sent or duplicated under its current ID.
+    pub copies: usize,
+    /// Earlier IDs that were shed and had several copies, one of which may have executed.
+    pub abandoned_ids: usize,
     /// The moment since which no process holds this acknowledged write or anything newer of its key.
     pub lost_at: Option<Instant>,
-    /// While it was asked for, all processes that held the newest acknowledged write of its key were stopped, or had
-    /// just come back: no other could know better.
-    pub is_excused: bool,
+    /// The newest version of its key on an available node, if an unavailable node had a newer one while it ran.
+    pub reachable: Option<Version>,
     /// The versions that coordinators gave it, as seen in their frames: one, unless it was repeated.
     given: Vec<Version>,
 }
@@ -103,10 +111,16 @@ impl Op {
         self.lost_at.is_some_and(|at| at <= moment)
     }
 
-    /// Whether its effect is certain.
+    /// Whether it succeeded and then lost all its copies.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.seen == Seen::Done && self.lost_at.is_some()
+    }
+
+    /// Whether it is a mutation whose effect is certain. That includes a REMOVE that found nothing.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
-        self.seen == Seen::Done
+        self.is_mutation() && matches!(self.seen, Seen::Done | Seen::Missing)
     }
 
     /// Whether it changes something, as far as its client knows.
@@ -115,27 +129,22 @@ impl Op {
         !matches!(self.action, Action::Get)
     }
 
-    /// The moment after which it has no effect any more; `None` when that is not known.
+    /// From its start until its reply or timeout.
     #[must_use]
-    pub fn ended(&self) -> Option<Instant> {
-        match self.seen {
-            Seen::Nothing => None,
-            Seen::Done | Seen::Missing | Seen::Found(_) | Seen::Invented(_) | Seen::Refused(_) => {
-                self.returned
-            }
-        }
+    pub fn window(&self) -> Window {
+        Window { since: self.invoked, until: self.returned.unwrap_or(Instant::FAR) }
     }
-}
 
-/// Some nodes were cut off from all others.
-#[derive(Clone, Debug)]
-pub struct Cut {
-    /// The nodes on the smaller side: half of all at most.
-    pub few: Vec<usize>,
-    /// The beginning.
-    pub since: Instant,
-    /// The end; far away while it lasts.
-    pub until: Instant,
+    /// Under how many versions it was replicated.
+    #[must_use]
+    pub fn versions_seen(&self) -> usize {
+        self.given.len()
+    }
+
+    /// The client was told "overloaded" and continues under a new ID.
+    pub fn abandon_id(&mut self) {
+        self.abandoned_ids += usize::from(1 < std::mem::take(&mut self.copies));
+    }
 }
 
 /// Everything that clients asked.
@@ -145,14 +154,10 @@ pub struct History {
     pub keys: Vec<Key>,
     /// The requests, in the order in which they were made.
     pub ops: Vec<Op>,
-    /// Two different answers to one mutation, in words.
-    pub contradictions: Vec<String>,
-    /// Nodes that were paused: which, since when, until when.
-    pub absences: Vec<(usize, Instant, Instant)>,
-    /// Cuts between two groups of nodes, in both directions.
-    pub cuts: Vec<Cut>,
-    /// Nodes that lose their core now and then: which, and from when on.
-    pub starved: Vec<(usize, Instant)>,
+    /// Mutations that got two different replies under one ID, with a description.
+    pub conflicting_replies: BTreeMap<OpId, String>,
+    /// The faults that happened.
+    pub faults: FaultLog,
     /// When machines lost power for the last time.
     pub power_cut_at: Instant,
     /// Acknowledged writes that were lost when a node left as planned.
@@ -176,16 +181,6 @@ impl History {
         })
     }
 
-    /// A cut begins.
-    pub fn begin_cut(&mut self, few: Vec<usize>, now: Instant) {
-        self.cuts.push(Cut { few, since: now, until: Instant::FAR });
-    }
-
-    /// All cuts end.
-    pub fn end_cuts(&mut self, now: Instant) {
-        self.cuts.iter_mut().for_each(|cut| cut.until = cut.until.min(now));
-    }
-
     /// A request is made.
     pub fn begin(&mut self, client: usize, key: usize, action: Action, asked: usize, now: Instant) -> OpId {
         let id = self.ops.len();
@@ -205,7 +200,11 @@ impl History {
             version: None,
             holders: Vec::new(),
             lost_at: None,
-            is_excused: false,
+            reachable: None,
+            replicas: Vec::new(),
+            front_ends: BTreeSet::from([asked]),
+            copies: 0,
+            abandoned_ids: 0,
             given: Vec::new(),
         });
         id
@@ -218,12 +217,17 @@ impl History {
         }
     }
 
-    /// A read is asked or answered now: looks whether any process is there that knows what it should see.
-    pub fn look_for_holders(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
+    /// The network has duplicated a request between two nodes.
+    pub fn note_duplicate(&mut self, datagram: &[u8]) {
+        if let Some(&id) = self.requests.get(&RequestKey::of(datagram)) {
+            self.ops[id].copies += 1;
+        }
+    }
+
+    /// A request is sent or answered now: updates [`Op::reachable`].
+    pub fn note_reachable(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
         let op = &self.ops[id];
-        let newest = self.kept.get(op.key).and_then(|kept| kept.iter().max());
-        let (Action::Get, Some((version, _))) = (&op.action, newest) else { return };
-        let key = &self.keys[op.key];
+        let (Action::Get | Action::Remove, Some(key)) = (&op.action, self.keys.get(op.key)) else { return };
         // Who keeps its data on a disk is waited for, unless the others had no time to write down that it had come.
         let power_cut_at = self.power_cut_at;
         let is_known = |host: &Host, durable_within: Duration| {
@@ -234,9 +238,14 @@ impl History {
             State::Paused => false,
             State::Down => host.durable_within().is_some_and(|durable_within| is_known(host, durable_within)),
         };
-        let knows = |host: &Host| is_there(host) && Some(*version) <= host.version_of(key);
-        let is_excused = !hosts.iter().any(knows);
-        self.ops[id].is_excused |= is_excused;
+        let is_reachable = |node: &usize| {
+            is_there(&hosts[*node]) && !op.front_ends.iter().any(|from| self.faults.separates(*from, *node))
+        };
+        let reachable =
+            (0..hosts.len()).filter(is_reachable).filter_map(|node| hosts[node].version_of(key)).max();
+        if reachable < newest(hosts, key) {
+            self.ops[id].reachable = op.reachable.into_iter().chain([reachable.unwrap_or_default()]).min();
+        }
     }
 
     /// A coordinator sends a write to a holder. A write that is sent again may be a newer one under the old request's
@@ -269,12 +278,17 @@ impl History {
     /// A request is answered, or given up.
     pub fn finish(&mut self, id: OpId, now: Instant, seen: Seen, by: Option<usize>, hosts: &[Host]) {
         let found = self.look_at(id, &seen, hosts);
-        self.look_for_holders(id, now, hosts);
+        self.note_reachable(id, now, hosts);
         let op = &mut self.ops[id];
         op.returned = Some(now);
         op.seen = seen;
         op.answered_by = by;
         (op.version, op.holders) = found;
+        if let Some(key) = self.keys.get(op.key) {
+            let mut lists = by.into_iter().chain(0..hosts.len()).map(|node| hosts[node].preference_list(key));
+            let (list, count) = lists.find(|(list, _)| !list.is_empty()).unwrap_or_default();
+            op.replicas = list[..count].iter().filter_map(|address| Place::of(*address)?.node()).collect();
+        }
         if op.is_acknowledged() && matches!(op.action, Action::Put { .. } | Action::Remove) {
             self.keep(id, now, hosts);
         }
@@ -287,7 +301,7 @@ impl History {
         let Some(version) = op.version else {
             // Its only holder has died since, or something newer has taken its place before the simulator looked.
             let is_superseded = held.is_some_and(|held| op.invoked.as_nanos() <= held.time);
-            op.lost_at = (!is_superseded).then_some(now);
+            op.lost_at = (op.seen == Seen::Done && !is_superseded).then_some(now);
             return;
         };
         if held < Some(version) {
@@ -319,13 +333,17 @@ impl History {
         for id in &lost {
             self.ops[*id].lost_at = Some(now);
         }
+        lost.retain(|id| self.ops[*id].is_lost());
         lost
     }
 
     /// For each key the newest acknowledged write that is not lost.
     pub fn newest_kept(&self) -> impl Iterator<Item = (usize, Version, OpId)> + '_ {
         let newest = |(key, kept): (usize, &Vec<(Version, OpId)>)| {
-            kept.iter().max().map(|(version, id)| (key, *version, *id))
+            kept.iter()
+                .filter(|(_, id)| self.ops[*id].seen == Seen::Done)
+                .max()
+                .map(|(version, id)| (key, *version, *id))
         };
         self.kept.iter().enumerate().filter_map(newest)
     }
@@ -352,11 +370,12 @@ impl History {
     }
 
     /// The version of a write, and the processes that hold it or something newer.
-    fn look_at(&self, id: OpId, seen: &Seen, hosts: &[Host]) -> (Option<Version>, Vec<(usize, u32)>) {
+    fn look_at(&self, id: OpId, seen: &Seen, hosts: &[Host]) -> (Option<Version>, Vec<usize>) {
         let op = &self.ops[id];
+        let is_miss = *seen == Seen::Missing;
         let wanted: Option<&[u8]> = match (&op.action, seen) {
             (Action::Put { value, .. }, Seen::Done) => Some(value),
-            (Action::Remove, Seen::Done) => None,
+            (Action::Remove, Seen::Done | Seen::Missing) => None,
             (Action::Get, Seen::Found(put)) => match &self.ops[*put].action {
                 Action::Put { value, .. } => Some(value),
                 Action::Get | Action::Remove | Action::Wipe { .. } => return (None, Vec::new()),
@@ -368,9 +387,11 @@ impl History {
         let same = records.iter().flatten().filter(|(_, value)| value.as_deref() == wanted);
         let seen = same.map(|(version, _)| *version).max();
         let given = if op.is_mutation() { op.given.iter().copied().max() } else { None };
-        let Some(version) = given.or(seen) else { return (None, Vec::new()) };
+        // A REMOVE that found nothing need not write. It is as durable as the newest record.
+        let version = if is_miss { newest(hosts, key) } else { given.or(seen) };
+        let Some(version) = version else { return (None, Vec::new()) };
         let holds = |node: &usize| hosts[*node].version_of(key).is_some_and(|held| version <= held);
-        let holders = (0..hosts.len()).filter(holds).map(|node| (node, hosts[node].boots));
+        let holders = (0..hosts.len()).filter(holds);
         (Some(version), holders.collect())
     }
 }

@@ -5,18 +5,20 @@
 //! their first bytes, as the kernel does it, and each lane's buffer is bounded. A *paused* process
 //! keeps its memory and its queues (SIGSTOP); a *down* one has lost both.
 
+mod controller;
 mod inspection;
 mod keeper;
 mod operator;
 mod thread;
 
+pub use controller::Preemption;
 pub use inspection::Report;
 
 use super::Bugs;
 use super::disk::Disk;
 use super::network::Place;
 use crate::config::Config;
-use crate::control::{Control, Planes};
+use crate::control::{Control, Planes, Tick};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::limits::Limits;
 use crate::log::{Log, Slots};
@@ -80,6 +82,10 @@ pub struct Process {
     pub metrics: Arc<Metrics>,
     /// What it wants sent.
     pub outbox: Outbox,
+    /// The rest of the tick in which the controller was descheduled.
+    preempted: Option<Tick>,
+    /// The output of that tick so far.
+    unflushed: Outbox,
     data: Thread,
     controller: Thread,
     keeper: Option<Keeper>,
@@ -124,6 +130,10 @@ pub struct Host {
     pub starved_by: Duration,
     /// Each datagram of a member or client keeps its thread for up to so much longer.
     pub burdened_by: Duration,
+    /// When its controller is descheduled inside a tick.
+    pub preemption: Preemption,
+    /// The end of a CPU stall that is not in the fault log yet.
+    pub starved_until: Option<Instant>,
     /// Back from a pause since then.
     pub resumed_at: Instant,
     /// When it had its first process.
@@ -170,6 +180,8 @@ impl Host {
             process: None,
             starved_by: Duration::ZERO,
             burdened_by: Duration::ZERO,
+            preemption: Preemption::Never,
+            starved_until: None,
             resumed_at: Instant::ZERO,
             came_at: Instant::ZERO,
             is_gone: false,
@@ -242,7 +254,18 @@ impl Host {
         }
         self.kept.clear();
         let (data, controller) = (Thread::new(now), Thread::new(now));
-        self.process = Some(Process { node, control, metrics, outbox, data, controller, keeper });
+        let unflushed = Outbox::new(metrics.sheet());
+        self.process = Some(Process {
+            node,
+            control,
+            metrics,
+            outbox,
+            preempted: None,
+            unflushed,
+            data,
+            controller,
+            keeper,
+        });
         self.state = State::Up;
     }
 
@@ -451,6 +474,7 @@ impl Host {
 
     fn lose_core(&mut self, now: Instant) -> Stepped {
         let until = now + self.rng.time(Duration::ZERO, self.starved_by);
+        self.starved_until = Some(until);
         let planes: &[Plane] = match self.rng.index(3) {
             0 => &[Plane::Data],
             1 => &[Plane::Control],
@@ -509,39 +533,6 @@ impl Host {
             }
             _ => self.peers.pop(),
         }
-    }
-
-    /// All gossip that waits, then the tick if it is due: a refutation must come before the verdict.
-    fn step_control(&mut self, now: Instant) -> Option<Stepped> {
-        let local = self.local(now);
-        let mut done_at = now;
-        let mut handled = 0;
-        let process = self.process.as_mut()?;
-        while let Some(Queued { from, received_at, bytes }) = self.gossip.pop() {
-            process.outbox.count(Metric::GossipDatagrams);
-            let datagram = Datagram { from, to: OwnAddress::default(), received_at, bytes: &bytes };
-            process.control.handle(local, &datagram, &mut process.outbox);
-            done_at = done_at + self.rng.time(HANDLE_MIN, HANDLE_MAX);
-            handled += bytes.len() as u64;
-        }
-        let tick_moment =
-            process.control.next_deadline().max(process.controller.ticked_at + TICK_INTERVAL_MIN);
-        if tick_moment <= local {
-            process.controller.ticked_at = local;
-            process.control.tick(local, &mut process.outbox);
-            done_at = done_at + HANDLE_MAX;
-        }
-        for event in process.outbox.take_news() {
-            match event.name {
-                "refused" | "data" => self.news.push(event.text),
-                _ => self.events.push(format!("{}: {}", event.level.name(), event.text)),
-            }
-        }
-        process.controller.busy_until = done_at;
-        let tick_moment =
-            process.control.next_deadline().max(process.controller.ticked_at + TICK_INTERVAL_MIN);
-        let next_at = self.global(tick_moment).max(done_at);
-        Some(Stepped { leaves_at: done_at, next_at, handled: (handled != 0).then_some(handled) })
     }
 }
 

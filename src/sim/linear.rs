@@ -27,8 +27,10 @@ pub enum Effect {
 pub struct Span {
     /// When it was made.
     pub invoked: Instant,
-    /// When it was answered; [`Instant::FAR`] when its outcome is not known.
+    /// When it was answered; if it is optional, the last moment at which it can take effect.
     pub returned: Instant,
+    /// It may never have taken effect.
+    pub is_optional: bool,
     /// What it did.
     pub effect: Effect,
 }
@@ -38,7 +40,7 @@ pub struct Span {
 pub enum Verdict {
     /// There is an order.
     Linearizable,
-    /// There is none. The number of requests that could be put in order at most.
+    /// There is none. The index of the request at which the longest order ends.
     Not(usize),
     /// The search was given up.
     Unknown,
@@ -56,15 +58,13 @@ fn step(state: State, effect: Effect) -> Option<State> {
     }
 }
 
-/// Looks for an order of the requests, beginning with no value.
+/// Looks for an order of the requests, which are sorted by their start. The key begins without a value.
 #[must_use]
 pub fn check(spans: &[Span], steps_max: usize) -> Verdict {
-    let mut spans = spans.to_vec();
-    spans.sort_by_key(|span| span.invoked);
+    assert!(spans.is_sorted_by_key(|span| span.invoked));
     // Answered requests must be put in order; open ones may be left out.
-    let certain = spans.iter().filter(|span| span.returned != Instant::FAR).count();
-    let mut search =
-        Search { spans: &spans, taken: vec![0; spans.len().div_ceil(64)], tried: BTreeSet::new() };
+    let certain = spans.iter().filter(|span| !span.is_optional).count();
+    let mut search = Search { spans, taken: vec![0; spans.len().div_ceil(64)], tried: BTreeSet::new() };
     search.run(certain, steps_max)
 }
 
@@ -83,7 +83,7 @@ struct Choice {
 impl Search<'_> {
     fn run(&mut self, certain: usize, steps_max: usize) -> Verdict {
         let mut choices: Vec<Choice> = Vec::new();
-        let (mut state, mut from, mut done, mut best) = (None, 0, 0, 0);
+        let (mut state, mut from, mut done, mut best) = (None, 0, 0, (0, 0));
         for _ in 0..steps_max {
             if done == certain {
                 return Verdict::Linearizable;
@@ -91,12 +91,13 @@ impl Search<'_> {
             if let Some((index, after)) = self.next_choice(state, from) {
                 choices.push(Choice { index, before: state });
                 done += usize::from(self.is_certain(index));
-                best = best.max(done);
                 state = after;
                 from = self.first_open();
                 continue;
             }
-            let Some(choice) = choices.pop() else { return Verdict::Not(best) };
+            let stuck = self.candidates().min_by_key(|index| self.spans[*index].returned);
+            best = best.max((done, stuck.unwrap_or_default()));
+            let Some(choice) = choices.pop() else { return Verdict::Not(best.1) };
             self.flip(choice.index);
             done -= usize::from(self.is_certain(choice.index));
             state = choice.before;
@@ -106,7 +107,7 @@ impl Search<'_> {
     }
 
     fn is_certain(&self, index: usize) -> bool {
-        self.spans[index].returned != Instant::FAR
+        !self.spans[index].is_optional
     }
 
     fn is_taken(&self, index: usize) -> bool {
@@ -122,22 +123,36 @@ impl Search<'_> {
         word * 64 + self.taken.get(word).map_or(0, |word| word.trailing_ones() as usize)
     }
 
-    /// The next request that may come first among the open ones and leads somewhere new; it is taken.
-    fn next_choice(&mut self, state: State, from: usize) -> Option<(usize, State)> {
+    /// Whether the order already has a request that began after this one could last take effect.
+    fn has_expired(&self, span: Span) -> bool {
+        let later = self.spans.partition_point(|other| other.invoked <= span.returned);
+        (later..self.spans.len()).any(|index| self.is_taken(index))
+    }
+
+    /// The answered requests that may come next.
+    fn candidates(&self) -> impl Iterator<Item = usize> {
         let mut earliest_return = Instant::FAR;
-        for index in self.first_open()..self.spans.len() {
-            if self.is_taken(index) {
-                continue;
-            }
+        let open = (self.first_open()..self.spans.len())
+            .filter(|index| !self.is_taken(*index) && self.is_certain(*index));
+        open.take_while(move |index| {
+            earliest_return = earliest_return.min(self.spans[*index].returned);
+            self.spans[*index].invoked <= earliest_return
+        })
+    }
+
+    /// Takes the next request that may come first and leads to a new state of the search. An optional one is taken only
+    /// if an answered one needs it, which avoids trying all their subsets.
+    fn next_choice(&mut self, state: State, from: usize) -> Option<(usize, State)> {
+        let candidates: Vec<Span> = self.candidates().map(|index| self.spans[index]).collect();
+        let earliest_return = candidates.iter().map(|span| span.returned).min()?;
+        for index in from..self.spans.partition_point(|span| span.invoked <= earliest_return) {
             let span = self.spans[index];
-            if earliest_return < span.invoked {
-                return None;
-            }
-            earliest_return = earliest_return.min(span.returned);
-            if index < from {
+            let Some(after) = step(state, span.effect).filter(|_| !self.is_taken(index)) else { continue };
+            let needs_it =
+                |next: &Span| step(state, next.effect).is_none() && step(after, next.effect).is_some();
+            if span.is_optional && (!candidates.iter().any(needs_it) || self.has_expired(span)) {
                 continue;
             }
-            let Some(after) = step(state, span.effect) else { continue };
             self.flip(index);
             if self.tried.insert((self.taken.clone(), after)) {
                 return Some((index, after));
@@ -155,8 +170,12 @@ mod tests {
 
     fn verdict(spans: &[(u64, u64, Effect)]) -> Verdict {
         let at = |time: u64| if time == 0 { Instant::FAR } else { Instant::from_nanos(time) };
-        let span =
-            |&(invoked, returned, effect): &_| Span { invoked: at(invoked), returned: at(returned), effect };
+        let span = |&(invoked, returned, effect): &_| Span {
+            invoked: at(invoked),
+            returned: at(returned),
+            effect,
+            is_optional: returned == 0,
+        };
         check(&spans.iter().map(span).collect::<Vec<_>>(), 10_000)
     }
 

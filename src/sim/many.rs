@@ -71,12 +71,12 @@ mod tests {
 
     #[test]
     fn a_run_that_panics_has_failed_and_can_be_repeated() {
-        let line = "sim --seed 9 --nodes 5-30 --mood pauses";
+        let line = "sim --seed 9 --nodes 5-30 --profile pauses";
         let matches = command::command().try_get_matches_from(line.split(' ')).expect("a command line");
         let options = command::request(&matches, None).options;
         let run = run_to_its_end(&options, |options| panic!("seed {} is bad", options.seed));
         let story = report::story_of(&run, &options);
-        let repeat = format!("violet sim --seed 9 --seconds 10 --nodes {} --mood pauses\n", run.nodes);
+        let repeat = format!("violet sim --seed 9 --seconds 10 --nodes {} --profile pauses\n", run.nodes);
         assert!(story.contains(&repeat), "{story}");
         assert!(story.contains("nothing panics: seed 9 is bad"), "{story}");
     }

@@ -6,13 +6,14 @@
 //! side, [`record`] remembers them, [`timeline`] plays scenario files of the testbed. Scripts under `scenarios/` play
 //! single cases.
 //!
-//! Deliberately not here: threads inside a plane (each datagram is handled as one step).
+//! Deliberately not here: races between workers. Each datagram, and each step of a controller tick, is atomic.
 
 pub mod checker;
 pub mod client;
 pub mod command;
 pub mod convergence;
 pub mod disk;
+pub mod fault_log;
 pub mod faults;
 pub mod history;
 pub mod host;

@@ -5,6 +5,7 @@
 
 use super::world::BEGIN;
 use crate::time::Instant;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use violet_link::presets::Preset;
 use violet_link::{Counts, Endpoint, Ends, Settings};
@@ -42,6 +43,15 @@ impl Place {
         }
     }
 
+    /// The number of the node, unless it is a client.
+    #[must_use]
+    pub fn node(self) -> Option<usize> {
+        match self {
+            Self::Node(number) => Some(number),
+            Self::Client(_) => None,
+        }
+    }
+
     /// The place with this address, whatever the port of a client.
     #[must_use]
     pub fn of(address: SocketAddr) -> Option<Self> {
@@ -76,6 +86,10 @@ pub struct Delivery {
 pub struct Network {
     /// What they do.
     pub links: violet_link::Network,
+    /// Links that drop larger datagrams. TCP is not affected, since it adapts its segment size.
+    pub payload_bytes_max: BTreeMap<(Place, Place), usize>,
+    /// Datagrams dropped for their size.
+    pub oversized: u64,
     /// When their time begins.
     begin: Instant,
     /// Clients are placed where these many of the links' clients are, in turn.
@@ -89,7 +103,14 @@ impl Network {
     #[must_use]
     pub fn new(seed: u64, settings: Settings) -> Self {
         let links = violet_link::Network::new(seed, settings);
-        Self { links, begin: BEGIN, clients: None, spared: 0 }
+        Self {
+            links,
+            begin: BEGIN,
+            clients: None,
+            spared: 0,
+            payload_bytes_max: BTreeMap::new(),
+            oversized: 0,
+        }
     }
 
     /// From now on these are the links; clients take `clients` ends of them in turn.
@@ -147,7 +168,9 @@ impl Network {
         let are_nodes = matches!((from, to), (Place::Node(_), Place::Node(_)));
         let is_damaged = outcome.deliveries().any(|delivery| delivery.damaged_bit.is_some());
         self.spared += u64::from(is_damaged && !are_nodes);
-        outcome.deliveries().map(move |delivery| Delivery {
+        let fits = self.payload_bytes_max.get(&(from, to)).is_none_or(|max| bytes.len() <= *max);
+        self.oversized += u64::from(!fits);
+        outcome.deliveries().filter(move |_| fits).map(move |delivery| Delivery {
             at: begin + delivery.at,
             damaged_bit: delivery.damaged_bit.filter(|_| are_nodes),
         })

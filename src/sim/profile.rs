@@ -1,4 +1,6 @@
-//! What kinds of trouble a run can have, and what the network is like in each.
+//! Fault profiles for swarm testing: which faults a run can have.
+//!
+//! Invariant: a profile selects faults, and does not relax the consistency model.
 
 use super::network::quiet;
 use crate::time::Duration;
@@ -56,8 +58,41 @@ pub enum FaultProfile {
     Timeline,
 }
 
+/// Faults that only some seeds of a profile have.
+#[derive(Clone, Copy, Debug)]
+pub struct Variant {
+    /// The first network partition outlasts eviction.
+    pub long_partition: bool,
+    /// Peer links drop large datagrams.
+    pub size_loss: bool,
+    /// Each node has its own timeout settings.
+    pub random_timeouts: bool,
+    /// Controllers are descheduled inside ticks.
+    pub preemption: bool,
+}
+
+impl Variant {
+    /// Draws the variant of a run.
+    #[must_use]
+    pub fn of(profile: FaultProfile, seed: u64) -> Self {
+        use FaultProfile::{
+            Churn, Crashes, Everything, Forget, Guests, Pauses, Power, Rolling, Rough, Split, Upgrades,
+        };
+        let mut rng = Rng::of_part(seed, "variant", 0);
+        let mut one_in = |runs: u64, profiles: &[FaultProfile]| {
+            rng.below(runs) == 0 && (profile == Everything || profiles.contains(&profile))
+        };
+        Self {
+            long_partition: one_in(if profile == Split { 4 } else { 10 }, &[Split]),
+            size_loss: one_in(3, &[Rough]),
+            random_timeouts: one_in(3, &[Rough, Split, Pauses, Guests, Crashes, Churn]),
+            preemption: one_in(2, &[Split, Pauses, Crashes, Forget, Churn, Rolling, Power, Upgrades]),
+        }
+    }
+}
+
 impl FaultProfile {
-    /// All moods that a seed may choose.
+    /// All profiles that a seed may choose.
     pub const ALL: [Self; 21] = [
         Self::Calm,
         Self::Skewed,

@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn a_record_is_read_as_it_was_written() {
         let mut record = Record::new("0123");
-        let swarm = options("sim --mood everything --nodes 5-30");
+        let swarm = options("sim --profile everything --nodes 5-30");
         for seed in [1, 2, 3, 7, 5, 6] {
             let options = Options { seed, ..swarm.clone() };
             let mut run = swarm::panicked(&options, "it does not say why".into());
@@ -147,18 +147,18 @@ mod tests {
         }
         let text = record.to_string();
         let expected = format!(
-            "{TITLE}\nbuild: 0123\n--seconds 10 --nodes 5-30 --mood everything: 1-3 5-7\n\
-             failed: violet sim --seed 6 --seconds 10 --nodes 8 --mood everything  # nothing panics\n"
+            "{TITLE}\nbuild: 0123\n--seconds 10 --nodes 5-30 --profile everything: 1-3 5-7\n\
+             failed: violet sim --seed 6 --seconds 10 --nodes 8 --profile everything  # nothing panics\n"
         );
         assert_eq!(text, expected);
         let read = Record::parse(&text).expect("a record");
         assert_eq!(read, record);
         let has = |line: &str| read.has(&options(line));
-        assert!(has("sim --mood everything --nodes 5-30 --seed 7"));
-        assert!(!has("sim --mood everything --nodes 5-30 --seed 4"));
-        assert!(!has("sim --mood everything --nodes 5-31 --seed 7"));
-        assert!(!has("sim --mood calm --nodes 5-30 --seed 7"));
-        let repeat = "violet sim --seed 6 --seconds 10 --nodes 8 --mood everything  # nothing panics";
+        assert!(has("sim --profile everything --nodes 5-30 --seed 7"));
+        assert!(!has("sim --profile everything --nodes 5-30 --seed 4"));
+        assert!(!has("sim --profile everything --nodes 5-31 --seed 7"));
+        assert!(!has("sim --profile calm --nodes 5-30 --seed 7"));
+        let repeat = "violet sim --seed 6 --seconds 10 --nodes 8 --profile everything  # nothing panics";
         assert_eq!(read.verdict(), format!("{repeat}\n6 seeds, 1 failed\n"));
     }
 
@@ -168,7 +168,7 @@ mod tests {
             "",
             "build: 7\n",
             "# Violet\n",
-            &format!("{TITLE}\n--mood calm: 1-x\n"),
+            &format!("{TITLE}\n--profile calm: 1-x\n"),
             &format!("{TITLE}\nseeds: 1\n"),
         ] {
             let why = Record::parse(text).expect_err(text);

@@ -1,5 +1,6 @@
 //! What is printed of many runs, and of one that failed.
 
+use super::checker::Coverage;
 use super::command;
 use super::faults::Tally;
 use super::swarm::{Options, Run};
@@ -19,14 +20,13 @@ pub struct Summary {
     pub failed: u64,
     ops: usize,
     unanswered: usize,
-    reads: usize,
+    reads: Coverage,
+    statuses: Coverage,
+    retries: Coverage,
+    oversized: u64,
     staleness: Vec<Duration>,
-    repeated_effects: usize,
     lost_writes: usize,
-    reads_of_lost: usize,
-    not_linearizable: usize,
     undecided: usize,
-    contradictions: usize,
     counts: Counts,
     tally: Tally,
     datagrams: u64,
@@ -43,14 +43,13 @@ impl Summary {
         self.failed += u64::from(!findings.violations.is_empty());
         self.ops += findings.ops;
         self.unanswered += findings.unanswered;
-        self.reads += findings.reads;
+        self.reads.add(&findings.reads);
+        self.statuses.add(&findings.statuses);
+        self.retries.add(&findings.retries);
+        self.oversized += run.oversized;
         self.staleness.extend_from_slice(&findings.staleness);
-        self.repeated_effects += findings.repeated_effects;
         self.lost_writes += findings.lost_writes;
-        self.reads_of_lost += findings.reads_of_lost;
-        self.not_linearizable += findings.not_linearizable;
         self.undecided += findings.undecided;
-        self.contradictions += findings.contradictions;
         self.counts.add(&run.counts);
         self.tally.pauses += run.tally.pauses;
         self.tally.crashes += run.tally.crashes;
@@ -81,19 +80,13 @@ impl Summary {
             let place = (ages.len() * percent).div_ceil(100).saturating_sub(1);
             ages.get(place).copied().unwrap_or_default().as_secs_f64()
         };
-        format!(
-            "{} of {} reads stale (p50 {:.3} s, p90 {:.3} s, max {:.3} s)",
-            ages.len(),
-            self.reads,
-            at(50),
-            at(90),
-            at(100)
-        )
+        format!("{} stale reads (p50 {:.3} s, p90 {:.3} s, max {:.3} s)", ages.len(), at(50), at(90), at(100))
     }
 
     /// The summary as text.
     #[must_use]
     pub fn text(&self) -> String {
+        let Self { reads, statuses, retries, oversized, .. } = self;
         let Counts { sent, duplicated, reordered, corrupted, .. } = self.counts;
         let (lost, cut) = (self.counts.lost(Cause::Chance), self.counts.lost(Cause::Cut));
         let Tally { pauses, crashes, power_cuts, disks_lost, starved, burdened, splits, joins, leaves } =
@@ -104,22 +97,18 @@ impl Summary {
              faults: {pauses} pauses, {crashes} crashes, {power_cuts} power cuts, {disks_lost} lost or damaged disks, {splits} network partitions, {starved} starved and {burdened} overloaded nodes, {joins} \
              joins, {leaves} leaves\n\
              network: {sent} datagrams sent, {lost} lost, {cut} blocked, {duplicated} duplicated, {reordered} \
-             reordered, {corrupted} corrupted\n\
-             allowed by the fault profile: {}; {} re-executed writes, {} writes with \
-             conflicting replies\n\
-             lost with all their replicas: {} writes, missed by {} reads\n\
-             calm runs: {} keys not linearizable by reads during a write, {} undecided\n\
+             reordered, {corrupted} corrupted, {oversized} too large\n\
+             reads: {reads}\n\
+             REMOVE statuses: {statuses}\n\
+             retried writes: {retries}\n\
+             {}, {} writes lost with all their copies, {} keys with undecided order\n\
              {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,
             self.failed,
             self.ops,
             self.unanswered,
             self.staleness_text(),
-            self.repeated_effects,
-            self.contradictions,
             self.lost_writes,
-            self.reads_of_lost,
-            self.not_linearizable,
             self.undecided,
             self.datagrams,
             self.simulated.as_secs_f64(),

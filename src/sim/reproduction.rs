@@ -7,7 +7,7 @@
 use super::checker::name_of;
 use super::history::{Action, Op};
 use super::world::{BEGIN, World};
-use crate::config::Config;
+use crate::config::{Config, WriteRule};
 use crate::time::{Duration, Instant};
 
 /// What 'nodes' waits before the first command.
@@ -18,7 +18,19 @@ const SETTLE: Duration = Duration::from_secs(2);
 pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String {
     let spares = world.hosts.len() - first;
     let (forget, keep) = (config.forget_after_ms, config.hint_keep_s);
-    let mut script = format!("nodes {first} spares={spares} forget-after-ms={forget} hint-keep-s={keep}\n");
+    let mut script = format!("nodes {first} spares={spares} forget-after-ms={forget} hint-keep-s={keep}");
+    if config.write_rule == WriteRule::Quorum {
+        script.push_str(" write-rule=quorum read-rule=quorum");
+    }
+    if config.data.is_some() {
+        script.push_str(" data=yes");
+    }
+    for (node, host) in world.hosts.iter().enumerate() {
+        for (name, value) in timeouts(host.config()).into_iter().filter(|it| !timeouts(config).contains(it)) {
+            script.push_str(&format!(" n{node}:{name}={value}"));
+        }
+    }
+    script.push('\n');
     let of_key =
         |op: &&Op| name_of(&world.history, op.key) == key || matches!(op.action, Action::Wipe { .. });
     let asked = world.history.ops.iter().filter(of_key).map(|op| (op.invoked, request(op, key)));
@@ -41,12 +53,21 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
     script
 }
 
+fn timeouts(config: &Config) -> [(&'static str, u64); 4] {
+    [
+        ("fence-after-ms", config.fence_after_ms),
+        ("suspect-after-ms", config.suspect_after_ms),
+        ("hint-after-ms", config.hint_after_ms),
+        ("hedge-after-ms", config.hedge_after_ms),
+    ]
+}
+
 fn request(op: &Op, key: &str) -> String {
     let via = op.asked;
     match &op.action {
         Action::Put { value, .. } => {
             let words = value.split(|byte| *byte == b' ').take(2).map(String::from_utf8_lossy);
-            format!("send put {key}={} via n{via}", words.collect::<Vec<_>>().join("-"))
+            format!("send put {key}={}*{} via n{via}", words.collect::<Vec<_>>().join("-"), value.len())
         }
         Action::Get => format!("send get {key} via n{via}"),
         Action::Remove => format!("send remove {key} via n{via}"),

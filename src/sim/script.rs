@@ -12,7 +12,7 @@ use super::Bugs;
 use super::client::key_of;
 use super::convergence;
 use super::history::{Action, OpId, Seen};
-use super::host::Plan;
+use super::host::{Plan, Preemption};
 use super::network::{Place, quiet};
 use super::world::World;
 use crate::config::Config;
@@ -110,6 +110,9 @@ impl Script {
     /// join NODE via NODE / leave NODE      a spare, or a member that has left, becomes one; it leaves as planned
     /// stall NODE TIME                      the threads that work on requests stand still, its controller does not
     /// starve NODE TIME                     its threads lose their core for up to TIME now and then
+    /// stall-controller NODE TIME           deschedules its controller once, after it next publishes a view
+    /// preempt NODE TIME                    deschedules its controller at random inside ticks, for up to TIME
+    /// drop-above BYTES n0 n1>n2            drops larger datagrams on these links, until 'drop-above off'
     /// partition n0 n1|n2 n3 / cut n0>n1 / heal
     /// set delay=TIME loss=PERCENT …        all links, in the words of violet-link
     /// bad NODE delay=TIME …                the links of one node, over what 'set' says
@@ -152,8 +155,11 @@ impl Script {
             }
             "rest" => self.rest(),
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
-            | "restore" | "cancel" | "clock" | "configure" => self.disturb(command, rest),
+            | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" => {
+                self.disturb(command, rest)
+            }
             "partition" | "cut" | "heal" => self.divide(command, rest),
+            "drop-above" => self.drop_above(rest),
             "set" => self.change_links(rest),
             "bad" => self.worsen(rest),
             "count" => self.count(rest),
@@ -323,6 +329,10 @@ impl Script {
             "pause" => world.pause(node),
             "resume" if argument == "unaware" => world.resume_unaware(node),
             "resume" => world.resume(node),
+            "preempt" => world.preempt(node, time_of(argument)?),
+            "stall-controller" => {
+                world.hosts[node].preemption = Preemption::AfterNextView(time_of(argument)?)
+            }
             "stall" => {
                 let until = world.now + time_of(argument)?;
                 world.hosts[node].stall(until);
@@ -335,13 +345,26 @@ impl Script {
 
     fn divide(&mut self, command: &str, rest: &str) -> Output {
         if command == "heal" {
-            self.world()?.network.links.heal();
+            self.world()?.heal();
             return Ok(Vec::new());
         }
         let (some, others) =
             rest.split_once(['|', '>']).ok_or("expected two groups of nodes, separated by | or >")?;
         let (some, others) = (self.nodes(some)?, self.nodes(others)?);
         self.world()?.partition(&some, &others, command == "partition");
+        Ok(Vec::new())
+    }
+
+    fn drop_above(&mut self, rest: &str) -> Output {
+        const USAGE: &str = "expected 'drop-above BYTES NODES>NODES' or 'drop-above off'";
+        if rest == "off" {
+            self.world()?.pass_all_sizes();
+            return Ok(Vec::new());
+        }
+        let (bytes, links) = rest.split_once(' ').ok_or(USAGE)?;
+        let (senders, receivers) = links.split_once('>').ok_or(USAGE)?;
+        let (senders, receivers) = (self.nodes(senders)?, self.nodes(receivers)?);
+        self.world()?.drop_above(bytes.parse().map_err(|_| USAGE)?, &senders, &receivers);
         Ok(Vec::new())
     }
 

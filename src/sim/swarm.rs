@@ -1,32 +1,32 @@
-//! Swarm runs: one seed, one run, everything in it chosen by the seed (TigerBeetle's VOPR).
+//! Swarm testing, as in TigerBeetle's VOPR: a seed selects the settings, the load and the faults of a run.
 //!
-//! A run starts a cluster, lets clients work while things go wrong, mends everything, waits for the
-//! nodes to come to rest, looks at what they hold, reads every key through every node, and has it all
-//! judged. A failure prints the claim, the key's history and the command that repeats it.
+//! A run starts a cluster, injects faults under load, heals them, waits for convergence, reads every key through every
+//! node and checks the history.
+//!
+//! Invariant: the same seed and options give the same run.
 
 mod aftermath;
+mod load;
 mod operations;
-mod promises;
+mod settings;
 
 use super::Bugs;
-use super::checker::{self, Findings, Violation};
-use super::client::{Client, ClientProfile, Habits, key_of};
+use super::checker::{self, Findings, Model, Violation};
 use super::faults::{self, Fault, Tally};
 use super::history::OpId;
 use super::host::{Host, Plan};
-use super::profile::FaultProfile;
+use super::profile::{FaultProfile, Variant};
 use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
-use crate::config::{Config, CutFrames, ReplyMode};
+use crate::config::{Config, CutFrames, WriteRule};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
-use promises::{claims_of, config_of, limits_of};
+use settings::{config_of, draw_timeouts, limits_of};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use violet_client::{Format, RetryPolicy};
-use violet_link::{Counts, Rng};
+use violet_link::{Counts, Jitter, Rng};
 
 /// Time that a new cluster gets before clients start.
 const SETTLE: Duration = Duration::from_millis(1_500);
@@ -44,12 +44,10 @@ const AFTERMATH: Duration = Duration::from_secs(9);
 const MENDED_WITHIN: Duration = Duration::from_secs(4);
 /// Final reads, at most; with more keys and nodes not every key is read through every node.
 const PROBES_MAX: usize = 20_000;
-/// In one run of so many clients send most of their requests in batches.
-const BATCHES_ONE_IN: u64 = 5;
-/// In one run of so many with trouble clients wipe nodes.
-const WIPES_ONE_IN: u64 = 4;
 /// At rest every request is answered within this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The longest preemption of a controller.
+const PREEMPTION_MAX: Duration = Duration::from_millis(60);
 
 /// What is to be run.
 #[derive(Clone, Debug)]
@@ -83,6 +81,8 @@ pub struct Run {
     pub findings: Findings,
     /// What the network did.
     pub counts: Counts,
+    /// Datagrams dropped for their size.
+    pub oversized: u64,
     /// What happened to the processes.
     pub tally: Tally,
     /// Datagrams that arrived.
@@ -103,7 +103,7 @@ pub fn run(options: &Options) -> Run {
     let (profile, nodes, rng) = cast(options);
     let mut stage = Stage::new(options, profile, nodes, rng);
     let trouble = options.timeline.as_ref().map_or(options.trouble, |timeline| timeline.time());
-    stage.suffer(trouble.max(profile.trouble_min()));
+    stage.suffer(trouble.max(stage.trouble_min()));
     let rested_after = stage.rest();
     stage.look();
     stage.probe();
@@ -133,6 +133,7 @@ pub fn panicked(options: &Options, story: String) -> Run {
         nodes,
         findings: Findings { violations, ..Findings::default() },
         counts: Counts::default(),
+        oversized: 0,
         tally: Tally::default(),
         datagrams: 0,
         simulated: Duration::ZERO,
@@ -144,6 +145,7 @@ pub fn panicked(options: &Options, story: String) -> Run {
 
 struct Stage {
     world: World,
+    variant: Variant,
     profile: FaultProfile,
     timeline: Option<Arc<Timeline>>,
     /// The members that are there from the first.
@@ -154,6 +156,8 @@ struct Stage {
     violations: Vec<Violation>,
     probes_from: OpId,
     mended_at: Instant,
+    /// The longest RTT of the profile's links.
+    round_trip: Duration,
 }
 
 impl Stage {
@@ -167,7 +171,13 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let limits = limits_of(options.seed, &mut config);
-        let links = profile.links(&mut rng);
+        let variant = Variant::of(profile, options.seed);
+        let mut links = profile.links(&mut rng);
+        if variant.size_loss || (variant.preemption && profile == FaultProfile::Rolling) {
+            // Only a LAN has unfragmented frames, and several round trips within one preemption.
+            (links.delay, links.jitter) = (links.delay / 4, Jitter::Uniform(links.delay / 4));
+        }
+        let (Jitter::Uniform(jitter) | Jitter::Lognormal(jitter)) = links.jitter;
         let skew = |rng: &mut Rng| {
             let apart = match profile {
                 FaultProfile::Skewed => 10_000_000_000,
@@ -183,7 +193,10 @@ impl Stage {
             bugs: options.bugs,
             is_upgraded: profile == FaultProfile::Upgrades,
         });
-        let plans = plans.collect();
+        let mut plans: Vec<Plan> = plans.collect();
+        if variant.random_timeouts {
+            plans.iter_mut().for_each(|plan| draw_timeouts(&mut plan.config, &mut rng));
+        }
         let mut world = World::new(options.seed, plans, nodes, links);
         world.hosts.iter_mut().for_each(|host| host.limits = limits);
         world.is_traced = options.is_traced;
@@ -192,6 +205,7 @@ impl Stage {
         }
         Self {
             world,
+            variant,
             profile,
             timeline: options.timeline.clone(),
             first: nodes,
@@ -201,6 +215,15 @@ impl Stage {
             violations: Vec::new(),
             probes_from: OpId::MAX,
             mended_at: Instant::FAR,
+            round_trip: 2 * (links.delay + jitter + links.reorder_by),
+        }
+    }
+
+    fn trouble_min(&self) -> Duration {
+        if self.variant.long_partition {
+            faults::LONG_PARTITION + Duration::from_secs(3)
+        } else {
+            self.profile.trouble_min()
         }
     }
 
@@ -211,9 +234,13 @@ impl Stage {
             self.world.run_for(self.rng.time(Duration::ZERO, Duration::from_millis(100)));
         }
         self.world.run_for(if self.timeline.is_some() { SETTLE_FAR } else { SETTLE });
+        if self.variant.preemption {
+            (0..self.world.hosts.len()).for_each(|node| self.world.preempt(node, PREEMPTION_MAX));
+        }
         let from = self.world.now;
         let until = from + trouble;
         self.add_clients(until + self.aftermath());
+        self.add_reader(until + self.aftermath().min(MENDED_WITHIN));
         if let Some(timeline) = self.timeline.clone() {
             self.violations.extend(timeline.play(&mut self.world, &mut self.tally));
         }
@@ -224,7 +251,7 @@ impl Stage {
             FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
             _ => {}
         }
-        let faults = faults::plan(self.profile, self.first, from, until, &mut self.rng);
+        let faults = faults::plan(self.profile, self.variant, self.first, from, until, &mut self.rng);
         // By moment, and then in the order in which they were planned.
         let mut faults: BTreeMap<(Instant, usize), Fault> =
             faults.into_iter().enumerate().map(|(number, (at, fault))| ((at, number), fault)).collect();
@@ -270,7 +297,11 @@ impl Stage {
     /// One change after the other, each when the cluster has come to terms with the last one.
     fn roll(&mut self, until: Instant) {
         while self.world.now < until {
+            let leaves = self.tally.leaves;
             let follows = Fault::Change(self.rng.roll()).strike(&mut self.world, &mut self.tally);
+            if self.variant.preemption && leaves < self.tally.leaves {
+                self.add_burst();
+            }
             // Crashes in the middle of a change are left out: the node might be needed for it.
             let starts = follows.into_iter().filter(|(_, fault)| matches!(fault, Fault::Start(_)));
             for (after, fault) in starts {
@@ -297,78 +328,19 @@ impl Stage {
         self.timeline.as_ref().map_or(Duration::ZERO, |timeline| timeline.round_trip_max())
     }
 
-    fn add_clients(&mut self, until: Instant) {
-        let count = match self.profile {
-            FaultProfile::Forget | FaultProfile::Churn | FaultProfile::Rolling => 30 + self.rng.index(120),
-            FaultProfile::Tombstones | FaultProfile::Full | FaultProfile::Restores | FaultProfile::Clocks => {
-                8 + self.rng.index(40)
-            }
-            FaultProfile::Everything => 3 + self.rng.index(60),
-            FaultProfile::Split | FaultProfile::Timeline => 3 + self.rng.index(30),
-            FaultProfile::Calm
-            | FaultProfile::Skewed
-            | FaultProfile::Rough
-            | FaultProfile::Pauses
-            | FaultProfile::Guests
-            | FaultProfile::Crashes
-            | FaultProfile::Far
-            | FaultProfile::FarCrashes
-            | FaultProfile::Busy
-            | FaultProfile::Power
-            | FaultProfile::Disks
-            | FaultProfile::Upgrades => 3 + self.rng.index(6),
-        };
-        let keys = (0..count).map(|number| key_of(&format!("k{number}")));
-        let keys: Vec<usize> = keys.map(|key| self.world.history.key(key)).collect();
-        for number in 0..2 + self.rng.index(5) {
-            let habits = self.habits(until, &keys);
-            let profile = self.profile();
-            let client = Client::new(number, self.world.hosts.len(), profile, Some(habits), self.world.seed);
-            // Not drawn from the dice, either.
-            let client = match self.world.seed.is_multiple_of(BATCHES_ONE_IN) {
-                true => client.in_batches(self.world.seed),
-                false => client,
-            };
-            let client = self.world.add_client(client);
-            self.world.poke(client);
-        }
-    }
-
-    fn habits(&mut self, until: Instant, keys: &[usize]) -> Habits {
-        const PERCENT: u32 = 10_000;
-        let rng = &mut self.rng;
-        Habits {
-            until,
-            // Longer runs are not to cost more.
-            think: Duration::from_millis(5 + rng.below(80))
-                * (self.profile.trouble_min().as_secs() / 8 + 1) as u32,
-            keys: keys.to_vec(),
-            put: (20 + rng.below(50) as u32) * PERCENT,
-            remove: (if self.profile == FaultProfile::Tombstones { 60 } else { 10 } + rng.below(40) as u32)
-                * PERCENT,
-            repeat: rng.below(30) as u32 * PERCENT,
-            unique: rng.below(6) as u32 * PERCENT,
-            wipe: match self.profile {
-                FaultProfile::Skewed => PERCENT / 2,
-                // Nor is this drawn from them.
-                FaultProfile::Rough | FaultProfile::Pauses | FaultProfile::Busy
-                    if self.world.seed % WIPES_ONE_IN == 1 =>
-                {
-                    3 * PERCENT
-                }
-                _ => 0,
-            },
-            value_bytes_max: [100, 1_000, 9_900][rng.index(3)],
-        }
-    }
-
-    fn profile(&mut self) -> ClientProfile {
-        let policies = [RetryPolicy::course_2016(), RetryPolicy::course_2019(), RetryPolicy::course_2021()];
-        let needs_front_end = self.rng.chance(200_000) && self.config.reply_mode != ReplyMode::Direct;
-        ClientProfile {
-            format: if self.rng.chance(300_000) { Format::Raw } else { Format::Protobuf },
-            needs_front_end,
-            policy: policies[self.rng.index(policies.len())].clone(),
+    fn model(&self) -> Model {
+        let hosts = &self.world.hosts;
+        let suspect_after_ms =
+            hosts.iter().map(|host| host.config().suspect_after_ms).max().unwrap_or_default();
+        Model {
+            nodes: hosts.len(),
+            is_quorum: self.config.write_rule == WriteRule::Quorum,
+            is_fault_free: self.profile == FaultProfile::Calm,
+            round_trip: self.round_trip.max(self.far()),
+            // With the default settings this is the documented 1.8 s.
+            isolation_noticed_after: Duration::from_millis(3 * suspect_after_ms + 750),
+            recovered_by: self.mended_at + MENDED_WITHIN + self.far() * 10,
+            final_reads_from: self.probes_from,
         }
     }
 
@@ -387,10 +359,8 @@ impl Stage {
                 self.violations.push(Violation { claim: "no healthy member is declared down", story });
             }
         }
-        let mut claims = claims_of(self.profile, &self.config, &self.tally);
-        claims.mended_from = Some(self.mended_at + MENDED_WITHIN + self.far() * 10);
         let world = &self.world;
-        let mut findings = checker::judge(&world.history, &world.hosts, claims, self.probes_from);
+        let mut findings = checker::check(&world.history, &world.hosts, &self.model());
         // What the simulator saw itself explains more than what clients saw of it.
         self.violations.append(&mut findings.violations);
         findings.violations = self.violations;
@@ -405,6 +375,7 @@ impl Stage {
             nodes: self.first,
             findings,
             counts: world.network.counts(),
+            oversized: world.network.oversized,
             tally: self.tally,
             datagrams: world.datagrams,
             simulated: world.now.since(BEGIN),

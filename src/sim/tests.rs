@@ -154,7 +154,7 @@ fn check_is_found(bugs: Bugs, profile: FaultProfile, seeds: u64) {
     };
     let found = (0..seeds).find(|seed| breaks(*seed, bugs) && !breaks(*seed, Bugs::default()));
     println!("{profile:?}: found by seed {found:?}");
-    assert!(found.is_some(), "{bugs:?} was not found in {seeds} seeds of mood {profile:?}");
+    assert!(found.is_some(), "{bugs:?} was not found in {seeds} seeds of profile {profile:?}");
 }
 
 #[test]

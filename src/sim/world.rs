@@ -1,26 +1,25 @@
-//! The world: machines, clients and the network between them, in virtual time.
+//! A discrete-event simulation of machines, clients and the network between them.
 //!
-//! One queue of events, ordered by time and then by when they were made, drives everything; nothing
-//! else moves. So a run follows from its seed alone, and [`World::trace_hash`] proves it: it covers
-//! every event with its time, its place and its bytes.
+//! Invariant: one queue, ordered by virtual time and then by insertion, drives everything, so a run depends only on its
+//! seed. [`World::trace_hash`] covers the time, place and bytes of every event.
 
 mod bulk;
+mod datagrams;
 mod events;
 mod operator;
+mod partitions;
 
 use super::client::{Client, ClientDatagram};
+use super::fault_log::{Outage, OutageKind, Window};
 use super::faults;
 use super::history::{Action, History, Op, OpId};
-use super::host::{Host, Plan, Plane, Report, State};
+use super::host::{Host, Plan, Plane, Preemption, Report, State};
 use super::message_count;
 use super::network::{Network, Place};
 use super::trace;
-use crate::ids::MemberId;
-use crate::outbox::Outbox;
-use crate::peer::fragments::{Reassembled, Reassembly};
-use crate::peer::{JOINED_BYTES_MAX, Message, PEER_MAGIC, glance, glance_body};
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
+use datagrams::{damaged, joined, note_duplicate};
 use events::{Entry, Event};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -59,6 +58,7 @@ pub struct World {
     hash: u64,
     from_clients: Vec<ClientDatagram>,
     bulk_rng: Rng,
+    monitored_at: Instant,
 }
 
 impl World {
@@ -84,6 +84,7 @@ impl World {
             hash: seed,
             from_clients: Vec::new(),
             bulk_rng: Rng::of_part(seed, "bulk", 0),
+            monitored_at: BEGIN,
         }
     }
 
@@ -106,6 +107,9 @@ impl World {
         }
         self.note("start", node as u64, 0);
         self.hosts[node].start(self.now);
+        if self.hosts[node].state == State::Up {
+            self.history.faults.end_outage(node, self.now);
+        }
         for plane in [Plane::Data, Plane::Control, Plane::Disk] {
             self.wake(node, plane, self.now);
         }
@@ -148,6 +152,7 @@ impl World {
     pub fn lose_disk(&mut self, node: usize, dies: bool) {
         self.write_down(format!("disk n{node} {}", if dies { "dies" } else { "is damaged" }));
         self.note("disk", node as u64, u64::from(dies));
+        self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         if dies {
             self.hosts[node].lose_disk();
@@ -164,6 +169,7 @@ impl World {
 
     fn end_by(&mut self, node: usize, end: impl FnOnce(&mut Host)) -> Vec<OpId> {
         self.note("crash", node as u64, 0);
+        self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         end(&mut self.hosts[node]);
         let lost = self.history.note_losses(&at_stake, self.now, &self.hosts);
@@ -186,7 +192,9 @@ impl World {
     pub fn pause(&mut self, node: usize) {
         self.note("pause", node as u64, 0);
         self.write_down(format!("pause n{node}"));
-        self.history.absences.push((node, self.now, Instant::FAR));
+        if self.hosts[node].state == State::Up {
+            self.history.faults.begin_outage(node, OutageKind::Paused, self.now);
+        }
         self.hosts[node].pause();
     }
 
@@ -198,9 +206,8 @@ impl World {
 
     fn go_on(&mut self, node: usize) {
         self.note("resume", node as u64, 0);
-        let of_node = |absence: &&mut (usize, Instant, Instant)| absence.0 == node;
-        if let Some(absence) = self.history.absences.iter_mut().rev().find(of_node) {
-            absence.2 = absence.2.min(self.now);
+        if self.hosts[node].state == State::Paused {
+            self.history.faults.end_outage(node, self.now);
         }
         for (plane, at) in self.hosts[node].resume(self.now).into_iter().flatten() {
             self.wake(node, plane, at);
@@ -209,16 +216,18 @@ impl World {
 
     /// Lets a stopped machine go on whose clock stood still meanwhile, like that of a paused guest.
     pub fn resume_unaware(&mut self, node: usize) {
-        let since = self.history.absences.iter().rev().find(|absence| absence.0 == node);
-        let lost = since.map_or(Duration::ZERO, |(_, since, _)| self.now.since(*since));
-        self.hosts[node].lose_time(self.now, lost);
+        if let Some(outage) = self.history.faults.open_outage(node).filter(|it| it.kind == OutageKind::Paused)
+        {
+            outage.kind = OutageKind::Frozen;
+            self.hosts[node].lose_time(self.now, self.now.since(outage.window.since));
+        }
         self.write_down(format!("resume n{node} unaware"));
         self.go_on(node);
     }
 
     /// From now on its threads lose their core now and then, for up to this long.
     pub fn starve(&mut self, node: usize, by: Duration) {
-        self.history.starved.push((node, self.now));
+        self.write_down(format!("starve n{node} {}ms", by.as_millis()));
         self.hosts[node].starved_by = by;
     }
 
@@ -227,26 +236,10 @@ impl World {
         self.hosts[node].burdened_by = by;
     }
 
-    /// Cuts the links between two groups of nodes, in one direction or both.
-    pub fn partition(&mut self, some: &[usize], others: &[usize], both_ways: bool) {
-        self.note("partition", some.len() as u64, others.len() as u64);
-        let names =
-            |nodes: &[usize]| nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ");
-        let (command, between) = if both_ways { ("partition", '|') } else { ("cut", '>') };
-        self.write_down(format!("{command} {}{between}{}", names(some), names(others)));
-        let places = |nodes: &[usize]| nodes.iter().map(|node| Place::Node(*node)).collect::<Vec<_>>();
-        self.network.cut(&places(some), &places(others), both_ways);
-        if both_ways && some.len() + others.len() == self.hosts.len() {
-            let few = if some.len() < others.len() { some } else { others };
-            self.history.begin_cut(few.to_vec(), self.now);
-        }
-    }
-
-    /// Joins what was cut.
-    pub fn heal(&mut self) {
-        self.write_down("heal".into());
-        self.network.links.heal();
-        self.history.end_cuts(self.now);
+    /// From now on its controller is descheduled at random inside ticks, for up to this long.
+    pub fn preempt(&mut self, node: usize, longest: Duration) {
+        self.write_down(format!("preempt n{node} {}ms", longest.as_millis()));
+        self.hosts[node].preemption = Preemption::Random(longest);
     }
 
     /// Does what a timeline says: commands about nodes act on processes, all others on the links.
@@ -273,17 +266,7 @@ impl World {
             | Control::ScaleRtt(_)
             | Control::Reset => control.apply(&mut self.network.links)?,
         }
-        match control {
-            Control::Isolate(ends) => {
-                let is_cut_off = |node: &usize| ends.contains(Endpoint(*node as u32 + 1));
-                let few: Vec<usize> = (0..self.hosts.len()).filter(is_cut_off).collect();
-                if few.len() * 2 <= self.hosts.len() {
-                    self.history.begin_cut(few, self.now);
-                }
-            }
-            Control::Heal | Control::Reset => self.history.end_cuts(self.now),
-            _ => {}
-        }
+        self.log_partition();
         self.note("control", xxh3_64(control.to_string().as_bytes()), 0);
         Ok(())
     }
@@ -312,6 +295,7 @@ impl World {
         {
             let Some(Reverse(Entry { at, event, .. })) = self.events.pop() else { break };
             self.now = self.now.max(at);
+            self.monitor_partitions();
             match event {
                 Event::Arrive { from, to, bytes } => self.arrive(from, to, bytes),
                 Event::Wake { node, plane } => {
@@ -378,6 +362,10 @@ impl World {
     fn step(&mut self, node: usize, plane: Plane) {
         let wiped_at = self.hosts[node].wiped_at();
         let Some(stepped) = self.hosts[node].step(plane, self.now) else { return };
+        if let Some(until) = self.hosts[node].starved_until.take() {
+            let window = Window { since: self.now, until };
+            self.history.faults.outages.push(Outage { node, kind: OutageKind::Paused, window });
+        }
         if wiped_at < self.hosts[node].wiped_at() {
             let keys: Vec<usize> = self.history.newest_kept().map(|(key, ..)| key).collect();
             self.history.note_losses(&keys, self.now, &self.hosts);
@@ -409,7 +397,10 @@ impl World {
             let Some(to) = Place::of(address).filter(|place| is_there(*place)) else { continue };
             let bytes = &bytes[..];
             let deliveries = network.send(leaves_at, Place::Node(node), to, bytes);
-            for delivery in deliveries {
+            for (copy, delivery) in deliveries.enumerate() {
+                if 0 < copy {
+                    note_duplicate(history, bytes);
+                }
                 *sequence += 1;
                 let bytes = damaged(bytes, delivery.damaged_bit);
                 let event = Event::Arrive { from: host.address, to: address, bytes };
@@ -433,7 +424,7 @@ impl World {
 
     /// Sends one datagram for a client, beside what it sends itself.
     pub fn send_by_hand(&mut self, client: usize, port: u16, node: usize, bytes: Vec<u8>) {
-        self.from_clients.push(ClientDatagram { node, port, bytes });
+        self.from_clients.push(ClientDatagram { op: None, node, port, bytes });
         self.post(client);
     }
 
@@ -445,9 +436,14 @@ impl World {
             from.set_port(datagram.port);
             let to = Place::Node(datagram.node);
             let deliveries = self.network.send(self.now, place, to, &datagram.bytes);
+            let mut copies = 0;
             for delivery in deliveries {
+                copies += 1;
                 let bytes = damaged(&datagram.bytes, delivery.damaged_bit);
                 self.push(delivery.at, Event::Arrive { from, to: to.address(), bytes });
+            }
+            if let Some(op) = datagram.op {
+                self.history.ops[op].copies += copies.max(1);
             }
         }
         if let Some(at) = self.clients[client].plan_wake(self.now) {
@@ -492,56 +488,4 @@ impl World {
     pub fn rng(&self, part: &str, number: u64) -> Rng {
         Rng::of_part(self.seed, part, number)
     }
-}
-
-/// The datagrams of an outbox: frames in a row to one member are joined, as a real node does.
-fn joined(outbox: &Outbox, history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
-    let mut datagrams: Vec<(SocketAddr, Vec<u8>)> = Vec::new();
-    let mut reassembly = Reassembly::default();
-    for send in outbox.sends() {
-        let bytes = outbox.bytes(send);
-        note_write(history, &mut reassembly, send.to, bytes);
-        let joins = |(to, before): &&mut (SocketAddr, Vec<u8>)| {
-            let are_frames = before.starts_with(&PEER_MAGIC) && bytes.starts_with(&PEER_MAGIC);
-            *to == send.to && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
-        };
-        match datagrams.last_mut().filter(joins) {
-            Some((_, before)) => before.extend_from_slice(bytes),
-            None => datagrams.push((send.to, bytes.to_vec())),
-        }
-    }
-    datagrams
-}
-
-/// The simulator reads what the nodes write to each other: which version a request was given.
-fn note_write(history: &mut History, reassembly: &mut Reassembly, to: SocketAddr, bytes: &[u8]) {
-    if !bytes.starts_with(&PEER_MAGIC) {
-        return;
-    }
-    match glance(bytes) {
-        Some((
-            _,
-            Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
-        )) => history.note_write(&write),
-        Some((_, Message::Fragment(piece))) => {
-            let whole = reassembly.add(BEGIN, (MemberId::of(to), 0), &piece);
-            let Reassembled::Whole { bytes, .. } = whole else { return };
-            if let Some((
-                _,
-                Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
-            )) = glance_body(&bytes)
-            {
-                history.note_write(&write);
-            }
-        }
-        _ => {}
-    }
-}
-
-fn damaged(bytes: &[u8], bit: Option<usize>) -> Box<[u8]> {
-    let mut bytes: Box<[u8]> = bytes.into();
-    if let Some(bit) = bit {
-        bytes[bit / 8] ^= 1 << (bit % 8);
-    }
-    bytes
 }

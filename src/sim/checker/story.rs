@@ -1,11 +1,12 @@
-//! How a broken claim is told: what happened to the key, around the operations that show it.
+//! The report of a violation: the key's history around the failing requests, and the faults at that time.
 
 use super::SHOWN_AROUND;
 use crate::sim::client::key_of;
+use crate::sim::fault_log::Window;
 use crate::sim::history::{Action, History, OpId, Seen};
 use crate::sim::host::Host;
 use crate::sim::world::BEGIN;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use std::fmt::Write;
 
 /// A key as text.
@@ -43,7 +44,33 @@ pub fn tell(history: &History, hosts: &[Host], key: usize, focus: &[OpId]) -> St
         let value = value.map_or("removed".to_owned(), |value| begin_of(&value));
         story.push_str(&format!("  n{node} (start {}) holds {value} as {version:?}\n", host.boots));
     }
-    story
+    story + &faults_around(history, focus)
+}
+
+/// The faults during and shortly before these requests.
+fn faults_around(history: &History, focus: &[OpId]) -> String {
+    const SHORTLY: Duration = Duration::from_secs(3);
+    let ops = || focus.iter().map(|id| &history.ops[*id]);
+    let since = ops().map(|op| op.invoked).min().unwrap_or(Instant::FAR);
+    let until = ops().map(|op| op.window().until.max(op.last_sent)).max().unwrap_or(Instant::ZERO);
+    let is_near = |window: Window| window.extended(SHORTLY).overlaps(Window { since, until });
+    let time = |at: Instant| {
+        if at == Instant::FAR { "never".into() } else { format!("+{:.3}s", at.since(BEGIN).as_secs_f64()) }
+    };
+    let outages = history.faults.outages.iter().filter(|it| is_near(it.window)).map(|it| {
+        format!(
+            "  fault: n{} {:?} {} .. {}\n",
+            it.node,
+            it.kind,
+            time(it.window.since),
+            time(it.window.until)
+        )
+    });
+    let partitions = history.faults.partitions.iter().filter(|it| is_near(it.until(it.recovered))).map(|it| {
+        let [since, evicted, healed, reconnected, recovered] = [it.since, it.evicted, it.healed, it.reconnected, it.recovered].map(time);
+        format!("  fault: partition {since} .. {healed}, evicted {evicted}, reconnected {reconnected}, recovered {recovered}\n")
+    });
+    outages.chain(partitions).collect()
 }
 
 pub(super) fn line_of(history: &History, id: OpId, matters: bool) -> String {
@@ -74,8 +101,16 @@ pub(super) fn line_of(history: &History, id: OpId, matters: bool) -> String {
         line.push_str(&format!(" by n{node}"));
     }
     if let Some(version) = op.version {
-        let holders: Vec<String> = op.holders.iter().map(|(node, _)| format!("n{node}")).collect();
+        let holders: Vec<String> = op.holders.iter().map(|node| format!("n{node}")).collect();
         line.push_str(&format!(", {version:?} on {}", holders.join(" ")));
+    }
+    line.push_str(&format!(", replicas {:?}", op.replicas));
+    if 1 < op.copies + op.abandoned_ids {
+        let (copies, shed, last) = (op.copies, op.abandoned_ids, seconds(op.last_sent));
+        line.push_str(&format!(
+            ", {copies} copies via {:?} until +{last:.3}s, {shed} shed IDs",
+            op.front_ends
+        ));
     }
     line + "\n"
 }

@@ -1,6 +1,7 @@
 //! What the simulator sees of a node without asking it: what it holds, and what it counts.
 
 use super::Host;
+use crate::config::Config;
 use crate::ids::{MemberId, Version};
 use crate::metrics::Group;
 use crate::node::Admission;
@@ -30,6 +31,12 @@ pub struct Report {
 }
 
 impl Host {
+    /// The settings of its next process.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.plan.config
+    }
+
     /// What this machine holds under a key, if anything: the version, and the value unless removed.
     #[must_use]
     pub fn record(&self, key: &Key) -> Option<(Version, Option<Vec<u8>>)> {

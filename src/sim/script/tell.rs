@@ -53,7 +53,7 @@ impl Script {
                 some_or_none(gone.map(|node| format!("n{node}")))
             }
             "lost" => {
-                let lost = world.history.ops.iter().filter(|op| op.lost_at.is_some());
+                let lost = world.history.ops.iter().filter(|op| op.is_lost());
                 vec![format!("{} writes", lost.count())]
             }
             "tombstones" => {

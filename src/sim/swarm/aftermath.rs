@@ -3,8 +3,8 @@
 use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES_WITHIN};
 use crate::sim::checker::Violation;
 use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
-use crate::sim::history::{Action, OpId, Seen};
-use crate::sim::host::{Host, State};
+use crate::sim::history::{Action, Op, OpId, Seen};
+use crate::sim::host::{Host, Preemption, State};
 use crate::sim::network::quiet;
 use crate::sim::profile::FaultProfile;
 use crate::sim::world::World;
@@ -22,6 +22,7 @@ impl Stage {
         self.mended_at = self.world.now;
         let world = &mut self.world;
         world.heal();
+        world.pass_all_sizes();
         // A scenario's network keeps its distances. What was done to it is undone, and it loses nothing any more.
         world.network.links.reset();
         if self.timeline.is_some() {
@@ -36,6 +37,7 @@ impl Stage {
             world.hosts[node].starved_by = Duration::ZERO;
             world.hosts[node].burdened_by = Duration::ZERO;
             world.hosts[node].slow_disk_down(Duration::ZERO);
+            world.hosts[node].preemption = Preemption::Never;
             world.hosts[node].fill_disk(false);
             if world.hosts[node].state == State::Paused {
                 world.resume(node);
@@ -138,7 +140,7 @@ impl Stage {
             let story = format!("op {id}\n{}", checker::tell(history, hosts, key, &[*id]));
             self.violations.push(Violation { claim: "acknowledged writes become durable in time", story });
         }
-        let lost = history.ops.iter().position(|op| op.lost_at.is_some());
+        let lost = history.ops.iter().position(Op::is_lost);
         if let Some(id) = lost.filter(|_| self.profile == FaultProfile::Rolling) {
             let story = checker::tell(history, hosts, history.ops[id].key, &[id]);
             self.violations.push(Violation { claim: "one failure at a time loses nothing", story });

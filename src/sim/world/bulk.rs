@@ -2,7 +2,7 @@
 
 use super::World;
 use super::events::Event;
-use crate::sim::host::State;
+use crate::sim::host::{Plane, State};
 use crate::sim::network::Place;
 use crate::time::Duration;
 use violet_link::{Jitter, Rng, Settings};
@@ -60,6 +60,10 @@ impl World {
             State::Down => {}
             // The kernel keeps it.
             State::Paused => self.push(self.now + BULK_RESEND, Event::Answer { ask, response }),
+            State::Up if self.hosts[ask.asker].is_preempted() => {
+                let resumes_at = self.hosts[ask.asker].busy_until(Plane::Control).max(self.now);
+                self.push(resumes_at + Duration::from_millis(1), Event::Answer { ask, response });
+            }
             State::Up => {
                 let response = response.filter(|_| !self.is_cut_between(ask));
                 self.note("answer", ask.ticket, response.as_ref().map_or(0, |bytes| xxh3_64(bytes)));

@@ -1,6 +1,7 @@
 //! Operator actions, recorded in the journal as script commands.
 
 use super::World;
+use crate::sim::fault_log::OutageKind;
 
 impl World {
     /// Cancels a node's planned leave; `false` if there is none or it is too late.
@@ -19,6 +20,7 @@ impl World {
     pub fn restore(&mut self, node: usize) {
         self.write_down(format!("restore n{node}"));
         self.note("restore", node as u64, 0);
+        self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         self.hosts[node].restore();
         self.history.note_losses(&at_stake, self.now, &self.hosts);

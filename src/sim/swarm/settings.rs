@@ -1,11 +1,10 @@
-//! The settings of a run, and what clients may rely on in each mood.
+//! Randomized node settings and internal limits.
+//!
+//! Invariant: a node accepts every drawn setting, so the guarantees must hold with it.
 
 use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::limits::Limits;
-use crate::sim::checker::Claims;
-use crate::sim::faults::Tally;
 use crate::sim::profile::FaultProfile;
-use crate::time::Duration;
 use violet_link::Rng;
 
 pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
@@ -91,75 +90,10 @@ pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
     }
 }
 
-/// Nodes that are cut off notice it when the cut lasts longer than this: three times `suspect-after-ms`, the longest
-/// round trip, and what it takes to look.
-pub(super) const CUT_NOTICED_AFTER: Duration = Duration::from_millis(1_800);
-
-/// Within this time a node that stood still has got a frame of another member, and has handled it: every node pings a
-/// silent member four times within `suspect-after-ms`.
-pub(super) const AWARE_WITHIN: Duration = Duration::from_millis(200);
-
-/// What a run has to keep. Not promised: that both sides of a split see each other's writes.
-pub(super) fn claims_of(profile: FaultProfile, config: &Config, tally: &Tally) -> Claims {
-    let all_live = config.write_rule == WriteRule::AllLive;
-    let calm = matches!(profile, FaultProfile::Calm | FaultProfile::Skewed);
-    // Without a cut a scenario is no worse than these moods.
-    let is_whole = profile == FaultProfile::Timeline && tally.splits == 0;
-    let brief = is_whole
-        || matches!(
-            profile,
-            FaultProfile::Rough
-                | FaultProfile::Pauses
-                | FaultProfile::Guests
-                | FaultProfile::Crashes
-                | FaultProfile::Upgrades
-                | FaultProfile::Far
-                | FaultProfile::FarCrashes
-                | FaultProfile::Busy
-        );
-    Claims {
-        fresh: calm,
-        once: calm || brief,
-        kept: match profile {
-            _ if !all_live || 0 < tally.splits => None,
-            FaultProfile::Calm
-            | FaultProfile::Skewed
-            | FaultProfile::Rough
-            | FaultProfile::Pauses
-            | FaultProfile::Crashes
-            | FaultProfile::Upgrades
-            | FaultProfile::Far
-            | FaultProfile::FarCrashes
-            | FaultProfile::Busy
-            | FaultProfile::Power
-            | FaultProfile::Disks => Some(Duration::ZERO),
-            FaultProfile::Forget | FaultProfile::Churn | FaultProfile::Rolling | FaultProfile::Tombstones => {
-                Some(Duration::ZERO)
-            }
-            FaultProfile::Timeline | FaultProfile::Full | FaultProfile::Restores | FaultProfile::Clocks => {
-                Some(Duration::ZERO)
-            }
-            FaultProfile::Split | FaultProfile::Guests | FaultProfile::Everything => None,
-        },
-        mended_from: None,
-        durable: calm
-            || brief
-            || matches!(
-                profile,
-                FaultProfile::Churn
-                    | FaultProfile::Rolling
-                    | FaultProfile::Power
-                    | FaultProfile::Disks
-                    | FaultProfile::Full
-                    | FaultProfile::Restores
-                    | FaultProfile::Clocks
-            ),
-        wiped: profile == FaultProfile::Skewed,
-        resume: (matches!(profile, FaultProfile::Pauses | FaultProfile::Guests) && all_live)
-            .then(|| Duration::from_millis(config.fence_after_ms)),
-        aware_within: if profile == FaultProfile::Guests { AWARE_WITHIN } else { Duration::ZERO },
-        rejoined: (matches!(profile, FaultProfile::Split | FaultProfile::Timeline) && all_live)
-            .then_some(CUT_NOTICED_AFTER),
-        replicated: profile == FaultProfile::Calm && all_live,
-    }
+/// Draws the timeouts of one node. `fence-after-ms` may exceed its own or a peer's `suspect-after-ms`.
+pub(super) fn draw_timeouts(config: &mut Config, rng: &mut Rng) {
+    config.suspect_after_ms = [250, 350, 500, 700][rng.index(4)];
+    config.fence_after_ms = [150, 200, 300, 600, 5_000][rng.index(5)];
+    config.hint_after_ms = [10, 50, 150, 400][rng.index(4)];
+    config.hedge_after_ms = [2, 25, 100, 400][rng.index(4)];
 }

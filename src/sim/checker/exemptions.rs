@@ -1,0 +1,196 @@
+//! The exceptions of docs/guarantees.md, as predicates over requests and fault windows.
+//!
+//! Invariant: an exemption depends on the settings and on the faults that happened, never on the fault profile. Packet
+//! loss of any kind, timeout settings and controller preemption exempt nothing.
+
+use super::Model;
+use crate::sim::fault_log::{FaultLog, Outage, OutageKind, Partition, Window};
+use crate::sim::history::{Op, Seen};
+use crate::time::{Duration, Instant};
+
+/// A resumed VM has learned of its pause from a peer's frame within this time.
+const VM_PAUSE_NOTICED_WITHIN: Duration = Duration::from_millis(200);
+/// A node that runs again has caught up within this time.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(500);
+
+/// A reason why a guarantee does not apply to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exemption {
+    /// Every copy of the write was destroyed.
+    CopiesLost,
+    /// Every node with the write or its completion record was unavailable.
+    CopiesUnavailable,
+    /// The requests may have been on different sides of a network partition.
+    OtherSide,
+    /// A partition has healed, and the hints of a write made during it have not arrived.
+    HintsPending,
+    /// The sides of a partition have evicted each other and not merged yet.
+    SidesEvicted,
+    /// A VM has resumed and cannot know of its pause yet.
+    VmPause,
+    /// The majorities did not both consist of the key's own replicas.
+    SloppyQuorum,
+    /// One copy of the request was shed, and the client sent it again under a new ID.
+    ShedRetry,
+    /// A REMOVE found nothing, and its coordinator failed.
+    UnreplicatedMiss,
+    /// A node was wiped since the write.
+    Wipeout,
+}
+
+impl Exemption {
+    /// Its name in the summary.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::CopiesLost => "copies-lost",
+            Self::CopiesUnavailable => "copies-unavailable",
+            Self::OtherSide => "other-side",
+            Self::HintsPending => "hints-pending",
+            Self::SidesEvicted => "sides-evicted",
+            Self::VmPause => "vm-pause",
+            Self::SloppyQuorum => "sloppy-quorum",
+            Self::ShedRetry => "shed-retry",
+            Self::UnreplicatedMiss => "unreplicated-miss",
+            Self::Wipeout => "wipeout",
+        }
+    }
+}
+
+/// Decides which exemption applies.
+#[derive(Clone, Copy)]
+pub(super) struct Exemptions<'a> {
+    pub(super) faults: &'a FaultLog,
+    pub(super) model: &'a Model,
+}
+
+impl Exemptions<'_> {
+    /// Why `read`, a GET or the status of a REMOVE, need not reflect `write`.
+    pub(super) fn of_read(self, read: &Op, write: &Op) -> Option<Exemption> {
+        if write.is_lost_by(read.window().until) {
+            return Some(Exemption::CopiesLost);
+        }
+        if self.model.recovered_by <= read.invoked {
+            return None;
+        }
+        let is_unavailable = write.window().until < read.invoked
+            && read.reachable.is_some_and(|reachable| Some(reachable) < write.version);
+        let mut partitions = self.faults.partitions.iter();
+        partitions
+            .find_map(|partition| self.of_partition(partition, read, write))
+            .or_else(|| is_unavailable.then_some(Exemption::CopiesUnavailable))
+            .or_else(|| self.is_unaware_of_pause(read, write).then_some(Exemption::VmPause))
+            .or_else(|| self.is_sloppy(read, write).then_some(Exemption::SloppyQuorum))
+    }
+
+    /// Why the status of a REMOVE need not reflect any write.
+    pub(super) fn of_status(self, remove: &Op) -> Option<Exemption> {
+        let window = remove.window();
+        if self.is_partitioned(window) {
+            return Some(Exemption::OtherSide);
+        }
+        remove.replicas.iter().all(|node| self.is_out(*node, window)).then_some(Exemption::CopiesUnavailable)
+    }
+
+    /// Why a mutation may execute more than once.
+    pub(super) fn of_retry(self, op: &Op) -> Option<Exemption> {
+        let window = Window { since: op.invoked, until: op.window().until.max(op.last_sent) };
+        let window = window.extended(self.model.round_trip);
+        let is_out = |node: &usize| self.is_out(*node, window);
+        let mut informed =
+            op.replicas.iter().filter(|node| op.holders.is_empty() || op.holders.contains(node));
+        if 0 < op.abandoned_ids {
+            Some(Exemption::ShedRetry)
+        } else if op.copies <= 1 {
+            None
+        } else if self.is_partitioned(window) {
+            Some(Exemption::OtherSide)
+        } else if informed.all(is_out) {
+            Some(Exemption::CopiesUnavailable)
+        } else if op.seen == Seen::Missing
+            && op.replicas.first().into_iter().chain(&op.answered_by).any(is_out)
+        {
+            Some(Exemption::UnreplicatedMiss)
+        } else {
+            None
+        }
+    }
+
+    /// Why the copies of a mutation may get different replies. A resumed VM answers those in its queue from stale data.
+    pub(super) fn of_replies(self, op: &Op) -> Option<Exemption> {
+        let sent = Window { since: op.invoked, until: op.last_sent + self.model.round_trip };
+        let was_queued = self.faults.outages.iter().any(|it| {
+            it.kind == OutageKind::Frozen
+                && op.replicas.contains(&it.node)
+                && it.window.extended(VM_PAUSE_NOTICED_WITHIN).overlaps(sent)
+        });
+        self.of_retry(op).or(was_queued.then_some(Exemption::VmPause))
+    }
+
+    /// The rows of the table "Network partitions".
+    fn of_partition(self, partition: &Partition, read: &Op, write: &Op) -> Option<Exemption> {
+        let (reading, writing) = (read.window(), write.window());
+        if !partition.until(partition.recovered).overlaps(reading) {
+            return None;
+        }
+        if partition.evicted <= reading.until
+            && (partition.since <= writing.until || read.seen == Seen::Missing)
+        {
+            return Some(Exemption::SidesEvicted);
+        }
+        if !partition.until(partition.reconnected).overlaps(writing) {
+            return None;
+        }
+        let side = partition
+            .side_of(write.asked, self.model.nodes)
+            .filter(|side| partition.since <= writing.since && write.front_ends.is_subset(side));
+        if reading.since < partition.healed {
+            let is_same_side =
+                reading.until < partition.healed && side.is_some_and(|side| read.front_ends.is_subset(&side));
+            return (!is_same_side).then_some(Exemption::OtherSide);
+        }
+        let is_minority_fenced = self.model.isolation_noticed_after < partition.healed.since(partition.since)
+            && side.is_some_and(|side| self.model.nodes < 2 * side.len());
+        (!is_minority_fenced).then_some(Exemption::HintsPending)
+    }
+
+    fn is_partitioned(self, window: Window) -> bool {
+        self.faults.partitions.iter().any(|partition| {
+            let end =
+                if partition.evicted == Instant::FAR { partition.reconnected } else { partition.recovered };
+            partition.until(end.min(self.model.recovered_by)).overlaps(window)
+        })
+    }
+
+    fn is_unaware_of_pause(self, read: &Op, write: &Op) -> bool {
+        self.faults.outages.iter().any(|&Outage { node, kind, window }| {
+            let unaware = Window { since: window.until, ..window }.extended(VM_PAUSE_NOTICED_WITHIN);
+            kind == OutageKind::Frozen
+                && unaware.overlaps(read.window())
+                && window.since <= write.window().until
+                && (read.answered_by == Some(node) || read.replicas.contains(&node))
+        })
+    }
+
+    fn is_sloppy(self, read: &Op, write: &Op) -> bool {
+        if !self.model.is_quorum {
+            return false;
+        }
+        let between = Window { since: write.invoked, until: read.window().until };
+        let has_crashed = |node: usize| {
+            let mut outages = self.faults.outages.iter();
+            outages.any(|it| it.node == node && it.kind == OutageKind::Down && it.window.overlaps(between))
+        };
+        let holders =
+            read.replicas.iter().filter(|node| write.holders.contains(node) && !has_crashed(**node));
+        (write.version.is_some() && 2 * holders.count() <= read.replicas.len())
+            || read.replicas.iter().any(|node| self.is_out(*node, read.window()))
+            || self.is_partitioned(read.window())
+    }
+
+    /// Whether a node was unavailable at some moment of the window.
+    fn is_out(self, node: usize, window: Window) -> bool {
+        let catch_up = CAUGHT_UP_WITHIN + 4 * self.model.round_trip;
+        self.faults.outages.iter().any(|it| it.node == node && it.window.extended(catch_up).overlaps(window))
+    }
+}

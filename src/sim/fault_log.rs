@@ -1,0 +1,133 @@
+//! The faults that happened in a run, as time windows. The checker derives its exemptions from them.
+//!
+//! Invariant: only an injected fault opens a window. The state of the nodes can close one, but never open it.
+
+use crate::time::{Duration, Instant};
+use std::collections::BTreeSet;
+
+/// A closed time interval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Window {
+    /// Its start.
+    pub since: Instant,
+    /// Its end, or [`Instant::FAR`] while it is open.
+    pub until: Instant,
+}
+
+impl Window {
+    /// Whether both share a moment.
+    #[must_use]
+    pub fn overlaps(self, other: Self) -> bool {
+        self.since <= other.until && other.since <= self.until
+    }
+
+    /// The same window with a later end.
+    #[must_use]
+    pub fn extended(self, by: Duration) -> Self {
+        if self.until == Instant::FAR { self } else { Self { until: self.until + by, ..self } }
+    }
+}
+
+/// Why a node did not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutageKind {
+    /// It was stopped or starved of CPU.
+    Paused,
+    /// Its VM was paused together with its clocks.
+    Frozen,
+    /// It had no process.
+    Down,
+}
+
+/// A time during which a node did not run.
+#[derive(Clone, Copy, Debug)]
+pub struct Outage {
+    /// The node.
+    pub node: usize,
+    /// The cause.
+    pub kind: OutageKind,
+    /// The time.
+    pub window: Window,
+}
+
+/// A network partition. Stages that it has not reached are [`Instant::FAR`].
+#[derive(Clone, Debug)]
+pub struct Partition {
+    /// The links that drop everything, as (sender, receiver).
+    pub blocked: BTreeSet<(usize, usize)>,
+    /// When the links were cut.
+    pub since: Instant,
+    /// When a node first lacked a running node of the other side in its layout.
+    pub evicted: Instant,
+    /// When the links were restored.
+    pub healed: Instant,
+    /// When the failure detectors had noticed that.
+    pub reconnected: Instant,
+    /// When the hints had arrived and the sides had merged.
+    pub recovered: Instant,
+}
+
+impl Partition {
+    /// A partition that begins.
+    #[must_use]
+    pub fn new(blocked: BTreeSet<(usize, usize)>, since: Instant) -> Self {
+        let never = Instant::FAR;
+        Self { blocked, since, evicted: never, healed: never, reconnected: never, recovered: never }
+    }
+
+    /// The window from its start until one of its stages.
+    #[must_use]
+    pub fn until(&self, until: Instant) -> Window {
+        Window { since: self.since, until }
+    }
+
+    /// Whether at least one direction between two nodes is cut.
+    #[must_use]
+    pub fn separates(&self, a: usize, b: usize) -> bool {
+        self.blocked.contains(&(a, b)) || self.blocked.contains(&(b, a))
+    }
+
+    /// The side of `node`; `None` for a one-way or partial partition, which has no sides.
+    #[must_use]
+    pub fn side_of(&self, node: usize, nodes: usize) -> Option<BTreeSet<usize>> {
+        let side: BTreeSet<usize> = (0..nodes).filter(|other| !self.separates(node, *other)).collect();
+        let is_complete = self.blocked.len() == 2 * side.len() * (nodes - side.len());
+        (is_complete && self.blocked.iter().all(|(a, b)| side.contains(a) != side.contains(b)))
+            .then_some(side)
+    }
+}
+
+/// All outages and network partitions of a run.
+#[derive(Clone, Debug, Default)]
+pub struct FaultLog {
+    /// In the order of their start.
+    pub outages: Vec<Outage>,
+    /// In the order of their start.
+    pub partitions: Vec<Partition>,
+}
+
+impl FaultLog {
+    /// A node stops running. This ends its previous outage.
+    pub fn begin_outage(&mut self, node: usize, kind: OutageKind, now: Instant) {
+        self.end_outage(node, now);
+        self.outages.push(Outage { node, kind, window: Window { since: now, until: Instant::FAR } });
+    }
+
+    /// A node runs again.
+    pub fn end_outage(&mut self, node: usize, now: Instant) {
+        if let Some(outage) = self.open_outage(node) {
+            outage.window.until = now;
+        }
+    }
+
+    /// The outage that a node is in.
+    pub fn open_outage(&mut self, node: usize) -> Option<&mut Outage> {
+        self.outages.iter_mut().rfind(|outage| outage.node == node && outage.window.until == Instant::FAR)
+    }
+
+    /// Whether at least one direction between two nodes is cut now.
+    #[must_use]
+    pub fn separates(&self, a: usize, b: usize) -> bool {
+        self.partitions.iter().any(|partition| partition.healed == Instant::FAR && partition.separates(a, b))
+    }
+}

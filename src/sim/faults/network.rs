@@ -1,0 +1,86 @@
+//! Seeded schedules of network faults: partitions of several shapes, and size-dependent loss.
+//!
+//! Invariant: at most one partition and one size limit are active at a time, and clients reach every node.
+
+use super::{Fault, Faults};
+use crate::time::{Duration, Instant};
+use violet_link::Rng;
+
+/// Long enough for the sides to evict each other with default settings.
+pub const LONG_PARTITION: Duration = Duration::from_secs(30);
+/// The IPv4 and UDP headers.
+const HEADER_BYTES: usize = 28;
+/// Pings fit through a black hole, most writes do not.
+const BLACK_HOLE_BYTES: usize = 600;
+
+/// One partition after another. The first lasts [`LONG_PARTITION`] if `is_long`.
+pub(super) fn plan_partitions(
+    nodes: usize,
+    plan: &mut Faults,
+    (from, until): (Instant, Instant),
+    longest: Duration,
+    is_long: bool,
+    rng: &mut Rng,
+) {
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
+    let mut first = is_long.then_some(LONG_PARTITION);
+    while at < until {
+        plan.push((at, partition(nodes, rng)));
+        at = at + first.take().unwrap_or_else(|| rng.time(Duration::from_millis(200), longest));
+        plan.push((at, Fault::Heal));
+        at = at + rng.time(Duration::from_millis(200), Duration::from_secs(4));
+    }
+}
+
+fn partition(nodes: usize, rng: &mut Rng) -> Fault {
+    let (mut larger, mut smaller) = two_groups(nodes, rng);
+    match rng.below(10) {
+        0 => Fault::Split(larger, smaller, false),
+        1 => Fault::Split(smaller, larger, false),
+        // A deaf node sends, but receives nothing.
+        2 => {
+            smaller.extend(larger.drain(1..));
+            Fault::Split(smaller, larger, false)
+        }
+        // A bridge node reaches both sides.
+        3 | 4 if 3 <= nodes => Fault::Split(larger.split_off(1), smaller, true),
+        _ => Fault::Split(larger, smaller, true),
+    }
+}
+
+/// Either a path that drops IP fragments for the rest of the run, or black holes of a few seconds.
+pub(super) fn plan_size_loss(
+    nodes: usize,
+    plan: &mut Faults,
+    (from, until): (Instant, Instant),
+    rng: &mut Rng,
+) {
+    let drop_above = |bytes: usize, rng: &mut Rng| {
+        let (senders, receivers) = if rng.chance(300_000) {
+            ((0..nodes).collect(), (0..nodes).collect())
+        } else {
+            two_groups(nodes, rng)
+        };
+        Fault::DropAbove(bytes, senders, receivers)
+    };
+    let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
+    if rng.chance(500_000) {
+        return plan.push((at, drop_above([1_280, 1_500][rng.index(2)] - HEADER_BYTES, rng)));
+    }
+    while at < until {
+        plan.push((at, drop_above(BLACK_HOLE_BYTES, rng)));
+        at = at + rng.time(Duration::from_millis(500), Duration::from_secs(4));
+        plan.push((at, Fault::PassAllSizes));
+        at = at + rng.time(Duration::from_secs(1), Duration::from_secs(6));
+    }
+}
+
+/// Divides the nodes at random; the larger group comes first.
+fn two_groups(nodes: usize, rng: &mut Rng) -> (Vec<usize>, Vec<usize>) {
+    let mut some: Vec<usize> = (0..nodes).collect();
+    for last in (1..nodes).rev() {
+        some.swap(last, rng.index(last + 1));
+    }
+    let others = some.split_off(rng.index(nodes.max(2) - 1) + 1);
+    if some.len() < others.len() { (others, some) } else { (some, others) }
+}

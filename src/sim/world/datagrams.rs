@@ -1,0 +1,74 @@
+//! Coalescing of peer frames into datagrams, and packet inspection for the history.
+//!
+//! Invariant: inspection does not change what is sent.
+
+use super::BEGIN;
+use crate::ids::MemberId;
+use crate::outbox::Outbox;
+use crate::peer::fragments::{Reassembled, Reassembly};
+use crate::peer::{JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
+use crate::sim::history::History;
+use std::net::SocketAddr;
+
+/// The datagrams of an outbox: frames in a row to one member are joined, as a real node does.
+pub(super) fn joined(outbox: &Outbox, history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
+    let mut datagrams: Vec<(SocketAddr, Vec<u8>)> = Vec::new();
+    let mut reassembly = Reassembly::default();
+    for send in outbox.sends() {
+        let bytes = outbox.bytes(send);
+        note_write(history, &mut reassembly, send.to, bytes);
+        let joins = |(to, before): &&mut (SocketAddr, Vec<u8>)| {
+            let are_frames = before.starts_with(&PEER_MAGIC) && bytes.starts_with(&PEER_MAGIC);
+            *to == send.to && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
+        };
+        match datagrams.last_mut().filter(joins) {
+            Some((_, before)) => before.extend_from_slice(bytes),
+            None => datagrams.push((send.to, bytes.to_vec())),
+        }
+    }
+    datagrams
+}
+
+/// The simulator reads what the nodes write to each other: which version a request was given.
+fn note_write(history: &mut History, reassembly: &mut Reassembly, to: SocketAddr, bytes: &[u8]) {
+    if !bytes.starts_with(&PEER_MAGIC) {
+        return;
+    }
+    match glance(bytes) {
+        Some((
+            _,
+            Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
+        )) => history.note_write(&write),
+        Some((_, Message::Fragment(piece))) => {
+            let whole = reassembly.add(BEGIN, (MemberId::of(to), 0), &piece);
+            let Reassembled::Whole { bytes, .. } = whole else { return };
+            if let Some((
+                _,
+                Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
+            )) = glance_body(&bytes)
+            {
+                history.note_write(&write);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// A duplicate of a forwarded request is one more copy of it.
+pub(super) fn note_duplicate(history: &mut History, bytes: &[u8]) {
+    if bytes.starts_with(&PEER_MAGIC) {
+        for (_, message) in frames(bytes).filter_map(glance) {
+            if let Message::Forward { datagram, .. } = message {
+                history.note_duplicate(datagram);
+            }
+        }
+    }
+}
+
+pub(super) fn damaged(bytes: &[u8], bit: Option<usize>) -> Box<[u8]> {
+    let mut bytes: Box<[u8]> = bytes.into();
+    if let Some(bit) = bit {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+    }
+    bytes
+}

@@ -1,0 +1,118 @@
+//! Network faults, and a monitor that polls the nodes to record the stages of each partition.
+//!
+//! Invariant: the monitor only reads the nodes, so it does not change the trace.
+
+use super::World;
+use crate::ids::MemberId;
+use crate::sim::fault_log::Partition;
+use crate::sim::host::{Host, State};
+use crate::sim::network::Place;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeSet;
+
+/// The resolution of the recorded stages.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+/// A silent peer has answered a ping this long after a heal.
+const PINGED_WITHIN: Duration = Duration::from_millis(200);
+
+impl World {
+    /// Cuts the links between two groups of nodes, in one direction or both.
+    pub fn partition(&mut self, some: &[usize], others: &[usize], both_ways: bool) {
+        self.note("partition", some.len() as u64, others.len() as u64);
+        let (command, between) = if both_ways { ("partition", '|') } else { ("cut", '>') };
+        self.write_down(format!("{command} {}{between}{}", names(some), names(others)));
+        let places = |nodes: &[usize]| nodes.iter().map(|node| Place::Node(*node)).collect::<Vec<_>>();
+        self.network.cut(&places(some), &places(others), both_ways);
+        self.log_partition();
+    }
+
+    /// Ends all partitions.
+    pub fn heal(&mut self) {
+        self.write_down("heal".into());
+        self.network.links.heal();
+        self.log_partition();
+    }
+
+    /// Drops datagrams with more than `bytes` of payload from the senders to the receivers.
+    pub fn drop_above(&mut self, bytes: usize, senders: &[usize], receivers: &[usize]) {
+        self.write_down(format!("drop-above {bytes} {}>{}", names(senders), names(receivers)));
+        for &from in senders {
+            let links = receivers.iter().map(|to| ((Place::Node(from), Place::Node(*to)), bytes));
+            self.network.payload_bytes_max.extend(links);
+        }
+    }
+
+    /// Ends all size-dependent loss.
+    pub fn pass_all_sizes(&mut self) {
+        if !std::mem::take(&mut self.network.payload_bytes_max).is_empty() {
+            self.write_down("drop-above off".into());
+        }
+    }
+
+    /// Updates the fault log after a change of the links.
+    pub(super) fn log_partition(&mut self) {
+        let nodes = self.hosts.len();
+        let links = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        let blocked: BTreeSet<_> =
+            links.filter(|(from, to)| self.network.is_cut(Place::Node(*from), Place::Node(*to))).collect();
+        let partitions = &mut self.history.faults.partitions;
+        if blocked.is_empty() {
+            partitions.iter_mut().for_each(|partition| partition.healed = partition.healed.min(self.now));
+        } else if partitions.last().is_none_or(|last| last.healed <= self.now || last.blocked != blocked) {
+            partitions.push(Partition::new(blocked, self.now));
+        }
+    }
+
+    pub(super) fn monitor_partitions(&mut self) {
+        if self.now.since(self.monitored_at) < POLL_EVERY {
+            return;
+        }
+        let previous = std::mem::replace(&mut self.monitored_at, self.now);
+        let mut partitions = std::mem::take(&mut self.history.faults.partitions);
+        for partition in partitions.iter_mut().filter(|partition| partition.recovered == Instant::FAR) {
+            if partition.reconnected == Instant::FAR {
+                let links = || partition.blocked.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
+                if partition.evicted == Instant::FAR && links().any(|(a, b)| self.has_evicted(a, b)) {
+                    partition.evicted = previous;
+                }
+                if PINGED_WITHIN <= self.now.since(partition.healed)
+                    && !links().any(|(a, b)| self.suspects(a, b))
+                {
+                    partition.reconnected = self.now;
+                }
+            } else if self.has_recovered(partition) {
+                partition.recovered = self.now;
+            }
+        }
+        self.history.faults.partitions = partitions;
+    }
+
+    /// Whether all hints are delivered and, after an eviction, the nodes have settled on a common layout.
+    fn has_recovered(&self, partition: &Partition) -> bool {
+        let living = || self.hosts.iter().filter(|host| host.state != State::Down);
+        let has_hints = |host: &Host| living().any(|peer| 0 < host.hints_for(peer.address));
+        let mut processes = living().filter_map(|host| host.process.as_ref());
+        let has_merged = processes.all(|process| process.node.view().is_settled())
+            && !partition.blocked.iter().any(|&(a, b)| self.has_evicted(a, b) || self.has_evicted(b, a));
+        !living().any(has_hints) && (partition.evicted == Instant::FAR || has_merged)
+    }
+
+    fn has_evicted(&self, node: usize, peer: usize) -> bool {
+        let (host, peer) = (&self.hosts[node], &self.hosts[peer]);
+        let has_joined = |host: &Host| host.cluster_time(self.now).is_some();
+        let view = host.process.as_ref().map(|process| process.node.view());
+        has_joined(host)
+            && has_joined(peer)
+            && !peer.is_leaving()
+            && view.is_some_and(|view| !view.is_placed(MemberId::of(peer.address)))
+    }
+
+    fn suspects(&self, node: usize, peer: usize) -> bool {
+        let (host, peer) = (&self.hosts[node], &self.hosts[peer]);
+        host.state == State::Up && peer.state == State::Up && !host.alive().contains(&peer.address)
+    }
+}
+
+fn names(nodes: &[usize]) -> String {
+    nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
+}
