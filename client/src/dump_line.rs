@@ -124,7 +124,7 @@ fn parse_plain(text: &str) -> Option<Record> {
         let text = text.strip_prefix(name)?;
         if let Some(text) = text.strip_prefix("_hex\":\"") {
             let (hex, rest) = text.split_once('"')?;
-            return Some((super::from_hex(hex.as_bytes())?, rest));
+            return Some((from_hex(hex.as_bytes())?, rest));
         }
         text.strip_prefix("\":\"")?.split_once('"').map(|(plain, rest)| (plain.into(), rest))
     }
@@ -226,13 +226,23 @@ fn bytes_of(name: &str, field: &Json) -> Result<Vec<u8>, String> {
     if !name.ends_with("_hex") {
         return Ok(text.as_bytes().to_vec());
     }
-    super::from_hex(text.as_bytes()).ok_or_else(|| format!("{name}: invalid hex"))
+    from_hex(text.as_bytes()).ok_or_else(|| format!("{name}: invalid hex"))
 }
 
 fn trailer_of(fields: &Map<String, Json>) -> Option<Line> {
     let optional = |name| fields.get(name).map_or(Some(None), |field| field.as_u64().map(Some));
     let (keys, unread_partitions) = (optional("keys")?, optional("unread_partitions")?.unwrap_or(0));
     (fields["end"] == true).then_some(Line::End { keys, unread_partitions })
+}
+
+/// Decodes pairs of hexadecimal digits.
+pub fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
+    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
+    let (pairs, rest) = text.as_chunks::<2>();
+    if !rest.is_empty() {
+        return None;
+    }
+    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 fn written_of(text: &str) -> Option<Version> {

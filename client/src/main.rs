@@ -143,7 +143,7 @@ impl Session<'_> {
         context: &str,
     ) -> Result<(), Failure> {
         let key = key_bytes(key)?;
-        let context = from_hex(context.as_bytes())
+        let context = dump_line::from_hex(context.as_bytes())
             .ok_or_else(|| Failure::Usage(format!("\"{context}\" is not a valid hex context")))?;
         let context = self.ask(|client| client.put_with_context(&key, value, version, &context))?;
         self.report.done_with_context(&key, &context)
@@ -293,17 +293,8 @@ fn bytes_of_key(key: &OsStr, is_hex: bool) -> Result<Vec<u8>, Failure> {
     if !is_hex {
         return Ok(written.to_vec());
     }
-    from_hex(written)
+    dump_line::from_hex(written)
         .ok_or_else(|| Failure::Usage(format!("\"{}\" is not a valid hex key", key.to_string_lossy())))
-}
-
-fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    let (pairs, rest) = text.as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 fn value_bytes(value: Option<OsString>, file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {

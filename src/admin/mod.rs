@@ -17,6 +17,7 @@
 
 mod acceptor;
 pub mod access;
+pub mod http;
 pub mod page;
 pub mod print;
 pub mod profile;
@@ -190,21 +191,15 @@ impl Reception {
     }
 
     fn answer(&self, head: &str) -> Response {
-        let mut words = head.lines().next().unwrap_or_default().split(' ');
-        let (Some(method), Some(target), Some(_)) = (words.next(), words.next(), words.next()) else {
-            return Response::text(400, "not an HTTP request\n");
+        let http::Request { is_head, path, query } = match http::Request::parse(head, self.options.token) {
+            Ok(request) => request,
+            Err(refusal) => return refusal,
         };
-        let is_head = method == "HEAD";
-        if !is_head && method != "GET" {
-            return Response::text(405, "only GET and HEAD are supported\n");
-        }
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let refusal = access::refusal(self.options.token, head, path);
-        let response = refusal.unwrap_or_else(|| match self.desk.get() {
+        let response = match self.desk.get() {
             Some(desk) => desk.page(path, query, is_head),
             None if path == "/healthz" => Response::text(200, "ok\n"),
             None => Response::text(503, "loading its data\n"),
-        });
+        };
         Response { is_head, ..response }
     }
 }
@@ -314,7 +309,9 @@ fn linger(stream: &mut TcpStream) -> io::Result<()> {
     }
 }
 
-struct Response {
+/// An HTTP response.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Response {
     status: u16,
     kind: &'static str,
     body: Vec<u8>,

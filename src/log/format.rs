@@ -14,7 +14,15 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Bytes of a segment, and of the file that it is in. Short ones let tests pass from one to the next often.
-pub const SEGMENT_BYTES: usize = if cfg!(test) { 512 << 10 } else { 8 << 20 };
+/// Fuzz builds use very small segments, because every input reads several of them.
+#[allow(unexpected_cfgs, reason = "`make fuzz` sets `fuzzing`")]
+pub const SEGMENT_BYTES: usize = if cfg!(fuzzing) {
+    64 << 10
+} else if cfg!(test) {
+    512 << 10
+} else {
+    8 << 20
+};
 /// What the disk writes at once at least.
 pub const PAGE_BYTES: usize = 4_096;
 /// The format that this program writes.
