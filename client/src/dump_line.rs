@@ -204,7 +204,7 @@ fn parse_json(text: &str) -> Result<Line, String> {
             }
             _ => {
                 return Err(format!(
-                    "\"{name}\" is not a known field; allowed: key, value, version, written, siblings_hex"
+                    "{name:?} is not a known field; allowed: key, value, version, written, siblings_hex"
                 ));
             }
         }

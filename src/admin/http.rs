@@ -20,7 +20,8 @@ impl<'a> Request<'a> {
     /// # Errors
     /// The response to a request that is malformed, unsupported or unauthorized.
     pub fn parse(received: &'a str, token: Option<Token>) -> Result<Self, Response> {
-        let head = received;
+        // The start of a body may have arrived with the head.
+        let head = received.split_once("\r\n\r\n").map_or(received, |(head, _)| head);
         let mut words = head.lines().next().unwrap_or_default().split(' ');
         let (Some(method), Some(target), Some(_)) = (words.next(), words.next(), words.next()) else {
             return Err(Response::text(400, "not an HTTP request\n"));

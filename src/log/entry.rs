@@ -170,10 +170,7 @@ impl<'a> Entry<'a> {
         let entry = match kind {
             RECORD => Self::decode_record(flags, &mut fields),
             GONE => take_key(&mut fields).map(|key| Self::Gone { key }),
-            FORGOTTEN => take(&mut fields)
-                .map(u16::from_le_bytes)
-                .zip(take(&mut fields))
-                .map(|(partition, [partitions_log2])| Self::Forgotten { partitions_log2, partition }),
+            FORGOTTEN => Self::decode_forgotten(&mut fields),
             DONE => Self::decode_done(&mut fields),
             CLUSTER => Self::decode_cluster(flags, &mut fields),
             _ if flags & OPTIONAL != 0 => return Ok(None),
@@ -191,6 +188,12 @@ impl<'a> Entry<'a> {
         let bytes = fields.get(..usize::from(value_bytes))?;
         let value = (flags & REMOVED == 0).then_some(Value { bytes, version: client_version });
         Some(Self::Record { key, version, value, is_set: flags & SET != 0, request })
+    }
+
+    fn decode_forgotten(fields: &mut &'a [u8]) -> Option<Self> {
+        let (partition, [partitions_log2]) = (u16::from_le_bytes(take(fields)?), take(fields)?);
+        let partitions = 1_u16.checked_shl(partitions_log2.into())?;
+        (partition < partitions).then_some(Self::Forgotten { partitions_log2, partition })
     }
 
     fn decode_done(fields: &mut &'a [u8]) -> Option<Self> {

@@ -27,6 +27,8 @@ pub const SEGMENT_BYTES: usize = if cfg!(fuzzing) {
 pub const PAGE_BYTES: usize = 4_096;
 /// The format that this program writes.
 pub const FORMAT: u32 = 1;
+/// The largest segment position, epoch or generation that is accepted, so that the writer can count on without overflow.
+pub(super) const COUNTER_MAX: u64 = u64::MAX / 2;
 /// Bytes of a batch's head.
 pub(super) const BATCH_HEAD_BYTES: usize = 64;
 
@@ -126,7 +128,9 @@ impl Page {
         if FORMAT < needed {
             return Self::Newer(needed);
         }
-        Self::Head(Head { log: u64_at(said, 16), segment: u64_at(said, 24), generation: u64_at(said, 32) })
+        let head = Head { log: u64_at(said, 16), segment: u64_at(said, 24), generation: u64_at(said, 32) };
+        let is_in_range = (1..=COUNTER_MAX / SEGMENT_BYTES as u64).contains(&head.segment);
+        if is_in_range { Self::Head(head) } else { Self::Damaged }
     }
 }
 
@@ -163,6 +167,14 @@ impl BatchHead {
         let check = xxh3_64_with_seed(&batch[8..], place.seed());
         batch[..8].copy_from_slice(&check.to_le_bytes());
         batch.resize(pages_of(entry_bytes as usize), 0);
+    }
+
+    /// Whether a writer could have produced this header at this offset. The checksum does not prove that.
+    pub(super) fn is_consistent(&self, segment: u64, at: usize) -> bool {
+        self.first <= segment
+            && self.epoch <= COUNTER_MAX
+            && self.durable <= position(segment, at)
+            && self.durable.is_multiple_of(PAGE_BYTES as u64)
     }
 
     /// Whether a page, of whichever log, begins with a batch behind something that was safe.

@@ -3,7 +3,9 @@
 //! Invariant: replay passes through the node's former states, and only a tail that was not fsynced may be missing.
 //! Any other missing or unreadable data is reported as [`Damage`].
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position};
+use super::format::{
+    BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position,
+};
 use super::{EPOCHS_MAX, Entry, Log, Unreadable};
 use crate::ids::Generation;
 use crate::time::Instant;
@@ -250,8 +252,12 @@ fn apply_segment(
     loaded.filled.push(0);
     let oldest = loaded.said.epoch.saturating_sub(EPOCHS_MAX - 3);
     let mut gathered = Vec::new();
-    for (_, head, mut entries) in &mut batches {
+    for (at, head, mut entries) in &mut batches {
         let number = head.epoch.max(oldest);
+        let is_in_order = loaded.epochs.last().is_none_or(|last| last.number <= number);
+        if !is_in_order || !head.is_consistent(segment.head.segment, at) {
+            return Err(Damage::Lost { slot: segment.slot, at });
+        }
         if loaded.epochs.last().is_none_or(|last| last.number != number) {
             // Whoever applies entries learns their epoch from the log.
             apply(&gathered).map_err(refused)?;
@@ -320,6 +326,9 @@ impl Catalogue {
         let generation = heads.iter().map(|(_, head)| head.generation).max().unwrap_or_default();
         let mut segments: BTreeMap<u64, (u32, Head)> = BTreeMap::new();
         for (slot, head) in heads {
+            if COUNTER_MAX < head.generation {
+                return Err(Damage::Lost { slot, at: 0 });
+            }
             let known = segments.entry(head.segment).or_insert((slot, head));
             if known.0 != slot && known.1.generation == head.generation {
                 return Err(Damage::Copied { slot });

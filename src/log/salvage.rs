@@ -59,34 +59,40 @@ pub fn salvage<E>(
         }
     }
     // What a slot had before it was free must not come back.
-    let (mut first, mut last_written) = (0, 0);
+    let (mut first, mut last_written) = (1, 0);
     for &(slot, head) in segments.values() {
         read_if_possible(slots, slot, &mut bytes);
-        for (_, said, _) in batches(&head, &bytes) {
+        for (_, said, _) in
+            batches(&head, &bytes).filter(|(at, said, _)| said.is_consistent(head.segment, *at))
+        {
             (first, last_written) = (first.max(said.first), head.segment);
         }
     }
     let newest = segments.keys().last().copied().unwrap_or_default();
-    for number in first.max(1)..=newest {
-        let Some(&(slot, head)) = segments.get(&number) else {
-            salvaged.missing += 1;
-            continue;
-        };
+    let needed = segments.split_off(&first);
+    salvaged.missing = newest + 1 - first - needed.len() as u64;
+    for (number, (slot, head)) in needed {
         read_if_possible(slots, slot, &mut bytes);
         let mut end = PAGE_BYTES;
         let mut is_whole = bytes.len() == SEGMENT_BYTES;
         let mut is_followed = false;
         for (at, said, mut entries) in batches(&head, &bytes) {
-            is_whole &= at == end;
+            is_whole &= at == end && said.is_consistent(number, at);
             end = at + pages_of(entries.len());
             is_followed = said.is_last;
             salvaged.latest = salvaged.latest.max(said.latest);
             salvaged.wiped_at = salvaged.wiped_at.max(said.wiped_at);
-            while let Ok(Some(entry)) = Entry::decode(&mut entries) {
-                apply(&entry)?;
-                salvaged.entries += 1;
+            while !entries.is_empty() {
+                let Ok(entry) = Entry::decode(&mut entries) else {
+                    is_whole = false;
+                    break;
+                };
+                // `None` is an optional entry of a later release.
+                if let Some(entry) = entry {
+                    apply(&entry)?;
+                    salvaged.entries += 1;
+                }
             }
-            is_whole &= entries.is_empty();
         }
         // All but the last one that was written say at their end that another one follows.
         is_whole &= is_followed || last_written <= number;

@@ -3,6 +3,10 @@
 use super::super::fields::{Reader, push_members, push_u64};
 use crate::ids::MemberId;
 
+/// Most member lists that are decoded. Four bytes encode a copy of the first list, so one frame could otherwise expand to
+/// hundreds of megabytes. A node sends at most 41: the current layout, 16 previous, 16 retired and 8 settled ones.
+const LISTS_MAX: usize = 64;
+
 /// Partitions, and for each a number that stands for all that a member holds in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Roots<'a>(pub(super) &'a [u8]);
@@ -59,7 +63,9 @@ impl<'a> MemberLists<'a> {
         let mut reader = Reader(self.0);
         let Some(first) = reader.members() else { return Vec::new() };
         let mut lists = vec![first];
-        while let Some((added, missing)) = reader.members().zip(reader.members()) {
+        while lists.len() < LISTS_MAX
+            && let Some((added, missing)) = reader.members().zip(reader.members())
+        {
             let mut list: Vec<MemberId> =
                 lists[0].iter().filter(|id| !missing.contains(id)).copied().collect();
             list.extend(added);
