@@ -187,6 +187,34 @@ sim-long: build ## Run the swarm plus MOOD_SEEDS seeds per fault profile (1.5 ho
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile
 
+FUZZ_TARGET  ?= wire batch peer bulk log state dump http
+FUZZ_SECONDS ?= 60
+# Naming the host as --target keeps the instrumentation out of build scripts.
+FUZZ_TRIPLE = $(shell rustc --print host-tuple)
+FUZZ_FLAGS = --cfg fuzzing -Cpasses=sancov-module \
+  $(addprefix -Cllvm-args=-sanitizer-coverage-,level=3 inline-8bit-counters pc-table trace-compares)
+FUZZ = $(TARGET)/fuzz/$(FUZZ_TRIPLE)/debug/violet-fuzz -timeout=10 -max_len=65535 -len_control=20 -print_final_stats=1 $(FUZZ_OPTIONS)
+
+.PHONY: fuzz
+fuzz: tests/fuzz/Cargo.lock ## Fuzz each parser (or FUZZ_TARGET=name) for FUZZ_SECONDS; FUZZ_INPUT=file replays a crash; needs a C++ compiler
+	@[ "$(FUZZ_SECONDS)" -gt 0 ] 2>/dev/null || { echo 'FUZZ_SECONDS must be a positive integer' >&2; exit 2; }
+	RUSTFLAGS='$(FUZZ_FLAGS)' $(CARGO) build --manifest-path tests/fuzz/Cargo.toml --target $(FUZZ_TRIPLE) --target-dir $(TARGET)/fuzz
+ifdef FUZZ_INPUT
+	@[ -f '$(FUZZ_INPUT)' ] || { echo 'FUZZ_INPUT: $(FUZZ_INPUT) is not a file' >&2; exit 2; }
+	FUZZ_TARGET='$(FUZZ_TARGET)' RUST_BACKTRACE=1 $(FUZZ) '$(FUZZ_INPUT)'
+else
+	@mkdir -p $(DIR)/fuzz; status=0; for name in $(or $(FUZZ_TARGET),$(error FUZZ_TARGET is empty; name a target)); do \
+	  corpus=$(DIR)/fuzz/$$name; echo "== $$name: $(FUZZ_SECONDS) s, output in $$corpus.log"; \
+	  if RUST_BACKTRACE=0 FUZZ_TARGET=$$name FUZZ_CORPUS=$$corpus $(FUZZ) -max_total_time=$(FUZZ_SECONDS) -artifact_prefix=$$corpus- $$corpus 2>$$corpus.log; \
+	  then grep '^#.*DONE' $$corpus.log; \
+	  else status=1; grep -v '^#' $$corpus.log | tail -n 25; \
+	    sed -n "s/.*Test unit written to /replay: make fuzz FUZZ_TARGET=$$name FUZZ_INPUT=/p" $$corpus.log; fi; \
+	done; exit $$status
+endif
+
+tests/fuzz/Cargo.lock: Cargo.lock
+	cp $< $@
+
 instructions: ## Count instructions per request and compare with tests/instructions.txt (UPDATE_EXPECT=1 writes it); needs valgrind
 	@$(call with_valgrind,$(INSTRUCTIONS))
 

@@ -1,6 +1,8 @@
 //! What a released version has stored opens in this one. Each file in `formats/` has the pages of a data directory that are not empty.
+//! The property tests in `fuzz/` check that the parsers of all formats withstand malformed input.
 #![cfg(target_os = "linux")]
 
+mod fuzz;
 mod ports;
 
 use std::fs::{self, File};

@@ -1,0 +1,208 @@
+//! UDP traffic between nodes: envelopes, messages, notices, fragments, greetings and gossip.
+
+use super::cli::dump_line::from_hex;
+use super::{VERSION, encoded, flip_bit, gossip, tagged};
+use std::sync::LazyLock;
+use violet::ids::MemberId;
+use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly};
+use violet::peer::greeting::{Accord, Greeting};
+use violet::peer::message::answered::{push_answered, split_answered};
+use violet::peer::notice::Notice;
+use violet::peer::{self, Answered, Envelope, FrameKey, MemberStatus, Message};
+use violet::time::{Duration, Instant};
+use violet_client::members::fields::Reader;
+use violet_client::wire::DATAGRAM_BYTES_MAX;
+use xxhash_rust::xxh3::xxh3_64;
+
+const DATAGRAM: u8 = 0;
+/// Envelope fields and a body, which the target seals with a valid MAC.
+const FRAME: u8 = 1;
+/// A greeting whose length and checksum the target corrects.
+const GREETING: u8 = 2;
+const FRAGMENT_HEADERS: u8 = 3;
+const FRAGMENT_ORDER: u8 = 4;
+const GOSSIP: u8 = 5;
+
+/// Fragments per input. A few input bytes stand for a whole fragment, so more would only slow the fuzzer.
+const FRAGMENTS_MAX: usize = 128;
+const ME: MemberId = MemberId(9);
+static ACCORD: LazyLock<Accord> = LazyLock::new(|| Accord::new([1; 32], vec![("replicas", "3".into())]));
+static KEY: LazyLock<FrameKey> = LazyLock::new(|| FrameKey::peer(&ACCORD));
+static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=250).cycle().take(1 << 16).collect());
+
+/// Every message type. The encoder's unit tests generate these files.
+const RECORDED: [&str; 3] = [
+    include_str!("../../../src/peer/message/recorded/frames-1.txt"),
+    include_str!("../../../src/peer/message/recorded/frames-2.txt"),
+    include_str!("../../../src/peer/message/recorded/frames-3.txt"),
+];
+
+pub fn check(input: &[u8]) -> Option<()> {
+    match input {
+        [DATAGRAM, datagram @ ..] => check_greeting(datagram).or(check_datagram(datagram)),
+        [FRAME, fields @ ..] => check_frame(Reader(fields)),
+        [GREETING, datagram @ ..] => check_greeting(&with_checksum(datagram)?),
+        [FRAGMENT_HEADERS, headers @ ..] => check_fragment_headers(Reader(headers)),
+        [FRAGMENT_ORDER, low, high, order @ ..] => {
+            check_fragment_order(u16::from_le_bytes([*low, *high]), order)
+        }
+        [GOSSIP, packet @ ..] => gossip::check(packet),
+        _ => None,
+    }
+}
+
+fn check_datagram(datagram: &[u8]) -> Option<()> {
+    assert_eq!(peer::frames(datagram).collect::<Vec<_>>().concat(), datagram);
+    peer::frames(datagram).try_for_each(|frame| {
+        let claimed = peer::claimed_start(frame);
+        let (envelope, body) = KEY.open(ME, frame)?;
+        assert_eq!(envelope.generation, claimed);
+        check_body(body)
+    })
+}
+
+fn check_frame(mut fields: Reader<'_>) -> Option<()> {
+    let envelope = Envelope {
+        sender: MemberId(fields.u64()?),
+        generation: fields.u64()?,
+        sequence: fields.u64()?,
+        sent_at: Instant::from_nanos(fields.u64()?),
+        member_status: MemberStatus::unpack(fields.u64()?),
+        newest: fields.u8()? % 64,
+    };
+    let body = fields.rest();
+    // A longer body can only arrive in fragments.
+    if peer::ENVELOPE_BYTES + body.len() <= DATAGRAM_BYTES_MAX {
+        let mut frame = seal(&envelope, body);
+        assert_eq!(KEY.open(ME, &frame), Some((envelope, body)));
+        flip_bit(&mut frame);
+        assert_eq!(KEY.open(ME, &frame), None);
+    }
+    check_body(body)
+}
+
+fn seal(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
+    encoded(|out| KEY.seal((ME, envelope.newest), envelope, out, |out| out.extend(body)))
+}
+
+fn check_body(body: &[u8]) -> Option<()> {
+    let (answered, message) = split_answered(body)?;
+    let answered: Vec<_> = answered.collect();
+    assert!(body.starts_with(&encoded(|out| push_answered(out, answered.into_iter()))));
+    let message = Message::decode(message)?;
+    assert_eq!(Message::decode(&encoded(|out| message.encode(out))), Some(message));
+    // These fields are decoded lazily.
+    match message {
+        Message::Notice(body) => {
+            let notice = Notice::decode(body)?;
+            assert_eq!(Notice::decode(&notice.encode()), Some(notice));
+        }
+        Message::HintsLeft { layouts, .. } => {
+            assert!(layouts.to_vecs().iter().skip(1).all(|list| list.is_sorted()))
+        }
+        Message::Compare { roots, .. } | Message::Compared { roots, .. } | Message::Covered { roots } => {
+            let again = encoded(|out| {
+                roots.iter().for_each(|(partition, root)| peer::Roots::push(out, partition, root))
+            });
+            assert_eq!(peer::Roots::over(&again), roots);
+        }
+        _ => {}
+    }
+    Some(())
+}
+
+fn check_greeting(datagram: &[u8]) -> Option<()> {
+    let greeting = Greeting { is_signed: true, ..Greeting::open(&ACCORD, datagram)? };
+    let logged = ACCORD.difference(&greeting).unwrap_or_default();
+    assert!(!logged.contains(char::is_control), "{logged:?}");
+    let again = Greeting::open(&ACCORD, &encoded(|out| greeting.seal(&ACCORD, out)))
+        .expect("a sealed greeting opens");
+    // `seal` takes these two fields from the sender's own configuration.
+    assert_eq!(
+        Greeting { frame_versions: again.frame_versions, settings: again.settings.clone(), ..greeting },
+        again
+    );
+    Some(())
+}
+
+/// A greeting's header, `magic(4) version(1) length(2) check(8)`, is the same in every release.
+fn with_checksum(greeting: &[u8]) -> Option<Vec<u8>> {
+    let (header, checked) = greeting.split_at_checked(15)?;
+    let length = u16::try_from(greeting.len()).ok()?;
+    Some([&header[..5], &length.to_le_bytes(), &xxh3_64(checked).to_le_bytes(), checked].concat())
+}
+
+/// Fragments with arbitrary, possibly contradictory headers.
+fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
+    let (mut reassembly, mut now, mut completed) = (Reassembly::default(), Instant::ZERO, None);
+    let headers = std::iter::from_fn(|| Some((*headers.take()?, headers.u32()?, headers.u16()?)));
+    for ([delay_ms, sender, id, index], whole_bytes, length) in headers.take(FRAGMENTS_MAX) {
+        now = now + Duration::from_millis(delay_ms.into());
+        let fragment = Fragment { whole: id.into(), whole_bytes, index, bytes: &FILLER[..length.into()] };
+        if let Reassembled::Whole { bytes, .. } = reassembly.add(now, (MemberId(sender.into()), 1), &fragment)
+        {
+            assert_eq!(bytes.len(), whole_bytes as usize);
+            completed = Some(());
+        }
+    }
+    completed
+}
+
+/// Lost, duplicated and reordered fragments yield the original frame, at most once.
+fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
+    let frame = &FILLER[..usize::from(length).max(FRAGMENT_BYTES_MAX + 1)];
+    let mut fragments = Vec::new();
+    fragments::cut(1, frame, |fragment| {
+        fragments.push(encoded(|out| Message::Fragment(fragment).encode(out)))
+    });
+    let (mut reassembly, mut completed) = (Reassembly::default(), None);
+    let mut lost = vec![true; fragments.len()];
+    for index in order.iter().take(FRAGMENTS_MAX).map(|index| usize::from(*index) % fragments.len()) {
+        lost[index] = false;
+        let Some(Message::Fragment(fragment)) = Message::decode(&fragments[index]) else {
+            panic!("not a fragment")
+        };
+        if let Reassembled::Whole { bytes, .. } = reassembly.add(Instant::ZERO, (ME, 1), &fragment) {
+            assert!(bytes == frame && completed.replace(()).is_none());
+        }
+    }
+    assert!(completed.is_some() || 1 < lost.iter().filter(|lost| **lost).count(), "parity repairs one loss");
+    completed
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let mut seeds = Vec::new();
+    let answered = Answered { token: 1, version: VERSION, held: Duration::from_micros(5) };
+    for (index, line) in RECORDED.into_iter().flat_map(str::lines).enumerate() {
+        let (_, hex) = line.split_once(' ').expect("a name and a message");
+        let mut body = encoded(|out| push_answered(out, std::iter::repeat_n(answered, index % 2)));
+        body.extend(from_hex(hex.as_bytes()).expect("hex"));
+        seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
+        if index == 0 {
+            seeds.push(tagged(DATAGRAM, &seal(&Envelope::default(), &body).repeat(2)));
+        }
+    }
+    let greeting = Greeting {
+        asks: 1,
+        answers: 2,
+        knows: 3,
+        denies: "[::1]:2".parse().ok(),
+        is_other_cluster: true,
+        replicas_change: 4,
+        ..Greeting::new(([127, 0, 0, 1], 1).into(), 5)
+    };
+    seeds.extend([DATAGRAM, GREETING].map(|tag| tagged(tag, &encoded(|out| greeting.seal(&ACCORD, out)))));
+    for length in [3_000, u16::MAX] {
+        let (mut headers, mut order) =
+            (vec![FRAGMENT_HEADERS], tagged(FRAGMENT_ORDER, &length.to_le_bytes()));
+        fragments::cut(1, &FILLER[..length.into()], |fragment| {
+            headers.extend([0, 1, 1, fragment.index]);
+            headers.extend(fragment.whole_bytes.to_le_bytes());
+            headers.extend((fragment.bytes.len() as u16).to_le_bytes());
+            order.push(fragment.index);
+        });
+        seeds.extend([headers, order]);
+    }
+    seeds.extend(gossip::seeds().iter().map(|packet| tagged(GOSSIP, packet)));
+    seeds
+}
