@@ -153,7 +153,9 @@ fn flush(writer: &mut Writer, log: &Log, mut write: impl FnMut(u32, usize, Vec<u
 pub fn seeds() -> Vec<Vec<u8>> {
     let of_batches = |count: usize, flags: u8| {
         let (log, mut seed) = (Log::new(SEGMENT_BYTES, 11), Vec::new());
-        let mut writer = Writer::begin(&log, (1, 0), Instant::ZERO, TIMES);
+        // Without fsyncs, no batch refers to the position of one that is left out.
+        let flush_after = if count < 3 { Duration::ZERO } else { Duration::MAX };
+        let mut writer = Writer::begin(&log, (1, 0), Instant::ZERO, Times { flush_after, ..TIMES });
         sample_entries(|entry| _ = log.append(entry));
         for _ in 0..count {
             log.append(&Entry::Gone { key: key() });
