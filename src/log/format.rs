@@ -179,7 +179,9 @@ impl BatchHead {
 
     /// Whether a page, of whichever log, begins with a batch behind something that was safe.
     pub(super) fn had_durable_data(page: &[u8]) -> bool {
-        page.get(8..12) == Some(&BATCH_MAGIC) && position(1, PAGE_BYTES) < u64_at(page, 16)
+        // The last page of a truncated file may end inside the header.
+        page.get(..24)
+            .is_some_and(|head| head[8..12] == BATCH_MAGIC && position(1, PAGE_BYTES) < u64_at(head, 16))
     }
 
     /// Reads the batch that `bytes` begin with, and its entries; `None` when there is no such batch.

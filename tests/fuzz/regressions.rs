@@ -2,7 +2,7 @@
 
 use super::targets::cli::dump_line;
 use super::targets::encoded;
-use super::targets::log::Directory;
+use super::targets::log::{Directory, KEEP_CHECKSUM, TRUNCATE};
 use violet::admin::http::Request;
 use violet::ids::MemberId;
 use violet::log::{self, Damage, Entry, Head, Log, PAGE_BYTES, SEGMENT_BYTES, Salvaged, Unreadable};
@@ -60,6 +60,18 @@ fn load_rejects_impossible_batch_headers() {
             Some(Damage::Lost { slot: 0, at: batches.len() * PAGE_BYTES }),
             "{batches:?}"
         );
+    }
+}
+
+#[test]
+fn load_survives_a_file_that_ends_inside_a_batch_header() {
+    let header = [&[0; 8][..], b"VltB", &[0xff; 12]].concat();
+    for length in 0..=header.len() {
+        let mut directory = Directory::default();
+        directory.write(0, KEEP_CHECKSUM, &[0; PAGE_BYTES]);
+        directory.write(0, KEEP_CHECKSUM | TRUNCATE, &header[..length]);
+        let loaded = log::load(&mut directory, &Log::new(0, 11), &mut |_| Ok(()));
+        assert_eq!(loaded.is_err(), length == header.len(), "{length} bytes");
     }
 }
 

@@ -9,11 +9,11 @@ use violet::log::{self, Entry, Log, Outcome, PAGE_BYTES, SEGMENT_BYTES, Slots, T
 use violet::time::{Duration, Instant};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-const KEEP_CHECKSUM: u8 = 1;
+pub const KEEP_CHECKSUM: u8 = 1;
 /// One bit is flipped after the checksum is corrected.
 const CORRUPT: u8 = 2;
 /// The file ends with this write.
-const TRUNCATE: u8 = 4;
+pub const TRUNCATE: u8 = 4;
 
 const SLOTS_MAX: usize = 4;
 const WRITES_MAX: usize = 16;
