@@ -192,8 +192,7 @@ settings! {
 }
 
 impl Config {
-    /// The settings that must match on all members, because they determine placement. Others may differ, provided
-    /// every `fence-after-ms` stays below every `suspect-after-ms`.
+    /// The settings that must match on all members, because they determine placement. Others may differ.
     #[must_use]
     pub fn shared(&self) -> Vec<(&'static str, String)> {
         vec![("replicas", self.replicas.to_string()), ("partitions-log2", self.partitions_log2.to_string())]

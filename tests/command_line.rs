@@ -414,12 +414,12 @@ fn a_simulation_goes_on_where_it_was_stopped() {
         let common = ["sim", "--seconds", "1", "--nodes", "3", "--record", path_text(&file)];
         violet(&[&common, arguments].concat())
     };
-    let many = run(&["--mood", "calm", "--seeds", "100000"]).stdout(Stdio::null()).spawn();
+    let many = run(&["--profile", "calm", "--seeds", "100000"]).stdout(Stdio::null()).spawn();
     let mut many = Node(many.expect("the binary runs"));
     let text = || std::fs::read_to_string(&file).unwrap_or_default();
     let has_begun = (0..3_000).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(20));
-        text().contains("--mood calm: 1")
+        text().contains("--profile calm: 1")
     });
     assert!(has_begun, "{}", text());
     let said = |command: &mut Command| {
@@ -427,12 +427,12 @@ fn a_simulation_goes_on_where_it_was_stopped() {
         let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         (output.status.code(), said)
     };
-    let (status, refused) = said(&mut run(&["--mood", "calm"]));
+    let (status, refused) = said(&mut run(&["--profile", "calm"]));
     assert!(status == Some(2) && refused.contains("in use by another simulation"), "{refused}");
     many.0.kill().expect("it runs");
     many.0.wait().expect("it ends");
     let stopped = text();
-    let (status, again) = said(&mut run(&["--mood", "calm"]));
+    let (status, again) = said(&mut run(&["--profile", "calm"]));
     assert!(status == Some(0) && again.starts_with("1 of 1 seeds are done"), "{again}");
     assert_eq!(text(), stopped, "nothing is run again");
     // Another build may do something else with the same seeds.
@@ -442,7 +442,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
     assert!(status == Some(0) && anew.contains("is from another build, starting over"), "{anew}");
     let all = format!("\n{} seeds, 0 failed\n", violet::sim::profile::FaultProfile::ALL.len());
     assert!(anew.contains(&all), "{anew}");
-    assert!(text().contains("--mood busy: 1\n") && !text().contains("--mood calm: 1-"), "{}", text());
+    assert!(text().contains("--profile busy: 1\n") && !text().contains("--profile calm: 1-"), "{}", text());
     assert!(directory.path().join("seeds.txt.old").exists());
 }
 

@@ -64,7 +64,7 @@ impl Coordinator {
     /// by a hair, and so changes nothing where the write is.
     pub(super) fn write_as_held<'a>(&self, op: &WriteOp, bytes: &'a mut Vec<u8>) -> Write<'a> {
         let removal = op.tombstone();
-        if op.kind == Kind::RemoveIfPresent {
+        if op.kind.polls_holders() {
             return removal;
         }
         match self.shared.replica.read_record(op.partition, &op.key, bytes) {
@@ -82,7 +82,7 @@ impl Coordinator {
     /// newer one is everywhere, but not for ever, nor for those that come after that one: some keys are always written, and a
     /// lost datagram must not keep a client waiting for as long as a dead member.
     pub(super) fn is_overtaken(&self, turn: &Turn<'_>, token: Token, op: &WriteOp) -> bool {
-        if op.kind == Kind::RemoveIfPresent || turn.suspect_after <= turn.now.since(op.began) {
+        if op.kind.polls_holders() || turn.suspect_after <= turn.now.since(op.began) {
             return false;
         }
         let held = || self.shared.replica.meta(op.partition, &op.key).map(|meta| meta.version);

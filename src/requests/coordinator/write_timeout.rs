@@ -14,6 +14,7 @@ use crate::peer::{Message, Write};
 use crate::replica::state::{LateReplica, Skip, Wait};
 use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
+use crate::time::Duration;
 
 impl Coordinator {
     /// Replicas are late: replace them, each by the next member on the list, with a hint.
@@ -48,7 +49,7 @@ impl Coordinator {
         }
         if op.kind == Kind::RemoveIfPresent {
             self.remove_for_certain(turn, token, &op);
-            op.kind = Kind::Remove;
+            op.kind = Kind::RemoveAbsent;
         }
         let mut bytes = Vec::new();
         let held = self.write_as_held(&op, &mut bytes);
@@ -73,7 +74,16 @@ impl Coordinator {
                     let Some(to) = turn.view.index_of(target.member) else { continue };
                     let (key, version) = (op.key.as_bytes().to_vec(), (op.version.time, op.version.writer));
                     let fence = Notice::Fence { token, key, version, is_set: held.is_set };
-                    turn.view.member(to).peer.note_asked(turn.now);
+                    let peer = &turn.view.member(to).peer;
+                    peer.note_asked(turn.now);
+                    // A crashed replica is about to count as silent, and the failover should not wait another timeout.
+                    let silent_in =
+                        (turn.suspect_after + peer.round_trip()).checked_sub(peer.silent_for(turn.now));
+                    if let Some(delay) = silent_in.filter(|delay| *delay < self.ack_timeout()) {
+                        self.writes.update(token, |_| {
+                            (Next::WakeAt(turn.now + delay + Duration::from_nanos(1)), ())
+                        });
+                    }
                     self.shared.send(turn, to, &Message::Notice(&fence.encode()));
                 }
             }
@@ -103,7 +113,7 @@ impl Coordinator {
             }
         }
         self.update_write(turn, token, |op| {
-            op.kind = Kind::Remove;
+            op.kind = Kind::RemoveAbsent;
             (Next::Keep, ())
         });
     }
