@@ -1,6 +1,6 @@
 //! The faults that happened in a run, as time windows. The checker derives its exemptions from them.
 //!
-//! Invariant: only an injected fault opens a window. The state of the nodes can close one, but never open it.
+//! Invariant: no window opens without an injected fault.
 
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
@@ -104,6 +104,8 @@ pub struct FaultLog {
     pub outages: Vec<Outage>,
     /// In the order of their start.
     pub partitions: Vec<Partition>,
+    /// Times after a fault when serving nodes had never been in contact, until they had merged.
+    pub separate_clusters: Vec<Window>,
 }
 
 impl FaultLog {

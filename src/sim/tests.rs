@@ -180,6 +180,30 @@ fn check_changes_beside(others: Bugs, bugs: Bugs, scenario: &str) {
 }
 
 #[test]
+fn broken_rules_of_the_state_machine_are_found() {
+    let none = Bugs::default();
+    let scenarios = [
+        (
+            Bugs { reader_status_is_trusted: true, ..none },
+            include_str!("scenarios/leave_preempted_controller.txt"),
+        ),
+        (Bugs { any_frame_proves_liveness: true, ..none }, include_str!("scenarios/deaf_coordinator.txt")),
+        (
+            Bugs { fence_timeout_is_not_lowered: true, ..none },
+            include_str!("scenarios/fence_after_too_long.txt"),
+        ),
+        (
+            Bugs { evicted_majority_is_forgotten: true, ..none },
+            include_str!("scenarios/partition_beyond_eviction.txt"),
+        ),
+        (Bugs { retries_are_shed: true, ..none }, include_str!("scenarios/shed_retry.txt")),
+    ];
+    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
+    check_is_found(Bugs { absent_keys_get_no_tombstone: true, ..none }, FaultProfile::Split, 60);
+    check_is_found(Bugs { late_replicas_are_not_fenced: true, ..none }, FaultProfile::Rough, 60);
+}
+
+#[test]
 fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     let none = Bugs::default();
     let bug = Bugs { tombstones_without_agreement: true, ..none };

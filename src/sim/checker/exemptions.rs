@@ -26,6 +26,10 @@ pub enum Exemption {
     HintsPending,
     /// The sides of a partition have evicted each other and not merged yet.
     SidesEvicted,
+    /// A node started while the members that it knew were unavailable, and has not merged with the others yet.
+    SeparateClusters,
+    /// Concurrent mutations had different coordinators, so neither saw the other.
+    TwoCoordinators,
     /// A VM has resumed and cannot know of its pause yet.
     VmPause,
     /// The majorities did not both consist of the key's own replicas.
@@ -48,6 +52,8 @@ impl Exemption {
             Self::OtherSide => "other-side",
             Self::HintsPending => "hints-pending",
             Self::SidesEvicted => "sides-evicted",
+            Self::SeparateClusters => "separate-clusters",
+            Self::TwoCoordinators => "two-coordinators",
             Self::VmPause => "vm-pause",
             Self::SloppyQuorum => "sloppy-quorum",
             Self::ShedRetry => "shed-retry",
@@ -78,6 +84,7 @@ impl Exemptions<'_> {
         let mut partitions = self.faults.partitions.iter();
         partitions
             .find_map(|partition| self.of_partition(partition, read, write))
+            .or_else(|| self.of_separation(read.window()))
             .or_else(|| is_unavailable.then_some(Exemption::CopiesUnavailable))
             .or_else(|| self.is_unaware_of_pause(read, write).then_some(Exemption::VmPause))
             .or_else(|| self.is_sloppy(read, write).then_some(Exemption::SloppyQuorum))
@@ -89,7 +96,26 @@ impl Exemptions<'_> {
         if self.is_partitioned(window) {
             return Some(Exemption::OtherSide);
         }
-        remove.replicas.iter().all(|node| self.is_out(*node, window)).then_some(Exemption::CopiesUnavailable)
+        remove
+            .replicas
+            .iter()
+            .all(|node| self.is_out(*node, window))
+            .then_some(Exemption::CopiesUnavailable)
+            .or_else(|| self.of_separation(window))
+    }
+
+    /// Why the status of a REMOVE need not be ordered with another mutation.
+    pub(super) fn of_race(self, remove: &Op, other: &Op) -> Option<Exemption> {
+        let writers = remove.version.zip(other.version).map(|(a, b)| (a.writer, b.writer));
+        (!self.model.is_fault_free
+            && remove.window().overlaps(other.window())
+            && writers.is_some_and(|(a, b)| a != b))
+        .then_some(Exemption::TwoCoordinators)
+    }
+
+    fn of_separation(self, window: Window) -> Option<Exemption> {
+        let is_separate = self.faults.separate_clusters.iter().any(|it| it.overlaps(window));
+        (is_separate && window.since < self.model.recovered_by).then_some(Exemption::SeparateClusters)
     }
 
     /// Why a mutation may execute more than once.
@@ -112,7 +138,7 @@ impl Exemptions<'_> {
         {
             Some(Exemption::UnreplicatedMiss)
         } else {
-            None
+            self.of_separation(window)
         }
     }
 

@@ -55,7 +55,10 @@ impl KeyChecker<'_> {
             (Action::Remove, Seen::Done | Seen::Missing) => {
                 let exemption = self.retries[id]
                     .or_else(|| self.exemptions.of_status(op))
-                    .or_else(|| self.exemption_of(id));
+                    .or_else(|| self.exemption_of(id))
+                    .or_else(|| {
+                        self.mutations.iter().find_map(|other| self.exemptions.of_race(op, self.op(*other)))
+                    });
                 findings.statuses.count(exemption);
                 let checked = if op.seen == Seen::Done { Effect::Remove } else { Effect::SawNone };
                 Some(if exemption.is_some() { Effect::MayRemove } else { checked })

@@ -4,7 +4,8 @@
 
 use super::World;
 use crate::ids::MemberId;
-use crate::sim::fault_log::Partition;
+use crate::node::Node;
+use crate::sim::fault_log::{Partition, Window};
 use crate::sim::host::{Host, State};
 use crate::sim::network::Place;
 use crate::time::{Duration, Instant};
@@ -68,6 +69,7 @@ impl World {
             return;
         }
         let previous = std::mem::replace(&mut self.monitored_at, self.now);
+        self.monitor_separate_clusters(previous);
         let mut partitions = std::mem::take(&mut self.history.faults.partitions);
         for partition in partitions.iter_mut().filter(|partition| partition.recovered == Instant::FAR) {
             if partition.reconnected == Instant::FAR {
@@ -85,6 +87,33 @@ impl World {
             }
         }
         self.history.faults.partitions = partitions;
+    }
+
+    /// A node that starts without data while all members that it knows are unavailable founds a cluster of its own.
+    fn monitor_separate_clusters(&mut self, previous: Instant) {
+        let faults = &self.history.faults;
+        let nodes = || self.hosts.iter().filter_map(|host| Some((host, &host.process.as_ref()?.node)));
+        let is_open = faults.separate_clusters.last().is_some_and(|window| window.until == Instant::FAR);
+        let joined = || nodes().filter(|(_, node)| node.states().condition().has_joined());
+        let is_unknown = |node: &Node, peer: &Node| {
+            let view = node.view();
+            view.index_of(peer.me()).is_none_or(|index| view.member(index).peer.heard_at() == Instant::ZERO)
+        };
+        let running = || {
+            joined().filter(|(host, node)| host.state == State::Up && node.states().condition().is_serving())
+        };
+        let are_separate = !(faults.outages.is_empty() && faults.partitions.is_empty())
+            && running().any(|(_, node)| {
+                !node.replica().keeps_data()
+                    && running().any(|(_, peer)| peer.me() != node.me() && is_unknown(node, peer))
+            });
+        let has_merged = is_open && !are_separate && nodes().all(|(_, node)| node.view().is_settled());
+        let windows = &mut self.history.faults.separate_clusters;
+        match windows.last_mut() {
+            Some(window) if has_merged => window.until = self.now,
+            _ if are_separate && !is_open => windows.push(Window { since: previous, until: Instant::FAR }),
+            _ => {}
+        }
     }
 
     /// Whether all hints are delivered and, after an eviction, the nodes have settled on a common layout.
