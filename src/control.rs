@@ -1,8 +1,9 @@
-//! The control plane: the entry point of the controller thread.
+//! The control plane: a single-threaded reconciliation loop that publishes immutable snapshots (read-copy-update).
 //!
-//! [`Control`] owns membership and the layouts that follow from it, publishes each change as a whole
-//! new [`ClusterView`], drives catching up after a gap in time and anti-entropy, and delivers hints. It
-//! sends gossip frames under their own key, by its own lane, and never waits behind requests.
+//! [`Control`] owns SWIM membership and the layouts, and drives catch-up, anti-entropy and hinted handoff. Gossip has its own
+//! key and lane, so it never queues behind requests.
+//!
+//! Invariant: only the controller publishes a [`ClusterView`](crate::cluster::ClusterView), and always a complete one.
 
 mod admission;
 mod awaiting;
@@ -40,15 +41,15 @@ pub use tick::Tick;
 use timekeeping::Timekeeping;
 use warnings::Warnings;
 
-/// How often the controller beats, asks and delivers.
+/// The interval of the controller's heartbeat, polls and hint delivery.
 const TICK_EVERY: Duration = Duration::from_millis(50);
 /// How long a hint waits for its acknowledgement.
 const HINT_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// How often members are asked for their status while the layout is not settled.
 const ASK_STATUS_EVERY: Duration = Duration::from_millis(500);
-/// All members of one side of a cut forget the other side within this time.
+/// All members on one side of a network partition evict the other side within this time of each other.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(10);
-/// For how long a node that has handed everything over says that it goes.
+/// How long a node announces its departure after the handoff.
 const FAREWELL: Duration = Duration::from_millis(300);
 
 /// This process's control plane.
@@ -60,19 +61,19 @@ pub struct Control {
     generation: u64,
     membership: Membership,
     applicants: Applicants,
-    /// Which start of each member was found to be of this cluster.
+    /// The generation of each member that passed the cluster id check.
     admitted: BTreeMap<MemberId, Generation>,
     peers: BTreeMap<SocketAddr, Arc<Peer>>,
     published: BTreeMap<SocketAddr, MemberState>,
     layouts: Layouts,
-    /// Members that others told this process, when it was new or had stood still, not to place, unless it hears them.
+    /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
     unplaced: BTreeSet<MemberId>,
     awaited: Awaited,
     await_for: Duration,
-    /// Until when this node says that it is cut off, and the count of gaps when it was. The members on the other side may forget
-    /// this one a little later than it forgets them. Until then it must not look as if it heard them.
+    /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the
+    /// reverse, and until then this node must not appear to reach both sides.
     cut_off_until: (Instant, u64),
-    /// The last gap after which it has learned the layouts anew.
+    /// The last fence round in which the layouts were relearned.
     learned_after: u64,
     /// The replica count of layouts that name none: the founding count.
     replicas: usize,
@@ -81,11 +82,11 @@ pub struct Control {
     forget_after: Duration,
     reply_window: Duration,
     ticked_at: Instant,
-    /// Changes of the known members that the layout in force follows from.
+    /// The membership change count that the current layout reflects.
     followed: u64,
-    /// And the change of the number of replicas.
+    /// The replica count change that it reflects.
     followed_replicas: u64,
-    /// Which of them hold data in it ([`Control::which_hold_data`]).
+    /// The result of [`Control::which_hold_data`] that it reflects.
     held_data: Vec<bool>,
     asked_status_at: Instant,
     probed_at: Instant,
@@ -198,7 +199,7 @@ impl Control {
         {
             return outbox.count(Metric::PeerUnknown);
         }
-        // A member that is not known yet announces itself; gossip itself decides about it.
+        // Frames of unknown members go straight to gossip, which decides whether they join.
         let view = self.node.view();
         if let Some(from) = view.index_of(envelope.sender) {
             let peer = &view.member(from).peer;
@@ -211,7 +212,7 @@ impl Control {
             }
             self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
             if self.node.ends_partition(peer, envelope.member_status) {
-                // What gossip has to say is of use all the same.
+                // The gossip payload is still valid.
                 self.node.rejoin(now, heard_at, outbox);
             }
         }
@@ -225,13 +226,13 @@ impl Control {
         self.send(now, sends, outbox);
     }
 
-    /// Looks for members at these addresses as well, which names on its list have come to mean.
+    /// Adds seed addresses, after the seed host names were resolved again.
     pub fn add_seeds(&mut self, addresses: &[SocketAddr]) {
         self.membership.add_seeds(addresses);
     }
 
-    /// Takes the outcome of [`Outbox::ask_bulk`]: the response, or `None` when there is none (no member
-    /// there, too slow, too much asked at once, a wrong key). Every ticket comes here exactly once.
+    /// Handles the result of [`Outbox::ask_bulk`], exactly once per ticket. `None` means failure: an unreachable member, a
+    /// timeout, too many requests or a wrong key.
     pub fn on_bulk(&mut self, now: Instant, ticket: u64, response: Option<&[u8]>, outbox: &mut Outbox) {
         self.node.detect_pause(now, outbox);
         let (node, view) = (&self.node, self.node.view());
@@ -239,12 +240,12 @@ impl Control {
         node.anti_entropy().on_bulk(&mut turn, ticket, response);
     }
 
-    /// Remembers which members this node has to do without.
+    /// Records which members are unreachable.
     fn note_apart(&self, now: Instant, outbox: &mut Outbox) {
         let (view, suspect_after) = (self.node.view(), self.node.suspect_after(now));
         for (index, member) in (0..).zip(view.members()) {
             if !view.is_usable(index, now, suspect_after) {
-                // It is bypassed from now on, if it was not at the last tick.
+                // Count a suspicion only when it begins.
                 let is_silent =
                     member.state == MemberState::Alive && !member.peer.was_apart(now, TICK_EVERY * 2);
                 outbox.count_many(Metric::PeerSuspicions, u64::from(is_silent));
@@ -253,7 +254,7 @@ impl Control {
         }
     }
 
-    /// Keeps in touch with the others, and notes when most of them cannot be heard.
+    /// Sends heartbeats and detects the loss of the majority.
     fn note_isolation(&mut self, now: Instant, outbox: &mut Outbox) {
         let (view, states) = (self.node.view(), self.node.states());
         if inject!(self.node.replica(), cut_offs_are_not_noticed) {
@@ -283,7 +284,7 @@ impl Control {
         );
     }
 
-    /// Tells members that they are late, and ejects itself while others say so of this node.
+    /// Probes slow peers, ejects or readmits this node, and starts a catch-up after a dropped write.
     fn review_ejection(&mut self, now: Instant, outbox: &mut Outbox) {
         let view = self.node.view();
         if ejection::PROBE_EVERY <= now.since(self.probed_at) {
@@ -317,8 +318,7 @@ impl Control {
         }
     }
 
-    /// Compares partitions with their other owners. When all members are full, nothing is asked of the owners in replaced layouts
-    /// any more. When all members know that, the layout is settled.
+    /// Runs anti-entropy, then advances the join, the [layout transition](crate::cluster::layout) and the leave.
     fn repair(&mut self, now: Instant, outbox: &mut Outbox) -> Verdict {
         let (node, view) = (&self.node, self.node.view());
         let mut turn =
@@ -340,7 +340,7 @@ impl Control {
             && verdict.everyone_full
             && self.node.is_empty()
             && self.node.commit_leave();
-        // Once it has said farewell it hears no gossip any more: there is no way back.
+        // Irreversible: after announcing its departure the node ignores gossip.
         if is_done || self.farewell_until.is_some() {
             let until = *self.farewell_until.get_or_insert(now + FAREWELL);
             self.leave(now, outbox);
@@ -388,8 +388,8 @@ impl Control {
         }
     }
 
-    /// Every frame carries this node's status. All members hear of a change at once. While some use another layout or are not full,
-    /// this node asks them now and then.
+    /// Updates the status that every frame carries and broadcasts any change. Periodically polls the members that use another
+    /// layout or have not finished the transition.
     fn advertise_status(&mut self, now: Instant, verdict: Verdict, outbox: &mut Outbox) {
         let member_status = self.member_status(now, verdict.full);
         let has_changed = member_status != self.node.link().member_status();
@@ -407,7 +407,7 @@ impl Control {
             let theirs = member.peer.member_status();
             let is_where_we_are = theirs.layout == member_status.layout && theirs.full && theirs.all_full;
             if member.id != self.me.id && view.is_up(index) && (has_changed || !is_where_we_are) {
-                // This node is new or back. The others may have given a member up that it has missed for a shorter time.
+                // After a start or pause, peers may have evicted a member whose timeout has not expired here.
                 let may_know_better = asks && theirs.layout != member_status.layout && came_lately;
                 let message = if may_know_better { Message::CatchUp { round: 0 } } else { Message::Ping };
                 self.node.link().send(now, &view, index, &message, outbox);
@@ -421,7 +421,7 @@ impl Control {
         self.membership.next_deadline().min(self.ticked_at + TICK_EVERY)
     }
 
-    /// Tells the others that this node leaves; call a few times, some 50 ms apart, then stop.
+    /// Announces this node's departure. Call it a few times, about 50 ms apart, before exiting.
     pub fn leave(&mut self, now: Instant, outbox: &mut Outbox) {
         let mut sends = Vec::new();
         self.membership.leave(now, &mut sends);
@@ -453,10 +453,10 @@ impl Control {
         }
     }
 
-    /// After a gap: asks every living member what it keeps for this node, until none has anything.
+    /// While fenced, polls every live member until none has hints for this node.
     fn catch_up(&mut self, now: Instant, outbox: &mut Outbox) {
         let view = self.node.view();
-        // Silence does not count here: a node that was away, or is late, hears nothing.
+        // Ignore silence: to a paused or slow node all peers seem silent.
         let others = (0..view.members().len() as u16).filter(|index| *index != view.me());
         let asks_all = self.node.states().polls_down_members();
         let living = others.filter(|index| asks_all || view.is_up(*index)).map(|index| view.member(index).id);
@@ -480,7 +480,7 @@ impl Control {
         let view = self.node.view();
         for owner in self.node.replica().hints.owners() {
             if view.is_settled() && !view.is_placed(owner) {
-                // What it was kept for is owned by others now; this node's copy is handed over to them.
+                // The target's partitions have new replicas, which get this node's copy by handoff.
                 let inherited = self.node.replica().hints.forget_owner(owner);
                 outbox.count_many(Metric::HintsInherited, inherited as u64);
                 continue;

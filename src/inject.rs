@@ -1,4 +1,6 @@
-//! Bug injection: tests disable one safety rule at a time to prove that the simulator detects its absence.
+//! Bug injection (mutation testing): tests disable one rule at a time to prove that the simulator detects its absence.
+//!
+//! Invariant: no bug can be enabled outside test builds.
 
 /// Whether a test has injected this field of [`Bugs`] into the component. Constant `false` outside test builds, so read
 /// the surrounding code as if the branch did not exist.
@@ -29,127 +31,127 @@ pub struct Bugs {
     pub replicas_ignore_backpressure: bool,
     /// A replica that skipped a write keeps serving the partition.
     pub skipped_writes_are_not_fenced: bool,
-    /// Repeats are executed again.
+    /// Retries are executed again.
     pub no_dedup: bool,
-    /// All requests of a batch are remembered as one.
+    /// All requests of a batch share one reply cache entry.
     pub batches_are_one_request: bool,
     /// The first miss is the answer.
     pub first_miss_wins: bool,
-    /// The client is told before the replicas have it.
+    /// A write is acknowledged before it is replicated.
     pub early_ack: bool,
-    /// "No such key" is told to a client that removes what is being removed, before the replicas know of that.
+    /// A REMOVE gets "no such key" before a concurrent delete of that key is replicated.
     pub absence_is_not_awaited: bool,
-    /// A replica keeps what comes last, not what is newest.
+    /// A replica keeps the last write to arrive instead of the newest.
     pub old_version_wins: bool,
-    /// Digests leave removals out, so that owners do not find out that one of them missed one.
+    /// Digests omit tombstones, so replicas do not detect a missed delete.
     pub unseen_tombstones: bool,
     /// Of two hints for one key the older one stays.
     pub hint_keeps_older: bool,
-    /// The hint of a write that was taken back is delivered all the same.
+    /// The hint of a rolled-back write is still delivered.
     pub hint_survives_undo: bool,
-    /// Former owners are not written to while their successors are being filled.
+    /// Former replicas get no writes while their successors sync.
     pub no_dual_write: bool,
-    /// What a node holds and does not own goes at once.
+    /// Leftover partitions are dropped without confirmation.
     pub leftovers_go_unasked: bool,
-    /// The writer of versions is the same at every start, and the clock starts over.
+    /// A restart reuses the writer id and resets the clock.
     pub reused_writer: bool,
-    /// A coordinator that was cut off from other holders does not ask them before it executes what may be a repeat.
+    /// After a network partition, a coordinator executes a possible retry without a completion lookup.
     pub splits_hide_no_completion: bool,
-    /// What has waited for long at a coordinator is executed there, whatever others have done meanwhile.
+    /// A coordinator executes a long-queued request that another member may have executed.
     pub long_waits_do_not_count: bool,
     /// Any number of operations may wait for one member.
     pub no_bound_per_peer: bool,
-    /// A client is told of a write although a late holder may answer reads from before it.
+    /// A write is acknowledged while a late holder may still serve the old value.
     pub late_holders_do_not_count: bool,
-    /// Late reads go to a second replica whatever that costs.
+    /// Hedged reads have no budget.
     pub hedges_without_budget: bool,
-    /// Front ends hear that their reads were answered only if something else is said to them.
+    /// Read acknowledgements are only piggybacked, never flushed.
     pub answers_wait_for_a_ride: bool,
-    /// Time-outs are the same for members that are far away.
+    /// Timeouts ignore the RTT.
     pub round_trips_do_not_count: bool,
     /// Replicas are placed as if there were no sites.
     pub sites_are_ignored: bool,
-    /// A node that is cut off from most others does not notice it.
+    /// A node does not detect its isolation from the majority.
     pub cut_offs_are_not_noticed: bool,
-    /// Where a piece of a long frame is missing its spare one is taken as it is.
+    /// A parity fragment is used undecoded in place of the missing fragment.
     pub spares_are_taken_for_parts: bool,
-    /// A member that was missed and is heard again is taken for the other side of a cut, also if it stood still.
+    /// The return of a paused peer is treated as a healed partition.
     pub standing_still_is_a_cut: bool,
-    /// A member that does not know that it is to hold a key says for sure that there is none.
+    /// A member that has not learned of its assignment reports a definite miss.
     pub strangers_know_what_is_missing: bool,
-    /// A node that stood still goes on with the layouts that it had.
+    /// A node keeps its layout history after a pause.
     pub layouts_outlive_standing_still: bool,
-    /// Members of another cluster are taken to know which layouts this one replaces.
+    /// Members from another cluster are assumed to share this one's layout history.
     pub all_have_one_past: bool,
-    /// A member that sees that every member is full writes past the former owners at once.
+    /// Writes to former replicas stop as soon as all members are in sync.
     pub layouts_settle_in_one_step: bool,
-    /// Each owner drops old tombstones when it may by what it knows itself.
+    /// Each replica collects tombstones regardless of its peers' horizons.
     pub tombstones_go_one_by_one: bool,
-    /// A witness takes a request for lost that its coordinator does not know yet.
+    /// A witness treats a request as lost that has not reached its coordinator yet.
     pub late_requests_are_lost: bool,
-    /// Frames from the future do not tell a node that its clock stood still.
+    /// A node does not detect a frozen clock from its peers' timestamps.
     pub lost_time_is_not_noticed: bool,
-    /// A coordinator goes by its own clock alone, though others are ahead.
+    /// A coordinator ignores peer clocks that are ahead.
     pub own_clocks_are_trusted: bool,
-    /// Threads that work on requests may stand still without noticing it.
+    /// Worker pauses are not detected.
     pub only_the_controller_looks_for_gaps: bool,
-    /// A witness of a write goes on saying what it holds under that key.
+    /// A witness serves the old value while the write is pending.
     pub witnesses_say_what_they_hold: bool,
-    /// What a coordinator that is gone has only told its witnesses of is lost.
+    /// Witnesses do not recover the writes of a failed coordinator.
     pub witnesses_forget: bool,
-    /// A write starts over above a wipe-out that came after it.
+    /// A write is retried with a version above a later wipeout.
     pub wiped_writes_start_over: bool,
-    /// A holder may keep what a write replaced when its coordinator was wiped meanwhile.
+    /// A holder may keep the overwritten value if the coordinator is wiped during the write.
     pub wiped_writes_are_done: bool,
-    /// A member that may have missed requests becomes a witness of what may be a repeat.
+    /// A member that may lack completion records witnesses a possible retry.
     pub repeats_have_witnesses: bool,
-    /// A larger value is written wherever it fits, though others have no room for it.
+    /// A larger value is written without reserving memory on all holders.
     pub nobody_keeps_room: bool,
-    /// Members with other settings understand each other.
+    /// Members with incompatible settings accept each other's frames.
     pub settings_are_not_compared: bool,
-    /// A process that names an address as its own is believed.
+    /// Advertised addresses are not validated.
     pub addresses_are_not_proven: bool,
-    /// A member that starts again with its clock set back is taken for its own ghost.
+    /// A member that restarts with its clock set back is rejected as an old generation.
     pub earlier_starts_are_ghosts: bool,
     /// Any process at a member's address is a member.
     pub addresses_make_members: bool,
-    /// Every member looks for those that are gone as if it were alone.
+    /// All members probe down members, instead of taking turns.
     pub all_look_for_the_dead: bool,
-    /// A slot of the log is used again before it is safe that nothing in it is needed.
+    /// A log slot is reused before its compaction is durable.
     pub slots_are_free_too_soon: bool,
-    /// Entries go to the next segment of the log before the last one is safe.
+    /// The next log segment is written before the previous one is fsynced.
     pub segments_do_not_wait: bool,
-    /// What a new process reads of its log is taken for safe.
+    /// A new process assumes that the log it reads is durable.
     pub last_pages_are_believed: bool,
-    /// Data is taken up however old it is.
+    /// A data directory is trusted regardless of its age.
     pub old_data_is_believed: bool,
-    /// A member that comes back drops also what the others never had.
+    /// A returning member also discards data that its peers never had.
     pub survivors_had_all: bool,
-    /// A member drops its data for others although it was there after them.
+    /// A member discards its data in favour of peers that stopped before it did.
     pub who_lived_on_is_outlived: bool,
-    /// Who comes back first with data serves it.
+    /// The first member to restart serves its data without waiting.
     pub nobody_is_awaited: bool,
-    /// New members take part although all whom they find wait for others that may have newer data.
+    /// New members join while all their peers wait for members with newer data.
     pub newcomers_make_a_cluster: bool,
-    /// The first holder that a write comes to keeps it to itself, and answers the client.
+    /// The first holder in a chain acknowledges the write without forwarding it.
     pub chains_end_early: bool,
-    /// A node that is late itself takes replicas for late.
+    /// A node attributes its own queueing delay to replicas.
     pub own_lateness_is_blamed: bool,
-    /// Members that a process has never heard are long gone.
+    /// Members that never sent this process a frame count as long down.
     pub unheard_are_long_gone: bool,
-    /// What is here is served although those who may have newer data are away.
+    /// A copy is served while replicas that may have newer data are unavailable.
     pub absent_owners_know_no_better: bool,
-    /// Who stands in for owners serves what it has from the last time that it did.
+    /// A fallback replica serves records from an earlier outage.
     pub leftovers_are_served: bool,
-    /// What a process stood in for is forgotten over its restart.
+    /// A restarted fallback replica does not report the data that it has yet to hand off.
     pub stand_ins_forget: bool,
-    /// Members say that they have something before it is on their disks.
+    /// Handoffs are acknowledged before the data is durable.
     pub claims_do_not_wait: bool,
-    /// A member keeps to itself how many replicas there are to be.
+    /// A changed replica count is not gossiped.
     pub replicas_are_not_told: bool,
-    /// The next release speaks no frames of this one.
+    /// The next release supports none of this release's frame versions.
     pub old_frames_are_forgotten: bool,
-    /// Marks of removals go by their age alone.
+    /// Tombstones are collected by age alone.
     pub tombstones_without_agreement: bool,
     /// A listing ends with its first page.
     pub listings_are_truncated: bool,

@@ -1,8 +1,9 @@
-//! The data plane: the entry point of workers.
+//! The data plane: a sans-IO, run-to-completion dispatcher that all workers share.
 //!
-//! [`Node::handle`] takes one datagram of the client or peer lane to completion: it authenticates
-//! frames of members and passes each message to its handler; everything else is a client's. It never
-//! blocks, reads no clock and sends nothing itself. Many threads call it at once.
+//! [`Node::handle`] authenticates peer frames and dispatches their messages; any other datagram is a client request. It never
+//! blocks, reads no clock and sends only through the outbox.
+//!
+//! Invariant: each datagram is handled under one immutable view, after the check for a pause.
 
 pub mod capacity;
 mod catch_up;
@@ -58,57 +59,54 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Status;
 use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS};
 
-/// What a process takes beside values, hints and records: code, stacks, tables, receive batches.
+/// Fixed memory overhead: code, stacks, tables and receive batches.
 /// Measured; see "Memory budget" in docs/internals/storage.md.
 const PROCESS_BYTES: usize = 9 * 1024 * 1024;
-/// One part in this many of the memory is never given to values: a full node must still be able to
-/// recognise repeats and keep hints.
+/// Values never get this fraction (1/n) of the memory: a full node must still deduplicate retries and store hints.
 const RECORDS_SHARE: usize = 16;
-/// How often the node does what has no deadline of its own.
+/// The interval of periodic maintenance.
 const TICK_EVERY: Duration = Duration::from_millis(100);
-/// A member that owes a sign of life for one part in this many of `suspect-after-ms` (11 ms) is asked for one at the next
-/// tick. With that the ping is out in time for a client's first repeat, which may come after 150 ms: it goes past a member
-/// that has not answered a ping for 30 ms.
+/// A peer that is silent for this fraction (1/n) of `suspect-after-ms`, 11 ms by default, is pinged at the next tick. The
+/// ping then precedes a client's first retry, at 150 ms, which bypasses a peer whose ping is 30 ms overdue.
 const PING_SHARE: u32 = 32;
 
-/// What a process is born with.
+/// The startup inputs of a process.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// Moment of the start.
+    /// The start time.
     pub now: Instant,
     /// The operating system's process id.
     pub pid: u32,
     /// Random seed, new at every start.
     pub seed: u64,
-    /// What it must have in common with the other members.
+    /// The key and settings that all members must share.
     pub accord: Accord,
-    /// The first member list (addresses), this node's own included or not.
+    /// The seed addresses, which may include this node's.
     pub members: Vec<SocketAddr>,
-    /// Sites of members that are on one, as the list has them.
+    /// The sites given in the seed list.
     pub sites: BTreeMap<SocketAddr, Site>,
-    /// Where changes of the data are appended, if it is to be kept.
+    /// The log, if data is persisted.
     pub log: Option<Arc<Log>>,
-    /// Values go on large memory pages. Not where many nodes share a process and each holds little: to
-    /// clear the pages takes longer than anything else then.
+    /// Store values on huge pages. Off when many small nodes share a process, where zeroing the pages would dominate.
     pub huge_pages: bool,
 }
 
 impl Boot {
-    /// Which start this is.
+    /// Identifies this process among the restarts of its member.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.now.as_millis()
     }
 }
 
-/// What the members that a process was told to join make of it.
+/// The seed members' response to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// One of them answers, or there is none to join.
+    /// A member has answered, or there is none to join.
     TakenIn,
-    /// None of them says anything yet.
+    /// No member has answered yet.
     Unheard,
-    /// One refuses it, and none has taken it in.
+    /// A member has refused it, and none has admitted it.
     Refused,
 }
 
@@ -132,7 +130,7 @@ pub struct Node {
     hint_keep: Duration,
     ticked_at: AtomicU64,
     swept_at: AtomicU64,
-    /// How long a datagram waited for its turn lately, at most, and when that was.
+    /// The highest recent queueing delay of a datagram, and when it occurred.
     lateness: AtomicU64,
     late_at: AtomicU64,
     /// Tombstones before this cluster time are eligible for GC now, and the largest value that this has had.
@@ -150,33 +148,32 @@ pub struct Node {
     last_plan: Mutex<Option<Layout>>,
     /// The other members could take over this node's data.
     failover_fits: AtomicBool,
-    /// Written down for the next process. Locked before the engine and the log.
+    /// Locked before the engine and the log.
     persisted: Mutex<PersistedState>,
     /// [`Node::replicas_change`].
     replicas: AtomicU64,
     /// Layouts of other members that the controller has not seen yet. A leaf lock.
     heard_layouts: Mutex<Vec<HeardLayouts>>,
-    /// Pieces of long frames. A leaf lock, too.
+    /// A leaf lock.
     reassembly: Mutex<Reassembly>,
 }
 
-/// The layouts that a member uses, the one in force first.
+/// The layouts that a member uses, the current one first.
 #[derive(Clone, Debug)]
 pub(crate) struct HeardLayouts {
-    /// The member that uses them; none when they are from this node's own log.
+    /// `None` if they come from this node's log.
     pub(crate) peer: Option<Arc<Peer>>,
     pub(crate) lists: Vec<Vec<MemberId>>,
-    /// Those that it settled lately.
+    /// Layouts that it settled recently.
     pub(crate) settled: Vec<Vec<MemberId>>,
-    /// It was there while this node stood still, for the so many-th time ([`ReplicaStates::round`]).
+    /// The [round](ReplicaStates::round) of this node's pause, if the member kept running during it.
     pub(crate) after_gap: Option<u64>,
     /// This node has caught up, and asked only which members to place.
     pub(crate) only_placed: bool,
 }
 
 impl Node {
-    /// A node that holds nothing yet. Its view is made by the controller
-    /// ([`crate::control::Control::start`]) before any datagram is handled.
+    /// An empty node. [`crate::control::Control::start`] builds its first view.
     #[must_use]
     pub fn new(config: &Config, boot: &Boot, view: ClusterView, metrics: Arc<Metrics>) -> Self {
         let me = MemberId::of(config.address());
@@ -275,8 +272,8 @@ impl Node {
             });
         }
         if view.is_address_of_member(datagram.from) {
-            // A reply, or a damaged or forged frame. Taken as a request it would be answered to a
-            // member, which would take the answer as a request (a raw "unknown command" reads as WIPEOUT).
+            // A client reply, or a corrupt or forged frame. The member would parse our answer as a request, and a raw
+            // "unknown command" reads as WIPEOUT.
             return turn.outbox.count(Metric::DroppedFromMember);
         }
         if datagram.received_at < self.states.fenced_at() {
@@ -302,13 +299,13 @@ impl Node {
         }
     }
 
-    /// Whether this node does not take part before others are there that may have newer data.
+    /// Whether the join waits for members that may have newer data.
     #[must_use]
     pub fn waits(&self) -> bool {
         self.states.condition().join == Join::AwaitingMembers
     }
 
-    /// What the members that this process was told to join make of it.
+    /// The seed members' response to this process.
     #[must_use]
     pub fn admission(&self) -> Admission {
         let view = self.view.load();
@@ -322,20 +319,20 @@ impl Node {
         }
     }
 
-    /// Whether bulk requests are taken from there: from other members, and from programs that have the cluster's key.
+    /// Whether this sender may make bulk requests: other members, and tools that have the cluster key.
     #[must_use]
     pub fn may_ask(&self, id: MemberId) -> bool {
         id == MemberId::PROGRAM || (id != self.me && self.view.load().index_of(id).is_some())
     }
 
-    /// Answers a bulk request: appends the response and returns `true`, or returns `false`
-    /// when the request has no meaning. It copies up to some hundred KiB: not for the request path.
+    /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
+    /// KiB, so keep it off the request path.
     pub fn answer_bulk(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
         if !self.may_ask(from) {
             return false;
         }
         let operation = match *request {
-            // Its callers take any response for success.
+            // Callers of this request treat any response as success.
             [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),
             [CHANGE_REPLICAS, replicas] => Some(self.change_replicas(replicas)),
             [CANCEL_LEAVE] => Some(self.cancel_leave()),
@@ -359,30 +356,29 @@ impl Node {
             && listing::answer(&self.replica, &|partition| self.is_complete(partition), request, response)
     }
 
-    /// Whether there is hardly any room left to remember requests in.
+    /// Whether the reply cache is nearly full.
     #[must_use]
     pub fn remembers_nearly_all_it_can(&self) -> bool {
         self.roles.shared.reply_cache().is_nearly_full()
     }
 
-    /// Comparisons with the other members.
     pub(crate) fn anti_entropy(&self) -> &AntiEntropy {
         &self.anti_entropy
     }
 
-    /// Whether a member takes part; see [`ClusterView::is_there`].
+    /// Whether a member is reported as present; see [`ClusterView::is_there`].
     #[must_use]
     pub fn is_there(&self, view: &ClusterView, member: u16) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         view.is_there(member, now, self.suspect_after(now))
     }
 
-    /// The layouts that others have told of since the last call.
+    /// The layouts received since the last call.
     pub(crate) fn take_heard_layouts(&self) -> Vec<HeardLayouts> {
         std::mem::take(&mut self.heard_layouts.lock())
     }
 
-    /// Whether anything still waits here for others: operations, hints or data.
+    /// Whether no operations, hints or data remain.
     pub(crate) fn is_empty(&self) -> bool {
         let (writes, reads) = self.roles.in_progress();
         writes + reads + self.replica.hints.usage().0 == 0 && self.replica.partitions_held().is_empty()
@@ -392,7 +388,7 @@ impl Node {
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
     }
 
-    /// Works off what is due; called by the listener when [`Node::next_deadline`] has come.
+    /// Runs expired timers. The listener calls it at [`Node::next_deadline`].
     pub fn tick(&self, now: Instant, outbox: &mut Outbox) {
         self.detect_worker_pause(now, outbox);
         let view = self.view.load();
@@ -416,13 +412,12 @@ impl Node {
         self.sweep(&mut turn);
     }
 
-    /// A member that owes a sign of life is asked for one: some questions (a forwarded request) are
-    /// answered to the client and not to this node.
+    /// Silence alone proves nothing, because a peer answers a forwarded request directly to the client.
     fn ping_silent_peers(&self, turn: &mut Turn<'_>) {
         for index in 0..turn.view.members().len() as u16 {
             let peer = &turn.view.member(index).peer;
             let silent_for = peer.silent_for(turn.now);
-            // Gossip looks for those that were called down.
+            // Gossip probes the members that are marked down.
             let is_there = || turn.view.is_there(index, turn.now, turn.suspect_after);
             let quiet_for = turn.now.since(peer.heard_at());
             let may_be_deaf = !inject!(self.replica, any_frame_proves_liveness)
@@ -444,19 +439,19 @@ impl Node {
         self.roles.next_deadline().min(ticked_at + TICK_EVERY)
     }
 
-    /// This node's name.
+    /// This node's id.
     #[must_use]
     pub fn me(&self) -> MemberId {
         self.me
     }
 
-    /// The cluster as this node sees it now.
+    /// The current view.
     #[must_use]
     pub fn view(&self) -> Arc<ClusterView> {
         self.view.load_full()
     }
 
-    /// Puts a new view in force; the controller's alone.
+    /// Only the controller may call this.
     pub(crate) fn publish(&self, view: ClusterView) {
         self.view.store(Arc::new(view));
     }
@@ -479,19 +474,19 @@ impl Node {
         &self.replica
     }
 
-    /// What has happened to this node of late, as its user was told.
+    /// Recently logged events.
     #[must_use]
     pub fn events(&self) -> &Recent {
         &self.events
     }
 
-    /// The counts.
+    /// This node's counters.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// Plants bugs, for proving that the simulator finds them.
+    /// See [`crate::inject`].
     #[cfg(test)]
     pub(crate) fn inject(&mut self, bugs: crate::sim::Bugs) {
         if bugs.reused_writer {

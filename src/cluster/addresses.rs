@@ -1,21 +1,16 @@
-//! Where members are, for the one question that is asked of every datagram: is its sender one of them?
+//! The set of member addresses, binary-searched for every client datagram. Invariant: both lists are sorted.
 //!
-//! An IPv4 address with its port is one number, and to compare numbers costs a fraction of what it costs to compare
-//! addresses: the search must not be felt in large clusters.
+//! IPv4 addresses are packed into integers, which compare much faster. That matters in large clusters.
 
 use std::net::{SocketAddr, SocketAddrV4};
 
-/// A set of addresses.
 #[derive(Debug)]
 pub(super) struct Addresses {
-    /// Sorted.
     ipv4: Vec<u64>,
-    /// Sorted.
     ipv6: Vec<SocketAddr>,
 }
 
 impl Addresses {
-    /// The set of these.
     pub(super) fn of(addresses: impl Iterator<Item = SocketAddr>) -> Self {
         let mut set = Self { ipv4: Vec::new(), ipv6: Vec::new() };
         for address in addresses {
@@ -29,7 +24,6 @@ impl Addresses {
         set
     }
 
-    /// Whether an address is in it.
     pub(super) fn has(&self, address: SocketAddr) -> bool {
         match address {
             SocketAddr::V4(address) => self.ipv4.binary_search(&number_of(address)).is_ok(),

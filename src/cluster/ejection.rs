@@ -1,58 +1,52 @@
-//! Ejection: a member that answers, but always late, must not make every write wait for it.
+//! Cooperative outlier ejection: keeps a responsive but slow member from delaying every write.
 //!
-//! Silence is dealt with elsewhere ([`Peer::is_silent`](super::Peer::is_silent)): a silent member is bypassed. One
-//! behind a slow or lossy link is heard all the time and is late all the time. Bypassing it without its consent would
-//! be wrong, because it still serves what it holds to every client and member that asks. So it is told, and it gives
-//! way by itself:
+//! A member behind a slow or lossy link is never [silent](super::Peer::is_silent), and still serves reads. Invariant: it
+//! stops serving before it advertises its ejection, and only then do peers leave it out of the holders.
 //!
-//! 1. Each coordinator notes whether the members that it asks are late ([`Lateness`]). One that is late too often, for
-//!    [`LATE_FOR`], is *accused*. It is told so by [`Message::Probe`](crate::peer::Message::Probe) every
-//!    [`PROBE_EVERY`]. A node that finds many members late accuses none; it is late itself.
-//! 2. A member that enough others accuse *ejects itself*: it serves nothing that it holds, coordinates nothing, and
-//!    says so in every frame (`MemberStatus::ejected`). Only then the others bypass it from the start, as if it were
-//!    absent: the next member on the list stands in and keeps a hint, which is delivered at once and until it is
-//!    acknowledged. So it stays nearly up to date, and its clients are served through it by the others.
-//! 3. The accusers go on probing. After [`ON_TIME_MIN`] answers in a row that were on time, an accusation ends. Once it
-//!    is accused no more, the member first says that it is back, then catches up like after any gap ([`crate::replica::state`]),
-//!    and then serves again.
+//! 1. Each coordinator tracks its peers' share of late replies ([`Lateness`]). A peer whose share stays too high for
+//!    `LATE_FOR` is *accused*, by a [probe](crate::peer::Message::Probe) every [`PROBE_EVERY`]. A node that finds many peers
+//!    slow is slow itself, and accuses none.
+//! 2. A member with enough accusers ejects itself: it stops serving and coordinating, and forwards its clients' requests.
+//!    Fallback replicas take its writes and deliver the hints immediately, so it stays nearly current.
+//! 3. An accusation ends after `ON_TIME_MIN` consecutive timely probe replies. The member then advertises its return,
+//!    [catches up](crate::replica::state) and serves again.
 //!
-//! One member in [`EJECTED_SHARE`] may be ejected at a time, and only while no member is down: a member that is late is
-//! better than none.
+//! At most one member in `EJECTED_SHARE` is ejected, and none while a member is down: a slow replica is better than none.
 
 use super::{ClusterView, MemberState};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// Lateness is counted in this many parts of one, and so much of it is too much.
+/// The fixed-point scale of the share of late replies.
 const ONE: u32 = 1 << 16;
 const LATE_SHARE_MAX: u32 = ONE / 4;
-/// One answer weighs one in so many.
+/// Each reply has weight 1/n in the moving average.
 const ANSWERS_WEIGHED: u32 = 16;
-/// For how long a member must have been late too often before it is accused.
+/// How long the share must stay too high before an accusation.
 const LATE_FOR: Duration = Duration::from_secs(2);
-/// An older impression means nothing.
+/// The average expires after this long without a sample.
 const IMPRESSION_KEPT: Duration = Duration::from_secs(3);
 /// How often an accused member is probed.
 pub const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// How often the way to a member is measured when it begins to be known, one probe in each review.
+/// A new member is probed in every review until it has this many RTT samples.
 const MEASURED_MIN: u32 = 4;
-/// After that, in one review of so many: every ten seconds.
+/// After that it is probed once in this many reviews: every ten seconds.
 const MEASURE_ONE_IN: u64 = 40;
-/// Answers in a row that end an accusation.
+/// Consecutive timely replies that end an accusation.
 const ON_TIME_MIN: u32 = 20;
-/// For how long an accusation counts that is not renewed.
+/// An accusation expires unless it is renewed within this time.
 const ACCUSATION_KEPT: Duration = Duration::from_millis(1_500);
-/// One member in so many may eject itself; one at least.
+/// The fraction (1/n) of members that may be ejected; at least one.
 const EJECTED_SHARE: usize = 8;
-/// One member in so many may be accused by one node; one at least.
+/// The fraction (1/n) of members that one node may accuse; at least one.
 const ACCUSED_SHARE: usize = 4;
-/// From so many members on, one accuser alone could be the one that is late.
+/// From this cluster size, ejection needs two accusers: a single one may itself be the slow node.
 const ACCUSERS_TWO_FROM: usize = 4;
 
-/// What a node thinks of another member's answers, and what that member thinks of this node's.
+/// A peer's share of late replies, and the accusations in both directions.
 #[derive(Debug, Default)]
 pub struct Lateness {
-    /// Share of late answers, smoothed, in parts of [`ONE`].
+    /// The moving average of late replies, scaled by [`ONE`].
     share: AtomicU32,
     noted_at: AtomicU64,
     /// Since when the share is too large; 0 = it is not.
@@ -69,8 +63,7 @@ pub struct Lateness {
 }
 
 impl Lateness {
-    /// An answer came in time, or did not come in time although the member was there. Threads may race; a
-    /// smoothed share does not mind.
+    /// Records whether a live peer replied late. Racing threads may lose a sample, which the average tolerates.
     pub fn note(&self, now: Instant, is_late: bool) {
         let old = self.share.load(Ordering::Relaxed);
         if old == 0 && !is_late {
@@ -103,7 +96,7 @@ impl Lateness {
         self.accused_at.load(Ordering::Relaxed) != 0
     }
 
-    /// The member says that this node is late, or late no more.
+    /// Records that the peer has made or withdrawn an accusation.
     pub fn on_accused(&self, now: Instant, late: bool) {
         self.accuses_me_at.store(if late { now.as_nanos() } else { 0 }, Ordering::Relaxed);
     }
@@ -125,18 +118,18 @@ fn at(nanos: &AtomicU64) -> Instant {
     Instant::from_nanos(nanos.load(Ordering::Relaxed))
 }
 
-/// A probe that is due: its receiver, its stamp, and what it says.
+/// A probe to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DueProbe {
     /// Index into the view.
     pub to: u16,
-    /// To be repeated in the answer.
+    /// Echoed in the reply.
     pub stamp: u64,
     /// Whether the member is still late.
     pub late: bool,
 }
 
-/// Begins and ends accusations, and says which probes are due. To be called every [`PROBE_EVERY`].
+/// Starts and ends accusations, and returns the probes to send. Call it every [`PROBE_EVERY`].
 #[must_use]
 pub fn review(view: &ClusterView, now: Instant) -> Vec<DueProbe> {
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me());
@@ -154,8 +147,7 @@ pub fn review(view: &ClusterView, now: Instant) -> Vec<DueProbe> {
     accused.map(|to| probe(lateness(to), to, now, view.member(to).peer.round_trip())).collect()
 }
 
-/// Members whose way is to be measured now: all that were not measured a few times yet, and of the others each one
-/// once in [`MEASURE_ONE_IN`] reviews. Accused ones are probed anyway.
+/// The members that are due for an RTT probe. Accused members are excluded, because [`review`] probes them.
 pub fn unmeasured(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16> + '_ {
     let round = now.as_nanos() / PROBE_EVERY.as_nanos() as u64;
     let is_due = move |to: &u16| {
@@ -171,7 +163,7 @@ pub fn unmeasured(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16>
 
 fn probe(lateness: &Lateness, to: u16, now: Instant, round_trip: Duration) -> DueProbe {
     let answered = lateness.answered.load(Ordering::Relaxed);
-    // When the way is longer than the time between probes, the answer to the last one cannot be here yet.
+    // If the RTT exceeds the probe interval, the latest probe cannot have been answered yet.
     let was_answered = answered == lateness.probed_at.load(Ordering::Relaxed)
         || PROBE_EVERY < round_trip
             && now.since(Instant::from_nanos(answered)) <= PROBE_EVERY * 3 / 2 + round_trip;
@@ -215,7 +207,7 @@ mod tests {
     use crate::peer::MemberStatus;
     use std::sync::Arc;
 
-    /// A view of so many members, of which the first is this node.
+    /// This node has index 0.
     fn view(count: u16) -> ClusterView {
         let address = |number: u16| std::net::SocketAddr::from(([127, 0, 0, 1], 1 + number));
         let mut members: Vec<Member> = (0..count)
@@ -236,7 +228,7 @@ mod tests {
         Instant::from_nanos(1_000_000_000 + millis * 1_000_000)
     }
 
-    /// These members answer for so long, every 10 ms, one in `late_one_in` late.
+    /// Records a reply from each member every 10 ms, of which one in `late_one_in` is late.
     fn answer(view: &ClusterView, members: &[u16], from: u64, to: u64, late_one_in: u64) {
         for time in (from..to).step_by(10) {
             let lateness = |member: &u16| &view.member(*member).peer.lateness;

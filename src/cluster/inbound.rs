@@ -1,58 +1,59 @@
-//! The frames of one member as they come in: none is taken twice, and none that was on its way for too long,
-//! although nobody knows what its sender's clock says.
+//! An anti-replay window and a minimum-delay clock filter for one peer's frames. Clocks need not be synchronized.
+//!
+//! Invariant: no frame is accepted twice, and a stale one only if the sender's clock appears to have frozen.
 
 use super::peer::FrameLane;
 use crate::ids::Generation;
 use crate::time::{Duration, Instant};
 
-/// Frames of several threads overtake each other by thousands when a thread that has numbered some loses its core.
+/// Frames are reordered by thousands when a sender thread is preempted after numbering some.
 const WINDOW_WORDS: usize = 128;
 const WINDOW_BITS: u64 = WINDOW_WORDS as u64 * 64;
 /// How fast the lowest seen delay may rise again: 1 ms per second. Real clocks drift a thousand times
 /// slower; a stepped clock is followed within minutes.
 const SKEW_RISE_PER_S: i64 = 1_000_000;
 
-/// Frames can show that this node's own clock stood still only beside the quickest ones of a time as long as this. What waited
-/// outside meanwhile comes all at once, each frame a little quicker than the one before.
+/// The interval at which the baseline for detecting a local clock freeze is updated. Frames queued during a freeze arrive in
+/// a burst, each only slightly faster than the last, so comparing neighbours would miss it.
 const COMPARED_FOR: Duration = Duration::from_secs(1);
-/// Less than this is what ways and clocks do.
+/// Smaller differences, in nanoseconds, are network jitter or clock drift.
 const AHEAD_MIN: i64 = 50_000_000;
-/// When a member has sent nothing but stale frames for so long, they are not late: its clock stood still.
+/// If all of a peer's frames are stale for this long, its clock is assumed to have frozen.
 const STALE_FOR: Duration = Duration::from_secs(1);
-/// And at least so many: a few may have been held up on their way.
+/// The stale frames needed for that assumption: a few may really be delayed.
 const STALE_FRAMES_MIN: u32 = 4;
 
-/// What was seen of a member's frames.
+/// The receive state for one peer.
 #[derive(Debug)]
 pub(super) struct Inbound {
-    /// Which start of it is in force.
+    /// Its current generation.
     pub generation: Generation,
-    /// The latest start that was ever heard. It may be from before the one in force: a clock may be set back.
+    /// The highest generation seen. It exceeds the current one if the peer's clock was set back.
     pub latest: Generation,
     peer: Window,
     gossip: Window,
     /// Lowest seen difference between our clock and the sender's, delay included, in nanoseconds.
     skew: i64,
     skew_at: Instant,
-    /// What it was when the current stretch of [`COMPARED_FOR`] began, or a little more: see [`Inbound::compare_anew`].
+    /// The baseline: `skew` at the start of this interval, or slightly more; see [`Inbound::compare_anew`].
     skew_before: i64,
     compared_from: Instant,
-    /// When the first of the stale frames came behind which there was no other, and the lowest difference of these.
+    /// The current run of stale frames: its start, length and lowest clock difference.
     stale_since: Option<Instant>,
     stale_frames: u32,
     stale_skew: i64,
-    /// When the frame was sent that the status is from.
+    /// The send time of the frame that carried the stored status.
     pub member_status_at: Instant,
 }
 
-/// How old a frame is that is taken.
+/// The timing of an accepted frame.
 #[derive(Debug)]
 pub(super) struct Age {
-    /// For how long it was on its way, beyond the quickest frames of its sender.
+    /// Its delay beyond that of the sender's fastest frames.
     pub lag: Duration,
-    /// By how much it came earlier than it could have, in nanoseconds; 0 = it did not.
+    /// How much earlier than possible it arrived, in nanoseconds; normally 0.
     pub ahead: u64,
-    /// Its sender was away, whether it knows or not.
+    /// Its sender was paused, possibly without noticing.
     pub was_away: bool,
 }
 
@@ -113,7 +114,7 @@ impl Window {
 }
 
 impl Inbound {
-    /// Another start of the member is in force.
+    /// Resets the state for another generation.
     pub fn begin(&mut self, generation: Generation) {
         *self = Self { generation, latest: self.latest.max(generation), ..Self::default() };
     }
@@ -126,9 +127,10 @@ impl Inbound {
         }
     }
 
-    /// How old a frame is, or nothing if it was on its way for longer than `stale_after`. `paused`: the sender says with
-    /// it that it stood still, for the first time if `is_news`. Its clock may have, too, and its frames are not late for
-    /// that. It may stand still again before it has caught up, and then only their lateness shows it.
+    /// The age of a frame, or `None` if it was delayed beyond `stale_after`.
+    ///
+    /// `paused` means that the frame advertises a pause, and `is_news` that it is the first to do so. The sender's clock may
+    /// have frozen too, so the offset is reset. A second pause during its catch-up shows only as another late frame.
     pub fn age(
         &mut self,
         sent_at: Instant,
@@ -161,18 +163,17 @@ impl Inbound {
         (self.skew != i64::MAX).then(|| self.skew.saturating_neg())
     }
 
-    /// This node knows now by how much frames came too early, and counts from there.
+    /// Resets the baseline after a local clock freeze was handled.
     pub fn forget_ahead(&mut self) {
         self.skew_before = self.skew;
     }
 
-    /// The sender's clock went on from another time: this difference counts from now on.
+    /// Adopts a new offset after a step of the sender's clock.
     fn follow_clock(&mut self, skew: i64, received_at: Instant) {
         (self.skew, self.skew_at, self.stale_since) = (skew, received_at, None);
     }
 
-    /// How long a frame has been on its way, beyond the quickest frames of that sender; and by how much it was quicker
-    /// than those, in nanoseconds.
+    /// A frame's delay beyond the fastest frames, and its lead over the baseline in nanoseconds.
     fn lag(&mut self, sent_at: Instant, received_at: Instant, now: Instant) -> (Duration, i64) {
         if self.skew != i64::MAX {
             let seconds = received_at.since(self.skew_at).as_secs() as i64;
@@ -196,7 +197,7 @@ impl Inbound {
         (Duration::from_nanos(u64::try_from(lag).unwrap_or(0)), ahead)
     }
 
-    /// Begins another stretch of [`COMPARED_FOR`]. Short gaps add up: others see the sum of them, and take it for lateness.
+    /// Starts the next [`COMPARED_FOR`] interval. Short freezes accumulate, because peers see their sum as delay.
     fn compare_anew(&mut self, compared_for: Duration) {
         let seconds = i64::try_from(compared_for.as_secs()).unwrap_or(i64::MAX);
         let forgotten = seconds.saturating_mul(SKEW_RISE_PER_S);
@@ -205,7 +206,7 @@ impl Inbound {
         self.skew_before = self.skew.max(sum);
     }
 
-    /// Whether this stale frame is one of so many that the sender's clock must have stood still.
+    /// Records a stale frame. Returns whether the run is long enough to imply that the sender's clock froze.
     fn is_held_back(&mut self, sent_at: Instant, received_at: Instant) -> bool {
         let difference = difference(received_at, sent_at);
         let Some(since) = self.stale_since else {
@@ -218,7 +219,7 @@ impl Inbound {
     }
 }
 
-/// From one moment to another on two clocks, in nanoseconds.
+/// The signed difference between readings of two clocks, in nanoseconds.
 fn difference(at: Instant, sent_at: Instant) -> i64 {
     let difference = i128::from(at.as_nanos()) - i128::from(sent_at.as_nanos());
     difference.clamp(i64::MIN.into(), i64::MAX.into()) as i64

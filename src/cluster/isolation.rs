@@ -1,67 +1,61 @@
-//! Noticing that this node is cut off: it can no longer hear most of the others.
+//! Heartbeat-based detection of a network partition that separates this node from the majority.
 //!
-//! A process that was suspended finds a gap in its own time ([`crate::replica::state`]). One behind a cut link finds none, and
-//! an idle one asks no other member, so nothing tells it that the others have long passed it over and write without it.
-//! So each node monitors the next members after it by id: it pings those that it has not heard of late. When most of
-//! them are silent the node counts as cut off:
+//! A paused process sees a gap in its own clock ([`crate::replica::state`]), but an idle, partitioned one sees nothing while
+//! writes bypass it. So each node pings its quiet successors in id order. It is isolated when most are silent:
 //!
-//! - Requests about keys are *held* for as long as a ping takes to be answered ([`Review::defer`]), and pings go out
-//!   for them at once. If the cut is still there, they are then served from what this side has, as before: Violet stays
-//!   available on both sides.
-//! - All members that it cannot hear are marked ([`Peer::mark_lost`](super::Peer::mark_lost)). The first frame of one
-//!   of them ends it. Before that frame is looked at, the node raises its fence, gives up the reads it has begun and
-//!   the requests it holds (their clients repeat them), and catches up like after any gap. A node that is cut off says
-//!   so in every frame (`MemberStatus::cut_off`). It also takes a frame of a member that is not cut off, or not any
-//!   more, for such a first one: that member hears the larger side.
+//! - It holds key requests for one ping RTT ([`Review::defer`]) and pings at once. If the partition persists, it serves them
+//!   from its own side, so both sides stay available.
+//! - It [marks](super::Peer::mark_lost) the silent members as lost and advertises `MemberStatus::cut_off`. A frame from a
+//!   lost member ends the isolation, as does one from a member that is not isolated and so reaches the majority.
 //!
-//! So what the larger side has acknowledged is never answered from before the cut once the cut is over. Only the
-//! smaller side does this, or both when they are equal: it is the one that missed most, and the larger one goes on
-//! serving. A cut that is shorter than the silence which shows it, and writes of the smaller side that the larger one
-//! has not got yet, are not covered. There a read may be stale until the hint has come.
+//! Invariant: before handling that frame, the node fences itself and abandons its reads and held requests, which clients
+//! retry. After the heal it therefore serves nothing older than what the majority has acknowledged.
+//!
+//! Only the minority does this, or both sides of an even split; the majority keeps serving. Partitions too short to detect
+//! and writes accepted by the minority are not covered: reads may be stale until the hints arrive.
 
 use super::ClusterView;
 use crate::time::{Duration, Instant};
 
-/// So many members are kept in touch with; in a larger cluster they stand for all.
+/// The most members that a node monitors. In a larger cluster they are a sample.
 const MONITORED_MAX: usize = 31;
-/// How often a member is pinged that this node was cut off from and that it does not monitor (any more).
+/// The ping interval for lost members that are not monitored.
 const LOST_EVERY: Duration = Duration::from_secs(1);
-/// A node that hears no member for so long asks one.
+/// A node that receives no frame for this long pings a member.
 const ALONE_AFTER: Duration = Duration::from_millis(100);
-/// How often a node looks at the members that it monitors.
+/// The interval between reviews.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A held request waits for so much longer than a ping takes to go there and back: both sides have other things to do.
+/// Added to the RTT when holding a request, to allow for processing on both sides.
 const DEFER: Duration = Duration::from_millis(20);
-/// For each held request so many lost members are asked for a sign of life, others the next time; any of them ends the
-/// cut.
+/// Lost members pinged per held request; the next request pings others. One reply ends the isolation.
 const ASKED_PER_REQUEST: usize = 8;
-/// How long one that was asked is left alone.
+/// The minimum interval between such pings to one member.
 pub const ASK_EVERY: Duration = Duration::from_millis(5);
 
 /// Evicted members of a lost majority are pinged for this long. After that only gossip looks for them.
 const EVICTED_PINGED_FOR: Duration = Duration::from_secs(3_600);
 
-/// What follows from which members were heard.
+/// The result of one isolation check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Review {
-    /// Members to be pinged: monitored ones, and those that this node was cut off from.
+    /// Monitored and lost members that are due for a ping.
     pub ping: Vec<u16>,
     /// Whether most monitored members are silent.
     pub is_cut_off: bool,
-    /// How long a request has to be held until a ping that was sent after it came would be answered.
+    /// How long to hold a request, so that a ping sent after its arrival can be answered.
     pub defer: Duration,
-    /// Members that are silent, when this node is cut off.
+    /// The silent members, if this node is isolated.
     pub lost: Vec<u16>,
 }
 
-/// Looks which members were heard. To be called every 50 ms, after all that has come was handled.
+/// Checks for isolation. Call it every 50 ms, after draining received frames.
 ///
-/// `since`: no member is blamed for silence before that (this node was away itself).
+/// Silence before `since`, the end of this node's last pause, is ignored.
 #[must_use]
 pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: Duration) -> Review {
     let peer = |member: u16| &*view.member(member).peer;
     let quiet_for = |member: u16| now.since(peer(member).heard_at().max(since));
-    // Three times what has others bypass a member: a few pings in a row must have been lost.
+    // Three suspicion timeouts, so that several consecutive pings must be lost.
     let is_silent = |member: u16| 3 * suspect_after + peer(member).round_trip() < quiet_for(member);
     let monitored = monitored(view);
     let silent = monitored.iter().filter(|member| is_silent(**member)).count();
@@ -72,8 +66,7 @@ pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: D
     };
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me());
     let is_still_lost = |member: &u16| peer(*member).is_lost() && peer(*member).take_ping(now, LOST_EVERY);
-    // Gossip looks for members that were called down, and the members take turns at that. A node that is cut off must
-    // know at once when that is over.
+    // Gossip probes down members, with the nodes taking turns. An isolated node must detect the heal sooner.
     let may_be_there = |member: &u16| is_cut_off || view.is_up(*member);
     let due = monitored.iter().copied().filter(may_be_there).filter(is_due);
     let ping = due.chain(others().filter(may_be_there).filter(is_still_lost)).collect();
@@ -91,22 +84,21 @@ pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: D
     }
 }
 
-/// The member to ask for a sign of life, if none was heard for a moment. A machine whose clock stood still does not
-/// know that. By its own clock it has just heard the others, but those have called it down and leave it alone. The
-/// answer tells it.
+/// The member to ping after a short time without frames. After a clock freeze the last contact seems recent, but peers have
+/// marked this node down and send nothing. The reply's timestamp reveals the freeze.
 #[must_use]
 pub fn to_be_asked_for_the_time(view: &ClusterView, now: Instant) -> Option<u16> {
     let peer = |member: u16| &*view.member(member).peer;
     let was_heard = |member: &u16| Instant::ZERO < peer(*member).heard_at() && view.is_up(*member);
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me()).filter(was_heard);
     let heard_at = others().map(|member| peer(member).heard_at()).max()?;
-    // Another one each time: the last one may be gone.
+    // Rotate, because the previous target may be down.
     let turn = now.as_nanos() / LOOK_EVERY.as_nanos() as u64 % others().count() as u64;
     let asked = others().nth(turn as usize)?;
     (ALONE_AFTER <= now.since(heard_at) && peer(asked).take_ping(now, ALONE_AFTER)).then_some(asked)
 }
 
-/// Lost members that are asked for a sign of life now, for the sake of a request that is held.
+/// The lost members to ping for a held request.
 pub fn to_be_asked(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16> + '_ {
     let is_due = move |member: &u16| {
         let peer = &view.member(*member).peer;
@@ -139,7 +131,7 @@ pub fn evicted_to_ping(view: &ClusterView, now: Instant) -> Option<u16> {
     evicted.nth(place)
 }
 
-/// The next placed members after this node, in a ring. One that was never heard is not monitored.
+/// This node's placed successors in id order, except those that never sent a frame.
 fn monitored(view: &ClusterView) -> Vec<u16> {
     let (count, me) = (view.members().len() as u16, view.me());
     let ring = (1..count).map(|step| (me + step) % count);

@@ -1,21 +1,15 @@
-//! Which members are placed, what was before, and which members have heard of it.
+//! Layouts, and two-phase reconfiguration with dual writes.
 //!
-//! A [`Layout`] is a list of members and the partition table that follows from it. When the cluster has changed how many replicas
-//! there are, the list says so, too ([`replicas_in`]), so that it is another layout like any other. Members need not
-//! agree on anything to have the same layout; they need only know the same members. But they do not
-//! hear of a change at the same moment, and a new owner holds nothing yet. So a replaced layout stays
-//! in force beside the current one ([`Layouts`]), and goes in two steps that each member takes when it
-//! sees that it may:
+//! A [`Layout`] is a member list and the partition table computed from it, so equal lists give equal layouts without
+//! consensus. A changed replica count is part of the list ([`replicas_in`]). Members learn of a change at different times and
+//! new replicas start empty, so [`Layouts`] keeps a replaced layout and removes it in two phases:
 //!
-//! 1. Every living member says ([`MemberStatus`], in every frame) that it uses the current layout and that
-//!    all partitions it owns in it are filled. From then on this member asks no owner of a replaced
-//!    layout, and answers for nothing that it owned only there. It still writes to them.
-//! 2. Every living member says that it has taken the first step. No member asks the former owners any more, so none has
-//!    to write to them.
+//! 1. *Retire*, when every live member advertises ([`MemberStatus`]) that it has synced the current layout. This node stops
+//!    reading from former replicas and serving as one, but still writes to them.
+//! 2. *Settle*, when every live member advertises that it has completed phase 1. Writes to former replicas stop.
 //!
-//! With one step only, a member that is early would write past an owner that others still ask. (Garage's layout
-//! trackers do the same with numbered layouts; here a hash stands for the number, and the members need not agree on
-//! it.)
+//! Invariant: no member stops writing to a replica while a live member may still read from it. Garage's layout trackers do
+//! the same with numbered layouts; here a hash replaces the number.
 
 use super::REPLICAS_MAX;
 use super::placement::PartitionTable;
@@ -27,17 +21,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Replaced layouts that stay in force at most. More pile up only while members come and go faster
-/// than partitions fill; then those between the first and the last, which were never filled, go.
+/// The limit on previous layouts, and on retired ones. It is reached only if membership changes faster than partitions sync.
+/// Intermediate previous layouts, which never finished syncing, are then dropped.
 const PREVIOUS_MAX: usize = 16;
 
 thread_local! {
-    /// Tables that are still in use, so that none is computed twice. A layout may come back while it is being replaced,
-    /// and one thread may simulate many nodes with the same layout.
+    /// Caches the tables in use: a replaced layout may return, and one thread may simulate many nodes.
     static KNOWN_TABLES: RefCell<KnownTables> = RefCell::default();
 }
 
-/// Tables by what they follow from: members, number of replicas and of partitions.
+/// Tables by their inputs: replica count, partition count, members and sites.
 #[derive(Default)]
 struct KnownTables(BTreeMap<Vec<u8>, Weak<PartitionTable>>);
 
@@ -53,27 +46,25 @@ impl KnownTables {
     }
 }
 
-/// How a list of members says how many replicas there are: by a name that no member has, the last in order. Without it there are
-/// as many as the settings say.
+/// Encodes a replica count as a reserved id that sorts last in a member list.
 #[must_use]
 pub fn replicas_as_id(replicas: usize) -> MemberId {
     MemberId(u64::MAX - replicas as u64)
 }
 
-/// How many replicas a list of members says there are; `None` when it leaves that to the settings.
+/// The replica count encoded in a member list; `None` if the founding count applies.
 #[must_use]
 pub fn replicas_in(list: &[MemberId]) -> Option<usize> {
     let number = usize::try_from(u64::MAX - list.last()?.0).ok()?;
     (1..=REPLICAS_MAX).contains(&number).then_some(number)
 }
 
-/// The placed members, and which of them hold what.
+/// The placed members and their partition table.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// As other members are told.
     list: Arc<[MemberId]>,
     ids: Arc<[MemberId]>,
-    /// A number for each that stands for its site; empty when none is on one.
+    /// Each member's site number; empty if no member has a site.
     sites: Arc<[u64]>,
     hash: u64,
     table: Arc<PartitionTable>,
@@ -126,7 +117,7 @@ impl Layout {
         &list[..list.len() - usize::from(replicas_in(list).is_some())]
     }
 
-    /// The sites of these members in order; nothing when none is on one.
+    /// The members' sites in order; empty if no member has a site.
     fn sites_of<'a>(
         list: &'a [MemberId],
         sites: &'a BTreeMap<MemberId, u64>,
@@ -143,13 +134,13 @@ impl Layout {
         self.list.iter().eq(ids) && self.sites.iter().copied().eq(Self::sites_of(&self.list, sites))
     }
 
-    /// Whether it is the layout of this list, which is in order.
+    /// Whether it is the layout of this sorted list.
     #[must_use]
     pub fn is_of(&self, list: &[MemberId]) -> bool {
         *self.list == *list
     }
 
-    /// The list that it follows from, as other members are told.
+    /// The member list as sent to peers, including any replica count marker.
     #[must_use]
     pub fn list(&self) -> &[MemberId] {
         &self.list
@@ -161,37 +152,32 @@ impl Layout {
         &self.ids
     }
 
-    /// Stands for the list: equal hashes, equal tables. Its low bits are zero.
+    /// Identifies the layout: equal hashes imply equal tables. The low bits are zero.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Which members hold what, by place in [`Layout::ids`].
+    /// The partition table, whose entries index [`Layout::ids`].
     #[must_use]
     pub fn table(&self) -> &Arc<PartitionTable> {
         &self.table
     }
 }
 
-/// The layout in force, and those that it replaced and that are still needed.
+/// The current layout and the replaced ones that are still needed.
 #[derive(Clone, Debug)]
 pub struct Layouts {
     current: Layout,
-    /// Replaced ones whose owners are written to and asked, oldest first.
     previous: Vec<Layout>,
-    /// Older ones yet, whose owners are only written to.
     retired: Vec<Layout>,
-    /// Every living member was seen to be full in the current one.
     all_full: bool,
-    /// Hash of the layout in which that was seen for the last time, or of the first one.
     common: u64,
-    /// Settled lately: no member is written to for their sake, but their owners remember requests.
     recent: Vec<(Instant, Layout)>,
-    /// This process takes part: what it replaces from now on was written to.
+    /// This process has joined, so any layout that it replaces may have received writes.
     founded: bool,
-    /// Others said that they use the layout in force, or did, so it counts even if this process takes no part yet: its
-    /// place among the previous ones when it is replaced.
+    /// The index in `previous` that the current layout gets if it is replaced before the join. Set only if a peer has used
+    /// it.
     heard_at: Option<usize>,
 }
 
@@ -211,48 +197,48 @@ impl Layouts {
         }
     }
 
-    /// The layout in force.
+    /// The current layout.
     #[must_use]
     pub fn current(&self) -> &Layout {
         &self.current
     }
 
-    /// Replaced layouts whose owners are still written to and asked, oldest first.
+    /// Replaced layouts whose replicas still get reads and writes, oldest first.
     #[must_use]
     pub fn previous(&self) -> &[Layout] {
         &self.previous
     }
 
-    /// Layouts before those, whose owners are written to and not asked, oldest first.
+    /// Older layouts whose replicas get only writes, oldest first.
     #[must_use]
     pub fn retired(&self) -> &[Layout] {
         &self.retired
     }
 
-    /// Whether every living member was seen to be full in the current layout.
+    /// Whether every live member was seen to have synced the current layout.
     #[must_use]
     pub fn is_all_full(&self) -> bool {
         self.all_full
     }
 
-    /// Hash of the last layout that all members were seen to use. Who used it, too, has replaced the same since.
+    /// The hash of the last layout that all members were seen to use, or of the first. Its users share the history since.
     #[must_use]
     pub fn common(&self) -> u64 {
         self.common
     }
 
-    /// Layouts that were settled lately, the last one last.
+    /// Recently settled layouts, oldest first. Their replicas get no writes, but still have completion records.
     pub fn recent(&self) -> impl DoubleEndedIterator<Item = &Layout> {
         self.recent.iter().map(|(_, layout)| layout)
     }
 
-    /// Whether this process takes part.
+    /// Whether this process has joined, and has not discarded its layout history since.
     #[must_use]
     pub fn is_founded(&self) -> bool {
         self.founded
     }
 
-    /// Puts another layout in force.
+    /// Makes another layout current.
     pub fn replace(&mut self, layout: Layout) {
         let old = std::mem::replace(&mut self.current, layout);
         self.all_full = false;
@@ -265,8 +251,8 @@ impl Layouts {
         self.retired.retain(|layout| layout.hash != self.current.hash);
     }
 
-    /// This process stood still while the others went on, and knows no more than a new one. No member writes to the
-    /// layouts that it would have replaced since. `true` when that changes something.
+    /// Discards the layout history after a pause, because the members that kept running do not write to those layouts.
+    /// Returns whether any was dropped.
     pub fn start_over(&mut self) -> bool {
         (self.founded, self.heard_at, self.all_full) = (false, None, false);
         let replaced = self.previous.len() + self.retired.len();
@@ -275,8 +261,7 @@ impl Layouts {
         0 < replaced
     }
 
-    /// Takes note that others use or used the layout of these members, which are in order; when it is news it
-    /// is made, and the answer is `true`.
+    /// Records that peers use or used the layout of this sorted list. Returns whether it was unknown.
     pub fn learn(&mut self, ids: &[MemberId], make: impl FnOnce() -> Layout) -> bool {
         if self.current.is_of(ids) {
             self.heard_at.get_or_insert(self.previous.len());
@@ -289,8 +274,7 @@ impl Layouts {
         is_news
     }
 
-    /// Takes note that others settled the layout of these members lately, so that its owners remember requests; `true`
-    /// when it is news.
+    /// Records a layout that peers settled recently, whose replicas have completion records. Returns whether it was unknown.
     pub fn remember(&mut self, now: Instant, ids: &[MemberId], make: impl FnOnce() -> Layout) -> bool {
         let is_news = !self.current.is_of(ids) && !self.recent().any(|layout| layout.is_of(ids));
         if is_news {
@@ -300,36 +284,36 @@ impl Layouts {
     }
 
     fn keep(&mut self, place: usize, layout: Layout) {
-        // Its owners are asked until every living member is seen to be full once more.
+        // Its replicas are read until every live member is again seen to be in sync.
         self.all_full = false;
         self.previous.retain(|other| other.hash != layout.hash);
         self.previous.insert(place.min(self.previous.len()), layout);
         if PREVIOUS_MAX < self.previous.len() {
-            // The first held data for certain, the last may be what others use.
+            // Keep the first, which has the data, and the last, which peers may be using.
             self.previous.remove(1);
         }
     }
 
-    /// This process takes requests from now on: what it replaces is in use.
+    /// Records the join. From now on replaced layouts are kept.
     pub fn found(&mut self) {
         self.founded = true;
     }
 
-    /// Every living member uses the current layout and is full: the owners in replaced ones are asked no more.
+    /// Phase 1: stops reads from former replicas.
     pub fn retire(&mut self) {
         (self.founded, self.all_full, self.common) = (true, true, self.current.hash);
         self.retired.append(&mut self.previous);
-        // More pile up only while members come and go for ever; every member has heard of the first by then.
+        // Only sustained churn exceeds the limit, and by then every member has seen the oldest change.
         self.retired.drain(..self.retired.len().saturating_sub(PREVIOUS_MAX));
     }
 
-    /// No member asks the owners in replaced layouts any more: they have served.
+    /// Phase 2: stops writes to former replicas.
     pub fn settle(&mut self, now: Instant) {
         self.retire();
         self.recent.extend(self.retired.drain(..).map(|layout| (now, layout)));
     }
 
-    /// Forgets what was settled more than this long ago; `true` when something went.
+    /// Drops layouts that were settled more than this long ago. Returns whether there were any.
     pub fn expire(&mut self, now: Instant, after: Duration) -> bool {
         let before = self.recent.len();
         self.recent.retain(|(at, _)| now.since(*at) <= after);

@@ -1,4 +1,6 @@
-//! Sending frames to members: addressing, sequence numbers, sealing.
+//! The send path for peer frames: piggybacked acknowledgements, fragmentation and authentication.
+//!
+//! Invariant: every frame, including each fragment, has its own sequence number and MAC, and carries this node's status.
 
 use super::{ClusterView, FrameLane, Member, Peer};
 use crate::config::CutFrames;
@@ -19,29 +21,29 @@ pub struct Link {
     generation: Generation,
     key: FrameKey,
     cut_frames: CutFrames,
-    /// What is said of this node in every frame ([`MemberStatus`], packed).
+    /// A packed [`MemberStatus`].
     member_status: Arc<AtomicU64>,
 }
 
 impl Link {
-    /// The link of this start of this member.
+    /// The link of one process.
     #[must_use]
     pub fn new(me: MemberId, generation: Generation, key: FrameKey, cut_frames: CutFrames) -> Self {
         Self { me, generation, key, cut_frames, member_status: Arc::default() }
     }
 
-    /// The key that frames are sealed with.
+    /// The key that authenticates frames.
     #[must_use]
     pub fn key(&self) -> &FrameKey {
         &self.key
     }
 
-    /// Changes what is said of this node in every frame.
+    /// Sets the status that every frame advertises.
     pub fn say(&self, member_status: MemberStatus) {
         self.member_status.store(member_status.pack(), Ordering::Release);
     }
 
-    /// Changes whether this node says that its memory is running out.
+    /// Sets the advertised low-memory flag.
     pub fn say_short(&self, short: bool) {
         if self.member_status().short != short {
             self.member_status
@@ -55,7 +57,7 @@ impl Link {
         version <= self.key.newest().min(peer.newest_frames())
     }
 
-    /// What is said of this node.
+    /// The advertised status.
     #[must_use]
     pub fn member_status(&self) -> MemberStatus {
         MemberStatus::unpack(self.member_status.load(Ordering::Acquire))

@@ -1,8 +1,7 @@
-//! Which members are in the cluster, which of them hold which key, and what this process knows of each member.
+//! Membership and Dynamo-style placement: preference lists with fallback replicas (sloppy quorum).
 //!
-//! A [`ClusterView`] is immutable and swapped whole: members, their state and the partition table.
-//! Only the controller makes one. What changes with every frame lives in [`Peer`], shared by all views of
-//! a member.
+//! Invariant: a [`ClusterView`] is immutable, and only the controller replaces it. State that changes with every frame lives
+//! in [`Peer`], which all views share.
 
 mod addresses;
 pub mod admission;
@@ -29,37 +28,37 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 pub use turn::Turn;
 
-/// Most replicas that a key can have (the upper end of the `replicas` setting).
+/// The upper limit of the `replicas` setting.
 pub const REPLICAS_MAX: usize = 7;
-/// Most members that answer for a key at once: its replicas, and those that are being replaced. While many members join at
-/// once these are more than a key has replicas, and a member that is written past may still be asked by others.
+/// The limit on current and former replicas of a key. Concurrent joins create many former replicas, and writes must reach
+/// each one that other members may still read.
 pub const HOLDERS_MAX: usize = 4 * REPLICAS_MAX;
 
-/// What gossip says of a member.
+/// A member's state according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// Taking part.
+    /// Not marked down.
     Alive,
-    /// Not answering since then. It keeps its place: members behind it on the preference list stand in.
+    /// Marked down at this time. Until it is evicted it stays in the layout, and fallback replicas cover for it.
     Down(Instant),
 }
 
 /// One member as a view sees it.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its stable name.
+    /// Its stable id.
     pub id: MemberId,
-    /// Where it is reached.
+    /// Its advertised address.
     pub address: SocketAddr,
-    /// What gossip says.
+    /// Its state according to gossip.
     pub state: MemberState,
     /// What this process knows of it.
     pub peer: Arc<Peer>,
 }
 
 impl Member {
-    /// Whether it is gone because somebody had it leave, and holds nothing any more: it said so before it went. One that
-    /// died or stood still before that may come back with what it held.
+    /// Whether it announced a completed handoff before going down. A member that crashed or paused earlier in its leave may
+    /// return with data.
     #[must_use]
     pub fn has_left(&self) -> bool {
         let member_status = self.peer.member_status();
@@ -76,27 +75,26 @@ pub struct ClusterView {
     layout: u64,
     current: Layout,
     table: PartitionTable,
-    /// Of layouts that were replaced and whose owners are still asked.
+    /// Tables of [`Layouts::previous`].
     previous: Vec<PartitionTable>,
-    /// Of those before, whose owners are only written to.
+    /// Tables of [`Layouts::retired`].
     retired: Vec<PartitionTable>,
-    /// The hash of the first of these.
+    /// The hash of the first previous layout; 0 if there is none.
     oldest: u64,
     /// [`Layouts::common`].
     common: u64,
-    /// Of layouts whose owners may remember requests.
+    /// Tables of [`Layouts::recent`].
     recent: Vec<PartitionTable>,
-    /// The lists of placed members, as they are told to others.
+    /// Encoded [`MemberLists`].
     layout_lists: Vec<u8>,
     changed_replicas: Option<usize>,
 }
 
-/// The members that answer for a partition right now: the first of its preference list that can be
-/// reached, at most as many as there are replicas, and behind them the owners of layouts that are being
-/// replaced.
+/// The members that currently handle a partition: the first available ones on its preference list, up to the replica count,
+/// followed by its former replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holders {
-    /// There are seldom more than the replicas.
+    /// Rarely longer than the replica count.
     list: SmallVec<[HolderInfo; REPLICAS_MAX]>,
 }
 
@@ -105,13 +103,13 @@ pub struct Holders {
 pub struct HolderInfo {
     /// Index into the view.
     pub member: u16,
-    /// It is one of the key's replicas, not one that stands in.
+    /// It is a replica in the current layout.
     pub primary: bool,
     /// It was a replica in a layout that is being replaced, and is none any more.
     pub former: bool,
     /// It is a replica in the oldest layout that is being replaced, which every member has.
     pub oldest: bool,
-    /// The absent replica that it stands in for.
+    /// The unavailable replica for which it is the fallback replica.
     pub fallback_for: Option<u16>,
 }
 
@@ -122,7 +120,7 @@ impl Holders {
         &self.list
     }
 
-    /// Planted: former owners are ignored.
+    /// The holders without former replicas, for bug injection.
     #[must_use]
     pub fn without_former(&self) -> Self {
         let mut holders = Self::default();
@@ -179,7 +177,7 @@ impl ClusterView {
         }
     }
 
-    /// How many replicas the cluster has changed to; `None` when there are as many as the settings say.
+    /// The replica count if it was changed at runtime; `None` if the founding count applies.
     #[must_use]
     pub fn changed_replicas(&self) -> Option<usize> {
         self.changed_replicas
@@ -191,20 +189,19 @@ impl ClusterView {
         (self.retired.len() + self.previous.len()) as u8
     }
 
-    /// The lists of placed members ([`MemberLists`]): the one in force, those that it replaces, and others that were
-    /// settled lately.
+    /// The encoded [`MemberLists`] of the current, replaced and recently settled layouts.
     #[must_use]
     pub fn layout_lists(&self) -> &[u8] {
         &self.layout_lists
     }
 
-    /// The layout in force.
+    /// The current layout.
     #[must_use]
     pub fn current(&self) -> &Layout {
         &self.current
     }
 
-    /// The hash of the layout in force.
+    /// The hash of the current layout.
     #[must_use]
     pub fn layout(&self) -> u64 {
         self.layout
@@ -222,14 +219,14 @@ impl ClusterView {
         self.table.partitions() as u16
     }
 
-    /// Whether no replaced layout is in force.
+    /// Whether no layout transition is in progress.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.replaced() == 0
     }
 
-    /// Members that own a partition in a layout that is being replaced (not this one); each may come more than once.
-    /// Those that this node asks come first: should there be too many, these must be among the holders.
+    /// Members that are replicas only in a replaced layout, possibly with duplicates. Those that this node reads from come
+    /// first, so that [`HOLDERS_MAX`] never excludes them.
     pub fn former_replicas(&self, partition: u16) -> impl Iterator<Item = u16> + '_ {
         let primaries = self.replicas_of(partition);
         let replaced = self.previous.iter().take(1).chain(&self.retired).chain(self.previous.iter().skip(1));
@@ -237,15 +234,15 @@ impl ClusterView {
         all.copied().filter(move |member| !primaries.contains(member))
     }
 
-    /// Whether a member owns a partition, in the layout in force or in one that is being replaced.
+    /// Whether a member is a current or former replica of a partition.
     #[must_use]
     pub fn is_replica_of(&self, partition: u16, member: u16) -> bool {
         self.replicas_of(partition).contains(&member)
             || self.former_replicas(partition).any(|one| one == member)
     }
 
-    /// Whether a member may answer for a partition: it owns it in the layout in force, or in the oldest one whose
-    /// owners are asked. Every member writes to these. Not every member has seen the layouts between the two.
+    /// Whether a member is a replica in the current or the oldest previous layout. All members write to these, but some may
+    /// not have seen the layouts in between.
     #[must_use]
     pub fn is_read_replica(&self, partition: u16, member: u16) -> bool {
         let is_in = |table: &PartitionTable| table.replicas_of(partition).contains(&member);
@@ -276,8 +273,7 @@ impl ClusterView {
         members.filter(|member| *member != self.me && self.is_up(*member)).all(has_it_in_mind)
     }
 
-    /// Whether a member writes past this node what it holds of a partition: this node owns it only in a layout that is
-    /// being replaced, and a member has settled that.
+    /// Whether writes may have bypassed this node: it is a former replica, and some member has settled the layout.
     #[must_use]
     pub fn is_written_past(&self, partition: u16) -> bool {
         let mut members = self.members.iter();
@@ -285,28 +281,27 @@ impl ClusterView {
             && members.any(|member| member.peer.has_settled(self.layout))
     }
 
-    /// The owners of a partition in the oldest layout that is being replaced; none when no layout is being replaced.
+    /// The replicas in the oldest previous layout; empty if there is none.
     #[must_use]
     pub fn oldest_replicas(&self, partition: u16) -> &[u16] {
         self.previous.first().map_or(&[], |table| table.replicas_of(partition))
     }
 
-    /// Whether none of a partition's owners in the oldest layout that is being replaced can be asked.
+    /// Whether there is a previous layout and all replicas in the oldest one are unreachable.
     #[must_use]
     pub fn was_given_up(&self, partition: u16, is_usable: impl Fn(u16) -> bool) -> bool {
         let owners = self.oldest_replicas(partition);
         !owners.is_empty() && !owners.iter().any(|owner| is_usable(*owner))
     }
 
-    /// Whether this node became an owner of a partition of late, so that others may remember requests that
-    /// it does not.
+    /// Whether this node became a replica recently, and so may lack completion records that others have.
     #[must_use]
     pub fn owns_newly(&self, partition: u16) -> bool {
         let others = self.retired.iter().chain(&self.previous).chain(&self.recent);
         others.into_iter().any(|table| !table.replicas_of(partition).contains(&self.me))
     }
 
-    /// Members that may remember requests for a partition: its owners in all layouts of late.
+    /// Members that may have completion records for a partition: former replicas and those of recently settled layouts.
     #[must_use]
     pub fn rememberers(&self, partition: u16) -> Vec<u16> {
         let recent = self.recent.iter().flat_map(|table| table.replicas_of(partition)).copied();
@@ -365,27 +360,26 @@ impl ClusterView {
         &list[..self.table.replicas().min(list.len())]
     }
 
-    /// Whether a member is alive, or was called down and has been heard since. Its silence does not count.
+    /// Whether a member is alive, or is marked down but has sent a frame since and is not deaf. Ignores silence.
     #[must_use]
     pub fn is_up(&self, index: u16) -> bool {
         let member = self.member(index);
         match member.state {
             MemberState::Alive => true,
-            // Gossip may be late: a member that was heard just before it was called down is there, and serves what it
-            // holds.
+            // Gossip may lag: a member that sent a frame just before it was marked down may still serve reads.
             MemberState::Down(since) => {
                 since < member.peer.heard_at() + HEARD_LATELY && !member.peer.reachability.is_deaf()
             }
         }
     }
 
-    /// Whether a member is to hold data in the layout in force.
+    /// Whether a member is in the current layout.
     #[must_use]
     pub fn is_placed(&self, id: MemberId) -> bool {
         self.current.ids().binary_search(&id).is_ok()
     }
 
-    /// Whether a member can be asked: alive and not silent, or called down but heard since.
+    /// Whether a member is reachable: [up](Self::is_up), and neither deaf nor silent.
     #[must_use]
     pub fn is_usable(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
         if index == self.me {
@@ -395,20 +389,20 @@ impl ClusterView {
         self.is_up(index) && !peer.reachability.is_deaf() && !peer.is_silent(now, suspect_after)
     }
 
-    /// Whether a member takes part, for those who are told of it: alive, or called down and still answering. A member
-    /// that ends in order is called down by its own last frames, so [`Self::is_up`] alone would hold it for up for ever.
+    /// Whether to report a member as present: alive, or marked down but still responding. The last frames of a graceful
+    /// shutdown mark their sender down, so [`Self::is_up`] alone would stay true forever.
     #[must_use]
     pub fn is_there(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
         self.member(index).state == MemberState::Alive || self.is_usable(index, now, suspect_after)
     }
 
-    /// Whether a member can be given something to answer for: it can be asked, and has not ejected itself.
+    /// Whether a member is reachable and not ejected.
     #[must_use]
     pub fn is_available(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
         !self.member(index).peer.member_status().ejected && self.is_usable(index, now, suspect_after)
     }
 
-    /// The members that answer for a partition now.
+    /// The members that currently handle a partition.
     #[must_use]
     pub fn holders(&self, partition: u16, now: Instant, suspect_after: Duration) -> Holders {
         let list = self.table.preference_list(partition);
@@ -440,8 +434,7 @@ impl ClusterView {
         holders
     }
 
-    /// Former owners go on being written to and asked until their successors are filled. One that stands
-    /// in already is a holder as it is.
+    /// Former replicas stay holders during a transition. One that is already a fallback replica is not added twice.
     fn add_former(&self, partition: u16, holders: &mut Holders, now: Instant, suspect_after: Duration) {
         let oldest = self.oldest_replicas(partition);
         for held in &mut holders.list {
@@ -457,8 +450,8 @@ impl ClusterView {
         }
     }
 
-    /// Since when a member has held a partition without a break, if those that cannot be asked went when they were last
-    /// heard: an owner always has, a stand-in since too few of those before it are there. Never, if it does not hold it.
+    /// Since when a member has continuously been a holder, assuming that unreachable members failed at their last frame.
+    /// [`Instant::ZERO`] for a replica, [`Instant::FAR`] for a member that is not a holder.
     #[must_use]
     pub fn holds_since(&self, partition: u16, member: u16, is_usable: impl Fn(u16) -> bool) -> Instant {
         let list = self.table.preference_list(partition);
@@ -470,7 +463,7 @@ impl ClusterView {
         gone_at.get(spare).copied().unwrap_or(Instant::FAR)
     }
 
-    /// The members behind the replicas on a partition's preference list, in order.
+    /// The candidate fallback replicas of a partition, in preference order.
     #[must_use]
     pub fn fallbacks(&self, partition: u16) -> &[u16] {
         let list = self.table.preference_list(partition);
@@ -478,11 +471,10 @@ impl ClusterView {
     }
 }
 
-/// Others are told of so many layouts that were settled lately, the last ones.
+/// How many of the most recently settled layouts are sent to peers.
 const SETTLED_TOLD_MAX: usize = 8;
 
-/// A member that was heard within this time is not away, whatever gossip says. Shorter than the silence after which a
-/// member is bypassed.
+/// A frame received this shortly before gossip marks its sender down overrides gossip. Below the default suspicion timeout.
 const HEARD_LATELY: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
@@ -536,7 +528,7 @@ mod tests {
         let stale_after = Duration::from_secs(2);
         let heard = peer.accept(FrameLane::Gossip, &envelope, || true, at(1_050), at(1_050), stale_after);
         assert!(heard.is_ok() && is_there(1_100), "gossip may be late");
-        // The last frames of a member that ends in order are heard after it was called down.
+        // The last frames of a graceful shutdown arrive after the member is marked down.
         peer.note_asked(at(1_200));
         assert!(peer.take_ping(at(1_300), suspect_after / 4));
         assert!(is_there(1_500) && !is_there(2_000) && view.is_up(index));

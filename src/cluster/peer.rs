@@ -1,6 +1,7 @@
-//! What this process knows of one member: which frames of it were seen, when it was heard, what it was
-//! asked, and what it says of itself. It changes with every frame, beside the views and under no lock of
-//! theirs.
+//! Per-peer state: a timeout failure detector, RTT estimates, the advertised status and delayed read acknowledgements.
+//!
+//! All views share it, and it changes with every frame. Invariant: only a fresh, unreplayed frame of the peer's current
+//! generation ends its silence or updates its status.
 
 use super::ejection::Lateness;
 use super::inbound::Inbound;
@@ -14,68 +15,66 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 
-/// A member that was away has shown within this time what it kept from before: partitions are compared every
-/// ten seconds.
+/// Anti-entropy, which runs every ten seconds, has seen a returning member's data within this time.
 const BACK_AFTER: Duration = Duration::from_secs(30);
 
-/// A member that is this far away, there and back, is not on the same site.
+/// The RTT from which a member counts as remote.
 const FAR_FROM: Duration = Duration::from_millis(2);
 
 /// What this process knows of a member, changed with every frame.
 #[derive(Debug, Default)]
 pub struct Peer {
-    /// Sequence number of the next frame to it, per lane.
+    /// The last sequence number sent, per lane.
     next_peer: AtomicU64,
     next_gossip: AtomicU64,
     heard_at: AtomicU64,
-    /// When it first said that it has ejected itself, the last time that it did.
+    /// When its latest ejection was first seen.
     ejected_at: AtomicU64,
-    /// When the oldest question was asked since it was last heard; 0 = none.
+    /// When the first request since its last frame was sent; 0 = none.
     asked_at: AtomicU64,
     pinged_at: AtomicU64,
-    /// When the first ping went out since it was last heard; 0 = none.
+    /// When the first ping since its last frame was sent; 0 = none.
     first_ping_at: AtomicU64,
-    /// When this node last had to do without it, and since when; 0 = never since it started.
+    /// When it was last unreachable (0 = never in this generation), and when that outage began.
     apart_at: AtomicU64,
     apart_since: AtomicU64,
-    /// This node was cut off from it, as from most others, and has not heard it since ([`super::isolation`]).
+    /// It fell silent together with the majority and has sent nothing since ([`super::isolation`]).
     lost: AtomicBool,
     reads_in_flight: AtomicI64,
     writes_in_flight: AtomicI64,
     /// 0 until its current process has reported it.
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
-    /// How long it usually takes to answer a read.
+    /// Its typical read latency.
     pub usual_read: UsualDuration,
-    /// Within which time, beyond the way to it and back, it answers nearly all reads.
+    /// Its tail read latency, excluding the RTT.
     pub read_tail: TailDuration,
-    /// The way to it and back, as probes measure it. What waits for this member waits for so much longer.
+    /// The lowest RTT of probes. It extends every timeout for this peer.
     pub min_rtt: LeastDuration,
     /// Whether its answers are late too often.
     pub lateness: Lateness,
     /// Whether it receives this node's frames.
     pub reachability: Reachability,
-    /// What it last said of itself ([`MemberStatus`], packed).
+    /// A packed [`MemberStatus`].
     member_status: AtomicU64,
-    /// The newest version of frames that it speaks; 0 = it has not said so.
     newest_frames: AtomicU8,
-    /// Hash of the layout of which it last said that none is being replaced by it any more.
+    /// The hash of the last layout that it advertised as settled.
     settled: AtomicU64,
-    /// Hash of the layout from which on it replaces the same ones as this node ([`Peer::share`]).
+    /// See [`Peer::share`].
     shared: AtomicU64,
-    /// A start of it that has answered at its address, and was not heard since; 0 = none.
+    /// A generation that passed address validation and has sent no frame since; 0 = none.
     proven: AtomicU64,
-    /// By how much its frames came earlier than they could have, in nanoseconds.
+    /// In nanoseconds; see [`Peer::take_ahead`].
     ahead: AtomicU64,
-    /// Lock order: a leaf; nothing else is locked while it is held.
+    /// A leaf lock.
     inbound: Mutex<Inbound>,
-    /// Since when it is to be told of the first of `answered`; 0 = there is none.
+    /// When the oldest pending acknowledgement was queued; 0 = none.
     ack_queued_at: AtomicU64,
-    /// Its reads that this node has answered. A leaf, too.
+    /// Pending read acknowledgements. A leaf lock.
     answered: Mutex<SmallVec<[QueuedAck; ANSWERED_MAX]>>,
 }
 
-/// A read of a front end that this node has answered, and when.
+/// A read that this node answered on behalf of a front end.
 #[derive(Clone, Copy, Debug)]
 struct QueuedAck {
     token: Token,
@@ -83,7 +82,7 @@ struct QueuedAck {
     at: Instant,
 }
 
-/// Which lane a frame came by.
+/// The lane of a frame. Each has its own sequence numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameLane {
     /// Requests, writes, reads.
@@ -93,7 +92,7 @@ pub enum FrameLane {
 }
 
 impl Peer {
-    /// Which start of it was heard last.
+    /// The generation of its current process.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.inbound.lock().generation
@@ -114,15 +113,15 @@ impl Peer {
         counter.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// This start of it has answered at its address: its frames are taken from now on.
+    /// Accepts frames of this generation, which has passed address validation.
     pub fn prove(&self, start: Generation) {
         if self.generation() != start {
             self.proven.store(start, Ordering::Release);
         }
     }
 
-    /// Whether frames of this start are taken: it is in force, or has answered at its address, or is a new one and `is_home`
-    /// (its frames come from the address that it names).
+    /// Whether frames of this generation are accepted: it is current, or validated, or is newer than all others and sends
+    /// from its advertised address (`is_home`).
     #[must_use]
     pub fn knows(&self, start: Generation, is_home: impl FnOnce() -> bool) -> bool {
         let Inbound { generation, latest, .. } = *self.inbound.lock();
@@ -133,11 +132,11 @@ impl Peer {
         self.proven.load(Ordering::Acquire) == start || (latest < start && is_home())
     }
 
-    /// Takes an authentic frame in: the start it comes from, its place in the window, its age. Says how much longer it was
-    /// on its way, until now, than the quickest ones. See [`Peer::knows`] for `is_home`.
+    /// Checks an authentic frame's generation, age and sequence number. Returns its delay beyond that of the fastest frames.
+    /// See [`Peer::knows`] for `is_home`.
     ///
     /// # Errors
-    /// The count under which it is to be dropped.
+    /// The metric that counts the dropped frame.
     pub fn accept(
         &self,
         lane: FrameLane,
@@ -158,10 +157,10 @@ impl Peer {
             self.set_suspect_after_ms(0);
             self.apart_at.store(0, Ordering::Relaxed);
             self.shared.store(0, Ordering::Release);
-            // A new process has nothing to tell of the time when the other one was out of reach.
+            // A restarted peer does not indicate a healed partition.
             self.lost.store(false, Ordering::Relaxed);
         }
-        // Frames may overtake each other; what was said last counts.
+        // Frames may be reordered; the status that was sent last wins.
         let is_newest = inbound.member_status_at <= envelope.sent_at;
         let paused = is_newest && envelope.member_status.paused;
         let is_news = !self.member_status().paused;
@@ -191,8 +190,8 @@ impl Peer {
         Ok(age.lag)
     }
 
-    /// By how much its frames came earlier than they could have, if that is more than `allowed`: so long this node's own
-    /// clock has stood still. It is told once.
+    /// How much earlier than possible its frames arrived, if more than `allowed`. The local clock was frozen for that long.
+    /// Each freeze is returned once.
     pub fn take_ahead(&self, allowed: Duration) -> Option<Duration> {
         let ahead = Duration::from_nanos(self.ahead.load(Ordering::Relaxed));
         if ahead <= allowed {
@@ -203,7 +202,7 @@ impl Peer {
         Some(ahead)
     }
 
-    /// This node has to do without it now.
+    /// Records that it is unreachable.
     pub fn note_apart(&self, now: Instant) {
         if !self.was_apart(now, BACK_AFTER) {
             self.apart_since.store(self.heard_at().as_nanos(), Ordering::Relaxed);
@@ -211,16 +210,14 @@ impl Peer {
         self.apart_at.store(now.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Since when it was out of reach, if it is or was until lately: what it holds and does not own may be from
-    /// before that, and others may not have seen it yet.
+    /// The start of its current or recent outage. It may hold fallback data from before then that others have not seen.
     #[must_use]
     pub fn apart_since(&self, now: Instant) -> Option<Instant> {
         let since = Instant::from_nanos(self.apart_since.load(Ordering::Relaxed));
         self.was_apart(now, BACK_AFTER).then_some(since)
     }
 
-    /// Whether it was out of reach within this time and lives on: it may have done things, for clients that
-    /// came to it, of which this node heard nothing.
+    /// Whether its current process was unreachable within this window, and so may have executed requests unknown here.
     #[must_use]
     pub fn was_apart(&self, now: Instant, window: Duration) -> bool {
         match self.apart_at.load(Ordering::Relaxed) {
@@ -229,36 +226,35 @@ impl Peer {
         }
     }
 
-    /// This node is cut off from it.
+    /// Records that it is part of a lost majority.
     pub fn mark_lost(&self) {
         self.lost.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this node was cut off from it and has not taken note of the end of that.
+    /// Whether it is marked as lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// It was heard again, if it was lost; says so once.
+    /// Clears the lost mark and returns whether it was set.
     pub fn take_lost(&self) -> bool {
         self.is_lost() && self.lost.swap(false, Ordering::AcqRel)
     }
 
-    /// What it last said of itself.
+    /// Its latest advertised status.
     #[must_use]
     pub fn member_status(&self) -> MemberStatus {
         MemberStatus::unpack(self.member_status.load(Ordering::Acquire))
     }
 
-    /// Whether it has done with what this layout replaced, be it in use there still or not.
+    /// Whether this is the last layout that it settled, even if it now uses another.
     #[must_use]
     pub fn has_settled(&self, layout: u64) -> bool {
         self.settled.load(Ordering::Acquire) == layout
     }
 
-    /// It uses this layout, as all members did that this node knew, or it has taken over what this node has replaced
-    /// since. So it writes to the same former owners as this node.
+    /// Records that it shares this node's layout history from this layout on, and so writes to the same former replicas.
     pub fn share(&self, layout: u64) {
         self.shared.store(layout, Ordering::Release);
     }
@@ -269,7 +265,7 @@ impl Peer {
         self.shared.load(Ordering::Acquire) == layout
     }
 
-    /// What it says of itself; this node does, too, for its own place in the view.
+    /// Stores its advertised status. Also used for this node's own entry in the view.
     pub fn say(&self, member_status: MemberStatus) {
         self.member_status.store(member_status.pack(), Ordering::Release);
         if member_status.settled {
@@ -277,13 +273,13 @@ impl Peer {
         }
     }
 
-    /// The newest version of frames that it speaks; 0 = it has not said so.
+    /// The newest frame version that it supports; 0 = unknown.
     #[must_use]
     pub fn newest_frames(&self) -> u8 {
         self.newest_frames.load(Ordering::Relaxed)
     }
 
-    /// It speaks frames up to this version. After a restart that may be an older one.
+    /// Records its newest frame version, which a restart may lower.
     pub fn note_newest_frames(&self, version: u8) {
         if self.newest_frames() != version {
             self.newest_frames.store(version, Ordering::Relaxed);
@@ -301,19 +297,19 @@ impl Peer {
         self.suspect_after_ms.store(timeout, Ordering::Relaxed);
     }
 
-    /// Forgets open questions: it was heard, or this node was away and could not hear it.
+    /// Resets the failure detector, after a frame from the peer or a local pause.
     pub fn reset_silence(&self) {
         self.asked_at.store(0, Ordering::Relaxed);
         self.first_ping_at.store(0, Ordering::Relaxed);
     }
 
-    /// When the member was last heard.
+    /// When its last frame was accepted.
     #[must_use]
     pub fn heard_at(&self) -> Instant {
         Instant::from_nanos(self.heard_at.load(Ordering::Relaxed))
     }
 
-    /// Until when it may have ordered writes, as far as this node knows: one that has ejected itself orders none.
+    /// The last known time at which it could coordinate writes. An ejected member coordinates none.
     #[must_use]
     pub fn led_until(&self) -> Instant {
         if self.member_status().ejected {
@@ -323,13 +319,13 @@ impl Peer {
         }
     }
 
-    /// Notes that it was asked something.
+    /// Records a request that expects a reply.
     pub fn note_asked(&self, now: Instant) {
         self.reachability.on_request(now);
         let _ = self.asked_at.compare_exchange(0, now.as_nanos(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// For how long a question has gone without a sign of life; zero when none is open.
+    /// The time since the first request that no frame has followed; zero if there is none.
     #[must_use]
     pub fn silent_for(&self, now: Instant) -> Duration {
         match self.asked_at.load(Ordering::Relaxed) {
@@ -338,22 +334,21 @@ impl Peer {
         }
     }
 
-    /// How long an answer from it takes by itself: the way there and back, and an eighth of that for jitter; zero
-    /// until it was measured.
+    /// The minimum RTT plus an eighth for jitter; zero until measured.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         let least = self.min_rtt.get();
         least + least / 8
     }
 
-    /// Whether it is so far away that there is more than one room between: packets get lost there.
+    /// Whether the RTT suggests a WAN path, where packet loss is expected.
     #[must_use]
     pub fn is_far(&self) -> bool {
         FAR_FROM <= self.min_rtt.get()
     }
 
-    /// Whether it has been silent for longer than a healthy member would be, a ping included: it may answer other questions to
-    /// the client or another member. What a round trip takes is allowed on top.
+    /// Whether it has been silent for the suspicion timeout plus the RTT. A ping must be overdue too, because replies to
+    /// other requests may go to the client or another member.
     #[must_use]
     pub fn is_silent(&self, now: Instant, suspect_after: Duration) -> bool {
         let silent_for = self.silent_for(now);
@@ -368,7 +363,7 @@ impl Peer {
         suspect_after + round_trip < silent_for && suspect_after / 4 + round_trip < pinged_for
     }
 
-    /// Whether it is time for another ping; notes it when it is.
+    /// Whether a ping is due. If so, records it as sent.
     pub fn take_ping(&self, now: Instant, every: Duration) -> bool {
         let last = Instant::from_nanos(self.pinged_at.load(Ordering::Relaxed));
         let due = every <= now.since(last);
@@ -380,18 +375,18 @@ impl Peer {
         due
     }
 
-    /// It has answered a read after so long.
+    /// Records the latency of a read.
     pub fn note_read(&self, waited: Duration) {
         self.usual_read.note(waited);
         self.note_read_tail(waited);
     }
 
-    /// It has answered a read after so long, or was given up then.
+    /// Records how long a read took to complete or be abandoned.
     pub fn note_read_tail(&self, waited: Duration) {
         self.read_tail.note(waited.saturating_sub(self.round_trip()));
     }
 
-    /// Its read was answered: it is to be told with the next frame. Says whether there is no room for another.
+    /// Queues a read acknowledgement for the next frame. Returns whether the queue is full.
     pub fn note_answered(&self, now: Instant, token: Token, version: Version) -> bool {
         let mut answered = self.answered.lock();
         if answered.is_empty() {
@@ -401,7 +396,7 @@ impl Peer {
         ANSWERED_MAX <= answered.len()
     }
 
-    /// Since when it has to be told of an answered read.
+    /// When the oldest pending acknowledgement was queued.
     #[must_use]
     pub fn ack_queued_at(&self) -> Option<Instant> {
         match self.ack_queued_at.load(Ordering::Relaxed) {
@@ -410,14 +405,14 @@ impl Peer {
         }
     }
 
-    /// Takes out what it is to be told of, as much as one frame takes.
+    /// Dequeues as many acknowledgements as fit in one frame.
     pub fn take_answered(&self, now: Instant) -> SmallVec<[Answered; ANSWERED_MAX]> {
         if self.ack_queued_at().is_none() {
             return SmallVec::new();
         }
         let mut answered = self.answered.lock();
         let told = |QueuedAck { token, version, at }| Answered { token, version, held: now.since(at) };
-        // Other threads may have added more before this one came to send.
+        // Other threads may have queued more since the queue became full.
         let count = answered.len().min(ANSWERED_MAX);
         let taken = answered.drain(..count).map(told).collect();
         let since = answered.first().map_or(0, |untold| untold.at.as_nanos());
@@ -425,18 +420,18 @@ impl Peer {
         taken
     }
 
-    /// Adds to (or takes from) the number of reads that it has been asked and has not answered.
+    /// Adjusts the number of reads in flight.
     pub fn count_reads(&self, change: i64) {
         self.reads_in_flight.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Reads asked and not answered.
+    /// Reads that wait for it.
     #[must_use]
     pub fn reads_in_flight(&self) -> i64 {
         self.reads_in_flight.load(Ordering::Relaxed)
     }
 
-    /// Adds to (or takes from) the number of writes that wait for it.
+    /// Adjusts the number of writes in flight.
     pub fn count_writes(&self, change: i64) {
         self.writes_in_flight.fetch_add(change, Ordering::Relaxed);
     }
@@ -452,12 +447,12 @@ impl Peer {
         self.refused_space_at.store(now.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Forgets that: everything is being wiped.
+    /// Clears the refusal, for a wipeout.
     pub fn forget_refused_space(&self) {
         self.refused_space_at.store(0, Ordering::Relaxed);
     }
 
-    /// Whether it refused a new key lately.
+    /// Whether it refused a new key within this time.
     #[must_use]
     pub fn refused_space_within(&self, now: Instant, span: Duration) -> bool {
         match self.refused_space_at.load(Ordering::Relaxed) {
@@ -532,7 +527,7 @@ mod tests {
             assert_eq!(check(&peer, 1, 2, sent(1_010), 100_900), Ok(()));
             assert_eq!(check(&peer, 1, 3, sent(1_020), 101_200), Err(Metric::PeerStale));
             assert_eq!(check(&peer, 1, 4, sent(2_220), 101_220), Ok(()));
-            // Two that were held up for long do not show another clock.
+            // Two delayed frames do not prove a clock step.
             assert_eq!(check(&peer, 1, 5, sent(2_230), 104_000), Err(Metric::PeerStale));
             assert_eq!(check(&peer, 1, 6, sent(2_240), 105_500), Err(Metric::PeerStale));
         }
@@ -541,7 +536,7 @@ mod tests {
     #[test]
     fn a_clock_that_stood_still_is_noticed_on_both_sides() {
         let (sleeper, other) = (Peer::default(), Peer::default());
-        // A frame every 100 ms from each to the other; after 2 s the sleeper's clock stands still for 5 s.
+        // Both send a frame every 100 ms. After 2 s the sleeper's clock freezes for 5 s.
         let mut refused = 0;
         for time in (1..90).map(|count| count * 100) {
             let (asleep, lost) = ((2_000..7_000).contains(&time), if time < 7_000 { 0 } else { 5_000 });
@@ -585,7 +580,7 @@ mod tests {
     fn what_waited_outside_shows_that_the_clock_stood_still_although_no_frame_does_alone() {
         let peer = Peer::default();
         let mut told = Vec::new();
-        // A frame every 40 ms. From 2 s to 3 s they wait outside, and are received when the clock goes on at 2 s.
+        // One frame every 40 ms. Those sent from 2 s to 3 s queue up, and arrive when the clock resumes at 2 s.
         for time in (0..100).map(|count| count * 40) {
             let received = if time < 2_000 { time } else { time.max(3_000) - 1_000 };
             assert_eq!(check(&peer, 1, time + 1, time, received), Ok(()), "{time}");

@@ -1,8 +1,8 @@
-//! A cluster that starts again, all of it: whoever has kept data waits for those who may have newer data.
+//! The startup barrier after a full cluster restart.
 //!
-//! A member that went early and comes back first would serve what it had then. So it awaits all members that held data
-//! when it was last there. It awaits nobody any more as soon as one of them takes part: then the cluster lives, and it
-//! is one that returns. All answer questions meanwhile, so none waits for one that waits for it.
+//! A member that stopped first and restarts first has stale data. Invariant: it joins only when all members of its last
+//! layouts have answered, a peer has already joined, or `await-members-s` has expired. Waiting nodes answer polls, so the
+//! barrier cannot deadlock.
 
 use super::Control;
 use crate::cluster::layout::{Layout, replicas_in};
@@ -16,23 +16,23 @@ use crate::replica::state::Join;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
-/// Members that a process waits for before it takes part.
+/// The members that a process waits for before it joins.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     pub(super) members: BTreeSet<MemberId>,
     until: Instant,
     /// This process has data itself, which may be older than theirs.
     has_data: bool,
-    /// When the user is told whom this node waits for.
+    /// When to log the missing members.
     say_at: Instant,
 }
 
-/// What starts together need not be told of, nor a wait that is as good as over.
+/// A wait is logged only after this long, and only if this much of it remains.
 const SAY_AFTER: Duration = Duration::from_secs(3);
 
 impl Control {
-    /// Takes up what the last process of this node knew, and awaits those that held data then; after a new log the members
-    /// of the first list. Call it before the first tick.
+    /// Restores the persisted cluster state and awaits the members of its layouts, or the seeds if the log is new. Call it
+    /// before the first tick.
     pub fn recall(&mut self, now: Instant) {
         let persisted = self.node.persisted();
         let layouts = persisted.layouts();
@@ -58,8 +58,7 @@ impl Control {
         }
     }
 
-    /// Keeps for the next process what is known of the cluster. A process that takes no part yet knows no better than the
-    /// last one.
+    /// Persists the cluster state, but not before the join: until then the stored state is at least as accurate.
     pub(super) fn note_cluster(&mut self, now: Instant) {
         if self.node.states().condition().has_joined() {
             self.persisted_at = now;
@@ -69,7 +68,7 @@ impl Control {
         }
     }
 
-    /// Looks whether anybody is still awaited.
+    /// Ends the wait when the cluster is running or the timeout expires.
     pub(super) fn follow_awaited(&mut self, now: Instant, outbox: &mut Outbox) {
         if self.awaited.members.is_empty() {
             return;
@@ -155,8 +154,8 @@ impl Control {
             && self.node.states().condition().is_fenced()
     }
 
-    /// Whether this process must not take part yet, because those that it finds have data and wait for others. They would
-    /// take it for a sign that the cluster lives, and go on without the newer data. It does not wait longer than they.
+    /// Whether the join must wait because peers with data are at the barrier. They would mistake a joined node for a running
+    /// cluster and proceed without the newer data. The same timeout applies.
     pub(super) fn others_await(&self, now: Instant) -> bool {
         if self.node.states().condition().has_joined()
             || self.awaited.until <= now

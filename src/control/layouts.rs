@@ -1,4 +1,6 @@
-//! The layouts that follow from membership: which members hold data, and the view that the node works with.
+//! Derives layouts from membership and publishes views (read-copy-update).
+//!
+//! Invariant: a newly assigned partition is marked as syncing before any worker sees the view that assigns it.
 
 use super::Control;
 use crate::cluster::layout::{Layout, Layouts, replicas_as_id};
@@ -13,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl Control {
-    /// Puts in force what follows from the members that are known now.
+    /// Reconciles the layout and the view with the current membership.
     pub(super) fn follow_members(&mut self, now: Instant, outbox: &Outbox) {
         let known = self.membership.known();
         let is_news = self.followed != self.membership.changes();
@@ -33,7 +35,7 @@ impl Control {
                 self.unplaced.remove(&MemberId::of(*address));
             }
         }
-        // Names and lists of all members cost more than the rest of a tick.
+        // Computing all member ids and lists costs more than the rest of a tick, so do it only after a change.
         let holds_data = self.which_hold_data(now);
         let replicas = self.node.replicas_change();
         if is_news || has_changed || holds_data != self.held_data || replicas != self.followed_replicas {
@@ -51,8 +53,8 @@ impl Control {
         }
     }
 
-    /// Whether each known member is to hold data, and at the end whether this node is. A member that has left, is leaving or has
-    /// been down for too long is not.
+    /// Whether to place each known member, and lastly this node. Excludes members that are leaving, have left or have been
+    /// down for too long.
     fn which_hold_data(&self, now: Instant) -> Vec<bool> {
         let is_placed = |(address, state): (&SocketAddr, &MemberState)| {
             let peer = self.peers.get(address);
@@ -71,7 +73,7 @@ impl Control {
         known.chain(std::iter::once(!self.node.is_leaving())).collect()
     }
 
-    /// The members that are to hold data.
+    /// The member list of the next layout, including any replica count marker.
     fn placed(&self) -> BTreeSet<MemberId> {
         let known =
             self.membership.known().keys().zip(&self.held_data).filter(|(_, holds_data)| **holds_data);
@@ -89,7 +91,7 @@ impl Control {
         placed
     }
 
-    /// The sites of those members that are on one.
+    /// The site of each member that has one.
     pub(super) fn sites(&self) -> BTreeMap<MemberId, u64> {
         if inject!(self.node.replica(), sites_are_ignored) {
             return BTreeMap::new();
@@ -97,7 +99,7 @@ impl Control {
         site_numbers(&self.membership)
     }
 
-    /// A process that has just started, or was away, learns from the others which layouts are in force.
+    /// Adopts the layouts received after a start or pause. Returns whether anything changed.
     fn hear_layouts(&mut self, now: Instant) -> bool {
         let mut is_news = false;
         let sites = self.sites();
@@ -120,12 +122,12 @@ impl Control {
                     self.unplaced.remove(id);
                 });
             }
-            // The lists name members. This node knows itself on which sites they are.
+            // The lists carry only ids; sites come from local membership.
             let make = |list: &[MemberId]| {
                 let ids = list.iter().copied().collect();
                 Layout::on_sites(ids, &sites, self.replicas, self.partitions_log2)
             };
-            // The oldest one first, the one in force there last.
+            // Oldest first, ending with the sender's current layout.
             let mut has_learned = false;
             for list in heard.lists.iter().cycle().skip(1).take(heard.lists.len()) {
                 has_learned |= self.layouts.learn(list, || make(list));
@@ -137,7 +139,7 @@ impl Control {
             }
             let oldest = self.layouts.previous().first().unwrap_or(self.layouts.current());
             if let Some(peer) = heard.peer.filter(|_| heard.lists.iter().any(|list| oldest.is_of(list))) {
-                // This node has taken over what that member replaces.
+                // This node has adopted that member's layout history.
                 peer.share(self.layouts.common());
             }
             for list in &heard.settled {
@@ -147,15 +149,14 @@ impl Control {
         is_news
     }
 
-    /// A member that knows better places these members, and no others.
+    /// Excludes the members that a better-informed peer does not place.
     fn unplace_others(&mut self, placed: &[MemberId]) {
         let known = self.membership.known().keys().map(|address| MemberId::of(*address));
         self.unplaced.extend(known.filter(|id| !placed.contains(id)));
     }
 
-    /// Takes note of the members that use the layout that all have in common: from here on they replace the same
-    /// layouts as this node. Others that are heard may come from another cluster. When it has been replaced, who uses it may
-    /// have come back to it.
+    /// Records the members that use the common layout, and so share this node's layout history from now on. Others may come
+    /// from another cluster. Once that layout is replaced, using it proves nothing: a member may have reverted to it.
     pub(super) fn note_who_shares(&self) {
         let is_assumed = inject!(self.node.replica(), all_have_one_past);
         if !self.layouts.is_all_full() && !is_assumed {
@@ -172,7 +173,7 @@ impl Control {
     pub(super) fn publish(&mut self, now: Instant, outbox: &Outbox) {
         self.published.clone_from(self.membership.known());
         let view = view_of(&self.me, &self.membership, &mut self.peers, &self.layouts);
-        // No thread that sees the view may serve what this node gains by it.
+        // Mark new partitions as syncing before any worker sees the view.
         self.node.anti_entropy().adopt(&self.node.view(), &view);
         self.node.publish(view);
         self.note_cluster(now);
@@ -185,7 +186,6 @@ pub(super) fn site_numbers(membership: &Membership) -> BTreeMap<MemberId, u64> {
     sites.map(|(address, site)| (MemberId::of(*address), site.number())).collect()
 }
 
-/// The view that follows from what membership knows.
 pub(super) fn view_of(
     me: &Member,
     membership: &Membership,

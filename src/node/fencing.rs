@@ -1,4 +1,6 @@
-//! Feeds pauses, healed partitions and missed writes into the [state machine](crate::replica::state).
+//! Self-fencing: feeds pauses, healed partitions and missed writes into the [state machine](crate::replica::state).
+//!
+//! Invariant: after a pause or a healed partition, requests in flight are abandoned and peer silence is measured afresh.
 
 use super::Node;
 use crate::cluster::{Peer, Turn};
@@ -11,19 +13,18 @@ use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 use violet_client::Key;
 
-/// For how long this node's own lateness excuses others.
+/// How long a local queueing delay extends the suspicion timeout.
 const LATENESS_KEPT: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Looks for a gap in time. After one, this node gives up what it began before, and blames no member for its silence
-    /// meanwhile: it was away itself.
+    /// Fences this node if the controller was paused.
     pub(crate) fn detect_pause(&self, now: Instant, outbox: &mut Outbox) {
         if self.states.check_controller(now) {
             self.on_pause(now, outbox);
         }
     }
 
-    /// The same, for a thread that works on requests.
+    /// Fences this node if the controller or the workers were paused.
     pub(super) fn detect_worker_pause(&self, now: Instant, outbox: &mut Outbox) {
         self.detect_pause(now, outbox);
         if !inject!(self.replica, only_the_controller_looks_for_gaps) && self.states.check_workers(now) {
@@ -31,8 +32,8 @@ impl Node {
         }
     }
 
-    /// Looks whether a member's frames show that the clock of this node stood still, as that of a paused guest does. No clock
-    /// here tells; until the first frame comes old values may be served.
+    /// Fences this node if a peer's timestamps show that the local clock froze, as in a paused VM. No local clock shows that,
+    /// so reads may be stale until the first frame arrives.
     pub(crate) fn detect_frozen_clock(
         &self,
         now: Instant,
@@ -56,13 +57,13 @@ impl Node {
     }
 
     fn on_pause(&self, now: Instant, outbox: &mut Outbox) {
-        // Before anything is sent: members that hear this node again must know that it was not on another side.
+        // Set before anything is sent, so that peers do not mistake the pause for a network partition.
         self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });
         self.abandon_requests(now, outbox);
     }
 
-    /// Whether a frame shows that this node is cut off no more: it comes from the other side, or from a member that
-    /// hears both. A member that stood still was on no side, and has done nothing that this node could have missed.
+    /// Whether a frame shows that a network partition has healed: its sender was on the other side, or reaches both sides. A
+    /// paused sender does not count, because it accepted no writes.
     pub(crate) fn ends_partition(&self, peer: &Peer, member_status: MemberStatus) -> bool {
         let hears_both = !member_status.cut_off && self.states.condition().is_isolated();
         let was_lost = peer.take_lost();
@@ -70,7 +71,7 @@ impl Node {
         !paused && (was_lost || (hears_both && !self.states.condition().is_fenced()))
     }
 
-    /// This node was cut off, and is not any more. The member that shows it was heard before at `heard_at`.
+    /// Fences this node after a healed partition. `heard_at` is the previous contact with the peer that revealed it.
     pub(crate) fn rejoin(&self, now: Instant, heard_at: Instant, outbox: &mut Outbox) {
         self.states.fence(now, SyncReason::Reconnected, heard_at);
         outbox.count(Metric::Rejoins);

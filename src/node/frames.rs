@@ -1,4 +1,6 @@
-//! Frames of members: which are taken, and which role handles what they say.
+//! Validates peer frames and dispatches their messages to the roles.
+//!
+//! Invariant: a handler sees only authentic, fresh, unreplayed frames of known members, received after the last fence.
 
 use super::Node;
 use crate::cluster::{ClusterView, FrameLane, Turn};
@@ -16,7 +18,6 @@ use std::net::SocketAddr;
 use violet_client::Key;
 
 impl Node {
-    /// Works off one frame.
     pub(super) fn on_frame(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) {
         if datagram.received_at < self.states.fenced_at() {
             return turn.outbox.count(Metric::PeerFenced);
@@ -44,15 +45,14 @@ impl Node {
         }
         if self.ends_partition(peer, envelope.member_status) {
             self.rejoin(turn.now, heard_at, turn.outbox);
-            // The other side may be as large, and hold requests until it hears whether the cut is over.
+            // In an even split the other side also holds requests until it learns that the partition has healed.
             self.answer_peer(turn, from, &Message::Pong);
             return turn.outbox.count(Metric::PeerFenced);
         }
         self.on_body(turn, from, envelope.generation, body, late_by);
     }
 
-    /// A frame that was on its way for too long may come from a member whose clock stood still. That member notices only when
-    /// it hears another one.
+    /// Pings the sender of a stale frame. Its clock may have frozen, which it can detect only from a peer's frame.
     pub(crate) fn answer_stale(
         &self,
         now: Instant,
@@ -66,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Whether a datagram comes from the address that its sender names as its own.
+    /// Whether a datagram comes from its sender's advertised address.
     pub(crate) fn is_at(&self, address: SocketAddr, datagram: &Datagram<'_>) -> bool {
         inject!(self.replica, addresses_are_not_proven) || datagram.from == address
     }
@@ -105,7 +105,6 @@ impl Node {
         }
     }
 
-    /// The last piece that is needed brings the whole body with it.
     fn on_fragment(
         &self,
         turn: &mut Turn<'_>,
@@ -132,7 +131,7 @@ impl Node {
         let Roles { front_end, coordinator, holder, .. } = &self.roles;
         match *message {
             Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } => {
-                // What was late on its way has waited like what was late here.
+                // Excess network delay counts as queueing delay.
                 let received_at = turn.now - late_by;
                 let datagram =
                     Datagram { bytes: datagram, from: client.address, received_at, to: client.asked };
@@ -196,7 +195,7 @@ impl Node {
             }
             Message::Echo { stamp } => coordinator.on_echo(turn, from, stamp),
             Message::Ping => self.answer_peer(turn, from, &Message::Pong),
-            // Hearing it was all there is to it; pieces were put together before.
+            // A pong only proves liveness, and `on_body` handles fragments.
             Message::Pong | Message::Fragment(_) => {}
         }
     }
@@ -244,8 +243,7 @@ impl Node {
         self.answer_peer(turn, to, &Message::Notice(&notice.encode()));
     }
 
-    /// A copy that this node kept while it stood in has been handed over. Kept any longer it would be
-    /// found, stale, the next time.
+    /// Drops a fallback replica's record after hinted handoff. It would be stale in the next outage.
     fn drop_handed_over(&self, turn: &Turn<'_>, key: &Key, version: Version) {
         let partition = turn.view.partition_of(key.as_bytes());
         let is_mine = turn.view.is_replica_of(partition, turn.view.me());

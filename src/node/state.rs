@@ -1,4 +1,6 @@
-//! How a node is doing, for those who watch it: whether it is ready, and figures that go up and down.
+//! Gauges and the readiness probe.
+//!
+//! Invariant: readiness derives from the [state machine](crate::replica::state); only a detached log overrides it.
 
 use super::Node;
 use super::health::Redundancy;
@@ -11,23 +13,23 @@ use crate::time::Duration;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-/// What a member is doing, as this node knows.
+/// A member's state as reported to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doing {
-    /// It takes part.
+    /// In service.
     Alive,
-    /// It hands its data over, and goes.
+    /// Handing off its data before it exits.
     Leaving,
-    /// It gives way to others, because it is late.
+    /// Ejected for being slow.
     Aside,
-    /// It has left, as was planned.
+    /// Has completed a planned leave.
     Left,
-    /// It is gone, and was to stay.
+    /// Unreachable without having left.
     Down,
 }
 
 impl Doing {
-    /// All of them, with the names under which they are exposed.
+    /// Each state with its exported label.
     pub const ALL: [(Self, &str); 5] = [
         (Self::Alive, "alive"),
         (Self::Leaving, "leaving"),
@@ -40,18 +42,18 @@ impl Doing {
 /// A member, as this node knows it.
 #[derive(Clone, Copy, Debug)]
 pub struct KnownMember {
-    /// Where it is.
+    /// Its advertised address.
     pub address: SocketAddr,
-    /// What it is doing.
+    /// Its state.
     pub doing: Doing,
-    /// How long it usually takes to answer a read of this node; zero when it was not asked yet.
+    /// Its typical read latency; zero before the first read.
     pub usual_read: Duration,
 }
 
-/// Figures that go up and down.
+/// A snapshot of the gauges.
 #[derive(Clone, Debug)]
 pub struct NodeState {
-    /// Memory that values, hints and records take, and how much they may take.
+    /// Memory used by records, hints and the reply cache, and its limit.
     pub memory_bytes: (usize, usize),
     /// The memory in use plus free blocks that the engine keeps.
     pub allocated_bytes: usize,
@@ -65,22 +67,22 @@ pub struct NodeState {
     pub clock: ClockHealth,
     /// Keys that have a value here.
     pub keys: usize,
-    /// Marks of removed keys.
+    /// Deleted keys that await GC.
     pub tombstones: usize,
-    /// Writes kept for absent members, and their bytes.
+    /// The number and bytes of hints.
     pub hints: (usize, usize),
     /// Writes and reads that wait for other members.
     pub in_progress: (usize, usize),
-    /// Partitions of this node that are not compared with all their other owners yet, and those that it owns.
+    /// Partitions that are syncing, and all that are assigned to this node.
     pub syncing: (usize, usize),
-    /// Partitions here that others own now.
+    /// Partitions that are stored here but not assigned to this node.
     pub leftovers: usize,
     /// All members, this node included.
     pub members: Vec<KnownMember>,
 }
 
 impl Node {
-    /// The figures of this moment.
+    /// Samples the gauges.
     #[must_use]
     pub fn state(&self) -> NodeState {
         let (usage, backlog, view) = (self.replica.usage(), self.anti_entropy.backlog(), self.view.load());

@@ -1,4 +1,4 @@
-//! What a node says of itself in numbers.
+//! The STATS report. Invariant: its lists are shortened so that it stays valid JSON within one datagram.
 
 use super::health::Redundancy;
 use super::{Node, PROCESS_BYTES};
@@ -8,17 +8,17 @@ use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 
-/// What the last events may take of the statistics, which are one datagram: the more pieces it has, the sooner it is lost.
+/// Limits the recent events in the report: a datagram with more IP fragments is more likely to be lost.
 const EVENTS_BYTES_MAX: usize = 3_000;
 
 impl Node {
-    /// Whether this node passes on what it is asked because it has missed something, or is too slow.
+    /// Whether this node is fenced or ejected, and so forwards requests.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         self.states.condition().is_fenced() || self.states.condition().is_ejected()
     }
 
-    /// Requests whose clients wait.
+    /// Client requests in flight.
     #[must_use]
     pub fn unanswered(&self) -> usize {
         self.roles.unanswered()
@@ -70,11 +70,11 @@ impl Node {
                 "entered": group(Group::Entered),
                 "settled": group(Group::Settled),
                 "lost": group(Group::Lost),
-                // And the request for these numbers itself.
+                // Includes this STATS request.
                 "in_progress": self.unanswered() + 1,
             },
             "repair": {
-                // Nothing is left to do when this is 0 at every node.
+                // Repair is complete when this is 0 on every node.
                 "unsettled": self.unsettled_with(redundancy),
                 "under_replicated_partitions": redundancy.under_replicated,
                 "incomplete_partitions": redundancy.incomplete,
@@ -104,7 +104,7 @@ impl Node {
                 "hint_bytes": hint_bytes,
                 "reply_cache_bytes": self.roles.shared.reply_cache_bytes(),
             },
-            // Null where nothing is kept.
+            // Null without a log.
             "disk": self.replica.log_state().map(|log| serde_json::json!({
                 "log_bytes": log.held_bytes,
                 "waiting_bytes": log.waiting_bytes,
@@ -120,7 +120,7 @@ impl Node {
             "within_limit": clock.is_within_limit,
             "cluster_time_ahead_ms": clock.cluster_ahead_ms,
         });
-        // A text that is cut is no JSON, so the lists get what room there is.
+        // Truncated JSON is invalid, so the lists get only the remaining space.
         let taken = stats.to_string().len() + ",\"events\":[]".len();
         let mut room = PROTOBUF_VALUE_BYTES_MAX.saturating_sub(taken);
         stats["down"] = take_fitting(&mut room, self.down(&view)).into();
@@ -129,7 +129,7 @@ impl Node {
         stats.to_string()
     }
 
-    /// Members that do not answer, and for how long that is known.
+    /// The members that are marked down, and for how long.
     fn down(&self, view: &ClusterView) -> Vec<serde_json::Value> {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         let members = view.members().iter().filter_map(|member| match member.state {
@@ -137,7 +137,7 @@ impl Node {
             MemberState::Down(since) => Some((member, since)),
         });
         let one = |(member, since): (&Member, Instant)| {
-            // Nobody knows when a member went that was never here.
+            // Unknown for a member that was never seen.
             let seconds = (since != Instant::ZERO).then(|| now.since(since).as_secs());
             serde_json::json!({ "address": member.address.to_string(), "seconds": seconds, "left": member.has_left() })
         };
@@ -145,7 +145,7 @@ impl Node {
     }
 }
 
-/// The first of a list, as many as find room in so many bytes of JSON. What they take is gone.
+/// The longest prefix whose JSON fits the byte budget, which is reduced by its size.
 fn take_fitting(room: &mut usize, list: Vec<serde_json::Value>) -> Vec<serde_json::Value> {
     let fits = |value: &serde_json::Value| {
         let left = room.checked_sub(value.to_string().len() + 1);

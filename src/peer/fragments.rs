@@ -1,55 +1,53 @@
-//! Long frames on long ways: cut into pieces that no path cuts further, one of which may be lost.
+//! Fragmentation of large frames, with XOR forward error correction as in RFC 5109.
 //!
-//! A datagram that is longer than a path's MTU is cut by the network, and lost with any of its fragments: at 1 % loss
-//! 7 % of 10 KB values are. So what is long and goes far ([`crate::cluster::link`]) is cut here. Nine pieces share a
-//! *spare* one, the exclusive or of them. Any one of them that is missing can be made again from it, without asking for
-//! it (as the parity packets of RFC 5109). Of ten thousand such values 43 are lost then, fewer than of short ones.
-//! Pieces that follow each other are in different groups where there are several, because packets are lost in bursts.
+//! A datagram above the path MTU is lost with any of its IP fragments: 1% packet loss drops 7% of 10 KB values. So the
+//! [link](crate::cluster::link) splits large frames and adds one parity fragment per group of up to nine. That cuts the loss
+//! to 0.43%, less than for small values. Groups are interleaved, because packets are lost in bursts.
 //!
-//! Each piece is a sealed frame of its own, so only pieces of members are kept. Deliberately not here: asking for
-//! missing pieces. A sender that needs an answer repeats its question anyway.
+//! Invariant: a body can be reassembled if each group loses at most one fragment. Each fragment is an authenticated frame, so
+//! only members can occupy the buffer. Fragments are not retransmitted: the sender retries the whole request.
 
 use super::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
 use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 
-/// Kind, empty list of answered reads, and what [`Fragment`] has beside its bytes.
+/// The message kind, an empty acknowledgement list and the fields of [`Fragment`].
 const HEADER_BYTES: usize = 1 + 1 + 8 + 4 + 1;
-/// Most bytes in a piece.
+/// The largest payload of a fragment.
 pub const FRAGMENT_BYTES_MAX: usize = JOINED_BYTES_MAX - ENVELOPE_BYTES - HEADER_BYTES;
-/// Pieces that share a spare one: all of the longest value of a protobuf client.
+/// Data fragments per parity fragment: enough for the largest protobuf value.
 const GROUP_FRAGMENTS: usize = 9;
-/// Nothing longer is put together; no datagram is longer.
+/// The largest body that is reassembled; no datagram is larger.
 const WHOLE_BYTES_MAX: usize = 65_535;
-/// Pieces of one whole are sent at once. What has not come after so long is lost.
+/// The reassembly timeout. All fragments of a body are sent together.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
-/// Most bytes that wait for missing pieces: some fifty large values. The oldest make room.
+/// The reassembly buffer's size: about fifty large values. The oldest are evicted.
 const GATHERED_BYTES_MAX: usize = 512 * 1024;
-/// Wholes that are remembered, finished ones too, since their last piece is still to come.
+/// The limit on tracked bodies. Completed ones are kept too, because their last fragment is still in flight.
 const WHOLES_MAX: usize = 1_024;
 
 const _: () = assert!(Shape::of(WHOLE_BYTES_MAX).fragments() <= u64::BITS as usize);
 
-/// A part of something longer.
+/// One fragment of a frame body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fragment<'a> {
-    /// Which of its sender's wholes it belongs to.
+    /// The body's id, unique per sender.
     pub whole: u64,
-    /// How long the whole is.
+    /// The body's length.
     pub whole_bytes: u32,
-    /// Its place; spare pieces come last.
+    /// Its position; parity fragments come last.
     pub index: u8,
-    /// What is in it.
+    /// Its payload.
     pub bytes: &'a [u8],
 }
 
-/// How something of a given length is cut.
+/// How a body of a given length is split.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
-    /// Pieces that have a part of the whole, all as long as `fragment_bytes` but for the last.
+    /// Data fragments. All but the last have `fragment_bytes`.
     parts: usize,
-    /// Groups, each with a spare piece.
+    /// Groups, each with one parity fragment.
     groups: usize,
     fragment_bytes: usize,
 }
@@ -65,13 +63,13 @@ impl Shape {
         self.parts + self.groups
     }
 
-    /// The places of a group's parts.
+    /// The indexes of a group's data fragments.
     fn group(self, group: usize) -> impl Iterator<Item = usize> + Clone {
         (group..self.parts).step_by(self.groups)
     }
 }
 
-/// Cuts something up and hands out its pieces.
+/// Emits the data fragments of a body, then its parity fragments.
 pub fn cut(whole: u64, bytes: &[u8], mut send: impl FnMut(Fragment<'_>)) {
     let shape = Shape::of(bytes.len());
     let whole_bytes = bytes.len() as u32;
@@ -91,23 +89,23 @@ fn mix(sum: &mut [u8], part: &[u8]) {
     sum.iter_mut().zip(part).for_each(|(sum, byte)| *sum ^= byte);
 }
 
-/// What became of a piece.
+/// The result of adding a fragment.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reassembled {
-    /// Others are needed, or it was not needed any more.
+    /// The body is incomplete, or was already delivered.
     Kept,
-    /// The whole is there. `recovered`: although a piece of it is missing.
+    /// The body is complete.
     Whole {
-        /// What was cut.
+        /// The body.
         bytes: Vec<u8>,
-        /// A piece had to be made again.
+        /// A fragment was reconstructed from parity.
         recovered: bool,
     },
-    /// It fits nothing that was ever cut.
+    /// The fragment is malformed.
     Odd,
 }
 
-/// The sender of a piece: the member and its start, since each start counts its wholes anew.
+/// A fragment's sender. It includes the generation, because body ids restart with the process.
 pub type Sender = (MemberId, Generation);
 
 #[derive(Debug)]
@@ -116,26 +114,26 @@ struct Whole {
     number: u64,
     length: usize,
     since: Instant,
-    /// A bit for each piece that is there.
+    /// A bitmap of the received fragments.
     there: u64,
-    /// All pieces side by side; empty when the whole was handed out.
+    /// All fragments in order; empty after delivery.
     bytes: Vec<u8>,
 }
 
-/// Pieces that wait for others.
+/// The reassembly buffer.
 #[derive(Debug, Default)]
 pub struct Reassembly {
-    /// In the order in which their first piece came.
+    /// In order of first arrival.
     wholes: VecDeque<Whole>,
     bytes: usize,
     given_up: u64,
-    /// A planted bug: the spare piece is taken for the missing one.
+    /// An injected bug: parity is used undecoded in place of the missing fragment.
     #[cfg(test)]
     pub(crate) takes_spares_for_parts: bool,
 }
 
 impl Reassembly {
-    /// Takes a piece in.
+    /// Adds a fragment, and returns the body if that completes it.
     pub fn add(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>) -> Reassembled {
         let length = fragment.whole_bytes as usize;
         let (shape, index) = (Shape::of(length), usize::from(fragment.index));
@@ -169,15 +167,15 @@ impl Reassembly {
         Reassembled::Whole { bytes, recovered }
     }
 
-    /// Wholes of which too much was lost, since the last call.
+    /// The number of incomplete bodies evicted since the last call.
     pub fn take_given_up(&mut self) -> u64 {
         std::mem::take(&mut self.given_up)
     }
 
-    /// Where the piece's whole is; makes room for it if it is new.
+    /// The index of the fragment's body. A new body may evict old ones.
     fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>, shape: Shape) -> usize {
         let is_it = |whole: &Whole| whole.sender == sender && whole.number == fragment.whole;
-        // Most likely it is one of the last.
+        // A recent entry is the most likely match.
         if let Some(place) = self.wholes.iter().rposition(is_it) {
             return place;
         }
@@ -199,7 +197,7 @@ impl Reassembly {
 }
 
 impl Whole {
-    /// The group and place of each part that is missing, if all of them can be made again.
+    /// The group and index of each missing data fragment, if all are recoverable.
     fn holes(&self, shape: Shape) -> Option<Vec<(usize, usize)>> {
         let is_there = |index: usize| self.there >> index & 1 == 1;
         let mut holes = Vec::new();
@@ -215,7 +213,7 @@ impl Whole {
         Some(holes)
     }
 
-    /// Makes a part from the others of its group and their spare piece.
+    /// Reconstructs a data fragment from the rest of its group and the parity.
     fn fill(&mut self, shape: Shape, group: usize, hole: usize) {
         self.copy(shape, shape.parts + group, hole);
         for part in shape.group(group).filter(|part| *part != hole) {
@@ -245,7 +243,7 @@ mod tests {
         (0..length).map(|at| (at * 7 + at / 251) as u8).collect()
     }
 
-    /// Sends all pieces but the lost ones, and says what came out of them.
+    /// Delivers all fragments but the lost ones, and returns the result.
     fn send(reassembly: &mut Reassembly, whole: u64, bytes: &[u8], lost: &[u8]) -> Option<(Vec<u8>, bool)> {
         let mut outcome = None;
         cut(whole, bytes, |fragment| {

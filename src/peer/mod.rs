@@ -1,24 +1,24 @@
-//! Frames between members: what they say, and the envelope that proves the sender.
+//! The peer wire format: versioned frames, authenticated by a MAC.
 //!
 //! ```text
 //! magic(4) version(1) length(2) tag(16) sender(8) generation(8) sequence(8) sent_at(8) status(8) answered kind(1) body
 //! ```
 //!
-//! Magic, version and length are where they are in every release, on both lanes; what is behind them is the version's.
-//! The status says which version is the newest that the sender speaks: a member is sent the newest that both know
-//! ([`FrameVersions`]), so that members of two releases are one cluster. A frame that does not open, for its version, its
-//! key or anything else, is answered with a [`greeting`], which every release can read.
+//! Invariant: a frame verifies only unmodified, on its own lane and at its intended receiver. The address of a forwarded
+//! request's client is taken only from such a frame.
 //!
-//! A datagram of the peer lane holds one frame or several ([`frames`]): what goes to one member at a time
-//! is joined, up to [`JOINED_BYTES_MAX`]. Each frame tells its length, everything included, and is sealed by
-//! itself.
+//! Magic, version and length have fixed offsets in every release and on both lanes. The status carries the sender's newest
+//! version, and peers use the newest that both support ([`FrameVersions`]), which allows rolling upgrades. A gossip frame
+//! that fails verification is answered with a [`greeting`], which every release can read.
 //!
-//! The tag is SipHash-2-4-128 over the receiver's name (which is not sent: the receiver knows it) and everything behind
-//! the tag, under a key derived by BLAKE3 from the cluster's key (one for each magic). So a frame copied to another
-//! member opens nowhere. A process may accept a second key beside its own: so a cluster can change its key while it runs. For frames of this size SipHash takes a third to a half of the time of a keyed BLAKE3, and
-//! that was a twentieth of all that a busy node did. Sequence numbers run per sender and receiver; the receiver's
-//! window ([`crate::cluster::Peer::accept`]) refuses what it has seen, and the send time refuses what was on its way
-//! for too long. A client's address is only ever taken from here.
+//! Peer-lane [`frames`] for one member are coalesced into datagrams of up to [`JOINED_BYTES_MAX`]. Each has its own total
+//! length and tag.
+//!
+//! The tag is SipHash-2-4-128 over the receiver's id, which is not sent, the version and everything after the tag. Each
+//! lane's key is derived from the cluster key with BLAKE3. A process may accept a second key, for online key rotation. At
+//! these sizes SipHash takes a third to half the time of keyed BLAKE3, which cost 5% of a busy node's CPU.
+//!
+//! Sequence numbers are per sender, receiver and lane. [`crate::cluster::Peer::accept`] rejects replayed and stale frames.
 
 mod fields;
 pub mod fragments;
@@ -45,12 +45,12 @@ pub const PEER_MAGIC: [u8; 4] = *b"VltP";
 /// First bytes of a frame of the gossip lane.
 pub const GOSSIP_MAGIC: [u8; 4] = *b"VltG";
 
-/// Since this version members pass writes on to each other ([`Message::Chained`]).
+/// The first version with chain replication ([`Message::Chained`]).
 pub const CHAINS_SINCE: u8 = 2;
 /// Since this version members exchange [`notice`]s, cluster time and the origin of their copies, and page their listings.
 pub const NOTICES_SINCE: u8 = 3;
 
-/// The versions of frames that a process speaks. 0 is a [`greeting`]'s.
+/// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameVersions {
     /// The oldest one.
@@ -69,13 +69,13 @@ impl FrameVersions {
         (self.oldest..=self.newest).contains(&version)
     }
 
-    /// Whether there is a version that both know.
+    /// Whether the ranges overlap.
     #[must_use]
     pub fn fit(self, others: Self) -> bool {
         self.oldest <= others.newest && others.oldest <= self.newest
     }
 
-    /// The version for a member whose newest is this; 0 = it has not been heard yet.
+    /// The version to send to a member with this newest version; 0 = unknown.
     fn for_member(self, newest: u8) -> u8 {
         newest.clamp(self.oldest, self.newest)
     }
@@ -90,7 +90,7 @@ impl std::fmt::Display for FrameVersions {
     }
 }
 
-/// The newest version that the sender speaks stands in its status, above the flags.
+/// The position of the sender's newest version in the status word.
 const NEWEST_SHIFT: u32 = 9;
 const NEWEST_MAX: u8 = 63;
 const AWAITS_DATA_BIT: u32 = 15;
@@ -99,14 +99,12 @@ const VERSION_AT: usize = PEER_MAGIC.len();
 const LENGTH_FROM: usize = VERSION_AT + 1;
 const TAG_FROM: usize = LENGTH_FROM + size_of::<u16>();
 const SEALED_FROM: usize = TAG_FROM + TAG_BYTES;
-/// Frames are joined up to this length. With the headers of IPv6 and UDP that makes 1,280 bytes, which every path takes
-/// in one packet, tunnels included.
+/// The limit for coalescing frames. With IPv6 and UDP headers it is 1,280 bytes, which fits every path MTU, even in tunnels.
 pub const JOINED_BYTES_MAX: usize = 1_232;
 /// Bytes before the body.
 pub const ENVELOPE_BYTES: usize = SEALED_FROM + 5 * 8;
 
-/// The frames that a datagram of the peer lane holds. What is left over when it does not end with a frame
-/// comes last, as it is; it opens nowhere.
+/// Splits a peer-lane datagram into frames. Trailing bytes form a last item, which fails verification.
 pub fn frames(mut datagram: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let length = length_of(datagram).filter(|length| ENVELOPE_BYTES <= *length);
@@ -122,59 +120,58 @@ fn length_of(frame: &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_le_bytes(*bytes)))
 }
 
-/// Which start of its sender a frame names, authentic or not; 0 = it is no frame.
+/// The unauthenticated generation in a frame; 0 if it is too short.
 #[must_use]
 pub fn claimed_start(frame: &[u8]) -> Generation {
     let start = frame.get(SEALED_FROM + 8..).and_then(|rest| rest.first_chunk());
     start.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// What a frame says, without a check of its seal: for code that watches the network.
+/// Decodes a frame without authenticating it, for traffic inspection.
 #[must_use]
 pub fn glance(frame: &[u8]) -> Option<(usize, Message<'_>)> {
     glance_body(frame.get(ENVELOPE_BYTES..)?)
 }
 
-/// The same for the body of a frame, or what was put together from [`fragments`].
+/// Like [`glance`], for a frame body or reassembled [`fragments`].
 #[must_use]
 pub fn glance_body(body: &[u8]) -> Option<(usize, Message<'_>)> {
     let (answered, message) = message::answered::split_answered(body)?;
     Some((answered.count(), Message::decode(message)?))
 }
 
-/// What a member says of itself in every frame.
+/// The status that a member advertises in every frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberStatus {
     /// Hash of the layout that it uses; the low bits are zero.
     pub layout: u64,
-    /// Everything that it owns in that layout it holds.
+    /// All its partitions in that layout are in sync.
     pub full: bool,
-    /// It is on its way out and must not be placed.
+    /// It is leaving and must not be placed.
     pub leaving: bool,
-    /// No replaced layout is in force with it.
+    /// It has no layout transition in progress.
     pub settled: bool,
-    /// It gives way to others because it is late ([`crate::cluster::ejection`]).
+    /// It has ejected itself for being slow ([`crate::cluster::ejection`]).
     pub ejected: bool,
-    /// It cannot hear most of the others ([`crate::cluster::isolation`]).
+    /// It is isolated from the majority ([`crate::cluster::isolation`]).
     pub cut_off: bool,
-    /// It stood still itself and has not caught up: it has told the others nothing meanwhile.
+    /// It was paused and has not caught up, so its silence was no network partition.
     pub paused: bool,
-    /// It knows the cluster well enough to take requests about keys. One that leaves takes none any more when it has handed
-    /// everything over.
+    /// It knows the layout and accepts key requests. A leaving member clears this after its handoff.
     pub joined: bool,
     /// Its memory is running out: a larger value may not fit there.
     pub short: bool,
-    /// It has seen that every living member is full in that layout, and asks no owner of another one.
+    /// It has seen every live member in sync with that layout, and no longer reads from former replicas.
     pub all_full: bool,
-    /// It has the data of an earlier process, and takes no part before those are there that may have newer data.
+    /// It has restored data, and waits for members that may have newer data before it joins.
     pub awaits_data: bool,
 }
 
 impl MemberStatus {
-    /// The bits that are not the layout's.
+    /// The bits outside the layout hash.
     pub const FLAGS: u64 = 0xffff;
 
-    /// As one number.
+    /// Encodes the status word.
     #[must_use]
     pub fn pack(self) -> u64 {
         let Self {
@@ -195,7 +192,7 @@ impl MemberStatus {
         (0..).zip(flags).fold(layout, |number, (bit, flag)| number | u64::from(flag) << bit)
     }
 
-    /// From one number.
+    /// Decodes the status word.
     #[must_use]
     pub fn unpack(number: u64) -> Self {
         let flag = |bit: u32| number >> bit & 1 == 1;
@@ -215,13 +212,13 @@ impl MemberStatus {
     }
 }
 
-/// What one lane's frames are sealed with and opened by.
+/// The MAC keys of one lane.
 #[derive(Clone)]
 pub struct FrameKey {
     magic: [u8; 4],
     versions: FrameVersions,
     founding: FoundingCount,
-    /// For each founding count the key that seals and opens, and a second one that only opens.
+    /// By founding count: the key that signs and verifies, and an optional one that only verifies.
     keys: [([u8; 16], Option<[u8; 16]>); FoundingCount::VALUES],
 }
 
@@ -234,17 +231,17 @@ impl std::fmt::Debug for FrameKey {
 /// The sender of a frame, and when it was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Envelope {
-    /// The sender's name.
+    /// The sender's id.
     pub sender: MemberId,
-    /// Which start of the sender.
+    /// The sender's generation.
     pub generation: Generation,
     /// Counts the frames from this sender to this receiver.
     pub sequence: u64,
     /// When it was sent, on the sender's clock.
     pub sent_at: Instant,
-    /// What the sender says of itself.
+    /// The sender's status.
     pub member_status: MemberStatus,
-    /// The newest version of frames that the sender speaks.
+    /// The newest frame version that the sender supports.
     pub newest: u8,
 }
 
@@ -276,7 +273,7 @@ impl FrameKey {
         }
     }
 
-    /// The newest version that is spoken here.
+    /// The newest frame version that this process supports.
     #[must_use]
     pub fn newest(&self) -> u8 {
         self.versions.newest
@@ -288,8 +285,7 @@ impl FrameKey {
         bytes.starts_with(&self.magic)
     }
 
-    /// Appends a frame for one receiver, whose body `body` appends. `newest` is the newest version that the receiver speaks;
-    /// 0 = that is not known.
+    /// Appends an authenticated frame, whose body `body` writes. `newest` is the receiver's newest version; 0 = unknown.
     pub fn seal(
         &self,
         (receiver, newest): (MemberId, u8),
@@ -308,7 +304,7 @@ impl FrameKey {
             out.extend_from_slice(&number.to_le_bytes());
         }
         body(out);
-        // What is longer than a datagram can be is refused by the network, and by this, too.
+        // A frame too long for a datagram gets length 0, which fails verification.
         let length = u16::try_from(out.len() - start).unwrap_or(0);
         let tag = tag(&self.keys[self.founding.get()].0, receiver, version, &out[start + SEALED_FROM..]);
         let frame = &mut out[start..];
@@ -343,7 +339,7 @@ impl FrameKey {
     }
 }
 
-/// A frame of one version does not open as one of another.
+/// The tag covers the version, so a frame cannot be relabelled.
 fn tag(key: &[u8; 16], receiver: MemberId, version: u8, sealed: &[u8]) -> [u8; TAG_BYTES] {
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&receiver.0.wrapping_add(version.into()).to_le_bytes());
@@ -370,7 +366,7 @@ mod tests {
             key.seal((to, newest_there), &envelope, &mut frame, |out| out.extend_from_slice(b"body"));
             frame
         };
-        // At first nobody knows what the other speaks.
+        // Initially the peer's version is unknown.
         let first = sealed(&new, 0);
         assert_eq!(old.open(to, &first).map(|(envelope, _)| envelope.newest), Some(2));
         assert!(new.open(to, &sealed(&old, 2)).is_some());

@@ -1,19 +1,17 @@
-//! Anti-entropy: owners of a partition compare what they hold, and copy what they lack.
+//! Anti-entropy: the replicas of a partition compare hash-tree digests and pull what they lack.
 //!
-//! For every partition that this node owns (or merely holds) and every other owner of it there is an
-//! [`Item`]. Now and then, and at once while something is filling, the roots of many partitions go to
-//! a partner in one datagram ([`Message::Compare`]); equal roots cost one answer. Where they differ
-//! both sides pull from each other ([`super::transfer`]). From this one mechanism follow:
+//! There is one `Item` per local partition and other replica. Digest roots are sent in batches
+//! ([`Compare`](crate::peer::Message::Compare)), periodically, or at once while syncing. Equal roots cost one reply;
+//! otherwise both sides [pull](super::transfer). This one mechanism provides:
 //!
-//! - *filling*: a partition that became this node's own, by a start, a gap in time or a new layout, is
-//!   served only after it was compared with every other owner that can be reached, old and new ones;
-//! - *repair* of what was missed, lost or never delivered;
-//! - *handing over*: what this node holds and does not own goes once all owners say that they cover it;
-//! - *agreement*: the time up to which all owners are known to have held the same, tombstones included,
-//!   after which old tombstones may go ([`crate::storage::Engine::agree`]).
+//! - *sync*: after a start, a fence or a new layout, a partition is served only once it was compared with every reachable
+//!   replica, current and former;
+//! - *repair* of missed or lost writes;
+//! - *handoff*: an unassigned partition is dropped once all its replicas confirm that they have its data;
+//! - *agreement*: the time up to which all replicas were equal, which bounds [tombstone GC](crate::storage::Engine::agree).
 //!
-//! What was compared before [`State::since`] does not count for filling: until every living member
-//! uses the same layout, a coordinator may still write past this node.
+//! Invariant: a comparison that began before `State::since` ends no sync. Until all live members use the same layout, a
+//! coordinator may still bypass this node.
 
 mod comparing;
 mod exchange;
@@ -35,24 +33,23 @@ use partner::{Item, Partner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How often a partition is compared with each other owner when all is well.
+/// The steady-state interval between comparisons of a partition with each other replica.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
-/// How soon a question without an answer is asked again: while filling, and otherwise.
+/// The retry timeouts of a comparison: while syncing, and otherwise.
 const ASK_AGAIN_SOON: Duration = Duration::from_millis(250);
 const ASK_AGAIN: Duration = Duration::from_secs(2);
-/// How often leftover partitions and agreements are looked at.
+/// How often leftover partitions and agreement are reviewed.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
-/// A member that was called down and was heard since takes part for this long without being heard again;
-/// by then gossip knows better.
+/// A member that is marked down but sends frames counts as live for this long after each. By then gossip has caught up.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a process had stood in for before it started is handed over by then, if that is possible.
+/// The time allowed for handing off fallback data that was restored from disk.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(30);
 
-/// Every living member answers a process that starts within this time, and so does a newcomer: it is asked ten times a second.
+/// Any live member, including a new one, answers within this time: it is polled ten times a second.
 const UNHEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// What this node has to compare: its data, what of it may be served, and how frames are sent.
+/// The node's components that anti-entropy uses.
 #[derive(Debug)]
 struct Local {
     replica: Arc<Replica>,
@@ -62,23 +59,23 @@ struct Local {
     rules: Rules,
 }
 
-/// What this node can say of its layout.
+/// The progress of the layout transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// Everything that it owns is filled.
+    /// All partitions of this node are in sync.
     pub full: bool,
-    /// Comparisons count: every living member uses this layout, or was waited for long enough.
+    /// Comparisons can end a sync: every live member uses this layout, or the wait for that timed out.
     pub counting: bool,
-    /// Every living member uses this layout and is full.
+    /// Every live member uses this layout and is in sync.
     pub everyone_full: bool,
-    /// And every one has seen that, so that none asks an owner of a replaced layout.
+    /// Every live member has also seen that, so none reads from a former replica.
     pub everyone_knows: bool,
 }
 
-/// From when on a member has what it compares.
+/// The metadata that accompanies a member's digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Since {
-    /// Its last wipe-out.
+    /// Its last wipeout.
     pub wiped_at: u64,
     /// Older tombstones may be gone.
     pub tombstones_from: u64,
@@ -88,21 +85,21 @@ pub struct Since {
     pub origin: Option<u64>,
 }
 
-/// How much is left to do, for people and tests.
+/// Outstanding repair work, for monitoring and tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Own partitions that are filling.
+    /// Assigned partitions that are syncing.
     pub syncing: usize,
-    /// Own partitions.
+    /// Assigned partitions.
     pub owned: usize,
-    /// Partitions held that this node does not own.
+    /// Partitions that are stored here but not assigned.
     pub leftovers: usize,
     /// Pulls in progress or waiting to start.
     pub pulls: usize,
 }
 
 impl Backlog {
-    /// All that is left to do.
+    /// The sum of the outstanding work.
     #[must_use]
     pub fn total(&self) -> usize {
         self.syncing + self.leftovers + self.pulls
@@ -114,25 +111,25 @@ impl Backlog {
 pub struct AntiEntropy {
     local: Local,
     stale_after: Duration,
-    /// Nothing else is locked while it is held but the engine and the fence.
+    /// Locked before the engine, the completeness records and the replica states.
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     partners: BTreeMap<MemberId, Partner>,
-    /// Partitions that this node owns or owned until the layout is settled.
+    /// Partitions of which this node is a current or former replica.
     owned: BTreeSet<u16>,
-    /// Those of them whose writes all members send here. This node never serves the others.
+    /// The subset for which all members send writes here. Only these are served.
     sure: BTreeSet<u16>,
     leftovers: BTreeSet<u16>,
-    /// What the comparisons are based on: layout, whether it is settled, count of gaps.
+    /// What the comparisons are valid for: the layout, whether it is settled, and the fence round.
     basis: Option<(u64, bool, u64)>,
     basis_at: Instant,
-    /// From when on a comparison counts for filling.
+    /// The earliest start of a comparison that can end a sync.
     since: Option<Instant>,
     housekept_at: Instant,
-    /// When the owners of leftover partitions were asked for the last time whether they hold what may go then.
+    /// When the final confirmation for leftover partitions was last requested.
     dropping_since: Instant,
     /// How long a partition that keeps changing may differ before it is pulled.
     repair_delay: Duration,
@@ -144,7 +141,7 @@ struct State {
 }
 
 impl AntiEntropy {
-    /// Nothing compared yet. Frames older than `stale_after` are refused everywhere.
+    /// The initial state. All members reject frames older than `stale_after`.
     #[must_use]
     pub fn new(
         replica: Arc<Replica>,
@@ -158,8 +155,7 @@ impl AntiEntropy {
         Self { local, stale_after, state: Mutex::default() }
     }
 
-    /// A view is about to take the place of another one: what this node gains by it is filling from now on. Call
-    /// this before another thread sees the view.
+    /// Marks the partitions that a new view assigns to this node as syncing. Call it before publishing the view.
     pub fn adopt(&self, old: &ClusterView, view: &ClusterView) {
         let states = &self.local.states;
         let mut state = self.state.lock();
@@ -173,17 +169,17 @@ impl AntiEntropy {
             if !state.owned.contains(&partition) {
                 states.release(round, partition);
             } else if !(before.contains(&partition) && state.sure.contains(&partition))
-                // A layout may come back when others have settled it already.
+                // A replaced layout may return after peers have stopped writing to it.
                 || old.is_written_past(partition)
             {
                 states.begin_sync(partition);
             }
         }
-        // The next tick makes the items anew.
+        // The next tick rebuilds the items.
         state.basis = None;
     }
 
-    /// Works off what is due.
+    /// Runs the comparisons, pulls and handoffs that are due.
     pub fn tick(&self, turn: &mut Turn<'_>) -> Verdict {
         let local = &self.local;
         let mut state = self.state.lock();
@@ -221,16 +217,16 @@ impl AntiEntropy {
         Verdict { full, counting: state.since.is_some(), everyone_full, everyone_knows }
     }
 
-    /// From when on this node keeps tombstones for the sake of the others that hold the same: what one of them keeps it would
-    /// copy back again and again.
+    /// The earliest time from which a reachable partner keeps tombstones. If this node collected those, repair would keep
+    /// copying them back.
     pub fn tombstones_from(&self, is_usable: impl Fn(MemberId) -> bool) -> u64 {
         let state = self.state.lock();
         let others = state.partners.iter().filter(|(id, partner)| partner.shares_data() && is_usable(**id));
         others.map(|(_, partner)| partner.tombstones_from).min().unwrap_or(u64::MAX)
     }
 
-    /// How many partitions of a member this node still has to give it. The last process of this node may have stood in for
-    /// it. Hints of that went with the process; what they were about is here.
+    /// How many restored partitions this node has yet to hand off to a member. It may have been that member's fallback
+    /// replica before the restart, which loses the hints but not the records.
     pub fn keeps_for(&self, turn: &Turn<'_>, member: u16) -> usize {
         let (local, view) = (&self.local, turn.view);
         let is_over = |at: Instant| HANDED_OVER_WITHIN <= turn.now.since(at);
@@ -250,7 +246,7 @@ impl AntiEntropy {
         held.iter().filter(|partition| is_theirs(partition) && !has_it(partition)).count()
     }
 
-    /// How much is left to do.
+    /// The outstanding work.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
@@ -266,17 +262,16 @@ fn status_of(turn: &Turn<'_>, member: u16) -> crate::peer::MemberStatus {
 }
 
 impl State {
-    /// The other members that take part. A process that starts has a list of possible members. One that has not answered
-    /// any of its questions for a while was not started, or is dead.
+    /// The other live members. A seed that has never answered is excluded after [`UNHEARD_WITHIN`].
     fn living<'a>(&self, local: &Local, turn: &Turn<'a>) -> impl Iterator<Item = u16> + use<'a> {
         let (view, now) = (turn.view, turn.now);
-        // Gossip tells of a newcomer before a frame of it counts. A node that was alone would settle the layout at once, and be
-        // asked no more for what the newcomer has yet to take over.
+        // Gossip reports a new member before its first frame is accepted. Without a grace period a single node would settle
+        // at once, and stop serving data that the new member has yet to copy.
         let placed_at = if local.states.condition().has_joined() { self.basis_at } else { Instant::ZERO };
         let is_new = now.since(local.states.fenced_at().max(placed_at)) < UNHEARD_WITHIN;
         let is_living = move |index: &u16| {
             let member = view.member(*index);
-            // A member that was called down and is heard is back before gossip says so.
+            // Frames show a member's return before gossip does.
             let is_back = || view.is_up(*index) && now.since(member.peer.heard_at()) < BACK_WITHIN;
             let is_there = is_new || Instant::ZERO < member.peer.heard_at();
             *index != view.me() && is_there && (member.state == MemberState::Alive || is_back())
@@ -284,7 +279,7 @@ impl State {
         (0..view.members().len() as u16).filter(is_living)
     }
 
-    /// After another layout or another gap the comparisons start over.
+    /// Restarts the comparisons after a layout change or a fence.
     fn follow_basis(&mut self, local: &Local, turn: &Turn<'_>) {
         let round = local.states.round();
         let basis = (turn.view.layout(), turn.view.is_settled(), round);

@@ -1,4 +1,6 @@
-//! What this node keeps for others: the replica of its partitions, and hints for absent members.
+//! The local replica: last-write-wins records, hints and witnessed writes, on top of a storage engine and a log.
+//!
+//! Invariant: applying a write is idempotent, and a version at or below the last wipeout is rejected.
 
 pub mod anti_entropy;
 pub mod claims;
@@ -35,22 +37,21 @@ const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 #[derive(Debug)]
 pub struct Replica {
     engine: Box<dyn Engine>,
-    /// What the engine appends its changes to.
     log: Option<Arc<Log>>,
-    /// Writes kept for absent members.
+    /// Writes kept for unavailable replicas.
     pub hints: Hints,
-    /// Writes that this node has only heard of.
+    /// Witnessed writes that their coordinator has not replicated here yet.
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
     pub completeness: Completeness,
     claims: Claims,
     limits: std::sync::OnceLock<Limits>,
-    /// Time of the last wipe-out: nothing older is taken, so what was in flight cannot come back.
+    /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
     wipe_floor: AtomicU64,
-    /// Tombstones from this time on are kept here, whatever the other owners do.
+    /// Tombstones from this time on are kept, regardless of the other replicas.
     tombstones_from: AtomicU64,
     has_many_tombstones: AtomicBool,
-    /// Planted bugs, for proving that the simulator finds them.
+    /// The injected bugs.
     #[cfg(test)]
     pub bugs: std::sync::OnceLock<Bugs>,
 }
@@ -75,8 +76,8 @@ impl Replica {
         }
     }
 
-    /// Applies a write of this or another coordinator; says whether the key had a value before.
-    /// `only_if_present` leaves a key alone that has no value here.
+    /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
+    /// is unchanged.
     pub fn apply(
         &self,
         partition: u16,
@@ -86,7 +87,7 @@ impl Replica {
     ) -> (WriteOutcome, bool) {
         let floor = self.wipe_floor.load(Ordering::Acquire);
         if write.version.time <= floor {
-            // A removal that looks for something older than the wipe-out finds nothing, and that is that.
+            // A conditional delete from before the wipeout has nothing left to delete.
             let outcome =
                 if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
             return (outcome, false);
@@ -103,7 +104,7 @@ impl Replica {
         };
         match written {
             Written::Stored { existed } => (WriteOutcome::Applied, existed),
-            // What is newer than a removal was not there for it to find.
+            // A value newer than a delete did not exist at the time of that delete.
             Written::Older { existed } => (WriteOutcome::Applied, existed && write.value.is_some()),
             Written::NoSpace => (WriteOutcome::NoSpace, false),
         }
@@ -128,8 +129,7 @@ impl Replica {
         Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
     }
 
-    /// Applies a write that others have as well and that replaces what is here. Without memory for it this node
-    /// forgets what it has: nothing is better than something old.
+    /// Applies a write that other replicas have too. If it does not fit, drops the old record so that it is not read stale.
     pub fn replace(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
         let (outcome, _) = self.apply(partition, write, true, false);
         // A set may hold siblings that no other replica has.
@@ -140,7 +140,7 @@ impl Replica {
         outcome
     }
 
-    /// Keeps room for the next write of a key; see [`Engine::keep_room`].
+    /// Reserves memory for the next write of a key; see [`Engine::keep_room`].
     #[must_use]
     pub fn keep_room(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
         self.engine.keep_room(partition, key, value_bytes, now.as_nanos())
@@ -152,8 +152,8 @@ impl Replica {
         self.engine.is_short()
     }
 
-    /// Changes a key to a set of siblings in one step; see [`Engine::rewrite`]. The caller's own clock must
-    /// make the version: then it is later than any wipe-out.
+    /// Atomically updates a key's sibling set; see [`Engine::rewrite`]. The version must come from the local clock, so that
+    /// it is later than any wipeout.
     pub fn rewrite(
         &self,
         partition: u16,
@@ -165,7 +165,7 @@ impl Replica {
         self.engine.rewrite(partition, (key, request), may_use_reserve, change, set)
     }
 
-    /// Looks a key up and appends the bytes of its value, of siblings the newest, to `value`.
+    /// Looks a key up and appends its value, or its newest sibling, to `value`.
     pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
         let start = value.len();
         let meta = self.engine.read(partition, key, value)?;
@@ -180,7 +180,7 @@ impl Replica {
         Some(Meta { removed: newest.is_none(), client_version, ..meta })
     }
 
-    /// Looks a key up as it is held, for another member: the value of a set is its encoding.
+    /// Reads a record for replication: a sibling set stays encoded.
     pub fn read_record<'a>(&self, partition: u16, key: &Key, bytes: &'a mut Vec<u8>) -> Option<Record<'a>> {
         bytes.clear();
         let meta = self.engine.read(partition, key, bytes)?;
@@ -195,8 +195,7 @@ impl Replica {
         self.engine.meta(partition, key)
     }
 
-    /// Takes a write back: nothing of it stays here, nor for a member that is away. What is older was never replaced
-    /// by it, and stays.
+    /// Rolls back a write and its hints. An older record, which the write never replaced, stays.
     pub fn undo(&self, partition: u16, key: &Key, version: Version) {
         if self.meta(partition, key).is_some_and(|held| held.version == version) {
             self.forget_record(partition, key, version);
@@ -206,13 +205,13 @@ impl Replica {
         }
     }
 
-    /// Forgets this node's own record of a key if it is not newer than `version`; hints stay.
+    /// Drops a key's record unless it is newer than `version`. Hints stay.
     pub fn forget_record(&self, partition: u16, key: &Key, version: Version) {
         self.engine.undo(partition, key, version);
     }
 
-    /// Forgets everything written up to `floor`, hints included, and takes nothing older any more. What this node is a
-    /// witness of stays until its coordinator sends it, as a sign that it came before the wipe-out.
+    /// Drops all records and hints, and rejects versions up to `floor` from now on. A witnessed write stays until its
+    /// coordinator sends it, as evidence that it preceded the wipeout.
     pub fn wipe(&self, floor: Version) {
         self.wipe_floor.fetch_max(floor.time, Ordering::AcqRel);
         if let Some(log) = &self.log {
@@ -222,19 +221,19 @@ impl Replica {
         self.hints.wipe();
     }
 
-    /// The time of the last wipe-out; nothing up to it is taken any more.
+    /// The time of the last wipeout.
     #[must_use]
     pub fn wiped_at(&self) -> u64 {
         self.wipe_floor.load(Ordering::Acquire)
     }
 
-    /// Whether this version is one of those that the last wipe-out made this node forget.
+    /// Whether the last wipeout covers this version.
     #[must_use]
     pub fn has_wiped(&self, version: Version) -> bool {
         version.time <= self.wiped_at()
     }
 
-    /// From when on this node keeps tombstones by itself.
+    /// The time from which this node keeps tombstones regardless of its peers.
     #[must_use]
     pub fn tombstones_from(&self) -> u64 {
         self.tombstones_from.load(Ordering::Relaxed)
@@ -245,7 +244,7 @@ impl Replica {
         self.tombstones_from.store(time, Ordering::Relaxed);
     }
 
-    /// The bugs that are planted here: none, but in tests.
+    /// Always empty outside tests.
     #[inline]
     pub(crate) fn injected(&self) -> Bugs {
         #[cfg(test)]
@@ -254,7 +253,7 @@ impl Replica {
         Bugs::default()
     }
 
-    /// The batch sizes in force.
+    /// The current batch sizes.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         self.limits.get().unwrap_or(&Limits::DEFAULT)
@@ -277,7 +276,7 @@ impl Replica {
         self.log.as_ref().is_some_and(|log| log.is_full() || log.is_read_only())
     }
 
-    /// Stands for everything that is held of a partition.
+    /// The digest of a partition's records.
     #[must_use]
     pub fn digest(&self, partition: u16) -> Digest {
         #[cfg(test)]
@@ -309,18 +308,18 @@ impl Replica {
         self.engine.capacity_bytes()
     }
 
-    /// The partitions of which anything is held.
+    /// The non-empty partitions.
     #[must_use]
     pub fn partitions_held(&self) -> Vec<u16> {
         self.engine.partitions_held()
     }
 
-    /// Forgets a partition that this node does not own.
+    /// Drops a partition of which this node is not a replica.
     pub fn forget_partition(&self, partition: u16) {
         self.engine.forget_partition(partition);
     }
 
-    /// Forgets what was written to a partition up to this time: a wipe-out that this node missed.
+    /// Applies a missed wipeout: drops a partition's records up to this time.
     pub fn forget_until(&self, partition: u16, time: u64) {
         if time <= self.wiped_at() {
             return;
@@ -338,7 +337,7 @@ impl Replica {
         }
     }
 
-    /// All owners of a partition are known to hold what was written up to this time.
+    /// Records that all replicas of a partition have every write up to this time.
     pub fn agree(&self, partition: u16, up_to: u64) {
         self.engine.agree(partition, up_to);
     }
@@ -363,8 +362,7 @@ impl Replica {
         self.has_many_tombstones.load(Ordering::Relaxed)
     }
 
-    /// Tells a member that this node has something: at once if that is safe here, or else when it is
-    /// ([`Replica::claim_again`]).
+    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Replica::claim_again`].
     pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
         if inject!(self, claims_do_not_wait) {
             Some(claim)
@@ -373,12 +371,12 @@ impl Replica {
         }
     }
 
-    /// The next claim that had to wait and can be made now.
+    /// The next queued acknowledgement whose data has become durable.
     pub fn claim_again(&self) -> Option<(MemberId, Claim)> {
         self.claims.take_durable()
     }
 
-    /// How the log is doing, if there is one.
+    /// The state of the log, if there is one.
     #[must_use]
     pub fn log_state(&self) -> Option<LogState> {
         self.log.as_ref().map(|log| log.state())
@@ -390,7 +388,7 @@ impl Replica {
         self.log.is_some()
     }
 
-    /// Whether the disk is so far behind that clients must come back later.
+    /// Whether the log's backlog requires backpressure on clients.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.is_behind())
@@ -408,7 +406,7 @@ impl Replica {
         self.log.as_ref().is_some_and(|log| log.is_read_only())
     }
 
-    /// How much was changed by now, and how much of that outlives the process; nothing, if nothing is to be kept.
+    /// The log's appended and written offsets; zeros without a log. Written entries survive a process crash.
     #[must_use]
     pub fn changes_and_kept(&self) -> (u64, u64) {
         self.log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
@@ -421,14 +419,14 @@ impl Replica {
         }
     }
 
-    /// It is this late by now, for the log.
+    /// Passes the current time to the log.
     pub fn note_time(&self, time: u64) {
         if let Some(log) = &self.log {
             log.note_time(time);
         }
     }
 
-    /// Keeps something in the log that is no record.
+    /// Appends a metadata entry to the log.
     pub fn note(&self, entry: &Entry<'_>) {
         if let Some(log) = &self.log {
             log.append(entry);
@@ -441,14 +439,14 @@ impl Replica {
         self.engine.compact(partition, epoch, cursor)
     }
 
-    /// How much is held.
+    /// Record counts and memory use.
     #[must_use]
     pub fn usage(&self) -> Usage {
         self.engine.usage()
     }
 }
 
-/// Bugs that can be planted, for proving that the simulator finds them.
+/// Support for bug injection.
 #[cfg(test)]
 impl Replica {
     fn digest_of_values(&self, partition: u16) -> Digest {

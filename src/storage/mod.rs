@@ -1,4 +1,6 @@
-//! Where values live: the [`Engine`] behind a replica, and the memory that all parts of a node share.
+//! The storage [`Engine`] interface, a last-write-wins map with tombstones and sibling sets, and the memory [`Budget`].
+//!
+//! Invariant: writes are idempotent and commutative, so replicas that store the same writes converge.
 
 pub mod chunks;
 pub mod digest;
@@ -11,30 +13,29 @@ use siblings::Siblings;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::{Key, Value};
 
-/// What is kept under a key: a value, the mark of a removal, or a set of siblings.
-/// The default is what there is where nothing is: a removal older than all else.
+/// A value, a tombstone or a sibling set. The default, a tombstone older than any write, represents an absent key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Which write it is; of a set, the newest that it has.
+    /// The write's version; for a set, the newest one.
     pub version: Version,
     /// The value; `None` is a tombstone.
     pub value: Option<Value<'a>>,
     /// The value's bytes are those of an encoded set ([`siblings`]).
     pub is_set: bool,
-    /// The client's request, where the record is written; 0 where it is read.
+    /// The client request on writes; 0 on reads.
     pub request: RequestKey,
 }
 
-/// What is known of a record without its bytes.
+/// A record's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// Which write it is.
+    /// The write's version.
     pub version: Version,
     /// It is a tombstone.
     pub removed: bool,
-    /// The client's number beside the value; of a set the newest value's where the set was read, else 0.
+    /// The client-supplied version. For a set, that of the newest value if the set was decoded, otherwise 0.
     pub client_version: i32,
-    /// Stands for what a set holds, because sets of one version may differ. 0 for any other record.
+    /// A hash of a set's contents, because sets with equal versions may differ. 0 for other records.
     pub contents: u64,
 }
 
@@ -46,34 +47,34 @@ impl Meta {
     }
 }
 
-/// A key as it stands while it is changed in place.
+/// The input of a read-modify-write.
 #[derive(Debug)]
 pub struct Existing {
-    /// What was there, if anything.
+    /// The current record, if any.
     pub meta: Option<Meta>,
-    /// All that is there, as a set.
+    /// Its contents as a set.
     pub siblings: Siblings,
-    /// Sets that this engine had to forget so far: see [`siblings::Dot::writer_after`].
+    /// How many sets this engine has dropped; see [`siblings::Dot::writer_after`].
     pub losses: u64,
 }
 
-/// What is to be there instead; `None` leaves the key alone.
+/// Computes the replacement set; `None` leaves the key unchanged.
 pub type Change<'a> = &'a mut dyn FnMut(Existing) -> Option<(Version, Siblings)>;
 
 /// Given the current record, returns the version of the new one, or `None` to leave the key alone.
 pub type Precondition<'a> = &'a mut dyn FnMut(Option<Meta>) -> Option<Version>;
 
-/// What became of a write.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// Kept; says what was there before.
+    /// The record was stored.
     Stored {
         /// There was a value.
         existed: bool,
     },
-    /// Something at least as new is there already.
+    /// The existing record is at least as new.
     Older {
-        /// What is there is a value.
+        /// The existing record is a value.
         existed: bool,
     },
     /// No memory.
@@ -126,8 +127,7 @@ pub type Visitor<'a> = &'a mut dyn FnMut(&Key, &Meta, &[u8]) -> bool;
 /// A store of records by key. A write is kept only if it is newer than what is there, and sets are merged,
 /// so writes may come in any order and more than once. Implementations are thread-safe and never block for long.
 pub trait Engine: Send + Sync + std::fmt::Debug {
-    /// Keeps a record if it is newer. `may_use_reserve`: it replaces or removes a value, and such
-    /// writes may use the memory that is set aside for them.
+    /// Stores a record if it is newer. `may_use_reserve` lets an overwrite or delete use the memory reserve.
     fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written;
 
     /// Checks, versions and writes a record atomically; `None` if the precondition declined. The precondition runs under
@@ -140,8 +140,8 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         precondition: Precondition<'_>,
     ) -> Option<Written>;
 
-    /// Changes a key to a set in one step: nothing else is written to it meanwhile. `change` says what to make of what
-    /// is there; its version must be newer. It must not call the engine. `set` gets the bytes of what is then there.
+    /// An atomic read-modify-write of a key's sibling set. `change` must return a newer version and must not call the engine.
+    /// `set` receives the encoded result.
     fn rewrite(
         &self,
         partition: u16,
@@ -151,9 +151,8 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         set: &mut Vec<u8>,
     ) -> Written;
 
-    /// Keeps room for the next write of a key, so that it may have a value of this length then, for two seconds from
-    /// `now` (nanoseconds since the epoch). `false` when there is none. What is set aside is only for a key with a
-    /// value.
+    /// Reserves memory for the key's next value, for two seconds from `now` (nanoseconds since the epoch). Returns `false` if
+    /// it does not fit. Only a key that has a value may use the memory reserve.
     fn keep_room(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool;
 
     /// Whether memory is running out, so that a larger value may not fit.
@@ -166,13 +165,13 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Looks a key up without its bytes.
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta>;
 
-    /// Forgets a record without a trace if it is not newer than `version`.
+    /// Drops a record, leaving no tombstone, unless it is newer than `version`.
     fn undo(&self, partition: u16, key: &Key, version: Version);
 
-    /// Forgets everything, and what was agreed.
+    /// Drops all records and GC watermarks.
     fn wipe(&self);
 
-    /// The sums of a partition's records, tombstones included, as they stand.
+    /// The current digest of a partition, including tombstones.
     fn digest(&self, partition: u16) -> Digest;
 
     /// Visits every record of a partition that is in one of these leaves (bit `n` is leaf `n`),
@@ -197,21 +196,20 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// The version time of the newest tombstone that was garbage-collected; 0 if none was.
     fn purged_until(&self) -> u64;
 
-    /// Forgets a partition's records without a trace, and what was agreed on it. It is empty at once;
-    /// its memory is free when the call returns.
+    /// Drops a partition's records and GC watermark, leaving no tombstones. It is empty at once, and its memory is free when
+    /// the call returns.
     fn forget_partition(&self, partition: u16);
 
-    /// The partitions with at least one record, in rising order.
+    /// The non-empty partitions, in ascending order.
     fn partitions_held(&self) -> Vec<u16>;
 
-    /// All owners of the partition hold everything that was written up to this time (nanoseconds since
-    /// the epoch). The latest time counts, whatever the order of calls.
+    /// Raises the partition's GC watermark: all replicas have every write up to this time (nanoseconds since the epoch). A
+    /// lower value is ignored.
     fn agree(&self, partition: u16, up_to: u64);
 
-    /// Forgets tombstones whose version is older than this time (nanoseconds since the epoch), but only
-    /// what all owners hold ([`agree`](Self::agree)); bounded work per call. Without a free block a
-    /// write does the same for any but the youngest tombstones. If a call leaves a backlog, deletes help to collect it.
-    /// Collection pauses while the log cannot take its entries.
+    /// Collects tombstones older than both this time (nanoseconds since the epoch) and the [watermark](Self::agree), with
+    /// bounded work per call. A write that finds no free block does the same for all but the youngest tombstones. Deletes
+    /// help to collect any backlog. Collection pauses while the log cannot take its entries.
     fn sweep(&self, older_than: u64);
 
     /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
@@ -229,7 +227,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Partitions with the same shard number share a lock and their free memory.
     fn shard_of(&self, partition: u16) -> usize;
 
-    /// How much is held.
+    /// Record counts and memory use.
     fn usage(&self) -> Usage;
 }
 
@@ -247,7 +245,7 @@ impl Budget {
         Self { limit_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
-    /// Takes bytes if that leaves at least `leave_bytes`.
+    /// Reserves bytes if at least `leave_bytes` remain free.
     #[must_use]
     pub fn take(&self, bytes: usize, leave_bytes: usize) -> bool {
         let ceiling = self.limit_bytes.saturating_sub(leave_bytes);
@@ -258,7 +256,7 @@ impl Budget {
             .is_ok()
     }
 
-    /// Takes bytes beyond the limit, as long as no more than `beyond_bytes` are taken beyond it.
+    /// Reserves bytes, exceeding the limit by at most `beyond_bytes`.
     #[must_use]
     pub fn overdraw(&self, bytes: usize, beyond_bytes: usize) -> bool {
         let ceiling = self.limit_bytes + beyond_bytes;
@@ -269,23 +267,23 @@ impl Budget {
             .is_ok()
     }
 
-    /// Takes bytes that are spent already, even beyond the limit.
+    /// Accounts for bytes that are already allocated, even beyond the limit.
     pub fn charge(&self, bytes: usize) {
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Gives bytes back.
+    /// Releases bytes.
     pub fn give(&self, bytes: usize) {
         self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes taken.
+    /// The bytes in use.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that there are.
+    /// The size of the budget.
     #[must_use]
     pub fn limit_bytes(&self) -> usize {
         self.limit_bytes

@@ -1,4 +1,4 @@
-//! Sends the digest comparisons that are due.
+//! Schedules digest comparisons, earliest deadline first. Invariant: a tick sends at most `compares_per_tick` batches.
 
 use super::{ASK_AGAIN, ASK_AGAIN_SOON, AntiEntropy, Local, Partner, State};
 use crate::cluster::Turn;
@@ -41,19 +41,19 @@ impl State {
 }
 
 impl Partner {
-    /// Whether it has answered lately, as far as it was asked. A member may be heard and hear nothing. A pull from it would hold
-    /// up all others until long after the way is open again.
+    /// Whether no comparison is overdue. A member may send but not receive, and a pull from it would block other pulls until
+    /// long after the link recovers.
     pub(super) fn hears_this_node(&self, turn: &Turn<'_>, index: u16) -> bool {
         let patience = ASK_AGAIN_SOON + self.takes(turn, index);
         self.unanswered_since.is_none_or(|since| turn.now.since(since) <= patience)
     }
 
-    /// How long it may take to answer.
+    /// The expected response time.
     fn takes(&self, turn: &Turn<'_>, index: u16) -> Duration {
         turn.view.member(index).peer.round_trip().max(self.answer_took)
     }
 
-    /// Only its answer shows that, and there may be nothing else to compare with it.
+    /// Probes with one comparison, because no regular one may be due.
     pub(super) fn ask_whether_it_hears(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16) {
         self.not_before = turn.now + ASK_AGAIN_SOON;
         let mut roots = Vec::new();
@@ -63,7 +63,7 @@ impl Partner {
         local.compare(turn, index, &roots);
     }
 
-    /// Asks about the items that are due, as many as fit a datagram; returns how many.
+    /// Sends one datagram of due items and returns their number.
     fn send_compare(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, skipped: &[u16]) -> usize {
         let takes = self.takes(turn, index);
         let mut roots = Vec::new();
@@ -76,7 +76,7 @@ impl Partner {
             item.asked_at = turn.now;
             item.asked_root = local.replica.digest(partition).root();
             let again = if local.states.is_syncing(partition) { ASK_AGAIN_SOON } else { ASK_AGAIN };
-            // A question that is asked anew before its answer can be here makes that answer worthless.
+            // A retry invalidates the reply in flight, so allow for the response time.
             item.due = turn.now + again + takes;
             Roots::push(&mut roots, partition, item.asked_root);
             asked += 1;

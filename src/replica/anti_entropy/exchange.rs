@@ -1,6 +1,6 @@
 //! The digest exchange: handles `Compare`, `Compared` and `Covered`.
 //!
-//! Invariant: only the answer to this node's own question advances `verified_at`, and only to the time of that question.
+//! Invariant: only the reply to this node's own request advances `verified_at`, and only to the time of that request.
 
 use super::partner::partner_of;
 use super::{ASK_AGAIN, ASK_AGAIN_SOON, AntiEntropy, COMPARE_EVERY, Local, Since, State};
@@ -12,7 +12,7 @@ use crate::replica::completeness::group_by_origin;
 use crate::time::Instant;
 
 impl AntiEntropy {
-    /// Another member tells what it holds, and asks what is held here.
+    /// Answers a peer's digests with the local ones, and schedules pulls where they differ.
     pub fn on_compare(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
         let local = &self.local;
         if local.states.condition().is_unverified() {
@@ -24,7 +24,7 @@ impl AntiEntropy {
         let partner = state.partners.entry(member.id).or_default();
         partner.follow(member.peer.generation());
         partner.tombstones_from = since.tombstones_from;
-        // What is served here, and what is not, each in an answer of its own.
+        // Served and unserved partitions go in separate replies.
         let (mut answers, mut covered) = ([Vec::new(), Vec::new()], Vec::new());
         for (partition, theirs) in roots.iter().filter(|(partition, _)| *partition < turn.view.partitions()) {
             let mine = local.replica.digest(partition).root();
@@ -34,8 +34,8 @@ impl AntiEntropy {
             let owns = turn.view.is_replica_of(partition, turn.view.me());
             if let Some(item) = partner.items.get_mut(&partition) {
                 item.wiped_at = since.wiped_at;
-                // Only a question of this node's own tells when the other held this: one of the other's may
-                // have been on its way. Agreement has a margin for that, filling has none.
+                // The peer's request may have been delayed, so its digest has no exact time. Agreement has a margin for that;
+                // a sync has none.
                 if mine == theirs {
                     item.equal_at = turn.now;
                 }
@@ -67,7 +67,7 @@ impl AntiEntropy {
         local.claim(turn, from, covered);
     }
 
-    /// The answer to a comparison.
+    /// Handles the reply to a comparison.
     pub fn on_compared(&self, turn: &mut Turn<'_>, from: u16, asked_at: u64, since: Since, roots: Roots<'_>) {
         let local = &self.local;
         let mut state = self.state.lock();
@@ -103,7 +103,7 @@ impl AntiEntropy {
                     partner.wanted.insert(partition);
                 }
             }
-            // What does not count yet is asked again soon.
+            // Retry soon if this comparison began too early to end the sync.
             let counts = !local.states.is_syncing(partition)
                 || counts_since
                     .is_some_and(|since| since.max(local.states.missed_write_at(partition)) <= asked_at);
@@ -112,7 +112,7 @@ impl AntiEntropy {
         turn.outbox.count_many(Metric::Compares, compared);
     }
 
-    /// Another member holds what was here.
+    /// Handles a peer's confirmation that it has the data with these roots.
     pub fn on_covered(&self, turn: &Turn<'_>, from: u16, roots: Roots<'_>) {
         let local = &self.local;
         let mut state = self.state.lock();
@@ -121,7 +121,7 @@ impl AntiEntropy {
             if let Some(item) = partner.items.get_mut(&partition) {
                 item.covered = Some((root, turn.now));
                 if local.replica.digest(partition).root() == root {
-                    // It has all that is here, or has dropped it by agreement.
+                    // It has every local record, except tombstones collected by agreement.
                     item.equal_at = turn.now;
                 }
             }
@@ -134,7 +134,7 @@ impl Local {
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
     }
 
-    /// Tells a member that all is here that it held in these partitions.
+    /// Confirms to a peer, once durable, that this node has its data of these partitions.
     pub(super) fn claim(&self, turn: &mut Turn<'_>, to: u16, covered: Vec<u8>) {
         if covered.is_empty() {
             return;

@@ -1,4 +1,6 @@
-//! What may go because all owners have it: partitions of others, and old marks of removals.
+//! Partition handoff, and the watermark for tombstone GC.
+//!
+//! Invariant: a leftover partition is dropped only if all its replicas are reachable and have just confirmed its digest.
 
 use super::{Local, State};
 use crate::cluster::Turn;
@@ -6,15 +8,15 @@ use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
-/// Agreement is not claimed for what was written this shortly before it was seen: clocks differ.
+/// The watermark trails the comparison by this much, to allow for clock skew.
 const AGREE_MARGIN: Duration = Duration::from_secs(5);
 
-/// What all owners of a leftover partition have said counts for this long: they may have died since.
+/// Confirmations expire after this long, because a replica may have crashed since.
 const DROP_WITHIN: Duration = Duration::from_secs(1);
 
 impl State {
-    /// Partitions that are held and not owned: left over from another layout, or from standing in. When all
-    /// their owners hold what is here they are asked once more, and what they confirm now may go.
+    /// Finds unassigned partitions, left from an earlier layout or from acting as a fallback replica. Requests a final
+    /// confirmation for those that all replicas cover.
     pub(super) fn find_leftovers(&mut self, local: &Local, turn: &mut Turn<'_>) {
         let held = local.replica.partitions_held();
         let leftovers: BTreeSet<u16> =
@@ -38,7 +40,7 @@ impl State {
         }
     }
 
-    /// Drops the leftover partitions that all their owners have confirmed since they were asked for the last time.
+    /// Drops the leftover partitions for which all replicas have sent the final confirmation.
     pub(super) fn drop_leftovers(&self, local: &Local, turn: &mut Turn<'_>) {
         if inject!(local.replica, leftovers_go_unasked) {
             return self.leftovers.iter().for_each(|partition| local.replica.forget_partition(*partition));
@@ -52,7 +54,7 @@ impl State {
         }
     }
 
-    /// Leftover partitions of which all owners hold everything, as each has said since then.
+    /// The leftover partitions whose current digest all replicas have confirmed after `since`.
     fn covered_leftovers(&self, local: &Local, turn: &Turn<'_>, since: Instant) -> Vec<u16> {
         let is_covered = |partition: &u16| {
             let root = local.replica.digest(*partition).root();
@@ -69,7 +71,7 @@ impl State {
         self.leftovers.iter().copied().filter(is_covered).collect()
     }
 
-    /// Tells the engine up to when all owners are known to have held the same.
+    /// Advances each partition's watermark to the time when all its replicas were last equal.
     pub(super) fn agree(&self, local: &Local, turn: &Turn<'_>) {
         if !turn.view.is_settled() {
             return;

@@ -1,4 +1,4 @@
-//! What this node knows of another member's copies. Invariant: it all describes one process of that member.
+//! Per-peer anti-entropy state. Invariant: comparison results describe one generation of the peer.
 
 use super::pulling::Running;
 use crate::cluster::Turn;
@@ -6,19 +6,18 @@ use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What was compared with one member.
+/// The comparisons with one member.
 #[derive(Debug, Default)]
 pub(super) struct Partner {
-    /// Which start of it all this is about.
     pub(super) generation: Generation,
     pub(super) items: BTreeMap<u16, Item>,
     /// It keeps tombstones from this time on.
     pub(super) tombstones_from: u64,
     /// The earliest `due` of the items.
     pub(super) due: Instant,
-    /// When the first of the comparisons was asked that it has not answered.
+    /// When the oldest unanswered comparison was sent.
     pub(super) unanswered_since: Option<Instant>,
-    /// How long its last answer took. That may be much more than the way: its link may have become slow.
+    /// Its last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
     pub(super) wanted: BTreeSet<u16>,
     /// Partitions of which it has records that could not be copied, and when that is retried.
@@ -34,21 +33,21 @@ pub(super) struct Item {
     pub(super) due: Instant,
     pub(super) asked_at: Instant,
     pub(super) asked_root: u64,
-    /// Everything that it held then is here.
+    /// This node has everything that the peer had at this time.
     pub(super) verified_at: Instant,
-    /// Both held the same then.
+    /// When both copies were last equal.
     pub(super) equal_at: Instant,
-    /// Its last wipe-out.
+    /// Its last wipeout.
     pub(super) wiped_at: u64,
     /// It serves the partition and lacks nothing.
     pub(super) is_served: bool,
     /// The origin of its copy.
     pub(super) origin: Option<u64>,
-    /// It holds everything that was here when the root was this, and when it said so.
+    /// The local root whose data it has confirmed, and when.
     pub(super) covered: Option<(u64, Instant)>,
-    /// With these roots (here, there) there was nothing to copy.
+    /// The roots (local, remote) for which a pull has nothing more to copy.
     pub(super) nothing_new: Option<(u64, u64)>,
-    /// The roots (here, there) when they last differed.
+    /// The roots (local, remote) when they last differed.
     pub(super) differed: (u64, u64),
 }
 
@@ -58,8 +57,7 @@ impl Partner {
         !self.items.is_empty() || !self.wanted.is_empty() || self.running.is_some()
     }
 
-    /// Another start of it: it holds nothing of what the last one held, and what was being copied from
-    /// that one broke off.
+    /// Discards the results if the peer has restarted: it may have lost its data, and any pull was interrupted.
     pub(super) fn follow(&mut self, generation: Generation) {
         if self.generation == generation {
             return;
@@ -76,8 +74,7 @@ impl Partner {
     }
 }
 
-/// What was compared with a member that answers, if anything; what is about an earlier start of it counts
-/// no more.
+/// The state for a reply's sender, reset if it has restarted.
 pub(super) fn partner_of<'a>(
     partners: &'a mut BTreeMap<MemberId, Partner>,
     turn: &Turn<'_>,

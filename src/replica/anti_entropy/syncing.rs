@@ -1,15 +1,17 @@
-//! From when on comparisons count, and when a partition that is this node's own has been filled.
+//! The sync barrier: determines from when comparisons count, and reports completed syncs to the state machine.
+//!
+//! Invariant: a comparison counts only once all live members use this layout, or [`CONFIRM_WITHIN`] has expired.
 
 use super::{Item, Local, State, status_of};
 use crate::cluster::Turn;
 use crate::replica::state::sync_guard::Source;
 use crate::time::{Duration, Instant};
 
-/// Members that do not come to use the same layout are not waited for longer than this.
+/// The longest wait for all members to adopt the layout.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
 
 impl State {
-    /// Looks whether every living member uses the layout in force; sets from when on comparisons count.
+    /// Returns whether every live member uses the current layout, and sets the time from which comparisons count.
     pub(super) fn follow_confirmations(
         &mut self,
         local: &Local,
@@ -24,10 +26,10 @@ impl State {
         let calm =
             turn.view.is_settled() && self.living(local, turn).all(|member| status_of(turn, member).settled);
         if confirmed && calm {
-            // Nothing has changed but that this node was away.
+            // No transition is in progress, so only this node's fence matters.
             self.since = Some(local.states.fenced_at());
         } else if confirmed {
-            // What was sent by an older layout arrives by then, or is refused.
+            // By then, frames sent under an older layout have arrived or are rejected as stale.
             self.since = Some(turn.now + stale_after);
         } else if CONFIRM_WITHIN <= turn.now.since(self.basis_at) {
             self.since = Some(turn.now);
