@@ -1,15 +1,15 @@
-//! The request path: the three roles that every node plays, each a type of its own.
+//! The request path: Dynamo-style request coordination, split into three roles that every node has.
 //!
-//! | role | what comes to it | what it does |
+//! | Role | Input | Job |
 //! |---|---|---|
-//! | [`FrontEnd`] | datagrams of clients | answers reads, passes writes on to their coordinator |
-//! | [`Coordinator`] | writes of the keys that this node leads | orders them, has them replicated, answers the client |
-//! | [`Holder`] | writes and questions of the other two, from any member | keeps the data, and says what it has |
+//! | [`FrontEnd`] | client datagrams | runs reads, forwards writes to their coordinator |
+//! | [`Coordinator`] | writes of the keys that this node leads | orders, replicates and acknowledges them |
+//! | [`Holder`] | messages from the other two roles, on any member | stores and serves the data |
 //!
-//! Calls go down this table, never up: front end, coordinator, holder, and [`Shared`] below them. All have the same
-//! shape: `on_…` takes a message of a client or member, `on_…_timeout` a deadline that has come, and each ends at once.
-//! What must wait for another member sits in a [`pending`] table with a deadline, listed in [`Roles::tick`]. Every
-//! request is settled in the loss ledger exactly once: answered, passed on, or dropped under one reason.
+//! Calls go only down this table, and to [`Shared`]. `on_…` handles a message and `on_…_timeout` a deadline. Neither
+//! blocks: an operation that needs another member waits in a [`shared::pending`] table, driven by [`Roles::tick`].
+//!
+//! Invariant: the loss ledger counts each request exactly once, as answered, forwarded, or dropped for one reason.
 
 mod commit;
 pub mod coordinator;
@@ -28,13 +28,13 @@ use shared::Arrival;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// As many as answer for a key, which is seldom more than four: then they need no memory of their own.
+/// One item per holder of a key. There are rarely more than four, so it rarely allocates.
 type InlineVec<T> = SmallVec<[T; 4]>;
 
 /// The roles of one node; all workers share them.
 #[derive(Debug)]
 pub struct Roles {
-    /// What they have in common.
+    /// State common to all roles.
     pub shared: Arc<Shared>,
     /// See [`Holder`].
     pub holder: Arc<Holder>,
@@ -45,7 +45,7 @@ pub struct Roles {
 }
 
 impl Roles {
-    /// The roles of a node that starts.
+    /// Creates the roles of a starting node.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         let (pid, pending_max, seed) = (parts.pid, parts.pending_max, parts.seed);
@@ -57,12 +57,12 @@ impl Roles {
         Self { shared, holder, coordinator, front_end }
     }
 
-    /// Works off the deadlines that have come, a bounded number of them.
+    /// Handles a bounded number of expired deadlines.
     pub fn tick(&self, turn: &mut Turn<'_>) {
         self.holder.flush_read_acks(turn);
         self.coordinator.tick(turn);
         self.front_end.tick(turn);
-        self.holder.look_after_witnessed(turn);
+        self.holder.check_overdue_witnessed(turn);
         self.front_end.serve_due(turn);
     }
 
@@ -73,21 +73,21 @@ impl Roles {
         ahead.min(self.holder.next_deadline())
     }
 
-    /// This node was away: reads and questions that were open then are given up. Writes go on; their
-    /// versions are old and lose against newer ones.
+    /// Drops the reads and completion checks that began before this node was fenced. Writes continue: their old
+    /// versions lose against newer ones.
     pub fn abandon(&self, turn: &mut Turn<'_>) {
         self.front_end.abandon(turn);
         self.coordinator.abandon(turn);
     }
 
-    /// Operations in progress: writes, those that this node is a witness of included, and reads.
+    /// The number of writes (including witnessed ones) and reads in progress.
     #[must_use]
     pub fn in_progress(&self) -> (usize, usize) {
         let witnessed = self.shared.replica.witnesses.len();
         (self.coordinator.in_progress() + witnessed, self.front_end.in_progress())
     }
 
-    /// Requests that entered and wait for other members: the ledger's remainder, counted by itself.
+    /// Requests that wait for other members. Counted from the tables, so that the ledger can be checked against it.
     #[must_use]
     pub fn unanswered(&self) -> usize {
         self.coordinator.unanswered() + self.front_end.in_progress()

@@ -1,14 +1,13 @@
-//! A write that goes from holder to holder, and whose last holder answers the client (chain replication, van Renesse and
-//! Schneider, OSDI 2004).
+//! Chain replication (van Renesse and Schneider, OSDI 2004).
 //!
-//! A coordinator that writes to all holders itself hears from each of them before it answers: of three replicas that takes
-//! five datagrams behind it. Along a chain a holder that has the write passes it on to the next. The last one knows that
-//! all have it. It answers the client, and the coordinator hears of that with the next frame that goes there: three
-//! datagrams, and as many steps as before.
+//! Each replica stores the write and forwards it. The tail replies to the client, and piggybacks an acknowledgement on
+//! its next frame to the coordinator. With three replicas that takes three datagrams instead of fan-out's five, in the
+//! same number of steps.
 //!
-//! So it goes while all is well: all holders are replicas, are near and understand it. If one of them cannot pass the write
-//! on, it tells the coordinator; if no word comes in time, nobody knows how far it went. Then the coordinator writes to all
-//! itself, under the same version, and takes nothing back, because the client may have been answered.
+//! A chain is used only if all holders are nearby replicas that support it. If a link reports a failure or the chain
+//! times out, the coordinator falls back to fan-out with the same version.
+//!
+//! Invariant: a write that may have reached the tail is never rolled back, because the client may have its reply.
 
 use super::write_op::{Ack, Kind, Phase, Route, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
@@ -23,11 +22,11 @@ use crate::requests::shared::reply_cache::Progress;
 use crate::requests::{Client, Coordinator, Turn};
 use violet_client::Status;
 
-/// More holders than this behind the coordinator would keep the client waiting for longer than if they were asked at once.
+/// Links after the coordinator. A longer chain has higher latency than fan-out.
 const LENGTH_MAX: usize = 2;
 
 impl Coordinator {
-    /// Sends a write along its holders if all is well with them; says whether it did.
+    /// Starts a chain if the write is eligible. Returns whether it did.
     pub(super) fn send_chained(
         &self,
         turn: &mut Turn<'_>,
@@ -41,13 +40,13 @@ impl Coordinator {
         }
         self.add_targets(turn, op, holders);
         if token.is_multiple_of(2) {
-            // All of them are first as often as last.
+            // Alternate the order to balance the load.
             op.targets.reverse();
         }
         let Some(first) = turn.view.index_of(op.targets[0].member) else { return false };
         op.route = Route::Chain;
         if op.client.front_end.is_none() {
-            // Like a request that another coordinator answers: its repeat shows a client that cannot hear others.
+            // Another member replies, so a retry may reveal a client that needs a proxy.
             self.shared.clients.note_asked(turn.now, op.client.address);
             self.shared.clients.note_forwarded(turn.now, op.request, op.client.address);
         }
@@ -76,7 +75,7 @@ impl Coordinator {
                     && holder.fallback_for.is_none())
         };
         let others = holders.len().saturating_sub(1);
-        // Batches are answered by their front end, and so is who cannot hear others.
+        // The tail cannot reply to proxied, witnessed or batched requests.
         let takes_any_reply =
             !client.needs_proxy && client.fast_path == 0 && batch::place_of(client.address).is_none();
         (1..=LENGTH_MAX).contains(&others)
@@ -90,11 +89,11 @@ impl Coordinator {
             && holders.iter().all(|holder| holder.primary && is_able(holder))
     }
 
-    /// The last holder of a chain has answered the client.
+    /// Handles the tail's report that it has replied to the client.
     pub fn on_chain_end(&self, turn: &mut Turn<'_>, from: u16, answered: &Answered) {
         let mut waited = None;
         let ended = self.update_write(turn, answered.token, |op| {
-            // A holder that stood still may tell of a write of the process that ran here before, which had the same token.
+            // A paused tail may acknowledge a write that had the same token before this node restarted.
             let is_of_another = turn.now.since(op.began) < answered.held;
             if op.phase != Phase::Writing || is_of_another {
                 return (Next::Keep, false);
@@ -104,15 +103,15 @@ impl Coordinator {
                 target.state = TargetState::Acknowledged;
             }
             let next = if op.is_complete() { Next::Remove } else { Next::Keep };
-            let is_news = std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent;
-            (next, is_news)
+            let is_first_ack = std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent;
+            (next, is_first_ack)
         });
-        let Some((is_news, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
+        let Some((is_first_ack, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
         if let Some(waited) = waited {
             self.usual_ack.note(waited);
             turn.view.member(from).peer.lateness.note(turn.now, false);
         }
-        if !is_news {
+        if !is_first_ack {
             return;
         }
         let still_there = || self.writes.update(answered.token, |op| (Next::Keep, op.clone()));
@@ -123,7 +122,7 @@ impl Coordinator {
             return self.finish(turn, &op, committed);
         }
         turn.outbox.count(Metric::Delegated);
-        self.tell_watchers(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
+        self.trace_reply(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
         self.shared.reply_cache.record(turn.now, op.request, Progress::Done(Status::Success));
     }
 
@@ -146,7 +145,7 @@ impl Coordinator {
         chained
     }
 
-    /// Writes to all who have not spoken, after a chain that did not reach its end.
+    /// Sends the write to all waiting targets after a chain has failed.
     pub(super) fn write_to_rest(&self, turn: &mut Turn<'_>, token: Token) {
         let asked = self.writes.update(token, |op| {
             let waiting = op.targets.iter_mut().filter(|target| target.state == TargetState::Waiting);

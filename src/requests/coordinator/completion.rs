@@ -1,11 +1,11 @@
-//! A coordinator that was away asks before it executes.
+//! Completion checks: at-most-once execution across coordinator failover (RIFL).
 //!
-//! Records of requests live with the coordinator and, with every replicated write, at the other
-//! holders. A coordinator that restarted, slept or was cut off within the reply window may have missed some:
-//! before it executes a mutation that it does not know it asks the other holders. A holder that knows it decides; when
-//! all know nothing, or have fallen silent, it is new. In quiet times no coordinator asks. The same goes for a request
-//! that has waited here for so long that others may have executed its repeat. With the same question owners are asked
-//! to keep room for a larger value (`room`).
+//! Completion records are replicated with each write. A coordinator may lack some if it restarted, paused, was
+//! partitioned or took over within the reply window, or if a request was delayed so long that its retry may have run
+//! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::room). In steady
+//! state none is sent.
+//!
+//! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 
 use crate::cluster::HolderInfo;
 use crate::ids::{MemberId, RequestKey, Token};
@@ -20,7 +20,7 @@ use crate::time::{Duration, Instant};
 use violet_client::Status;
 use violet_client::wire::{self, Accept, Format};
 
-/// A mutation that waits for what others remember.
+/// A mutation that waits for other members' completion records.
 #[derive(Clone, Debug)]
 pub struct CompletionCheck {
     client: Client,
@@ -28,17 +28,17 @@ pub struct CompletionCheck {
     datagram: Vec<u8>,
     partition: u16,
     asked_at: Instant,
-    /// How long the request had waited by then, and through how many members it had come.
+    /// The request's age at `asked_at`.
     waited: Duration,
     hops: u8,
     waiting: Vec<MemberId>,
     room: Option<Room>,
-    /// An owner has no room for it.
+    /// A replica could not reserve memory.
     lacks_room: bool,
 }
 
 impl Shared {
-    /// Whether there may have been requests for this partition's keys that others remember and this node does not.
+    /// Whether other members may have completion records for this partition that this node lacks.
     pub(crate) fn may_have_missed_requests(
         &self,
         turn: &Turn<'_>,
@@ -47,11 +47,11 @@ impl Shared {
     ) -> bool {
         turn.view.owns_newly(partition)
             || self.states.may_lack_completions(turn.now, self.settings.reply_window)
-            || self.was_apart_from(turn, holders)
+            || self.was_partitioned_from(turn, holders)
     }
 
-    /// Whether any holder may have coordinated requests while this node was cut off from it.
-    fn was_apart_from(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
+    /// Whether any holder may have coordinated requests while partitioned from this node.
+    fn was_partitioned_from(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
         let was_apart = |holder: &HolderInfo| {
             let peer = &turn.view.member(holder.member).peer;
             peer.was_apart(turn.now, self.settings.reply_window)
@@ -61,26 +61,25 @@ impl Shared {
 }
 
 impl Coordinator {
-    /// Whether a request has waited for so long, on its way here included, that others may have taken this node for
-    /// silent and executed its repeat.
+    /// Whether a request is so old, including transit, that others may have suspected this node and executed its retry.
     pub(super) fn has_waited_long(&self, waited: Duration) -> bool {
         self.shared.states.fence_after() < waited && !inject!(self.shared.replica, long_waits_do_not_count)
     }
 
-    /// Whether an owner that comes before this node has ordered the writes of a partition until lately. What it began may
-    /// have reached another holder and not this one, and be repeated here.
-    pub(super) fn stands_in_as_coordinator(&self, turn: &Turn<'_>, partition: u16) -> bool {
+    /// Whether an earlier replica in the preference list coordinated within the reply window. Its writes may have
+    /// reached another holder but not this one, and be retried here.
+    pub(super) fn took_over_recently(&self, turn: &Turn<'_>, partition: u16) -> bool {
         let (view, window) = (turn.view, self.shared.settings.reply_window);
         let mut before = view.replicas_of(partition).iter().take_while(|owner| **owner != view.me());
         before.any(|owner| turn.now.since(view.member(*owner).peer.led_until()) < window)
     }
 
-    /// How much longer answers may take on a way on which a request has waited for so long.
+    /// Extra timeout for a path that has delayed the request by `waited`.
     fn slowness(&self, waited: Duration) -> Duration {
         if self.has_waited_long(waited) { waited } else { Duration::ZERO }
     }
 
-    /// Asks the other holders what became of a mutation that is new here.
+    /// Queries `others` about a mutation that has no record here.
     pub(super) fn check_completion(
         &self,
         turn: &mut Turn<'_>,
@@ -113,13 +112,13 @@ impl Coordinator {
         self.completion_checks.insert(token, turn.now + patience, op);
     }
 
-    /// A holder says what it remembers.
+    /// Handles the answer to a completion check or to a witness's query.
     pub fn on_completion(&self, turn: &mut Turn<'_>, from: u16, token: Token, known: CompletionRecord) {
         let member = turn.view.member(from).id;
         let changed = self.completion_checks.update(token, |op| {
             op.waiting.retain(|waiting| *waiting != member);
             op.lacks_room |= known == CompletionRecord::NoRoom;
-            // An owner that has no room does not know the request; another one may.
+            // `NoRoom` implies no record there, but another member may have one.
             let is_known = !matches!(known, CompletionRecord::Nothing | CompletionRecord::NoRoom);
             let over = is_known || op.waiting.is_empty();
             (if over { Next::Remove } else { Next::Keep }, ())
@@ -132,8 +131,7 @@ impl Coordinator {
         }
     }
 
-    /// A holder that is late is asked again: it may be the only one that knows. One that has fallen silent, or does not
-    /// answer although it is heard, is not waited for any longer.
+    /// Queries late members again, since one may have the only record. Stops when they are unusable or time runs out.
     pub(super) fn on_completion_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let (now, view, suspect_after) = (turn.now, turn.view, turn.suspect_after);
         let is_usable = |index: &u16| view.is_usable(*index, now, suspect_after);
@@ -164,7 +162,7 @@ impl Coordinator {
                     );
                 }
             }
-            // The holders that do not answer in time are those that may have executed it.
+            // The members that timed out may have executed it.
             Some((_, Some(op))) if self.has_waited_long(op.waited) => self.give_up(turn, &op),
             Some((_, Some(op))) => self.execute(turn, &op, false),
             Some((None, None)) | None => {}
@@ -179,8 +177,8 @@ impl Coordinator {
                 self.shared.reply_cache.forget_asking(op.request);
                 turn.outbox.count(Metric::DroppedDuplicate);
             }
-            // Perhaps no coordinator finished it, so the member that has it does. If that is no holder any more, what
-            // it had is here.
+            // It may be unfinished, so the member that has it resumes it. If that member is no longer a holder, its
+            // data has moved here.
             CompletionRecord::Replicated => {
                 let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
                 let is_holder = holders.as_slice().iter().any(|holder| holder.member == from);
@@ -196,7 +194,7 @@ impl Coordinator {
         }
     }
 
-    /// This node or the request was late: the client has asked another node by now.
+    /// Drops a check after a pause or long delay. The client has retried elsewhere by now.
     pub(super) fn give_up(&self, turn: &mut Turn<'_>, op: &CompletionCheck) {
         self.shared.reply_cache.forget_asking(op.request);
         turn.outbox.count(Metric::DroppedFenced);
@@ -209,7 +207,7 @@ impl Coordinator {
 
     /// Executes a mutation that no holder knows, or finishes one that another coordinator began (`resumed`).
     fn execute(&self, turn: &mut Turn<'_>, op: &CompletionCheck, resumed: bool) {
-        // Its write may have come here since, or word of its end.
+        // Its write or outcome may have arrived during the check.
         let resumed = match self.shared.reply_cache.look_up(turn.now, op.request) {
             Some(Progress::Done(status)) => return self.repeat_reply(turn, op, status),
             Some(Progress::Replicated) => true,

@@ -1,4 +1,6 @@
-//! The coordinator's part of a [witnessed write](crate::requests::front_end::fast_path).
+//! The coordinator's part of a CURP [witnessed write](crate::requests::front_end::fast_path).
+//!
+//! Invariant: it confirms only a write that it has stored under the front end's version, and never rolls that back.
 
 use crate::cluster::HolderInfo;
 use crate::ids::MemberId;
@@ -9,9 +11,8 @@ use crate::storage::Meta;
 use crate::time::Instant;
 
 impl Coordinator {
-    /// Whether a write can have the version that its front end chose: nothing here is newer, all holders of the key
-    /// know of the write and have room for it, and the clocks are not so far apart that what is done by age would be
-    /// done wrongly.
+    /// Whether the front end's version is usable: nothing here is newer, both nodes see the same holders, none is low
+    /// on memory, and clock skew is too small to upset age-based decisions.
     pub(super) fn takes_version(
         &self,
         turn: &Turn<'_>,
@@ -30,7 +31,7 @@ impl Coordinator {
             && !self.shared.is_short(turn, holders)
     }
 
-    /// A write is ordered here, and stays: its client may be told before the other holders have it from here.
+    /// Confirms the write to the front end, which may then acknowledge it before replication completes.
     pub(super) fn promise(&self, turn: &mut Turn<'_>, front_end: Option<MemberId>, fast_path: &FastPath) {
         if let Some(front_end) = front_end.and_then(|member| turn.view.index_of(member)) {
             let message = Message::Witnessed { token: fast_path.token };

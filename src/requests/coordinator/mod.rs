@@ -1,8 +1,9 @@
-//! The coordinator: orders the writes of the keys that this node leads.
+//! The coordinator role (Dynamo, 4.5): orders the writes of the keys that this node leads.
 //!
-//! A write comes from this node's front end ([`Coordinator::start_write`]) or from another member's
-//! ([`Coordinator::on_forward`]). It gets a version and is kept here ([`put`]), goes to the other holders
-//! ([`replicate`]), and when the write rule is satisfied the client is answered.
+//! A write comes from the local front end (`start_write`) or another member ([`Coordinator::on_forward`]). It is
+//! versioned and stored ([`put`]), replicated ([`replicate`], [`chain`]), and acknowledged at the commit point.
+//!
+//! Invariant: a mutation is recorded in the reply cache before it executes.
 
 pub mod chain;
 pub mod completion;
@@ -44,7 +45,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// A coordinator beside this holder.
+    /// Creates the role.
     #[must_use]
     pub fn new(shared: Arc<Shared>, holder: Arc<Holder>, pending_max: usize, seed: u64) -> Self {
         Self {
@@ -56,7 +57,7 @@ impl Coordinator {
         }
     }
 
-    /// A mutation that another member passed on.
+    /// Handles a mutation that another member forwarded.
     pub fn on_forward(
         &self,
         turn: &mut Turn<'_>,
@@ -103,9 +104,8 @@ impl Coordinator {
         self.take_forwarded(turn, &arrival, key, change);
     }
 
-    /// Any holder takes a mutation that was passed on: members may disagree for a moment about which members are alive,
-    /// and a second opinion would send it in circles. It goes round to the next holder while this one cannot know what
-    /// exists.
+    /// Any holder accepts a forwarded mutation: views may briefly disagree, and selecting again could cause a routing
+    /// loop. A holder that may not coordinate forwards it to the next one.
     fn take_forwarded(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key, change: Change<'_>) {
         let partition = Shared::partition_of(turn, &key);
         let holders = self.shared.holders(turn, partition);
@@ -126,19 +126,18 @@ impl Coordinator {
         let from = arrival.client.address;
         self.shared.clients.note_asked(turn.now, from);
         self.shared.clients.note_forwarded(turn.now, arrival.request, from);
-        // Another layout, another set of holders: the front end's witnesses may be the wrong ones.
+        // If this node is no holder, the layouts differ and the front end may have chosen the wrong witnesses.
         let fast_path = arrival.fast_path.filter(|_| my_place.is_some());
         self.shared.forward(turn, to, &Arrival { fast_path, ..*arrival });
     }
 
-    /// Whether this node can order a write: it knows what exists, or the request is one that is remembered here and
-    /// perhaps nowhere else.
+    /// Whether this node may coordinate the partition, or has a record of the request, which may be the only one.
     pub(super) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
         self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder)
             || self.shared.reply_cache.look_up(turn.now, arrival.request).is_some()
     }
 
-    /// There is no other holder.
+    /// Coordinates as the last resort, when there is no other holder.
     pub(super) fn start_alone(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
         if !self.shared.rules.may_coordinate(turn, mutation.partition, Candidacy::LastResort) {
             return turn.outbox.count(Metric::DroppedFenced);
@@ -146,8 +145,8 @@ impl Coordinator {
         self.start_write(turn, arrival, mutation);
     }
 
-    /// Looks a mutation up before it starts. `Ok` = it is new and now recorded as running, or it was
-    /// replicated by a coordinator that may not have finished it (`true`). `Err` = it is settled.
+    /// Deduplicates a mutation. `Ok` means that it is now recorded as running, with `true` if it resumes another
+    /// coordinator's write. `Err` means that it was answered, dropped or shed.
     pub(super) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, token: Token) -> Result<bool, ()> {
         if turn.outbox.serves_flooders() && self.shared.reply_cache.is_nearly_full() {
             self.shed_write(turn, arrival, Metric::ShedPending);
@@ -180,7 +179,7 @@ impl Coordinator {
         }
     }
 
-    /// WIPEOUT: this node forgets what it holds, once per request.
+    /// WIPEOUT: erases this node's data, at most once per request.
     pub(super) fn wipe(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
         if self.shared.replica.is_read_only() {
             // The data would be back after a restart.
@@ -191,7 +190,7 @@ impl Coordinator {
             return;
         }
         self.shared.replica.wipe(self.shared.clock.next(turn.now));
-        // A client that wipes one node wipes all: what they refused before says nothing of what comes.
+        // Clients wipe all nodes together, so earlier out-of-space refusals are obsolete.
         turn.view.members().iter().for_each(|member| member.peer.forget_refused_space());
         self.shared.reply_cache.record(turn.now, arrival.request, Progress::Done(Status::Success));
         self.shared.replica.note_done(
@@ -205,7 +204,6 @@ impl Coordinator {
         }
     }
 
-    /// Works off the deadlines of writes.
     pub(super) fn tick(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.writes.each_due(now, |token| self.on_write_timeout(turn, token));
@@ -216,7 +214,6 @@ impl Coordinator {
         self.writes.earliest().min(self.completion_checks.earliest())
     }
 
-    /// Writes in progress.
     pub(super) fn in_progress(&self) -> usize {
         self.writes.len()
     }
@@ -226,12 +223,12 @@ impl Coordinator {
         self.writes.count(|op| op.ack != write_op::Ack::Sent) + self.completion_checks.len()
     }
 
-    /// Gives up the questions that were open before this node was away.
+    /// Drops the completion checks that began before this node was fenced.
     pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
         self.completion_checks.drain().iter().for_each(|op| self.give_up(turn, op));
     }
 
-    /// A member has answered a probe.
+    /// Updates a member's RTT and lateness from its reply to a probe.
     pub fn on_echo(&self, turn: &Turn<'_>, from: u16, stamp: u64) {
         let peer = &turn.view.member(from).peer;
         if !inject!(self.shared.replica, round_trips_do_not_count) {

@@ -1,13 +1,13 @@
-//! PUT and REMOVE at the coordinator: routing, versions, space, and the answer.
+//! PUT and REMOVE at the coordinator: admission control, last-write-wins versioning and the reply.
 //!
-//! A mutation goes to the first usable holder of its key (Dynamo, 4.5). The coordinator gives it a
-//! version, keeps it, and has it replicated (`replicate`); the client is answered when the write rule
-//! is satisfied. A removal of a key that the coordinator does not hold asks the others to remove it if
-//! *they* hold it, and its status is what they say together.
+//! A REMOVE of an absent key normally writes a tombstone too;
+//! [`needs_tombstone`](crate::replica::state::Rules::needs_tombstone) has the exceptions. If the coordinator has no
+//! record, the status depends on whether another holder had a value.
 //!
-//! When a replica has no memory for a new key the write is undone everywhere before the client is told "out of space":
-//! a key whose PUT was refused must not be readable. A larger value for an old key is refused before it replaces
-//! anything (`room`).
+//! A refused PUT must not be readable. A new key that does not fit on a replica is [rolled back](super::undo) before
+//! the "out of space" reply, and a larger value is [refused](super::room) before it replaces anything.
+//!
+//! Invariant: checking the current record, assigning the version and storing the write are one atomic engine call.
 
 use super::siblings;
 use super::write_op::{Ack, Found, Kind, Phase, Route, TargetState, WriteOp};
@@ -24,7 +24,7 @@ use crate::storage::Meta;
 use crate::time::{Duration, Instant};
 use violet_client::{Format, Response, Status};
 
-/// After this long every replica that answers reads knows of a removal, however busy they all are.
+/// A tombstone of this age has reached every serving replica, even under load.
 const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
 /// A replica that had no memory is not offered new keys for this long.
 const SPACE_PAUSE: Duration = Duration::from_millis(200);
@@ -62,7 +62,7 @@ impl Coordinator {
         let room = if resumed { None } else { self.room_for(turn, mutation) };
         let may_be_known = !resumed
             && (self.has_waited_long(arrival.waited)
-                || self.stands_in_as_coordinator(turn, partition)
+                || self.took_over_recently(turn, partition)
                 || self.shared.may_have_missed_requests(turn, partition, holders));
         let has_room = room.is_none_or(|room| self.holder.keep_room(turn, &room));
         if !has_room && !may_be_known {
@@ -181,7 +181,7 @@ impl Coordinator {
             route: Route::FanOut,
             restarts: 0,
             waits_for: None,
-            payload: siblings::first_reply(&mutation.change),
+            payload: siblings::default_payload(&mutation.change),
             targets: InlineVec::new(),
         }
     }
@@ -254,7 +254,7 @@ impl Coordinator {
         plan
     }
 
-    /// Whether a replica of a new key said lately that it has no memory.
+    /// Whether a holder recently refused a write for lack of memory.
     fn lacks_space(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
         let refused = |holder: &HolderInfo| {
             turn.view.member(holder.member).peer.refused_space_within(turn.now, SPACE_PAUSE)
@@ -262,8 +262,8 @@ impl Coordinator {
         holders.iter().any(refused)
     }
 
-    /// Nothing of it is kept anywhere. A repeat that is on its way yet must not find room: its client has been told, and may
-    /// have written something else by then.
+    /// Replies "out of space" to a write that is stored nowhere. The refusal is cached: a delayed retry could otherwise
+    /// overwrite what the client writes next.
     pub(crate) fn refuse_space(
         &self,
         turn: &mut Turn<'_>,
@@ -274,8 +274,8 @@ impl Coordinator {
         turn.outbox.count(Metric::RefusedSpace);
         self.shared.reply_cache.refuse(turn.now, request);
         if client.fast_path != 0 {
-            // The other owners may be its witnesses. They would not say what they hold until they had asked, and pass it
-            // on if this node died before.
+            // Release the witnesses. They would block reads of the key until their timeout, and replay the write if
+            // this node failed first.
             let message = Message::Completion { token: request.short(), known: CompletionRecord::Nothing };
             for &owner in turn.view.replicas_of(partition) {
                 if owner != turn.view.me() {
@@ -286,13 +286,13 @@ impl Coordinator {
         self.shared.answer(turn, client, &Response::of_status(client.id, Status::OutOfSpace));
     }
 
-    /// Answers the client and records what it was told.
+    /// Caches the outcome and acknowledges the write.
     pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp, committed: Committed) {
         let status = committed.status();
         self.shared.reply_cache.record(turn.now, op.request, Progress::Done(status));
-        self.tell_watchers(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
+        self.trace_reply(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
         if status == Status::NoSuchKey {
-            // No record tells of this request.
+            // No logged write carries this request, so log its outcome separately.
             self.shared.replica.note_done(
                 self.shared.clock.latest(turn.now),
                 op.request,
@@ -300,23 +300,22 @@ impl Coordinator {
             );
         }
         if op.kind.polls_holders() || status == Status::NoSuchKey {
-            self.tell_holders(turn, op);
+            self.send_outcome(turn, op);
         }
         turn.outbox.count(Metric::Answered);
         self.shared.acknowledge(turn, &op.client, committed, op.payload.as_deref());
     }
 
-    /// Tells who watches how long a write took.
-    pub(crate) fn tell_watchers(&self, turn: &Turn<'_>, op: &WriteOp, ended: Instant, how: &str) {
+    pub(crate) fn trace_reply(&self, turn: &Turn<'_>, op: &WriteOp, ended: Instant, how: &str) {
         if self.shared.watch.is_on(turn.now) {
             let (name, took) = (if op.kind == Kind::Put { "put" } else { "remove" }, ended.since(op.began));
             self.shared.watch.on_answered(turn.now, &op.key, name, took, || how.to_owned());
         }
     }
 
-    /// A removal of what was not here left no write of its own at the other holders, and so no record, or one that does
-    /// not say how it ended. One of them may coordinate when the request is repeated, and something is here by then.
-    fn tell_holders(&self, turn: &mut Turn<'_>, op: &WriteOp) {
+    /// A REMOVE of a key that was absent here leaves no outcome at the other holders. They need it, because one may
+    /// coordinate a retry after the key has been written again.
+    fn send_outcome(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         let message = Message::Finished { request: op.request, existed: op.status() == Status::Success };
         for target in &op.targets {
             if let Some(to) = turn.view.index_of(target.member) {

@@ -1,13 +1,13 @@
-//! Replication of one write: all live holders, hints for the absent (Dynamo, 4.6).
+//! Fan-out replication with hinted handoff (Dynamo, 4.6).
 //!
-//! A holder that stands in for an absent replica keeps a hint as well. A holder that does not acknowledge within
-//! `hint_after` is replaced by the next member on the list with a hint; when none is left, the coordinator keeps the
-//! hint itself. The client is told only when the late one has the write, too, or counts as silent. Until then it may
-//! answer reads from what it held before. After that it has noticed itself that it was away. A new key that a replica
-//! has no memory for is taken back; what replaces a value is not, since the old value is gone where it has arrived.
+//! A write goes to all holders. The hint for an unavailable replica is stored by its fallback replica, or else by the
+//! coordinator. For late holders see [`super::write_timeout`]. A new key that does not fit on a replica is rolled back;
+//! an overwrite is not, because the old value is already gone.
 //!
-//! Values are not copied for repeats: what is sent again is what the engine holds by then, the same
-//! write or a newer one, for which it waits a while (`is_overtaken`).
+//! Operations keep no copy of the value. A retransmission sends the engine's current record, which may be newer (see
+//! `is_overtaken`).
+//!
+//! Invariant: a target is settled only by its acknowledgement or for a [`Skip`] reason.
 
 use super::write_op::{Ack, Found, Kind, Phase, Route, Target, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
@@ -22,10 +22,10 @@ use crate::storage::{Meta, Record};
 use crate::time::Duration;
 use violet_client::Key;
 
-/// How often a write starts over because a replica was wiped later than its version says.
+/// Limit on restarts of a write whose version predates a replica's wipeout.
 const RESTARTS_MAX: u8 = 4;
 
-/// What follows a change of an operation, once the table is unlocked.
+/// The action to take once the table is unlocked.
 pub(super) enum After {
     Nothing,
     Answer(Committed),
@@ -34,7 +34,7 @@ pub(super) enum After {
     RemoveFromAll,
 }
 
-/// One more write (or one less) waits for a member; says how long the way to it and back is.
+/// Adjusts a member's count of writes in flight, and returns its RTT.
 fn count_write(turn: &Turn<'_>, member: MemberId, change: i64) -> Duration {
     let Some(index) = turn.view.index_of(member) else { return Duration::ZERO };
     let peer = &turn.view.member(index).peer;
@@ -57,11 +57,10 @@ impl Coordinator {
         self.wait_or_finish(turn, token, op);
     }
 
-    /// The write to repeat: what is held by now, which is this version or a newer one.
+    /// The write to retransmit: the current record, which has this version or a newer one.
     ///
-    /// Nothing is held any more when it was wiped, or handed over to the replica that this node stood in for. Then a holder
-    /// that lacks the write is at least not to keep what the write replaced: it gets a removal that is older than the write
-    /// by a hair, and so changes nothing where the write is.
+    /// The record is gone after a wipeout or handoff. The result is then a tombstone just older than the write. It
+    /// removes the overwritten value, and has no effect where the write has arrived.
     pub(super) fn write_as_held<'a>(&self, op: &WriteOp, bytes: &'a mut Vec<u8>) -> Write<'a> {
         let removal = op.tombstone();
         if op.kind.polls_holders() {
@@ -77,10 +76,11 @@ impl Coordinator {
         }
     }
 
-    /// Whether a newer write of the key is on its way from here. What is held is that one's then: it would be stored under
-    /// this one's request, and a repeat of the newer one taken for new by the next coordinator. So this one waits until the
-    /// newer one is everywhere, but not for ever, nor for those that come after that one: some keys are always written, and a
-    /// lost datagram must not keep a client waiting for as long as a dead member.
+    /// Whether a retransmission must wait for a newer write of the key that is in flight.
+    ///
+    /// It would store the newer value under this request, and the next coordinator would execute a retry of the newer
+    /// request again. It waits for only one such write, and at most `suspect_after`: on a hot key, a lost datagram must
+    /// not cost as much as a dead member.
     pub(super) fn is_overtaken(&self, turn: &Turn<'_>, token: Token, op: &WriteOp) -> bool {
         if op.kind.polls_holders() || turn.suspect_after <= turn.now.since(op.began) {
             return false;
@@ -124,7 +124,7 @@ impl Coordinator {
         self.keep_uncovered_hints(turn, op, write, holders);
     }
 
-    /// Absent replicas for which no other member stands in: this node keeps the hint.
+    /// Stores hints for unavailable replicas that have no other fallback replica.
     fn keep_uncovered_hints(
         &self,
         turn: &mut Turn<'_>,
@@ -181,20 +181,20 @@ impl Coordinator {
         (std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent).then_some(committed)
     }
 
-    /// Puts an operation into the table; it waits for its targets from now on.
+    /// Inserts an operation and counts it as in flight at its open targets.
     fn insert_write(&self, turn: &Turn<'_>, token: Token, op: WriteOp) {
         let open = op.targets.iter().filter(|target| target.state.is_open());
         let farthest = open.map(|target| count_write(turn, target.member, 1)).max().unwrap_or_default();
         self.writes.insert(token, turn.now + self.ack_timeout() + farthest, op);
     }
 
-    /// How long the targets that have to speak yet may take: the client waits for the farthest anyway.
+    /// One timeout for all open targets, since the client waits for the farthest anyway.
     pub(super) fn targets_timeout(&self, turn: &Turn<'_>, op: &WriteOp) -> Duration {
         let open = op.targets.iter().filter(|target| target.state.is_open());
         self.ack_timeout() + turn.farthest(open.map(|target| target.member))
     }
 
-    /// Changes an operation in the table, and counts the members for which it waits no more or anew.
+    /// Changes an operation and keeps the per-member in-flight counts consistent with it.
     pub(super) fn update_write<R>(
         &self,
         turn: &Turn<'_>,
@@ -218,13 +218,13 @@ impl Coordinator {
         })
     }
 
-    /// How long a replica may take beyond the way to it and back: `hint_after`, longer while all of them are slow,
-    /// so that load alone does not turn every write into a hint.
+    /// The timeout on top of the RTT: `hint_after`, or more while all replicas are slow, so that load alone does not
+    /// turn every write into a hint.
     pub(super) fn ack_timeout(&self) -> Duration {
         self.usual_ack.late_after(self.shared.settings.hint_after, self.shared.settings.suspect_after)
     }
 
-    /// A replica has spoken.
+    /// Handles a holder's response to a write.
     pub fn on_stored(
         &self,
         turn: &mut Turn<'_>,
@@ -299,15 +299,15 @@ impl Coordinator {
 
     pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Next, After) {
         if op.targets.iter().any(|target| target.state == TargetState::Refused) {
-            // This node may lack the key for want of room itself. A holder that had it has replaced its value by now, and
-            // would be left with nothing if the write was taken back.
+            // Wait for all responses. This node may have dropped the key for lack of memory, and a rollback would erase
+            // it at a holder that has overwritten its value.
             if !op.is_complete() {
                 return (Next::Keep, After::Nothing);
             }
             if !op.existed() {
                 return self.roll_back(turn, op);
             }
-            // It replaces a value. Who has no room for it must hear that, and forget what it has.
+            // It is an overwrite. Resend it as one, so that full holders drop their old value.
             for target in op.targets.iter_mut().filter(|target| target.state == TargetState::Refused) {
                 target.state = TargetState::Waiting;
             }
@@ -338,7 +338,7 @@ impl Coordinator {
         match after {
             After::Nothing => {}
             After::Answer(committed) => {
-                self.bury_what_others_held(turn, &op);
+                self.store_tombstone_if_found(turn, &op);
                 self.finish(turn, &op, committed);
             }
             After::Undo => self.send_undos(turn, token, &op),
@@ -347,8 +347,8 @@ impl Coordinator {
         }
     }
 
-    /// Some replicas had the key and others did not: another coordinator's write of it may be on its way to those, and
-    /// would stay there. So all are told to remove it, like of any other write.
+    /// Makes a conditional REMOVE unconditional when only some holders had the key. Another coordinator's write may be
+    /// in flight to the rest, and would survive there.
     fn remove_from_all(&self, turn: &mut Turn<'_>, token: Token, mut op: WriteOp) {
         op.kind = Kind::Remove;
         op.targets.clear();
@@ -359,9 +359,9 @@ impl Coordinator {
         self.wait_or_finish(turn, token, op);
     }
 
-    /// A removal that found the key elsewhere leaves its mark here too, and a hint for every replica
-    /// that did not hear of it: that one may hold the key as well.
-    fn bury_what_others_held(&self, turn: &mut Turn<'_>, op: &WriteOp) {
+    /// After a conditional REMOVE found the key elsewhere, stores the tombstone here, and a hint for each replica that
+    /// has not acknowledged and so may still have the value.
+    fn store_tombstone_if_found(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         if op.kind != Kind::RemoveIfPresent || !op.existed() {
             return;
         }
@@ -377,17 +377,17 @@ impl Coordinator {
         }
     }
 
-    /// Whether what was written is gone here.
+    /// Whether the written record is gone from this node.
     fn holds_nothing(&self, op: &WriteOp) -> bool {
         op.kind != Kind::RemoveIfPresent && self.shared.replica.meta(op.partition, &op.key).is_none()
     }
 
-    /// A replica was wiped at a time that this node's clock has not reached: the write is later than
-    /// that wipe-out (it was asked for later), so it needs a later version.
+    /// Restarts a write with a version above `floor`, the time of a replica's wipeout. The write was requested after
+    /// the wipeout, but this node's clock was behind.
     fn start_over(&self, turn: &mut Turn<'_>, token: Token, mut op: WriteOp, floor: u64) {
         self.shared.clock.observe(floor);
         if self.holds_nothing(&op) {
-            // Wiped just now. The replica is asked again, and that is seen to when it answers.
+            // This node was just wiped too. The response to the retransmission settles the target.
             return self.insert_write(turn, token, op);
         }
         let mut bytes = Vec::new();

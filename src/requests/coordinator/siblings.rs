@@ -1,13 +1,12 @@
 //! PutWithContext: a write that updates a dotted version vector set.
 //!
-//! A PutWithContext is a mutation like a PUT (`put`, `replicate`): the same routing, at-most-once rules,
-//! hints and space. Only its write is another one. It changes the set that is there in one step, so that two writers at
-//! one coordinator both stay. The whole set goes to the other holders, which merge it with what they have. A plain PUT
-//! over a set replaces what the coordinator knows of, and leaves a set as well: what a replica got from elsewhere
-//! meanwhile stays beside it.
+//! Routing, deduplication, hints and memory limits are those of a PUT. The whole set is replicated, and holders merge
+//! it with theirs. A plain PUT over a set replaces only the siblings that the coordinator knows, and leaves a set.
 //!
-//! The context of a reply is not remembered for repeats, only that there was a success. A repeat gets an
-//! empty context, which has seen nothing: a client that would replace what it wrote must read before.
+//! The reply cache stores no context. A retry gets an empty one, so the client must read before it can replace its
+//! write.
+//!
+//! Invariant: the set is updated atomically, so concurrent writes at one coordinator both survive.
 
 use super::write_op::{Found, WriteOp};
 use crate::cluster::HolderInfo;
@@ -21,24 +20,23 @@ use crate::time::Instant;
 use violet_client::wire::{self, Accept};
 use violet_client::{Status, Value};
 
-/// Whether a mutation can be executed: a server of this cluster can have given its context out, if it has one. `now` is
-/// the latest time that any clock shows.
+/// Whether this cluster could have issued the mutation's context, if it has one. `now` is the latest time on any clock.
 pub(crate) fn is_acceptable(change: &Change<'_>, now: Instant) -> bool {
     let Change::PutWithContext(context, _) = change else { return true };
     let context = CausalContext::decode(context.as_bytes());
     context.is_some_and(|context| context.is_possible_at(now.as_nanos()))
 }
 
-/// What the success of this mutation carries as long as nothing more is known.
-pub(crate) fn first_reply(change: &Change<'_>) -> Option<Box<[u8]>> {
+/// The default payload of a success: an empty context for PutWithContext.
+pub(crate) fn default_payload(change: &Change<'_>) -> Option<Box<[u8]>> {
     matches!(change, Change::PutWithContext(..)).then(|| reply_of(&CausalContext::default()))
 }
 
-/// What the success of a mutation carries of which only the status is remembered.
-pub(crate) fn forgotten_reply(datagram: &[u8]) -> Option<Box<[u8]>> {
+/// The payload for a retry that is answered from the reply cache.
+pub(crate) fn retry_payload(datagram: &[u8]) -> Option<Box<[u8]>> {
     let request = wire::decode_request(datagram, Accept::Auto).ok()?;
     let (_, change) = Change::of(&request.operation)?;
-    first_reply(&change)
+    default_payload(&change)
 }
 
 fn reply_of(context: &CausalContext) -> Box<[u8]> {
@@ -99,7 +97,7 @@ impl Coordinator {
         self.wait_or_finish(turn, token, op);
     }
 
-    /// The context has become impossible since it was looked at: only a clock that was set back does that.
+    /// Rejects a context that became invalid after admission, which happens only if the clock stepped back.
     fn refuse_context(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         self.shared.reply_cache.forget(op.request);
         self.shared.answer_status(turn, &op.client, Status::Malformed);

@@ -1,7 +1,7 @@
-//! Taking back a write that a holder has no memory for.
+//! Rollback of a new key that a replica has no memory for.
 //!
-//! All holders are told to forget it, again and again until they say that they have. The client hears of it then, or after
-//! [`UNDO_TRIES_MAX`] times.
+//! Invariant: the client gets "out of space" only after every target has confirmed the undo or, after `UNDO_TRIES_MAX`
+//! retries, a compensating tombstone has been written.
 
 use super::replicate::After;
 use super::write_op::{Phase, TargetState, WriteOp};
@@ -11,11 +11,10 @@ use crate::peer::{Message, Write};
 use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
 
-/// How often an undo is repeated before the client is answered anyway.
+/// Retransmissions of an undo before the client is answered anyway.
 pub(super) const UNDO_TRIES_MAX: u8 = 6;
 
 impl Coordinator {
-    /// Begins to take a write back.
     pub(super) fn roll_back(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Next, After) {
         op.phase = Phase::Undoing(0);
         for target in &mut op.targets {
@@ -34,7 +33,7 @@ impl Coordinator {
         }
     }
 
-    /// A replica has taken a write back.
+    /// Handles a holder's confirmation of a rollback.
     pub fn on_undone(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
         let member = turn.view.member(from).id;
         let changed = self.update_write(turn, token, |op| {
@@ -56,9 +55,9 @@ impl Coordinator {
         self.refuse_space(turn, op.partition, &op.client, op.request);
     }
 
-    /// Some holders have not said that they took a refused write back. They may have it yet, and the others would copy it from
-    /// them. So it is followed by a removal that is later than this write, and earlier than all that comes after it.
-    pub(super) fn bury_refused(&self, turn: &mut Turn<'_>, op: &WriteOp) {
+    /// Supersedes a refused write with a tombstone that precedes all later writes. Holders that did not confirm the
+    /// undo may still have the value, and repair would spread it.
+    pub(super) fn supersede_refused(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         let version = Version { writer: u64::MAX, ..op.version };
         let write = Write { key: op.key, version, value: None, is_set: false, request: RequestKey(0) };
         let _ = self.shared.replica.apply(op.partition, &write, true, false);

@@ -1,4 +1,6 @@
-//! The state of one write at its coordinator.
+//! The state machine of one write at its coordinator.
+//!
+//! Invariant: `Ack` only advances, so the coordinator commits a write at most once.
 
 use crate::cluster::HOLDERS_MAX;
 use crate::config::WriteRule;

@@ -1,8 +1,11 @@
-//! What becomes of a write whose holders are late.
+//! Write timeouts: retransmission, hinted handoff and fencing.
 //!
-//! A late holder is replaced by the next member on the list, which keeps a hint for it, or by a hint that
-//! this node keeps. The client is told only when the late one has the write, too, or counts as silent.
-//! Until then it may answer reads from what it held before.
+//! The next fallback replica gets the write with a hint for the late holder; if there is none, this node stores the
+//! hint. The late holder may still serve stale reads, so the write is also retransmitted. A replica that stays
+//! responsive without acknowledging is asked to fence the partition.
+//!
+//! Invariant: a late holder is skipped only if [`may_skip`](crate::replica::state::Rules::may_skip) gives a [`Skip`]
+//! reason or the holder has confirmed the fence.
 
 use super::replicate::After;
 use super::undo::UNDO_TRIES_MAX;
@@ -17,7 +20,7 @@ use crate::requests::{Coordinator, Turn};
 use crate::time::Duration;
 
 impl Coordinator {
-    /// Replicas are late: replace them, each by the next member on the list, with a hint.
+    /// Advances a write or rollback whose targets are late.
     pub(super) fn on_write_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         if self.leave_chain(turn, token, None) {
             return;
@@ -35,7 +38,7 @@ impl Coordinator {
         });
         let Some((undoing, removed)) = changed else { return };
         if let Some(op) = removed {
-            self.bury_refused(turn, &op);
+            self.supersede_refused(turn, &op);
             return self.end_rollback(turn, &op);
         }
         let Some((mut op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
@@ -48,12 +51,12 @@ impl Coordinator {
             return;
         }
         if op.kind == Kind::RemoveIfPresent {
-            self.remove_for_certain(turn, token, &op);
+            self.make_remove_unconditional(turn, token, &op);
             op.kind = Kind::RemoveAbsent;
         }
         let mut bytes = Vec::new();
         let held = self.write_as_held(&op, &mut bytes);
-        // A member that was asked of late in place of another cannot have answered yet.
+        // A fallback replica that was added less than one RTT ago cannot have answered yet.
         let is_late = |target: &&Target| {
             target.state.is_open() && turn.round_trip(target.member) <= turn.now.since(target.sent_at)
         };
@@ -101,9 +104,9 @@ impl Coordinator {
         self.skip(turn, token, turn.view.member(from).id, Skip::Fenced);
     }
 
-    /// A holder is late to say whether it has the key that is to be removed, and may remove it yet. From here on the
-    /// removal is kept like any other write, with hints for every replica that has not spoken.
-    fn remove_for_certain(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {
+    /// Turns a conditional REMOVE into a normal write, because a late holder may still apply it. Replicas that are not
+    /// targets get hints.
+    fn make_remove_unconditional(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {
         let write = op.tombstone();
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
         for &primary in turn.view.replicas_of(op.partition) {
@@ -130,11 +133,11 @@ impl Coordinator {
         self.follow_up(turn, token, changed);
     }
 
-    /// Replaces a late target: its successor gets the write with a hint, or this node keeps the hint.
+    /// Sends the write to a fallback replica or stores a hint here, and marks the late target overdue or skipped.
     fn replace(&self, turn: &mut Turn<'_>, token: Token, late: &Target, write: &Write<'_>) {
         let owner = late.hint_for.unwrap_or(late.member);
         let Some((op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
-        let is_former = late.hint_for.is_none() && !self.is_primary(turn, op.partition, owner);
+        let is_former = late.hint_for.is_none() && !self.is_replica(turn, op.partition, owner);
         let may_replace = op.targets.len() < TARGETS_MAX && !is_former;
         let successor = if may_replace { self.successor(turn, &op) } else { None };
         if successor.is_none() && op.kind != Kind::RemoveIfPresent {
@@ -165,11 +168,11 @@ impl Coordinator {
         self.follow_up(turn, token, changed);
     }
 
-    fn is_primary(&self, turn: &Turn<'_>, partition: u16, member: MemberId) -> bool {
+    fn is_replica(&self, turn: &Turn<'_>, partition: u16, member: MemberId) -> bool {
         turn.view.index_of(member).is_some_and(|index| turn.view.replicas_of(partition).contains(&index))
     }
 
-    /// The next member that can be asked and has not been.
+    /// The next available fallback replica that is not yet a target.
     fn successor(&self, turn: &Turn<'_>, op: &WriteOp) -> Option<u16> {
         let asked = |member: u16| {
             let id = turn.view.member(member).id;

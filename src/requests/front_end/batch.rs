@@ -1,10 +1,10 @@
-//! Many requests in one datagram: the front end takes each as if it had come alone, and gathers their replies into one.
+//! Request batching by scatter-gather: many requests in one datagram, and their replies in another.
 //!
-//! Each request gets an address that no client has: in the range that routers discard (100::/64, RFC 6666), with the batch
-//! and its place in it. Like a client that cannot hear other members it is answered through this front end
-//! (`Client::needs_proxy`), and a reply to such an address is put to the others of its batch. So nothing else on the request
-//! path knows of batches, and every request is remembered as the one that it is. When the last reply has come, or after
-//! [`BATCH_MAX`], the client gets them all; what is missing or does not fit is named as left out.
+//! Each request gets a synthetic client address in the discard prefix (100::/64, RFC 6666) that encodes its batch and
+//! index. It is proxied through this front end, which gathers the replies to such addresses. The batch is answered
+//! after the last reply or `BATCH_MAX`. Replies that are missing or do not fit are marked as omitted.
+//!
+//! Invariant: each request is executed and deduplicated as if it had arrived alone.
 
 use crate::ids::{OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
@@ -16,9 +16,9 @@ use std::net::{Ipv6Addr, SocketAddr};
 use violet_client::wire::batch::{self, BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
 use violet_client::{Response, Status, Value};
 
-/// Batches in progress, at most.
+/// Limit on batches in progress.
 pub(crate) const BATCHES_MAX: usize = 4_096;
-/// A batch is answered after this long with what is there. Its client repeats it, or what was left out.
+/// The timeout after which a partial reply is sent. The client retries the batch or the omitted requests.
 const BATCH_MAX: Duration = Duration::from_secs(1);
 /// Each request of a batch has a bit.
 const _: () = assert!(REQUESTS_MAX <= u64::BITS as usize);
@@ -27,18 +27,18 @@ const _: () = assert!(REQUESTS_MAX <= u64::BITS as usize);
 #[derive(Debug)]
 pub struct Batch {
     client: Client,
-    /// Those without a reply, a bit each.
+    /// A bit for each unanswered request.
     waiting: u64,
     replies: Vec<u8>,
 }
 
-/// The address that stands for a request of a batch.
+/// The synthetic address of a batched request.
 fn address_of(token: Token, place: usize) -> SocketAddr {
     let [a, b, c, d] = [48, 32, 16, 0].map(|shift| (token >> shift) as u16);
     SocketAddr::from((Ipv6Addr::new(0x100, 0, 0, 0, a, b, c, d), place as u16 + 1))
 }
 
-/// The batch and the place that an address stands for; `None` for that of a client.
+/// The batch and index in a synthetic address; `None` for a real client.
 #[inline]
 pub(crate) fn place_of(address: SocketAddr) -> Option<(Token, usize)> {
     let SocketAddr::V6(address) = address else { return None };
@@ -48,10 +48,11 @@ pub(crate) fn place_of(address: SocketAddr) -> Option<(Token, usize)> {
 }
 
 impl Batch {
-    /// Puts a reply to the others, or names it as left out if there would be no room for the rest. Whether it was the last.
+    /// Appends a reply, or marks it omitted if the remaining headers would not fit. Returns whether the batch is
+    /// complete.
     fn take(&mut self, place: usize, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let bit = 1_u64.checked_shl(place as u32).unwrap_or(0);
-        // A reply may come twice, as to any client.
+        // Replies may be duplicated.
         if self.waiting & bit != 0 {
             self.waiting &= !bit;
             self.replies.extend([place as u8, 0, 0]);
@@ -69,8 +70,8 @@ impl Batch {
         self.waiting == 0
     }
 
-    /// Names all that are missing; whether any reply has come.
-    fn leave_out_the_rest(&mut self) -> bool {
+    /// Marks all missing replies as omitted. Returns whether any reply has arrived.
+    fn omit_missing(&mut self) -> bool {
         let has_some = !self.replies.is_empty();
         while self.waiting != 0 {
             self.take(self.waiting.trailing_zeros() as usize, |_| {});
@@ -80,7 +81,7 @@ impl Batch {
 }
 
 impl FrontEnd {
-    /// Takes the requests of a batch, one after the other.
+    /// Starts the requests of a batch in order.
     pub(super) fn start_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, client: Client) {
         let requests = match batch::requests(client.format, datagram.bytes) {
             Ok(requests) => requests,
@@ -90,7 +91,7 @@ impl FrontEnd {
         if batches.is_full() {
             return self.shared.shed(turn, &client, Metric::ShedPending);
         }
-        // A batch that comes again is the same one.
+        // A retried batch gets the same token.
         let token = RequestKey::of(datagram.bytes).short();
         let count = requests.clone().count();
         let waiting = u64::MAX >> (u64::BITS as usize - count);
@@ -104,12 +105,12 @@ impl FrontEnd {
         }
     }
 
-    /// Some requests have not been answered in time.
+    /// Sends a partial reply, or drops the batch if it has no replies.
     pub(super) fn on_batch_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let Some(((), Some(mut batch))) = self.shared.batches.update(token, |_| (Next::Remove, ())) else {
             return;
         };
-        if batch.leave_out_the_rest() {
+        if batch.omit_missing() {
             self.shared.end_batch(turn, &batch);
         } else {
             turn.outbox.count(Metric::DroppedUnavailable);
@@ -118,7 +119,7 @@ impl FrontEnd {
 }
 
 impl Shared {
-    /// Sends a reply to a client of this front end, or puts it to the others of its batch.
+    /// Sends a reply to a client of this front end, or adds it to its batch.
     #[inline]
     pub(crate) fn send_reply(
         &self,
@@ -134,7 +135,7 @@ impl Shared {
     }
 
     fn gather(&self, turn: &mut Turn<'_>, token: Token, place: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        // There is none any more when this reply is late.
+        // A late reply finds no batch.
         let taken = self.batches.update(token, |batch| {
             let is_last = batch.take(place, write);
             (if is_last { Next::Remove } else { Next::Keep }, ())
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_requests_are_told_from_those_of_clients() {
+    fn synthetic_addresses_differ_from_client_addresses() {
         for (token, place) in [(1, 0), (u64::MAX, 63), (1 << 40, 7)] {
             assert_eq!(place_of(address_of(token, place)), Some((token, place)));
         }
@@ -198,15 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_or_does_not_come_is_left_out_by_name() {
+    fn oversized_and_missing_replies_are_marked_omitted() {
         let mut all = batch(64);
         for place in 0..63 {
             assert!(!all.take(place, |out| out.resize(out.len() + 10_000, 7)));
         }
-        assert!(all.replies.len() <= BYTES_MAX && all.leave_out_the_rest());
+        assert!(all.replies.len() <= BYTES_MAX && all.omit_missing());
         assert!(all.replies.len() <= BYTES_MAX);
         let sizes = taken(&all);
         assert_eq!((sizes.len(), sizes.iter().filter(|(_, reply)| reply.is_some()).count()), (64, 5));
-        assert!(!batch(2).leave_out_the_rest(), "nothing has come");
+        assert!(!batch(2).omit_missing(), "nothing has come");
     }
 }

@@ -1,16 +1,14 @@
-//! A PUT over long ways takes one round trip: to the farthest holder and back.
+//! Witnessed writes: a wide-area PUT in one RTT to the farthest replica (CURP, Park and Ousterhout, NSDI 2019).
 //!
-//! The coordinator of a key orders its writes, and only it does. But the client need not wait until the coordinator
-//! has told all others and heard of them. The front end sends the write to all holders at once: to the
-//! coordinator to be ordered, under a version that the front end chose, and to the others as *witnesses*. When
-//! the coordinator has taken that version and all others know of the write, the client is told. The coordinator's
-//! own message follows as always. Until it is there, a witness says that it does not know what is under the key. A
-//! client that was told of the write and reads it through the same front end comes later than that message. If the
-//! coordinator is gone before, any witness passes the write on. (CURP, Park and Ousterhout, NSDI 2019. There witnesses
-//! refuse what does not commute; here the version that all know says the order.)
+//! The front end proposes a version and sends the write to the coordinator, which alone orders it, and in parallel to
+//! the other replicas as *witnesses*. Normal replication follows. Until then a witness answers reads of the key with
+//! "unknown", though a read through the same front end normally arrives later. If the coordinator fails, any witness
+//! replays the write. CURP's witnesses reject writes that do not commute; here the version orders them.
 //!
-//! When anything is missing, a datagram or an agreement about the holders of the key, only speed is lost. The client is
-//! then told when the coordinator has finished, through its front end, which knows whether that is news.
+//! Packet loss or disagreement about the holders costs only latency. The coordinator's reply goes through the front
+//! end, which relays it unless it has already replied.
+//!
+//! Invariant: the front end acknowledges only after the coordinator has accepted the version and all witnesses confirm.
 
 use crate::config::WriteRule;
 use crate::ids::{MemberId, Token};
@@ -25,13 +23,13 @@ use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Turn};
 #[derive(Debug)]
 pub struct FastWrite {
     client: Client,
-    /// The holders that have not said yet that they have it.
+    /// The holders that have not confirmed.
     waits_for: InlineVec<MemberId>,
 }
 
 impl FrontEnd {
-    /// Sends a write to the witnesses, if it is worth it and nothing is in motion; what is returned goes to `leader`,
-    /// its coordinator, with the request.
+    /// Sends a PUT to the witnesses if its coordinator, `leader`, is distant and the layout is settled. The result is
+    /// forwarded with the request.
     pub(super) fn begin_fast_path(
         &self,
         turn: &mut Turn<'_>,
@@ -70,7 +68,7 @@ impl FrontEnd {
         Some(FastPath { token, version, holders: sum_of(turn, holders) })
     }
 
-    /// A holder has a write.
+    /// Handles a holder's confirmation, and acknowledges the write after the last one.
     pub fn on_witnessed(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
         let member = turn.view.member(from).id;
         let committed = self.fast_path.update(token, |op| {
@@ -84,7 +82,7 @@ impl FrontEnd {
         self.shared.acknowledge(turn, &client, committed, None);
     }
 
-    /// The coordinator's own answer has come; says whether the client had it before.
+    /// Ends the operation on the coordinator's reply. Returns whether the client was already answered.
     pub(super) fn end_fast_path(&self, token: Token) -> bool {
         let ended = self.fast_path.update(token, |op| (Next::Remove, op.waits_for.is_empty()));
         ended.is_some_and(|(was_answered, _)| was_answered)

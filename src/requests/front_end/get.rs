@@ -1,12 +1,11 @@
-//! GET: fan-out from the front end, first reply wins, and only the front end may say "no such key".
+//! GET with adaptive replica selection (C3) and direct server return.
 //!
-//! A replica without the key is always the fastest, so a miss never reaches the client by itself. It is reported to the
-//! front end, which goes on asking and concludes only from what every reachable holder said. A member that is catching
-//! up counts as unknown. One replica is asked to send the value to the client itself and to tell the front end. In
-//! adaptive mode an idle front end asks the others for their versions meanwhile, so that it knows at once where else
-//! the value is. Which one backs up a late replica: [`super::hedge`].
+//! One replica sends the value to the client and notifies the front end. In adaptive mode, an idle front end also asks
+//! the others for their versions, so that it knows where else the value is. A syncing holder answers "unknown".
+//! [`ReadOp`] has the rules, and [`super::hedge`] handles late replicas.
 //!
-//! The rules are [`ReadOp`]'s.
+//! Invariant: only the front end replies "no such key", based on all reachable holders. A replica without the key is
+//! the fastest, so its miss must not reach the client directly.
 
 use super::read_op::{Asked, AskedState, Decision, ReadOp};
 use crate::cluster::{HolderInfo, Peer};
@@ -22,31 +21,29 @@ use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value};
 
-/// A read that has not been answered for this long is given up; the client repeats it.
+/// The timeout after which a read is dropped. The client retries it.
 pub(super) const READ_MAX: Duration = Duration::from_secs(1);
-/// A front end whose last read came at least this long ago counts as idle. (Reads in progress would
-/// say little: on a busy machine a front end may have none and every question still costs.)
+/// A front end is idle this long after its last remote read. Reads in flight are a poor signal: on a busy machine a
+/// front end may have none, yet each message costs CPU.
 const IDLE_AFTER: Duration = Duration::from_millis(10);
 
-/// A replica that usually answers within this counts as quick; differences below are noise.
+/// Latency differences below this are noise.
 const QUICK: Duration = Duration::from_millis(4);
-/// One read in so many does not look at how long replicas usually take, so that a slow one that has become
-/// quick is found.
+/// One in this many reads ignores latency history, to discover replicas that have recovered.
 const EXPLORE_ONE_IN: u64 = 16;
 
-/// Ways to members are told apart in steps of this: what is nearer by less counts as equally near.
+/// The granularity at which RTTs are compared.
 const RTT_STEP: Duration = Duration::from_millis(2);
 
-/// The way to a member and back in microseconds, in steps of [`RTT_STEP`]: zero for all on one site.
+/// An RTT in microseconds, rounded down to [`RTT_STEP`]. It is zero within a site.
 pub(super) fn rough_rtt(rtt: Duration) -> u64 {
     let step = RTT_STEP.as_micros() as u64;
     rtt.as_micros() as u64 / step * step
 }
 
-/// How long a replica would take to answer, in microseconds: the way to it and back, which was measured, and what it
-/// takes on top of that, by its reads in flight and its usual time (C3, Suresh et al. 2015) as a power of two, so
-/// that only what is clearly slower is avoided. Reads that are on the way do not wait at the replica: of those in
-/// flight the share counts that its own time has in the whole (Little's law).
+/// A replica's expected latency in microseconds: RTT plus service time times queue length (C3, Suresh et al. 2015). The
+/// product is rounded to a power of two, so that only clearly slower replicas are avoided. Reads in transit are not
+/// queued, so those in flight are scaled by the service time's share of the latency (Little's law).
 fn rough_wait(peer: &Peer, explores: bool) -> u64 {
     let rtt = rough_rtt(peer.min_rtt.get());
     let own = if explores { Duration::ZERO } else { peer.usual_read.get() };
@@ -56,8 +53,7 @@ fn rough_wait(peer: &Peer, explores: bool) -> u64 {
     rtt + (1 << waiting.saturating_mul(own).ilog2())
 }
 
-/// What a holder says of its record, if it may say anything.
-fn what_is_held(serves: bool, meta: Option<Meta>) -> AskedState {
+fn local_state(serves: bool, meta: Option<Meta>) -> AskedState {
     match meta {
         _ if !serves => AskedState::Unknown,
         Some(meta) if !meta.removed => AskedState::Hit(meta.version),
@@ -72,7 +68,7 @@ impl FrontEnd {
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let holders = holders.as_slice();
         let here = holders.iter().find(|holder| holder.member == turn.view.me());
-        // A stand-in may keep an old value from the last time; it does not answer before a replica.
+        // A fallback replica may have a stale value from an earlier outage, so replicas take precedence.
         let decides = here.is_some_and(|holder| holder.primary) || holders.len() == 1;
         let quorum = self.shared.settings.read_rule == ReadRule::Quorum;
         let mut mine = AskedState::Unknown;
@@ -85,7 +81,7 @@ impl FrontEnd {
             }
             let meta = self.shared.replica.meta(partition, &key);
             removed = meta.filter(|meta| meta.removed).map_or(removed, |meta| meta.version);
-            mine = what_is_held(serves, meta);
+            mine = local_state(serves, meta);
         }
         if self.reads.is_full() {
             return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
@@ -93,7 +89,7 @@ impl FrontEnd {
         let token = self.reads.token();
         let mut op = self.read_op(turn, arrival, key, partition, holders, mine);
         op.removed = removed;
-        let first = self.first_questions(turn, token, &op, holders);
+        let first = self.first_targets(turn, token, &op, holders);
         if let (true, Some((&best, others))) = (op.decide() != Decision::NoSuchKey, first.split_first()) {
             self.ask(turn, token, &mut op, best, others);
         }
@@ -118,18 +114,18 @@ impl FrontEnd {
             state: if holder.member == me { mine } else { AskedState::Not },
             at: turn.now,
         });
-        // A write that only one must have is known to be at one of them.
+        // Under `write-rule=one`, any single replica may have the only copy.
         let most_of = |owners: usize| match self.shared.settings.write_rule {
             WriteRule::One => owners,
             WriteRule::AllLive | WriteRule::Quorum => self.shared.majority(turn, owners),
         };
-        let owners_before = turn.view.oldest_replicas(partition).len();
+        let oldest_replicas = turn.view.oldest_replicas(partition).len();
         let from = arrival.client.address;
         let mut needs_proxy = arrival.client.needs_proxy;
         if self.shared.settings.reply_mode == ReplyMode::Auto
             && self.shared.clients.is_repeated_read(turn.now, arrival.request, from)
         {
-            // The client was answered directly before and asks again: perhaps it cannot hear other members.
+            // A retry after a direct reply suggests that the client cannot receive from other members.
             needs_proxy = true;
         } else {
             self.shared.clients.note_asked(turn.now, from);
@@ -142,14 +138,14 @@ impl FrontEnd {
             quorum: self.shared.settings.read_rule == ReadRule::Quorum,
             started: turn.now,
             majority: most_of(turn.view.replicas_of(partition).len()),
-            majority_of_oldest: most_of(owners_before).max(1),
+            majority_of_oldest: most_of(oldest_replicas).max(1),
             removed: Version::default(),
             asked: asked.collect(),
         }
     }
 
     /// The members to ask at first: the best replica for the value, and perhaps others for their versions.
-    fn first_questions(
+    fn first_targets(
         &self,
         turn: &Turn<'_>,
         token: Token,
@@ -160,7 +156,7 @@ impl FrontEnd {
         let can_be_asked =
             |holder: &&HolderInfo| holder.member != me && !self.shared.is_full(turn, holder.member);
         let mut others: InlineVec<&HolderInfo> = holders.iter().filter(can_be_asked).collect();
-        // Shortest wait first, known roughly; ties go round, so that no replica is the favourite of all front ends.
+        // Lowest expected latency first. Ties rotate, so that front ends do not all pick the same replica.
         let turn_of = |holder: &HolderInfo| (u64::from(holder.member) + token) % holders.len().max(1) as u64;
         let explores = token.is_multiple_of(EXPLORE_ONE_IN);
         others.sort_by_key(|holder| {
@@ -179,14 +175,14 @@ impl FrontEnd {
     }
 
     fn ask(&self, turn: &mut Turn<'_>, token: Token, op: &mut ReadOp, best: MemberId, others: &[MemberId]) {
-        // A stand-in may have an old value, and must not send that to the client.
+        // A fallback replica must not send a possibly stale value to the client.
         let may_answer = op.may_answer(best) && !op.may_be_old(best);
         let best_role = if may_answer { op.role } else { ReadRole::Confirm };
         self.ask_one(turn, token, op, best, best_role);
         for &member in others {
-            let is_primary = op.asked.iter().any(|asked| asked.member == member && asked.primary);
+            let is_replica = op.asked.iter().any(|asked| asked.member == member && asked.primary);
             let role = match self.shared.settings.fan_out {
-                FanOut::All if !op.quorum && is_primary => op.role,
+                FanOut::All if !op.quorum && is_replica => op.role,
                 FanOut::All | FanOut::Adaptive | FanOut::One => ReadRole::Confirm,
             };
             self.ask_one(turn, token, op, member, role);
@@ -220,7 +216,7 @@ impl FrontEnd {
         self.shared.send(turn, to, &message);
     }
 
-    /// Follows a new read's first decisions until it waits or is over.
+    /// Advances a read that is not in the table, until it finishes or must wait.
     fn advance_read(&self, turn: &mut Turn<'_>, token: Token, mut op: ReadOp) {
         match op.decide() {
             Decision::NoSuchKey => return self.end_missing(turn, &op),
@@ -243,15 +239,15 @@ impl FrontEnd {
     fn end_missing(&self, turn: &mut Turn<'_>, op: &ReadOp) {
         self.release(turn, op);
         self.read_repair(turn, op, None);
-        self.say_missing(turn, &op.client);
+        self.reply_missing(turn, &op.client);
     }
 
-    fn say_missing(&self, turn: &mut Turn<'_>, client: &Client) {
+    fn reply_missing(&self, turn: &mut Turn<'_>, client: &Client) {
         self.shared.answer(turn, client, &Response::of_status(client.id, Status::NoSuchKey));
     }
 
-    /// This node's own value is the newest. If it has gone since that was found the read goes on: a stand-in drops its
-    /// copy as soon as the replica has it.
+    /// Replies with the local value, which is the newest. If it is gone, the read continues: a fallback replica drops
+    /// its copy after handoff.
     fn answer_from_here(&self, turn: &mut Turn<'_>, token: Token, mut op: ReadOp) {
         let partition = Shared::partition_of(turn, &op.key);
         if self.answer_if_here(turn, &op.client, partition, &op.key) {
@@ -261,14 +257,13 @@ impl FrontEnd {
         let me = turn.view.member(turn.view.me()).id;
         let meta = self.shared.replica.meta(partition, &op.key);
         let serves = self.shared.rules.may_read(turn, partition, &op.key, Reader::Local);
-        op.set(me, what_is_held(serves, meta));
+        op.set(me, local_state(serves, meta));
         self.advance_read(turn, token, op);
     }
 
-    /// Tells who watches how long a read took.
     #[cold]
     #[inline(never)]
-    fn tell_watchers(&self, turn: &Turn<'_>, key: &Key, started: Instant, by: u16) {
+    fn trace_reply(&self, turn: &Turn<'_>, key: &Key, started: Instant, by: u16) {
         let (took, by) = (turn.now.since(started), turn.view.member(by).address);
         self.shared.watch.on_answered(turn.now, key, "get", took, || format!("answered by {by}"));
     }
@@ -279,7 +274,7 @@ impl FrontEnd {
         let meta = self.shared.replica.read(partition, key, &mut bytes).filter(|meta| !meta.removed);
         if let Some(meta) = meta {
             if self.shared.watch.is_on(turn.now) {
-                self.tell_watchers(turn, key, turn.now, turn.view.me());
+                self.trace_reply(turn, key, turn.now, turn.view.me());
             }
             let value = Some(Value { bytes: &bytes, version: meta.client_version });
             let response = Response { value, ..Response::of_status(client.id, Status::Success) };
@@ -289,18 +284,18 @@ impl FrontEnd {
         meta.is_some()
     }
 
-    /// A replica has the key.
+    /// Handles a holder's report of the version that it has.
     pub fn on_read_hit(&self, turn: &mut Turn<'_>, from: u16, token: Token, version: Version) {
         self.on_read_result(turn, from, token, AskedState::Hit(version), Version::default());
     }
 
-    /// A replica has answered the client.
+    /// Handles a holder's report that it has replied to the client.
     pub fn on_answered(&self, turn: &mut Turn<'_>, from: u16, answered: &Answered) {
         let Answered { token, version, held } = *answered;
         if let Some(op) = self.end_read(turn, token) {
             self.note_answer(turn, from, &op, held);
             if self.shared.watch.is_on(turn.now) {
-                self.tell_watchers(turn, &op.key, op.started, from);
+                self.trace_reply(turn, &op.key, op.started, from);
             }
             turn.outbox.count(Metric::Delegated);
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
@@ -308,7 +303,7 @@ impl FrontEnd {
         }
     }
 
-    /// A replica has sent the value for the client.
+    /// Relays a holder's value to the client.
     pub fn on_read_value(
         &self,
         turn: &mut Turn<'_>,
@@ -320,7 +315,7 @@ impl FrontEnd {
         if let Some(op) = self.end_read(turn, token) {
             self.note_answer(turn, from, &op, Duration::ZERO);
             if self.shared.watch.is_on(turn.now) {
-                self.tell_watchers(turn, &op.key, op.started, from);
+                self.trace_reply(turn, &op.key, op.started, from);
             }
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
             let response = Response::of_status(op.client.id, Status::Success);
@@ -328,7 +323,7 @@ impl FrontEnd {
         }
     }
 
-    /// A replica does not have the key, or cannot know.
+    /// Handles a holder's miss or "unknown".
     pub fn on_read_miss(
         &self,
         turn: &mut Turn<'_>,
@@ -341,12 +336,12 @@ impl FrontEnd {
         if inject!(self.shared.replica, first_miss_wins)
             && let Some(op) = self.end_read(turn, token)
         {
-            return self.say_missing(turn, &op.client);
+            return self.reply_missing(turn, &op.client);
         }
         self.on_read_result(turn, from, token, state, removed);
     }
 
-    /// Takes a read out that is settled.
+    /// Removes a finished read.
     fn end_read(&self, turn: &mut Turn<'_>, token: Token) -> Option<ReadOp> {
         match self.reads.update(token, |_| (Next::Remove, ())) {
             Some(((), Some(op))) => {
@@ -403,7 +398,7 @@ impl FrontEnd {
         }
     }
 
-    /// Those of the members that may be asked: not too much waits for them already.
+    /// The members that are below their in-flight limit.
     fn without_full(&self, turn: &Turn<'_>, members: &[MemberId]) -> InlineVec<MemberId> {
         let is_full =
             |id: MemberId| turn.view.index_of(id).is_some_and(|member| self.shared.is_full(turn, member));
@@ -421,7 +416,7 @@ impl FrontEnd {
         let Some((mut op, _)) = self.reads.update(token, |op| (Next::Keep, op.clone())) else { return };
         self.ask(turn, token, &mut op, best, others);
         self.reads.update(token, |kept| {
-            // Only what was asked now has changed; answers may have come in meanwhile.
+            // Copy back only the members just queried. Others may have responded meanwhile.
             for new in op.asked.iter().filter(|asked| members.contains(&asked.member)) {
                 kept.asked.iter_mut().filter(|old| old.member == new.member).for_each(|old| *old = *new);
             }
@@ -429,7 +424,7 @@ impl FrontEnd {
         });
     }
 
-    /// The replicas that were asked and have not spoken no longer count as busy with this read.
+    /// Decrements the in-flight counts of holders that have not responded.
     pub(super) fn release(&self, turn: &Turn<'_>, op: &ReadOp) {
         for asked in op.asked.iter().filter(|asked| asked.is_open()) {
             if let Some(index) = turn.view.index_of(asked.member) {
@@ -438,7 +433,7 @@ impl FrontEnd {
         }
     }
 
-    /// A member has answered; the word of it was held back for that long.
+    /// Records a member's read latency, less the time that it `held` the acknowledgement.
     fn note_answer(&self, turn: &Turn<'_>, from: u16, op: &ReadOp, held: Duration) {
         let member = turn.view.member(from);
         if let Some(at) = op.waits_since(member.id) {
@@ -452,7 +447,7 @@ impl FrontEnd {
 mod tests {
     use super::*;
 
-    /// A replica this far away that usually takes so long for a read, and has so many in flight.
+    /// A peer with the given RTT, read latency and reads in flight.
     fn replica(rtt_ms: u64, usual_ms: u64, in_flight: i64) -> Peer {
         let peer = Peer::default();
         let now = Instant::from_nanos(1);
@@ -480,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn on_one_site_only_what_is_clearly_slower_is_avoided() {
+    fn within_a_site_only_clearly_slower_replicas_are_avoided() {
         let (one, other) = (replica(0, 1, 0), replica(1, 3, 0));
         assert_eq!(rough_wait(&one, false), rough_wait(&other, false));
         assert!(is_before(&one, &replica(0, 20, 0)) && is_before(&one, &replica(0, 1, 2)));

@@ -1,7 +1,9 @@
-//! A read whose replica is late: another one backs it up, within a budget (Dean and Barroso, The Tail at Scale).
+//! Hedged reads (Dean and Barroso, The Tail at Scale).
 //!
-//! A replica is late when it takes longer than the quickest one takes for 95 of 100 reads. The one that backs up sends
-//! the value to the front end, so that the client does not get it twice when the late one answers after all.
+//! A replica is late when it exceeds the fastest replica's p95 latency. The hedge returns its value through the front
+//! end, which discards it if the late replica has reported a reply.
+//!
+//! Invariant: every hedge is paid from a token bucket, unless the late replica appears to be down.
 
 use super::get::{READ_MAX, rough_rtt};
 use super::read_op::{Asked, AskedState, ReadOp};
@@ -13,18 +15,16 @@ use crate::requests::{FrontEnd, Turn};
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
 
-/// What one hedge costs, and what every read earns: 5 in 100.
+/// The cost of a hedge and the credit per read: 5% of reads may be hedged.
 const HEDGE_COST: u64 = 100;
 const HEDGE_EARNED: u64 = 5;
-/// Hedges that may be saved up, times their cost.
+/// The bucket's capacity: a burst of 50 hedges.
 pub const HEDGE_CREDIT_MAX: u64 = 50 * HEDGE_COST;
 
 impl FrontEnd {
-    /// How long a replica may take to answer a read before another is asked: as long as the quickest of the
-    /// replicas takes for nearly all. So a slow replica does not get more time because it is slow, but all get more
-    /// when all are slow. On top of that comes what the word of an answer may be held back. The ways to those that were
-    /// asked are left out of all this and added at the end: a member that is far away is not late. Nor is one whose answer
-    /// may lie here, because this node itself is late.
+    /// The delay before hedging. It follows the fastest replica's tail latency, so it grows only when all are slow. It
+    /// also allows for delayed acknowledgements, the RTT, and this node's own lag, during which a response may be
+    /// queued here.
     pub(super) fn read_timeout(&self, turn: &Turn<'_>, op: &ReadOp) -> Duration {
         let (mut quickest, mut farthest) = (None, Duration::ZERO);
         for asked in &op.asked {
@@ -45,7 +45,7 @@ impl FrontEnd {
         patience + farthest + own_lateness
     }
 
-    /// The value is late: ask another replica for it, if the budget allows.
+    /// Hedges a late read if the budget allows, or drops it after `READ_MAX`.
     pub(super) fn on_read_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let over = self.reads.update(token, |op| {
             if READ_MAX <= turn.now.since(op.started) {
@@ -58,7 +58,7 @@ impl FrontEnd {
                 self.release(turn, &op);
                 turn.outbox.count(Metric::DroppedUnavailable);
             }
-            Some(((), None)) if self.waits_for_the_silent(turn, token) || self.spend_hedge() => {
+            Some(((), None)) if self.awaits_silent_replica(turn, token) || self.spend_hedge() => {
                 self.hedge(turn, token);
             }
             Some(((), None)) => turn.outbox.count(Metric::HedgesRefused),
@@ -66,10 +66,9 @@ impl FrontEnd {
         }
     }
 
-    /// Whether a read waits for a replica that is not merely late but perhaps dead, and another one can be asked. That
-    /// needs no budget: no work is done twice, and more reads wait for a member that has just died than the budget
-    /// allows for.
-    fn waits_for_the_silent(&self, turn: &Turn<'_>, token: Token) -> bool {
+    /// Whether a read waits for a replica that may be down, and has an alternative. Such a hedge is free: it duplicates
+    /// no work, and a crash strands more reads than the budget covers.
+    fn awaits_silent_replica(&self, turn: &Turn<'_>, token: Token) -> bool {
         let is_silent = |asked: &Asked| {
             let body = matches!(asked.state, AskedState::Waiting(ReadRole::Answer | ReadRole::Return));
             body && turn.view.index_of(asked.member).is_some_and(|index| {
@@ -106,7 +105,7 @@ impl FrontEnd {
                 AskedState::Hit(_) => None,
                 AskedState::Waiting(_) => Some(1),
                 AskedState::Not => Some(2),
-                // Perhaps the question or the answer was lost.
+                // The request or response may have been lost.
                 AskedState::Late => Some(3),
                 AskedState::Unknown => Some(4),
                 AskedState::Missed(_) => None,
@@ -117,7 +116,7 @@ impl FrontEnd {
             let rtt = |member: MemberId| rough_rtt(turn.round_trip(member));
             let ranked = |asked: &Asked| Some((rank(asked)?, rtt(asked.member), asked.member));
             let best = candidates.filter_map(ranked).min().map(|(.., member)| member);
-            // A holder that has answered is asked something else now, and one that was not asked is new.
+            // A first request, or one that follows a hit, is not a retransmission.
             let is_repeat = |asked: &Asked| {
                 use AskedState::{Late, Unknown, Waiting};
                 Some(asked.member) == best && matches!(asked.state, Waiting(_) | Late | Unknown)

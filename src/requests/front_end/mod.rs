@@ -1,7 +1,9 @@
-//! The front end: what a node does with the datagrams of clients.
+//! The front end role: decodes client datagrams and routes them by preference list (Dynamo, 4.5).
 //!
-//! [`FrontEnd::on_datagram`] decodes and dispatches. A mutation goes on to its coordinator, the first usable member of
-//! its key's preference list; a read is answered from here or by other holders ([`get`], [`siblings`]).
+//! [`FrontEnd::on_datagram`] is the entry point. A mutation goes to its coordinator, the first usable holder of its
+//! key. A read is served locally or by other holders ([`get`], [`siblings`]).
+//!
+//! Invariant: no request for a key is routed before the node has joined and knows the layout.
 
 pub mod batch;
 pub mod fast_path;
@@ -33,36 +35,36 @@ use std::sync::atomic::AtomicU64;
 use violet_client::wire::{self, DropReason, Rejected};
 use violet_client::{Key, Operation, Request, Response, Status};
 
-/// Most requests that are held while this node looks whether it is cut off; of 10 KB each they take 10 MB.
+/// Limit on requests deferred during isolation: 10 MB at 10 KB each.
 const DEFERRED_MAX: usize = 1_024;
 
-/// What only the node as a whole can answer.
+/// A request that the node handles outside the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRequest {
-    /// Its counts.
+    /// Report statistics.
     Stats,
-    /// Hand everything over and go.
+    /// Hand off all data and leave the cluster.
     Leave,
 }
 
-/// A client's request that waits until this node, cut off, knows whether it still is.
+/// A request that waits while this node checks whether it is still isolated.
 #[derive(Debug)]
 struct Deferred {
     client: Client,
     received_at: Instant,
     datagram: Box<[u8]>,
-    /// Lost members were asked for a sign of life after it came.
+    /// Unreachable members were probed after it arrived.
     has_asked: bool,
 }
 
-/// Takes requests of clients.
+/// Handles client requests.
 #[derive(Debug)]
 pub struct FrontEnd {
     pub(super) shared: Arc<Shared>,
     pub(super) holder: Arc<Holder>,
     coordinator: Arc<Coordinator>,
     pid: u32,
-    /// Writes that it answers as soon as all holders know of them.
+    /// Witnessed writes.
     pub(super) fast_path: Pending<FastWrite>,
     pub(super) reads: Pending<ReadOp>,
     pub(super) siblings_reads: Pending<SiblingsRead>,
@@ -76,7 +78,7 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// A front end beside this coordinator.
+    /// Creates the role.
     #[must_use]
     pub fn new(coordinator: Arc<Coordinator>, pid: u32, pending_max: usize, seed: u64) -> Self {
         Self {
@@ -94,8 +96,7 @@ impl FrontEnd {
         }
     }
 
-    /// A client's datagram, at its front end. Returns what it asks of the node as a whole: only the
-    /// caller sees the whole process. A node that has not joined does not know yet which members hold what.
+    /// Handles a client datagram. Returns requests that concern the whole node, which the caller must answer.
     pub fn on_datagram(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) -> Option<(Client, NodeRequest)> {
         let waited = turn.now.since(datagram.received_at);
         if self.shared.settings.patience < waited {
@@ -103,7 +104,7 @@ impl FrontEnd {
             return None;
         }
         if batch::place_of(datagram.from).is_some() {
-            // An answer would come among those of somebody else's batch.
+            // A reply to this source address would end up in another client's batch.
             turn.outbox.count(Metric::DroppedAddress);
             return None;
         }
@@ -127,7 +128,7 @@ impl FrontEnd {
             }
         };
         let needs_proxy = match self.shared.settings.reply_mode {
-            // Other members know nothing of its batch.
+            // Only this node knows the batch.
             _ if is_batched => true,
             ReplyMode::Direct => false,
             ReplyMode::Proxy => true,
@@ -185,7 +186,7 @@ impl FrontEnd {
         }
         if request.operation.key().is_some() && !self.shared.states.condition().has_joined() {
             if matches!(self.shared.states.condition().join, Join::Refused | Join::AwaitingMembers) {
-                // "Try again later", and no time: nobody knows when its user or another machine is ready.
+                // No backoff is suggested: the wait depends on an operator or another machine.
                 self.shared.answer_status(turn, &client, Status::Overload);
                 return None;
             }
@@ -202,22 +203,22 @@ impl FrontEnd {
         None
     }
 
-    /// Keeps a request back for this long: this node is cut off, and looks whether it still is.
+    /// Defers a request for `time` while this node checks whether it is still isolated.
     fn defer(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, received_at: Instant, time: Duration) {
         if self.deferred.is_full() {
             return self.coordinator.shed_write(turn, arrival, Metric::ShedPending);
         }
         turn.outbox.count(Metric::RequestsHeld);
-        let has_asked = self.ask_the_lost(turn);
+        let has_asked = self.probe_unreachable(turn);
         let deferred =
             Deferred { client: arrival.client, received_at, datagram: arrival.datagram.into(), has_asked };
-        // Members that were asked a moment ago are left alone. But the cut may have ended since.
+        // Probes are rate-limited. Wait for the next one, since the network may have healed after the last.
         let time = if has_asked { time } else { isolation::ASK_EVERY };
         self.deferred.insert(self.deferred.token(), turn.now + time, deferred);
     }
 
-    /// Asks some lost members for a sign of life; says whether there were any to ask.
-    fn ask_the_lost(&self, turn: &mut Turn<'_>) -> bool {
+    /// Pings some unreachable members. Returns whether any was due.
+    fn probe_unreachable(&self, turn: &mut Turn<'_>) -> bool {
         let mut has_asked = false;
         for lost in isolation::to_be_asked(turn.view, turn.now) {
             self.shared.send(turn, lost, &Message::Ping);
@@ -226,7 +227,7 @@ impl FrontEnd {
         has_asked
     }
 
-    /// No lost member was heard again while this request was held.
+    /// Dispatches a deferred request, unless the node is still isolated and has yet to probe for it.
     fn serve_deferred(&self, turn: &mut Turn<'_>, token: Token) {
         let time = self.shared.states.holds_requests_for();
         let held = self.deferred.update(token, |deferred| match time {
@@ -238,7 +239,7 @@ impl FrontEnd {
         let deferred = match held {
             Some(((), Some(deferred))) => deferred,
             Some(((), None)) => {
-                self.ask_the_lost(turn);
+                self.probe_unreachable(turn);
                 return;
             }
             None => return,
@@ -287,8 +288,8 @@ impl FrontEnd {
                 let text = placement_queries::locate(turn, &key);
                 self.shared.answer_text(turn, &arrival.client, &text);
             }
-            Operation::GetPlacement { offset } => self.tell_placement(turn, arrival, offset),
-            // Mutations are on their way, and the node itself has answered the two before the last.
+            Operation::GetPlacement { offset } => self.answer_placement(turn, arrival, offset),
+            // Only `Unknown` gets here. Mutations were routed above, and the node handles GetStats and Leave.
             Operation::Put { .. }
             | Operation::PutWithContext { .. }
             | Operation::Remove { .. }
@@ -300,11 +301,11 @@ impl FrontEnd {
         }
     }
 
-    /// Takes a client's mutation to its coordinator: the first holder that can be reached.
+    /// Routes a mutation to its coordinator.
     fn route_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key, change: Change<'_>) {
         let partition = Shared::partition_of(turn, &key);
-        // A client that repeats a request has had no answer. So a holder that is silent by now does not coordinate. It
-        // is written to like the others as long as it may answer reads.
+        // A retry suggests a failed coordinator, so it bypasses silent holders. They still get the write as long as
+        // they may serve reads.
         let from = arrival.client.address;
         let is_repeat = self.shared.clients.is_forwarded(turn.now, arrival.request, from);
         let holders = self.shared.holders(turn, partition);
@@ -315,14 +316,14 @@ impl FrontEnd {
         if is_mine && self.coordinator.accepts(turn, arrival, partition) {
             return self.coordinator.start_write(turn, arrival, &mutation);
         }
-        // While catching up this node cannot know what exists: the next holder coordinates.
+        // If this node is first but may not coordinate, the next holder does.
         let next = if is_mine { (leader + 1) % mutation.holders.len() } else { leader };
         let Some(to) = mutation.other_at(next, turn.view.me()) else {
             return self.coordinator.start_alone(turn, arrival, &mutation);
         };
         let mut arrival = *arrival;
         if is_repeat && self.shared.settings.reply_mode == ReplyMode::Auto {
-            // Perhaps the client was answered directly, and cannot hear other members.
+            // The client may be unable to receive direct replies from other members.
             arrival.client.needs_proxy = true;
         } else {
             self.shared.clients.note_asked(turn.now, from);
@@ -334,7 +335,6 @@ impl FrontEnd {
         self.shared.forward(turn, to, &arrival);
     }
 
-    /// Works off the deadlines of reads.
     pub(super) fn tick(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.reads.each_due(now, |token| self.on_read_timeout(turn, token));
@@ -361,7 +361,7 @@ impl FrontEnd {
         self.reads.len() + self.siblings_reads.len() + self.deferred.len() + self.shared.batches.len()
     }
 
-    /// Gives up what was begun before this node was away.
+    /// Drops the requests that began before this node was fenced.
     pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
         for op in self.reads.drain() {
             self.release(turn, &op);
@@ -390,7 +390,7 @@ impl FrontEnd {
         }
     }
 
-    /// A reply that this front end is to pass on.
+    /// Relays another member's reply, unless the fast path has already answered the client.
     pub fn on_reply(
         &self,
         turn: &mut Turn<'_>,

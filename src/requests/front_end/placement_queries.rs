@@ -1,10 +1,8 @@
-//! Tells clients which member is where: all members (0x22), those that answer for one key (0x27), and which members
-//! hold which key, so that clients can ask the right member first (0x28).
+//! Topology queries for client-side routing: members (0x22), a key's holders (0x27) and the placement table (0x28).
 //!
-//! The table of 0x28 is the layout in force, as every member computes it; its hash is the version. A page is written on
-//! the spot from the view, whatever its offset: nothing is kept for a client between two pages, and a layout that
-//! changes in between shows by the version. It says nothing about stand-ins and former owners. A client that asks the
-//! wrong member is served as any other.
+//! The table is the current layout, without fallback or former replicas. It is advisory: any member serves any request.
+//!
+//! Invariant: paging is stateless. Each page carries the layout's hash, so clients detect a change between pages.
 
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::Metric;
@@ -14,7 +12,7 @@ use violet_client::{Key, Response, Status, Value};
 
 impl FrontEnd {
     /// Answers with the page that begins at `offset`. A node that has not joined knows no table.
-    pub(super) fn tell_placement(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, offset: u32) {
+    pub(super) fn answer_placement(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, offset: u32) {
         if !self.shared.states.condition().has_joined() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
@@ -53,7 +51,7 @@ fn push_page(
     encode_page(view.layout(), shape, offset, member, replica, page)
 }
 
-/// The members that answer for a key: its replicas in order, in reach or not, then stand-ins and former replicas.
+/// Lists a key's replicas in order, reachable or not, then its fallback and former replicas.
 pub(super) fn locate(turn: &Turn<'_>, key: &Key) -> String {
     let (view, partition) = (turn.view, Shared::partition_of(turn, key));
     let holders = view.holders(partition, turn.now, turn.suspect_after);
@@ -70,8 +68,7 @@ pub(super) fn locate(turn: &Turn<'_>, key: &Key) -> String {
     text
 }
 
-/// All members, one `address state` a line. Behind one that has left as planned stands `left`: programs that know two states
-/// go on reading two.
+/// One `address state` line per member. A planned leave is `down left`, so that parsers of two states keep working.
 pub(super) fn list_members(view: &ClusterView) -> String {
     let state = |member: &Member| match member.state {
         MemberState::Alive => "alive",
@@ -138,14 +135,14 @@ mod tests {
     }
 
     #[test]
-    fn the_list_tells_who_has_left_from_the_dead() {
+    fn the_list_distinguishes_departed_from_failed_members() {
         let mut members = view(4, 3, 6).members().to_vec();
         members.sort_by_key(|member| member.address);
         for (place, leaving) in [(1, false), (2, true)] {
             members[place].state = MemberState::Down(Instant::ZERO);
             members[place].peer.say(MemberStatus { leaving, ..MemberStatus::default() });
         }
-        // One that still hands its data over.
+        // This member is still handing off its data.
         members[3].peer.say(MemberStatus { leaving: true, ..MemberStatus::default() });
         let layout = Layout::new(members.iter().map(|member| member.id).collect(), 3, 6);
         let me = members[0].id;
@@ -154,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_nothing_behind_the_table() {
+    fn an_offset_past_the_table_is_malformed() {
         let mut field = Vec::new();
         assert_eq!(push_page(&view(3, 3, 6), |_| true, 1_000_000, &mut field), Err(Status::Malformed));
         assert!(field.is_empty());

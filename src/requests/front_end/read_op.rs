@@ -1,6 +1,6 @@
-//! A read in progress: which members were asked, what was said, and what follows from it.
+//! The state machine of one first-response or quorum read. `ReadOp::decide` is a pure function of the responses.
 //!
-//! [`ReadOp::decide`] holds the rules and touches nothing.
+//! Invariant: it never selects a value older than a reported tombstone, and "unknown" never counts as a miss.
 
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::peer::ReadRole;
@@ -18,12 +18,12 @@ pub struct ReadOp {
     pub(super) role: ReadRole,
     pub(super) quorum: bool,
     pub(super) started: Instant,
-    /// How many of the owners in the layout in force say for sure that a key is missing.
+    /// How many replicas of the current layout must miss to prove a key absent.
     pub(super) majority: usize,
-    /// The same of the owners in the oldest layout that is being replaced, which may be fewer: when one member of two
-    /// comes back, the other was alone.
+    /// The same for the oldest layout being replaced. It may be smaller, as when a cluster grows from one member to
+    /// two.
     pub(super) majority_of_oldest: usize,
-    /// The newest removal that was told by members that cannot know the rest: nothing older is an answer.
+    /// The newest tombstone reported, even with an "unknown" response. Older values are ignored.
     pub(super) removed: Version,
     pub(super) asked: InlineVec<Asked>,
 }
@@ -32,34 +32,34 @@ pub struct ReadOp {
 pub(super) struct Asked {
     pub(super) member: MemberId,
     pub(super) primary: bool,
-    /// It is an owner in the oldest layout that is being replaced.
+    /// It is a replica in the oldest layout being replaced.
     pub(super) oldest: bool,
     pub(super) state: AskedState,
-    /// When the question that is open was asked.
+    /// When the outstanding request was sent.
     pub(super) at: Instant,
 }
 
-/// A version that a member said it holds.
+/// A version that a member reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) member: MemberId,
     pub(super) primary: bool,
     pub(super) version: Version,
-    /// A removal, or nothing at all.
+    /// A tombstone, or no record.
     pub(super) removed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AskedState {
     Not,
-    /// Asked, in this role, and silent so far.
+    /// A request in this role is outstanding.
     Waiting(ReadRole),
-    /// Asked for the value and late: another one is asked too.
+    /// The request for the value timed out and was hedged.
     Late,
     Hit(Version),
-    /// No value; the version of the removal it remembers, if any.
+    /// No value. Carries the tombstone's version, or zero.
     Missed(Version),
-    /// It cannot know.
+    /// It may not serve the key.
     Unknown,
 }
 
@@ -68,7 +68,7 @@ impl Asked {
         matches!(self.state, AskedState::Waiting(_) | AskedState::Late)
     }
 
-    /// It owns the key, in the layout in force or in the oldest one that is being replaced.
+    /// Whether it is a replica in the current layout or the oldest one being replaced.
     pub(super) fn is_replica(&self) -> bool {
         self.primary || self.oldest
     }
@@ -100,7 +100,7 @@ impl ReadOp {
         if let Some((member, version)) = self.newest_hit()
             && self.removed() < version
         {
-            // A stand-in may keep an old value from the last time: replicas come first.
+            // A fallback replica may have a stale value from an earlier outage, so replicas take precedence.
             let replicas = || self.asked.iter().filter(|asked| asked.is_replica());
             if !replicas().any(|asked| asked.member == member) {
                 if replicas().any(|asked| matches!(asked.state, AskedState::Waiting(_))) {
@@ -121,7 +121,7 @@ impl ReadOp {
         if of_state(|state| state == AskedState::Not).next().is_some() {
             return self.ask_the_rest();
         }
-        if waiting || late || !self.may_say_missing() {
+        if waiting || late || !self.is_absence_proven() {
             return Decision::Wait;
         }
         Decision::NoSuchKey
@@ -137,28 +137,29 @@ impl ReadOp {
         if rest.is_empty() { Decision::Wait } else { Decision::Ask(rest) }
     }
 
-    /// Whether a member owns the key, as far as is known here.
-    pub(super) fn takes_for_owner(&self, member: MemberId) -> bool {
+    /// Whether this read treats the member as a replica.
+    pub(super) fn treats_as_replica(&self, member: MemberId) -> bool {
         self.asked.iter().any(|asked| asked.member == member && asked.is_replica())
     }
 
-    /// Whether what a member has may be from before it stood in, so that a replica has to be waited for that has not said
-    /// what it has: it is catching up, or late.
+    /// Whether the member is a fallback replica, whose value may be stale, and some replica has yet to report a
+    /// version.
     pub(super) fn may_be_old(&self, member: MemberId) -> bool {
         let replicas = || self.asked.iter().filter(|asked| asked.is_replica());
-        let has_spoken = |state| matches!(state, AskedState::Hit(_) | AskedState::Missed(_));
-        !replicas().any(|asked| asked.member == member) && replicas().any(|asked| !has_spoken(asked.state))
+        let has_responded = |state| matches!(state, AskedState::Hit(_) | AskedState::Missed(_));
+        !replicas().any(|asked| asked.member == member) && replicas().any(|asked| !has_responded(asked.state))
     }
 
-    /// Whether a value from this member can be the answer: a quorum read needs the word of a majority, with this one's.
+    /// Whether this member's value may be the reply. A quorum read needs responses from a majority, including this
+    /// member.
     pub(super) fn may_answer(&self, member: MemberId) -> bool {
-        let has_spoken = |asked: &&Asked| {
+        let has_responded = |asked: &&Asked| {
             asked.member != member && matches!(asked.state, AskedState::Hit(_) | AskedState::Missed(_))
         };
-        !self.quorum || self.majority <= self.asked.iter().filter(has_spoken).count() + 1
+        !self.quorum || self.majority <= self.asked.iter().filter(has_responded).count() + 1
     }
 
-    /// Who has the newest version, a replica if one does.
+    /// The holder of the newest value. Replicas win ties.
     pub(super) fn newest_hit(&self) -> Option<(MemberId, Version)> {
         let hits = self.asked.iter().filter_map(|asked| match asked.state {
             AskedState::Hit(version) => Some((asked.member, version, asked.is_replica())),
@@ -172,7 +173,7 @@ impl ReadOp {
         newest.map(|(member, version, _)| (member, version))
     }
 
-    /// The newest removal that any member remembers.
+    /// The newest reported tombstone.
     pub(super) fn removed(&self) -> Version {
         let removals = self.asked.iter().filter_map(|asked| match asked.state {
             AskedState::Missed(removed) => Some(removed),
@@ -185,13 +186,12 @@ impl ReadOp {
         removals.max().unwrap_or_default().max(self.removed)
     }
 
-    /// Whether what was said suffices for "no such key", now that all members that can be asked have
-    /// spoken: all miss, a replica among them; or a majority of the replicas does and the others are
-    /// catching up. A majority alone would not do: two replicas that lost their memory must not outvote
+    /// Whether the responses justify "no such key": all holders miss, including a replica, or a majority of replicas
+    /// do. Call it only after all reachable holders have responded: two replicas that lost their data must not outvote
     /// the third.
-    pub(super) fn may_say_missing(&self) -> bool {
+    pub(super) fn is_absence_proven(&self) -> bool {
         let removed = self.removed();
-        // A value that is older than a removal that any member remembers is none.
+        // A value that a reported tombstone supersedes is a miss.
         let missed = |asked: &&Asked| match asked.state {
             AskedState::Missed(_) => true,
             AskedState::Hit(version) => version <= removed,
@@ -200,22 +200,20 @@ impl ReadOp {
         let missing_at =
             |counts: fn(&&Asked) -> bool| self.asked.iter().filter(counts).filter(missed).count();
         let current = missing_at(|asked| asked.primary);
-        // Counted for each layout by itself: members that own the key in neither may have missed because they never
-        // knew it.
+        // Count each layout separately. A member that is a replica in neither may never have had the key.
         let oldest = missing_at(|asked| asked.oldest);
         let all = self.asked.iter().all(|asked| missed(&asked));
         let is_most = self.majority <= current || self.majority_of_oldest <= oldest;
         is_most || (all && 0 < current + oldest)
     }
 
-    /// When the open question to a member was asked, unless it was given up as late.
+    /// When the outstanding request to a member was sent, unless it has timed out.
     pub(super) fn waits_since(&self, member: MemberId) -> Option<Instant> {
         let is_it = |asked: &&Asked| asked.member == member && matches!(asked.state, AskedState::Waiting(_));
         self.asked.iter().find(is_it).map(|asked| asked.at)
     }
 
-    /// What is known of the versions that members hold: the member, the version, whether that is a removal, and whether
-    /// the member is a replica.
+    /// The versions reported so far.
     pub(super) fn known(&self) -> impl Iterator<Item = Known> + '_ {
         self.asked.iter().filter_map(|asked| {
             let (version, removed) = match asked.state {
@@ -229,12 +227,11 @@ impl ReadOp {
         })
     }
 
-    /// Which key is read.
     pub(super) fn key(&self) -> Key {
         self.key
     }
 
-    /// Notes what is known of a member now; says whether a question to it was open.
+    /// Sets a member's state. Returns whether a request to it was outstanding.
     pub(super) fn set(&mut self, member: MemberId, state: AskedState) -> bool {
         let Some(asked) = self.asked.iter_mut().find(|asked| asked.member == member) else { return false };
         let was_open = asked.is_open();
@@ -292,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn who_stands_in_does_not_answer_before_a_replica() {
+    fn a_fallback_does_not_answer_before_a_replica() {
         let check = |replicas: [AskedState; 2], expected: Expect| {
             let mut op = read_of(false, &[replicas[0], replicas[1], Hit(at(5))]);
             op.asked[2].primary = false;
@@ -311,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_counts_although_who_remembers_it_is_catching_up() {
+    fn a_tombstone_from_a_syncing_holder_counts() {
         let mut op = read_of(false, &[Unknown, Hit(at(5)), Missed(Version::default())]);
         assert_eq!(op.decide(), Decision::Ask(smallvec![MemberId(2 << 48)]));
         op.removed = at(6);

@@ -1,8 +1,9 @@
-//! Read repair: a read that finds a replica without a record, or with an older one, has it repaired.
+//! Read repair: updates replicas that a read finds stale.
 //!
-//! The front end hears from several replicas only now and then, so this is a by-product: what is not read, or not
-//! noticed, is found by anti-entropy. The member that holds the newest record sends it on, because the front end has no
-//! value in its hands. There is a budget: a replica that lost everything must not turn every read into a write.
+//! It is opportunistic, since only some reads query several replicas; anti-entropy finds the rest. The holder of the
+//! newest record sends it, because the front end does not have the value.
+//!
+//! Invariant: repairs are rate-limited, so an empty replica cannot turn every read into a write.
 
 use super::read_op::{Known, ReadOp};
 use crate::ids::{MemberId, Version};
@@ -12,12 +13,12 @@ use crate::requests::{FrontEnd, InlineVec, Turn};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 
-/// Records that one front end has repaired per second, and how many at once.
+/// The rate and burst limits per front end.
 const REPAIRS_PER_S: u32 = 100;
 const REPAIRS_BURST: u32 = 20;
 const REPAIR_COST: Duration = Duration::from_nanos(1_000_000_000 / REPAIRS_PER_S as u64);
 
-/// The member that holds the newest record, and those that need it. A member that holds nothing needs no removal.
+/// The holder of the newest record, and the replicas that need it. A replica without a value needs no tombstone.
 fn needed(known: &[Known]) -> Option<(MemberId, InlineVec<MemberId>)> {
     let newest = *known.iter().max_by_key(|known| known.version)?;
     let lacks = |other: &&Known| {
@@ -29,8 +30,7 @@ fn needed(known: &[Known]) -> Option<(MemberId, InlineVec<MemberId>)> {
 }
 
 impl FrontEnd {
-    /// Has replicas repaired that this read found behind the others; `answered` is the member that sent the value at
-    /// last, and the value's version.
+    /// Repairs the replicas that this read found stale. `answered` is the sender and version of the returned value.
     pub(crate) fn read_repair(
         &self,
         turn: &mut Turn<'_>,
@@ -59,7 +59,7 @@ impl FrontEnd {
         }
     }
 
-    /// Takes one from the budget. What is repaired fills a time ahead of now; it must not be too far ahead.
+    /// Takes one repair from the rate limiter (GCRA).
     fn may_repair(&self, now: Instant) -> bool {
         let take = |until: u64| {
             let until = Instant::from_nanos(until).max(now) + REPAIR_COST;

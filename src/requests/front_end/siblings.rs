@@ -1,9 +1,6 @@
-//! GetSiblings: reads all concurrent values of a key.
+//! GetSiblings: a scatter-gather read that merges all holders' [concurrent values](crate::storage::siblings) of a key.
 //!
-//! A GetSiblings asks every holder for its record and merges what they say: that has all that any of them
-//! has. "No such key" is said by the same rule as to a GET.
-//!
-//! Deliberately not here: what a set is (`storage::siblings`).
+//! Invariant: only records of serving holders are merged, and "no such key" follows the same rule as for a GET.
 
 use super::get::READ_MAX;
 use super::read_op::{AskedState, ReadOp};
@@ -18,14 +15,13 @@ use crate::storage::siblings::Siblings;
 use crate::time::{Duration, Instant};
 use violet_client::{Key, Response, Status, Value};
 
-/// Most GetSiblings in progress: each may keep 60 KB.
+/// Limit on GetSiblings in progress. Each may hold 60 KB.
 pub(super) const READS_MAX: usize = 64;
 
 /// A GetSiblings that waits for holders.
 #[derive(Clone, Debug)]
 pub struct SiblingsRead {
     read: ReadOp,
-    /// What was said so far.
     merged: Siblings,
 }
 
@@ -34,13 +30,13 @@ pub struct SiblingsRead {
 enum End {
     Values,
     NoSuchKey,
-    /// No holder that can tell has spoken.
+    /// Too few serving holders responded in time.
     Unavailable,
 }
 
 impl SiblingsRead {
     fn take(&mut self, member: MemberId, unknown: bool, record: &Record<'_>) {
-        // A holder that is catching up may have what was removed since.
+        // A syncing holder may have values that were since removed.
         let siblings = Siblings::of_record(record).filter(|_| !unknown);
         if let Some(siblings) = &siblings {
             self.merged = self.merged.merge(siblings);
@@ -56,19 +52,18 @@ impl SiblingsRead {
         self.read.set(member, state);
     }
 
-    /// The holders that have not said what they have.
+    /// The holders that have reported neither a hit nor a miss.
     fn silent(&self) -> impl Iterator<Item = MemberId> + '_ {
         let is_silent = |state| !matches!(state, AskedState::Hit(_) | AskedState::Missed(_));
         self.read.asked.iter().filter(move |asked| is_silent(asked.state)).map(|asked| asked.member)
     }
 
-    /// Whether the newest value is a stand-in's, which may have it from the last time, and an owner has not said what it
-    /// has. The same rule as for a GET.
+    /// Applies [`ReadOp::may_be_old`] to the newest value.
     fn may_be_old(&self) -> bool {
         self.read.newest_hit().is_some_and(|(member, _)| self.read.may_be_old(member))
     }
 
-    /// The end, once all have spoken.
+    /// The outcome once all holders have responded.
     fn end(&self) -> Option<End> {
         let waits = |state| matches!(state, AskedState::Waiting(_) | AskedState::Not);
         if self.read.asked.iter().any(|asked| waits(asked.state)) {
@@ -77,11 +72,11 @@ impl SiblingsRead {
         if !self.merged.is_empty() {
             return (!self.may_be_old()).then_some(End::Values);
         }
-        // A hit that left nothing was removed, as another holder knows: that is a miss.
-        self.read.may_say_missing().then_some(End::NoSuchKey)
+        // A hit that another holder's tombstone supersedes is a miss.
+        self.read.is_absence_proven().then_some(End::NoSuchKey)
     }
 
-    /// The end, when some are late.
+    /// The outcome at a timeout.
     fn end_at(&self, now: Instant) -> Option<End> {
         let is_over = READ_MAX <= now.since(self.read.started);
         let spoken = self.read.asked.len() - self.silent().count();
@@ -94,7 +89,6 @@ impl SiblingsRead {
 }
 
 impl FrontEnd {
-    /// GetSiblings, at the front end.
     pub(super) fn start_siblings_read(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key) {
         if self.siblings_reads.is_full() {
             return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
@@ -138,13 +132,13 @@ impl FrontEnd {
             let Some(to) = turn.view.index_of(member).filter(|to| *to != me) else { continue };
             siblings_read.read.set(member, AskedState::Waiting(ReadRole::Record));
             let (role, at_least) = (ReadRole::Record, Version::default());
-            let as_owner = siblings_read.read.takes_for_owner(member);
+            let as_owner = siblings_read.read.treats_as_replica(member);
             let message = Message::Read { token, role, client: address, format, id, key, at_least, as_owner };
             self.shared.send(turn, to, &message);
         }
     }
 
-    /// A holder says what it has.
+    /// Merges a holder's record into the read.
     pub fn on_record(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
         let Message::ReadRecord { token, unknown, version, value, is_set } = *message else { return };
         let member = turn.view.member(from).id;
@@ -160,7 +154,7 @@ impl FrontEnd {
         }
     }
 
-    /// Some are late: what a majority says suffices if it is a value; else they are asked again.
+    /// Replies if a majority has responded and there is a value. Otherwise retransmits, until `READ_MAX`.
     pub(super) fn on_siblings_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let changed = self.siblings_reads.update(token, |siblings_read| {
             let again = turn.now + self.siblings_timeout(turn, siblings_read);
@@ -170,7 +164,7 @@ impl FrontEnd {
         });
         match changed {
             Some(((Some(end), _), Some(siblings_read))) => self.end_siblings_read(turn, &siblings_read, end),
-            // A holder that could not tell is asked again as well; its answer sets its new state.
+            // Holders that answered "unknown" are queried again too. Their responses update the state.
             Some(((_, Some(mut siblings_read)), None)) => {
                 let me = turn.view.member(turn.view.me()).id;
                 let again = siblings_read.silent().filter(|member| *member != me).count();

@@ -1,9 +1,10 @@
 //! Disk backpressure for writes from other members.
 //!
-//! Coordinators shed client writes when half of the log buffer is in use. When all of it is, a replica skips replicated
-//! writes, hints and read repairs without an answer. Their senders retry, then keep a hint, as for any late replica. The
-//! write may thus be acknowledged without this node, so the node stops serving its partition. When the disk has
-//! recovered, the controller starts the same catch-up as after a pause.
+//! Coordinators shed client writes when the log buffer is half full. When it is full, a holder silently drops
+//! replicated writes, hints and read repairs, and their senders treat it as late. When the disk has recovered, the
+//! controller starts the same catch-up as after a pause.
+//!
+//! Invariant: dropping a write fences its partition, because the write may be acknowledged without this node.
 
 use crate::metrics::Metric;
 use crate::peer::Write;

@@ -6,7 +6,7 @@ use crate::requests::commit::Evidence;
 use crate::requests::{Client, Holder, Turn};
 
 impl Holder {
-    /// A write on its way along its holders, of which this is one.
+    /// Stores a chained write and forwards it. The tail acknowledges it to the client.
     pub fn on_chained(&self, turn: &mut Turn<'_>, message: &Message<'_>) {
         let Message::Chained { token, coordinator, next, replaces, client, format, id, write } = *message
         else {
@@ -36,7 +36,7 @@ impl Holder {
             };
             self.shared.acknowledge(turn, &client, committed, None);
             if let Some(coordinator) = coordinated_by {
-                // No read has this version.
+                // The zero version distinguishes a chain's acknowledgement from a read's.
                 self.queue_read_ack(turn, coordinator, token, Version::default());
             }
         } else if outcome == WriteOutcome::Applied

@@ -1,4 +1,6 @@
 //! Answers a coordinator's [completion check](crate::requests::coordinator::completion), and reserves memory for it.
+//!
+//! Invariant: memory is reserved only for an unknown request, so "no room" never hides a completion record.
 
 use crate::ids::{RequestKey, Token};
 use crate::peer::{CompletionRecord, Message, Room};
@@ -7,7 +9,7 @@ use crate::requests::{Holder, Shared, Turn};
 use violet_client::{Format, Status};
 
 impl Holder {
-    /// Another coordinator asks what became of a mutation.
+    /// Reports the state of a mutation to another member.
     pub fn on_ask_completion(
         &self,
         turn: &mut Turn<'_>,
@@ -27,8 +29,7 @@ impl Holder {
         self.shared.send(turn, from, &Message::Completion { token, known });
     }
 
-    /// A request ended at its coordinator and left no write here, or one that does not say how it ended. What this node
-    /// itself makes of the request counts.
+    /// Records the outcome of a REMOVE whose write did not carry it. A local execution or outcome takes precedence.
     pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestKey, existed: bool) {
         let known = self.shared.reply_cache.look_up(turn.now, request);
         if known.is_some_and(|known| !matches!(known, Progress::Replicated | Progress::Asking(_))) {
@@ -36,7 +37,7 @@ impl Holder {
         }
         let status = if existed { Status::Success } else { Status::NoSuchKey };
         self.shared.reply_cache.record(turn.now, request, Progress::Done(status));
-        // Its coordinator may not be there when this node starts again and the request is repeated.
+        // Log it: a retry may arrive after this node restarts, while the coordinator is down.
         self.shared.replica.note_done(
             self.shared.clock.latest(turn.now),
             request,
@@ -44,7 +45,7 @@ impl Holder {
         );
     }
 
-    /// Keeps room here, if this node holds the key; says whether there is any.
+    /// Reserves memory if this node is a replica of the key. Returns false if that fails.
     pub(crate) fn keep_room(&self, turn: &Turn<'_>, room: &Room) -> bool {
         let partition = Shared::partition_of(turn, &room.key);
         !turn.view.is_replica_of(partition, turn.view.me())

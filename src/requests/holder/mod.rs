@@ -1,5 +1,6 @@
-//! What a holder does for other coordinators and front ends: takes their writes, keeps their hints,
-//! answers their questions, each in one step and without waiting for another member.
+//! The holder role: applies replicated writes by last-write-wins, stores hints (hinted handoff) and serves reads.
+//!
+//! Invariant: every handler finishes in one step, without waiting for another member.
 
 mod backpressure;
 mod chain;
@@ -18,16 +19,16 @@ use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Keeps this node's share of the data.
+/// Stores and serves this node's share of the data.
 #[derive(Debug)]
 pub struct Holder {
     pub(super) shared: Arc<Shared>,
-    /// When a front end has to be told at last of a read that was answered, in nanoseconds.
+    /// The earliest deadline of a queued read acknowledgement, in nanoseconds.
     read_acks_due: AtomicU64,
 }
 
 impl Holder {
-    /// A holder of what the replica there has.
+    /// Creates the role.
     #[must_use]
     pub fn new(shared: Arc<Shared>) -> Self {
         Self { shared, read_acks_due: AtomicU64::new(u64::MAX) }
@@ -38,7 +39,7 @@ impl Holder {
         read_acks_due.min(self.shared.replica.witnesses.due_at())
     }
 
-    /// Another coordinator's write, at one of its holders.
+    /// Applies a replicated write and reports the outcome to its coordinator.
     pub fn on_write(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
         let Message::Write { token, write, hint_for, replaces, only_if_present } = *message else { return };
         if self.sheds(turn, &write) {
@@ -48,8 +49,7 @@ impl Holder {
         self.shared.send(turn, from, &Message::Stored { token, outcome, existed });
     }
 
-    /// Keeps a write, and a hint of it if this node stands in for an absent member. Says what became of it, and whether the
-    /// key had a value.
+    /// Stores a write, with a hint if this node is a fallback replica. Also returns whether the key had a value.
     pub(super) fn take_write(
         &self,
         turn: &mut Turn<'_>,
@@ -59,22 +59,21 @@ impl Holder {
         only_if_present: bool,
     ) -> (WriteOutcome, bool) {
         let partition = Shared::partition_of(turn, &write.key);
-        // Where no member could be asked what was there, a removal is kept in any case.
+        // An orphaned partition may have values that this node never saw, so always store the tombstone.
         let only_if_present = only_if_present && !self.shared.states.is_orphan(partition);
         self.shared.clock.observe(write.version.time);
         let write = Write { version: self.version_of(turn, write), ..*write };
-        // What this node is a witness of has been promised: for that any memory may be used, as for what replaces a
-        // value.
+        // A witnessed write may already be acknowledged. Like an overwrite, it may use reserved memory.
         let stays = replaces || self.shared.replica.witnesses.awaits(&write.key);
         let (mut outcome, existed) = self.shared.replica.apply(partition, &write, stays, only_if_present);
         if stays && outcome == WriteOutcome::NoSpace {
-            // To hold nothing is better than to hold something old.
+            // Drop the old value so that it cannot be served stale.
             turn.outbox.count(Metric::RefusedSpace);
             self.shared.replica.forget_record(partition, &write.key, write.version);
         }
         self.shared.link.say_short(self.shared.replica.is_short());
         let was_wiped =
-            matches!(outcome, WriteOutcome::BelowWipe(_)) && self.has_heard_of(turn, write.request);
+            matches!(outcome, WriteOutcome::BelowWipe(_)) && self.knows_request(turn, write.request);
         self.shared.replica.witnesses.release(&write.key, write.request);
         if self.shared.watch.is_on(turn.now) {
             let became = match outcome {
@@ -102,14 +101,14 @@ impl Holder {
         (outcome, existed)
     }
 
-    /// Whether this node knew of a request before its coordinator sent the write. If so, a wipe-out that came in between
-    /// is the later of the two: the client may have been told of the write before it asked for the wipe-out.
-    fn has_heard_of(&self, turn: &Turn<'_>, request: RequestKey) -> bool {
+    /// Whether this node knew the request before the coordinator's write arrived. If so, a wipeout in between is
+    /// ordered after it: the client may have had the acknowledgement before it sent the wipeout.
+    fn knows_request(&self, turn: &Turn<'_>, request: RequestKey) -> bool {
         self.shared.reply_cache.look_up(turn.now, request).is_some()
             || self.shared.replica.witnesses.of_request(|known| known == request).is_some()
     }
 
-    /// A coordinator takes a write back.
+    /// Rolls back a write for its coordinator.
     pub fn on_undo(&self, turn: &mut Turn<'_>, from: u16, token: Token, write: &Write<'_>) {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.replica.undo(partition, &write.key, write.version);
@@ -118,7 +117,7 @@ impl Holder {
         self.shared.send(turn, from, &Message::Undone { token });
     }
 
-    /// A write that was kept for this node while it was away.
+    /// Applies a hint or a read repair.
     pub fn on_hint(&self, turn: &mut Turn<'_>, from: u16, write: &Write<'_>) {
         if self.sheds(turn, write) {
             return;
@@ -149,11 +148,11 @@ impl Holder {
         }
     }
 
-    /// Keeps a hint here for another member, and tries at once whether it can be delivered: a member
-    /// that merely lost a datagram must not serve the old value for long.
+    /// Stores a hint and tries to deliver it immediately, so that a replica that only lost a datagram is not stale for
+    /// long. Returns false if the hint was dropped.
     pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
         if owner == turn.view.member(turn.view.me()).id {
-            // This node ejects itself, so that others stand in for it; what it still coordinates, it has itself.
+            // An ejected node counts itself as unavailable, but already has the writes that it coordinates.
             return true;
         }
         let kept = self.shared.replica.hints.keep(owner, write);
@@ -165,7 +164,6 @@ impl Holder {
         kept
     }
 
-    /// The version under which a write is kept.
     fn version_of(&self, turn: &Turn<'_>, write: &Write<'_>) -> Version {
         let is_renumbered = inject!(self.shared.replica, old_version_wins);
         if is_renumbered { self.shared.clock.next(turn.now) } else { write.version }

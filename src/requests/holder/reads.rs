@@ -15,12 +15,12 @@ use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value, wire};
 
 impl Holder {
-    /// Another front end's question, at a replica, which it has reached so late.
+    /// Serves another front end's read, which was delayed by `late_by`.
     pub fn on_read(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, late_by: Duration) {
         let Message::Read { token, role, client, format, id, key, at_least, as_owner } = *message else {
             return;
         };
-        // The front end may have asked another replica meanwhile, and the client is to get one reply.
+        // The front end may have hedged by now, and the client should get only one reply.
         let may_be_hedged = role == ReadRole::Answer && self.shared.settings.hedge_after <= late_by;
         let role = if may_be_hedged { ReadRole::Return } else { role };
         turn.outbox.count(Metric::ReadsServed);
@@ -72,7 +72,7 @@ impl Holder {
         turn.outbox.give_back(bytes);
     }
 
-    /// A front end reads siblings; answers for this holder.
+    /// Sends the whole record for a GetSiblings.
     fn send_record(&self, turn: &mut Turn<'_>, to: u16, token: Token, key: &Key, serves: bool) {
         let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
         let mut bytes = Vec::new();
@@ -82,7 +82,7 @@ impl Holder {
         self.shared.send(turn, to, &message);
     }
 
-    /// A front end found a replica without a record that this node has.
+    /// Sends this node's record to a replica that a read found stale.
     pub fn on_read_repair(&self, turn: &mut Turn<'_>, key: Key, to: MemberId) {
         let partition = Shared::partition_of(turn, &key);
         let Some(to) = turn.view.index_of(to).filter(|to| turn.view.is_replica_of(partition, *to)) else {
@@ -96,7 +96,7 @@ impl Holder {
         self.shared.send(turn, to, &Message::Hint { write });
     }
 
-    /// Has a front end told that its read was answered: with the next frame that goes there, soon in any case.
+    /// Queues an acknowledgement for the next frame to a member, for at most `answer_hold`.
     pub(crate) fn queue_read_ack(&self, turn: &mut Turn<'_>, front_end: u16, token: Token, version: Version) {
         let hold = self.shared.settings.answer_hold;
         let is_full = turn.view.member(front_end).peer.note_answered(turn.now, token, version);
@@ -106,12 +106,12 @@ impl Holder {
         self.read_acks_due.fetch_min((turn.now + hold).as_nanos(), Ordering::SeqCst);
     }
 
-    /// Tells the front ends that have waited for long enough.
+    /// Sends the queued acknowledgements that are due.
     pub(crate) fn flush_read_acks(&self, turn: &mut Turn<'_>) {
         if turn.now.as_nanos() < self.read_acks_due.load(Ordering::Relaxed) {
             return;
         }
-        // Before the members are looked at, for all threads: what one of them notes later brings its own moment.
+        // Reset before the scan, so that a deadline that another thread sets meanwhile is not lost.
         self.read_acks_due.swap(u64::MAX, Ordering::SeqCst);
         if inject!(self.shared.replica, answers_wait_for_a_ride) {
             return;

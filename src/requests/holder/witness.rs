@@ -1,6 +1,8 @@
-//! The holder as a witness: it keeps a write that its front end has told it of until the coordinator's own message
-//! comes, and passes it on if the coordinator is gone. Why: [`crate::requests::front_end::fast_path`]; what is kept:
-//! [`crate::replica::witness`].
+//! The CURP witness: keeps a front end's copy of a write until the coordinator's arrives, and replays it if the
+//! coordinator fails. See [`crate::requests::front_end::fast_path`] for the protocol and [`crate::replica::witness`]
+//! for the table.
+//!
+//! Invariant: a witness serves no reads of the key while it keeps the write.
 
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
@@ -12,7 +14,7 @@ use crate::time::Duration;
 use violet_client::{Format, Key, Status};
 
 impl Holder {
-    /// A front end tells of a write that its coordinator is about to send.
+    /// Witnesses a write that its coordinator is about to replicate.
     pub fn on_witness(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
         let Message::Witness { token, coordinator, write } = *message else { return };
         if self.keep_witnessed(turn, coordinator, &write) {
@@ -20,7 +22,7 @@ impl Holder {
         }
     }
 
-    /// Whether this node has the write now, in whatever way.
+    /// Tries to witness a write. Returns whether it is now witnessed, stored or superseded here.
     pub(crate) fn keep_witnessed(&self, turn: &Turn<'_>, coordinator: MemberId, write: &Write<'_>) -> bool {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
@@ -31,12 +33,12 @@ impl Holder {
             return true;
         }
         if self.shared.replica.has_wiped(write.version) {
-            // The write came after the wipe-out and has to start over above it.
+            // The write came after the wipeout, so it needs a later version.
             return false;
         }
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let Some(index) = turn.view.index_of(coordinator) else { return false };
-        // The write may be the repeat of one that was done long ago, and must not happen again.
+        // This may be a retry of a finished write, which must not execute again.
         let may_be_repeat = self.shared.may_have_missed_requests(turn, partition, holders.as_slice())
             && !inject!(self.shared.replica, repeats_have_witnesses);
         !may_be_repeat && self.become_witness(turn, index, write)
@@ -65,20 +67,18 @@ impl Holder {
         let witnessed = Witnessed::new(write, process, due, arrives_by);
         let is_kept = witnessed.is_some_and(|witnessed| self.shared.replica.witnesses.keep(witnessed));
         if is_kept {
-            // It owes this node a message. A member that owes nothing never counts as silent, and repeats of the write
-            // that come here would go to a coordinator that is dead.
+            // Start the silence timer. Otherwise a dead coordinator is never suspected, and retries keep going to it.
             coordinator.peer.note_asked(turn.now);
         }
         is_kept
     }
 
-    /// By the triangle inequality the coordinator's message comes at most one round trip from here to there later than
-    /// the front end's.
+    /// By the triangle inequality, the coordinator's copy arrives at most one RTT to it after the front end's.
     fn coordinator_timeout(&self, turn: &Turn<'_>, coordinator: MemberId) -> Duration {
         self.shared.settings.hint_after + turn.round_trip(coordinator)
     }
 
-    /// The process that coordinates a witnessed write, if it is there.
+    /// The coordinator of a witnessed write, if it is usable and has not restarted.
     fn coordinator_of(&self, turn: &Turn<'_>, witnessed: &Witnessed) -> Option<u16> {
         let (member, generation) = witnessed.coordinator;
         let is_there = |index: &u16| {
@@ -88,10 +88,9 @@ impl Holder {
         turn.view.index_of(member).filter(is_there)
     }
 
-    /// Late coordinators are asked what became of their writes. What coordinators that are gone have left is passed on.
-    /// None is asked before the request must have reached it: the request could arrive right after the answer that it
-    /// is unknown.
-    pub(crate) fn look_after_witnessed(&self, turn: &mut Turn<'_>) {
+    /// Queries late coordinators and replays the writes of failed ones. A query waits until `arrives_by`: before that,
+    /// the request could reach the coordinator just after it answers "unknown".
+    pub(crate) fn check_overdue_witnessed(&self, turn: &mut Turn<'_>) {
         let patience = |member| self.coordinator_timeout(turn, member);
         for witnessed in self.shared.replica.witnesses.take_due(turn.now, patience) {
             let write = witnessed.write();
@@ -108,14 +107,15 @@ impl Holder {
                 let message = Message::AskCompletion { token, request, room: None };
                 self.shared.send(turn, coordinator, &message);
             } else {
-                self.pass_on(turn, &witnessed);
+                self.replay_witnessed(turn, &witnessed);
             }
         }
     }
 
-    /// What a coordinator knows of a write that this node is a witness of. A coordinator that knows it sends it until
-    /// it is here, or is kept as a hint; one that does not has never had the request, and no client was told that it is
-    /// done. What it refused for want of space never comes.
+    /// Handles a coordinator's answer about a witnessed write. Returns whether one matched.
+    ///
+    /// An unknown or refused write was never acknowledged and will not arrive, so it is released. Any other will arrive
+    /// by retransmission or as a hint.
     pub(crate) fn on_witnessed_completion(
         &self,
         from: MemberId,
@@ -131,27 +131,27 @@ impl Holder {
         true
     }
 
-    /// Whether this node knows of a request as a witness, from another process than the one that asks.
+    /// Whether this node witnesses the request for a coordinator process other than `asker`.
     pub(crate) fn is_witness_of(&self, turn: &Turn<'_>, asker: u16, request: RequestKey) -> bool {
         let member = turn.view.member(asker);
         let witnessed = self.shared.replica.witnesses.of_request(|known| known == request);
         witnessed.is_some_and(|one| one.coordinator != (member.id, member.peer.generation()))
     }
 
-    /// To be called before this node orders writes of a key. Another coordinator ordered those that it is a witness of.
-    /// If that one is there, it goes on ordering; if not, its writes come first.
+    /// Must be called before coordinating a key. Returns the live coordinator of a witnessed write, which keeps
+    /// ordering the key. Writes of failed coordinators are replayed first.
     pub(crate) fn take_over(&self, turn: &mut Turn<'_>, key: &Key) -> Option<u16> {
         for witnessed in self.shared.replica.witnesses.of_key(key) {
             if let Some(coordinator) = self.coordinator_of(turn, &witnessed) {
                 return Some(coordinator);
             }
-            self.pass_on(turn, &witnessed);
+            self.replay_witnessed(turn, &witnessed);
         }
         None
     }
 
-    /// Keeps a witnessed write whose coordinator is gone, for the other holders as hints.
-    fn pass_on(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) {
+    /// Applies a witnessed write whose coordinator failed, and stores hints for the other replicas.
+    fn replay_witnessed(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) {
         let write = witnessed.write();
         if inject!(self.shared.replica, witnesses_forget) {
             return self.shared.replica.witnesses.release(&write.key, write.request);

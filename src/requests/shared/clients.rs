@@ -1,10 +1,11 @@
-//! What is remembered of clients: which ones cannot take a reply from another address than they asked.
+//! Detects clients for which direct server return fails.
 //!
-//! Connected sockets and address translators drop such replies. No node can tell beforehand. When a client repeats a
-//! request that was already answered directly, it may be such a client, it may test at-most-once, or a datagram was
-//! lost. So the repeat itself is answered through the front end, and the client is remembered for a while when nearly
-//! all its requests come twice. A client is a socket; one that takes a new socket for each request is known by the IP
-//! address, when nearly all that comes from there comes twice.
+//! Connected sockets and NATs drop replies from any address but the one they sent to. The only symptom is a retry,
+//! which may also be packet loss or an at-most-once test. So each retry is answered through the front end, and a client
+//! that retries nearly all requests is proxied for a while. Counts are per socket, and per IP address for clients that
+//! open a socket for each request.
+//!
+//! Invariant: memory is bounded, and a wrong guess costs only latency.
 
 use crate::ids::RequestKey;
 use crate::requests::front_end::batch;
@@ -16,20 +17,20 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 /// How long a client is answered through the front end before a direct reply is tried again.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// Most clients remembered; beyond that a client pays one repeat a request.
+/// Limit on proxied clients. Further ones need one retry per request.
 const CLIENTS_MAX: usize = 4_096;
-/// Requests that others answer, remembered to notice a repeat.
+/// Slots for recent requests, used to detect retries.
 const REQUESTS: usize = 8_192;
-/// Places for the counts of sockets and of addresses; those that share one are counted together.
+/// Counter slots for sockets and IP addresses. Colliding clients share their counts.
 const COUNTS: usize = 2_048;
-/// How long requests and repeats are counted before the count starts again.
+/// The interval at which counts are reset.
 const COUNTED_FOR: Duration = Duration::from_secs(10);
-/// A repeat that comes sooner is no sign of a client that waited in vain (the quickest wait 100 ms).
+/// An earlier duplicate is not a retry: the shortest client timeout is 100 ms.
 const REPEAT_AFTER_MIN: Duration = Duration::from_millis(80);
-/// Repeats that it takes at least, so that a lost datagram or a test of at-most-once is not enough.
+/// Retries needed before proxying, so that one lost datagram or at-most-once test does not trigger it.
 const REPEATS_MIN: u32 = 4;
 
-/// Digests of requests and when they came; a newer one takes an older one's place.
+/// A direct-mapped cache of request digests and their times.
 #[derive(Debug)]
 struct Recent(Vec<(AtomicU64, AtomicU64)>);
 
@@ -40,7 +41,6 @@ impl Recent {
         at.store(now.as_nanos(), Ordering::Relaxed);
     }
 
-    /// How long ago it was noted last.
     fn age(&self, now: Instant, digest: u64) -> Option<Duration> {
         let (noted, at) = &self.0[digest as usize % REQUESTS];
         let is_it = noted.load(Ordering::Relaxed) == digest;
@@ -54,17 +54,17 @@ impl Default for Recent {
     }
 }
 
-/// One datagram of one socket: clients repeat from the socket that they asked from.
+/// Includes the port, because clients retry from the same socket.
 fn digest_of(request: RequestKey, from: SocketAddr) -> u64 {
     request.short().wrapping_add(u64::from(from.port()).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// Stands for all sockets of a client's IP address: none has port 0.
-fn everyone_at(client: SocketAddr) -> SocketAddr {
+/// The wildcard for all sockets of an IP address. No real socket has port 0.
+fn wildcard_of(client: SocketAddr) -> SocketAddr {
     SocketAddr::new(client.ip(), 0)
 }
 
-/// Requests of a client that others answer, and repeats of such.
+/// A client's requests that other members answer, and its retries of them.
 #[derive(Debug, Default)]
 struct Counts {
     since: AtomicU64,
@@ -73,7 +73,7 @@ struct Counts {
 }
 
 impl Counts {
-    /// Starts again when the old counts are too old. Racing threads may lose a count.
+    /// Resets expired counts. Racing threads may lose a count.
     fn refresh(&self, now: Instant) {
         let since = Instant::from_nanos(self.since.load(Ordering::Relaxed));
         if COUNTED_FOR < now.since(since) {
@@ -84,7 +84,7 @@ impl Counts {
     }
 }
 
-/// The clients that need their front end, and the requests whose repeat would show another.
+/// Proxied clients, and the recent requests used to detect more of them.
 #[derive(Debug)]
 pub struct Clients {
     known: AtomicUsize,
@@ -94,12 +94,12 @@ pub struct Clients {
     counts: Vec<Counts>,
     /// Reads that another member answered.
     direct_reads: Recent,
-    /// Mutations that were passed on to their coordinator.
+    /// Mutations that were forwarded or chained.
     forwarded: Recent,
 }
 
 impl Clients {
-    /// No client is known yet.
+    /// Creates an empty table.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -112,7 +112,7 @@ impl Clients {
         }
     }
 
-    /// The counts of a socket, and of all that have its IP address.
+    /// The counts of a socket and of its IP address.
     fn counts(&self, now: Instant, client: SocketAddr) -> [&Counts; 2] {
         let everyone = self.hasher.hash_one(client.ip()) as usize;
         let counts = [everyone ^ usize::from(client.port()), everyone].map(|at| &self.counts[at % COUNTS]);
@@ -130,12 +130,12 @@ impl Clients {
         }
     }
 
-    /// Notes a repeat of a request that was answered; the client is remembered when that is its habit.
+    /// Counts a retry, and proxies the client if it retries three quarters of its requests.
     fn note_repeat(&self, now: Instant, client: SocketAddr) {
         if batch::place_of(client).is_some() {
             return;
         }
-        for (counts, client) in self.counts(now, client).into_iter().zip([client, everyone_at(client)]) {
+        for (counts, client) in self.counts(now, client).into_iter().zip([client, wildcard_of(client)]) {
             let repeated = counts.repeated.fetch_add(1, Ordering::Relaxed) + 1;
             let asked = counts.asked.load(Ordering::Relaxed);
             if REPEATS_MIN <= repeated && asked / 4 * 3 <= repeated {
@@ -163,7 +163,7 @@ impl Clients {
         }
         let needing = self.needing_proxy.lock();
         let is_known = |client: SocketAddr| needing.get(&client).is_some_and(|until| now < *until);
-        is_known(client) || is_known(everyone_at(client))
+        is_known(client) || is_known(wildcard_of(client))
     }
 
     /// Notes that another member answers this read.
@@ -171,18 +171,18 @@ impl Clients {
         self.direct_reads.note(now, digest_of(request, from));
     }
 
-    /// Whether another member answered this read lately, and the client waited in vain.
+    /// Whether this is a retry of a read that another member answered. If so, counts it.
     #[must_use]
     pub fn is_repeated_read(&self, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
         self.is_repeat(&self.direct_reads, now, request, from)
     }
 
-    /// Notes that this mutation is passed on.
+    /// Records a forwarded mutation.
     pub fn note_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr) {
         self.forwarded.note(now, digest_of(request, from));
     }
 
-    /// Whether this mutation was passed on lately, and the client waited in vain.
+    /// Whether this is a retry of a forwarded mutation. If so, counts it.
     #[must_use]
     pub fn is_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
         self.is_repeat(&self.forwarded, now, request, from)
@@ -206,7 +206,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    /// Asks so often, repeats so many of them, and tells whether the client is remembered.
+    /// Records requests and retries. Returns whether the client is then proxied.
     fn check_of(clients: &Clients, now: Instant, client: SocketAddr, asked: u32, repeated: u32) -> bool {
         for number in 0..asked {
             clients.note_asked(now, client);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn who_repeats_everything_is_found_among_others_of_the_same_address() {
+    fn only_the_retrying_socket_of_an_address_is_proxied() {
         let now = Instant::from_nanos(1 << 60);
         let clients = Clients::new(1);
         (2..60).for_each(|port| assert!(!check_of(&clients, now, client(port), 20, 0)));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_a_new_socket_for_each_request_is_known_by_the_address() {
+    fn a_client_with_a_socket_per_request_is_detected_by_address() {
         let now = Instant::from_nanos(1 << 60);
         let clients = Clients::new(1);
         (1..5).for_each(|port| _ = check_of(&clients, now, client(port), 1, 1));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn who_repeats_everything_is_remembered_for_a_while() {
+    fn constant_retries_enable_proxying_until_expiry() {
         let now = Instant::from_nanos(1 << 60);
         let clients = Clients::new(1);
         assert!(!check(&clients, now, 3, 3));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn who_repeats_now_and_then_is_not() {
+    fn occasional_retries_do_not_enable_proxying() {
         let now = Instant::from_nanos(1 << 60);
         let clients = Clients::new(1);
         assert!(!check(&clients, now, 100, 0));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_comes_from_the_same_socket_after_a_while() {
+    fn a_retry_needs_the_same_socket_and_a_minimum_delay() {
         let now = Instant::from_nanos(1 << 60);
         let (request, from) = (RequestKey(5), client(1));
         let clients = Clients::new(1);

@@ -1,5 +1,6 @@
-//! What the three roles of a node share: settings, its data, its clock, what is remembered of requests and clients, and
-//! how a request goes on to another member. How clients are answered: [`answer`].
+//! State shared by the three roles, and request forwarding with a hop limit. For replies see [`answer`].
+//!
+//! Invariant: a request is forwarded at most `HOPS_MAX` times, even if views disagree.
 
 pub mod answer;
 pub mod clients;
@@ -28,14 +29,14 @@ use violet_client::wire::{self, Accept, Format};
 use violet_client::{Key, MessageId};
 use watch::Watch;
 
-/// Most members that a request passes through on its way to its coordinator: all holders, and one more.
+/// Enough hops to visit every replica, plus one.
 const HOPS_MAX: u8 = crate::cluster::REPLICAS_MAX as u8 + 1;
-/// The word that a read was answered is held back for this long at most, and for a third of `hedge-after-ms`.
+/// The longest delay of a read acknowledgement. It is also capped at a third of `hedge-after-ms`.
 const ANSWER_HOLD_MAX: Duration = Duration::from_millis(10);
-/// One member may have one in so many of the operations in progress waiting for it.
+/// One member may account for `1 / PEER_SHARE` of the pending-operation limit.
 const PEER_SHARE: usize = 8;
 
-/// The settings of the request path, as they are used.
+/// The settings of the request path.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(super) replicas: usize,
@@ -46,14 +47,14 @@ pub struct Settings {
     pub(super) accept: Accept,
     pub(super) hint_after: Duration,
     pub(super) hedge_after: Duration,
-    /// For how long a front end may wait for the word that its read was answered.
+    /// How long a holder may delay a read acknowledgement.
     pub(super) answer_hold: Duration,
     pub(super) suspect_after: Duration,
     /// Older frames are refused everywhere.
     pub(super) stale_after: Duration,
     pub(super) patience: Duration,
     pub(super) reply_window: Duration,
-    /// Most operations that wait for one member.
+    /// Limit on operations that wait for one member.
     pub(super) peer_pending_max: i64,
 }
 
@@ -83,33 +84,32 @@ impl Settings {
         }
     }
 
-    /// For how long a repeated request is recognised.
+    /// How long retries are deduplicated.
     #[must_use]
     pub fn reply_window(&self) -> Duration {
         self.reply_window
     }
 }
 
-/// The client that asked, and how it can be answered.
+/// The sender of a request and its reply route.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    /// Where it sent from.
     pub(super) address: SocketAddr,
-    /// Which address of its front end it asked.
+    /// The address of the front end that it sent to.
     pub(super) asked: OwnAddress,
     pub(super) format: Format,
     pub(super) id: MessageId,
-    /// The front end that passed the request on; `None` when this node is it.
+    /// The front end that forwarded the request; `None` for this node.
     pub(super) front_end: Option<MemberId>,
     /// The request is a mutation, so its acknowledgement needs a commit token.
     pub(super) mutates: bool,
-    /// It takes replies only from its front end.
+    /// It receives replies only from its front end.
     pub(super) needs_proxy: bool,
-    /// The front end's operation, if that may answer before the coordinator does ([`fast_path`]); 0 = none.
+    /// The front end's token for a [witnessed write](crate::requests::front_end::fast_path), or 0.
     pub(super) fast_path: Token,
 }
 
-/// A mutation or read on its way through this node.
+/// A request as it arrived at this node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival<'a> {
     pub(super) client: Client,
@@ -120,10 +120,10 @@ pub(crate) struct Arrival<'a> {
     pub(super) fast_path: Option<FastPath>,
 }
 
-/// What the roles have in common.
+/// State common to all roles.
 #[derive(Debug)]
 pub struct Shared {
-    /// The settings in force.
+    /// The active settings.
     pub settings: Settings,
     pub(super) link: Link,
     pub(crate) clock: Arc<HybridClock>,
@@ -132,20 +132,19 @@ pub struct Shared {
     pub(crate) rules: Rules,
     pub(super) reply_cache: ReplyCache,
     pub(super) clients: Clients,
-    /// Requests that came together and are answered together.
     pub(super) batches: Pending<Batch>,
-    /// What programs watch.
+    /// Live request tracing.
     pub watch: Watch,
 }
 
-/// What the roles are built from.
+/// The dependencies of the roles.
 #[derive(Debug)]
 pub struct Parts {
     /// Settings.
     pub settings: Settings,
     /// The operating system's process id.
     pub pid: u32,
-    /// How frames are sent.
+    /// Sends frames.
     pub link: Link,
     /// Assigns versions.
     pub clock: Arc<HybridClock>,
@@ -153,18 +152,18 @@ pub struct Parts {
     pub replica: Arc<Replica>,
     /// The state of that data.
     pub states: Arc<ReplicaStates>,
-    /// What follows from the state.
+    /// Decides when that data may be served.
     pub rules: Rules,
-    /// Records of mutations.
+    /// Deduplicates mutations.
     pub reply_cache: ReplyCache,
-    /// Most operations in progress.
+    /// Limit on operations per table.
     pub pending_max: usize,
     /// Seed of the tables' hashing.
     pub seed: u64,
 }
 
 impl Shared {
-    /// Nothing is remembered yet.
+    /// Creates the state of a starting node.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         Self {
@@ -181,12 +180,10 @@ impl Shared {
         }
     }
 
-    /// Sends a message to another member.
     pub(super) fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
     }
 
-    /// The partition of a key.
     pub(super) fn partition_of(turn: &Turn<'_>, key: &Key) -> u16 {
         turn.view.partition_of(key.as_bytes())
     }
@@ -202,15 +199,15 @@ impl Shared {
         if inject!(self.replica, no_dual_write) { holders.without_former() } else { holders }
     }
 
-    /// Whether so many operations wait for a member that it gets no more: it is stuck, or nearly so, and must not
-    /// fill the tables of nodes that are well.
+    /// Whether a member has reached its in-flight limit. This bulkhead keeps a stuck member from filling the tables of
+    /// healthy nodes.
     pub(super) fn is_full(&self, turn: &Turn<'_>, member: u16) -> bool {
         self.settings.peer_pending_max <= turn.view.member(member).peer.in_flight()
             && !inject!(self.replica, no_bound_per_peer)
     }
 
     #[cold]
-    fn tell_of_forward(&self, turn: &Turn<'_>, to: u16, arrival: &Arrival<'_>) {
+    fn trace_forward(&self, turn: &Turn<'_>, to: u16, arrival: &Arrival<'_>) {
         let request = wire::decode_request(arrival.datagram, Accept::Auto);
         if let Some(key) = request.ok().and_then(|request| request.operation.key().copied()) {
             let to = turn.view.member(to).address;
@@ -218,14 +215,14 @@ impl Shared {
         }
     }
 
-    /// Passes a request on to another member, which answers the client.
+    /// Forwards a request to a member, which becomes responsible for the reply.
     pub(super) fn forward(&self, turn: &mut Turn<'_>, to: u16, arrival: &Arrival<'_>) {
         if HOPS_MAX <= arrival.hops {
             return turn.outbox.count(Metric::DroppedHops);
         }
         turn.outbox.count(Metric::Forwarded);
         if self.watch.is_on(turn.now) {
-            self.tell_of_forward(turn, to, arrival);
+            self.trace_forward(turn, to, arrival);
         }
         let Client { address, asked, needs_proxy, front_end, .. } = arrival.client;
         let message = Message::Forward {
@@ -239,12 +236,11 @@ impl Shared {
         self.send(turn, to, &message);
     }
 
-    /// Gives back the memory of records that are too old, also where nothing is read.
+    /// Expires reply cache records, even on a node that serves no reads.
     pub fn expire(&self, now: Instant) {
         self.reply_cache.expire(now);
     }
 
-    /// What is remembered of requests.
     pub(crate) fn reply_cache(&self) -> &ReplyCache {
         &self.reply_cache
     }
@@ -255,7 +251,7 @@ impl Shared {
         self.reply_cache.bytes()
     }
 
-    /// A member has not answered in time. If it was not heard of either, that is silence, not lateness.
+    /// Records a timeout. It counts as lateness only if the member has sent something since; otherwise it is silence.
     pub(super) fn note_late(&self, turn: &Turn<'_>, member: MemberId, asked_at: Instant) {
         if let Some(index) = turn.view.index_of(member) {
             let peer = &turn.view.member(index).peer;

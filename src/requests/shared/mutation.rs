@@ -1,11 +1,13 @@
-//! What a request changes, and the holders of its key: front end and coordinator decide by them which member orders it.
+//! A decoded mutation, and coordinator selection from the preference list.
+//!
+//! Invariant: front ends and coordinators select by the same rule, `Mutation::leading_place`.
 
 use crate::cluster::HolderInfo;
 use crate::requests::Turn;
 use violet_client::wire::Context;
 use violet_client::{Key, Operation, Value};
 
-/// What a mutation does, and which members answer for its key now.
+/// A change to a key, with the key's current holders.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mutation<'a> {
     pub(crate) partition: u16,
@@ -15,19 +17,18 @@ pub(crate) struct Mutation<'a> {
 }
 
 impl Mutation<'_> {
-    /// A member's place among the holders.
+    /// A member's index among the holders.
     pub(crate) fn place_of(&self, member: u16) -> Option<usize> {
         self.holders.iter().position(|holder| holder.member == member)
     }
 
-    /// The holder at a place, unless it is this node.
+    /// The holder at an index, unless it is this node.
     pub(crate) fn other_at(&self, place: usize, me: u16) -> Option<u16> {
         self.holders.get(place).map(|holder| holder.member).filter(|member| *member != me)
     }
 
-    /// The place of the holder that coordinates: the first one that takes requests and uses the layout in force here.
-    /// One that does not, a newcomer most likely, does not know all holders yet. For a request that `is_repeated` it
-    /// must not have been silent for a third of the usual time.
+    /// The index of the coordinator: the first holder that has joined and uses this node's layout. Any other may not
+    /// know all holders yet. A retry also bypasses holders that have been silent for a third of `suspect_after`.
     pub(crate) fn leading_place(&self, turn: &Turn<'_>, is_repeated: bool) -> usize {
         let may_lead = |holder: &HolderInfo| {
             let peer = &turn.view.member(holder.member).peer;
@@ -43,16 +44,15 @@ impl Mutation<'_> {
 /// What a mutation does to its key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Change<'a> {
-    /// A value replaces all that is there.
+    /// Replaces all values.
     Put(Value<'a>),
-    /// A value replaces what its writer has seen.
+    /// Replaces the values that its causal context covers.
     PutWithContext(Context<'a>, Value<'a>),
-    /// Nothing is left.
     Remove,
 }
 
 impl<'a> Change<'a> {
-    /// The change that a request asks for, and of which key.
+    /// The key and change of an operation, if it is a mutation.
     pub(crate) fn of(operation: &Operation<'a>) -> Option<(Key, Self)> {
         match *operation {
             Operation::Put { key, value } => Some((key, Self::Put(value))),
@@ -76,7 +76,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Sum of the names of these holders: the same for two members that see the same ones.
+/// An order-independent checksum, with which two members compare their sets of holders.
 pub(crate) fn sum_of(turn: &Turn<'_>, holders: &[HolderInfo]) -> u64 {
     holders.iter().fold(0, |sum, holder| sum.wrapping_add(turn.view.member(holder.member).id.0))
 }

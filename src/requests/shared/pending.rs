@@ -1,8 +1,7 @@
-//! Operations that wait for other members, each with a deadline.
+//! Pending operations: a lock-striped table by token, with a timer queue.
 //!
-//! A table by token and a queue by deadline. An operation is changed in place under its shard's lock
-//! ([`Pending::update`]), which says what to send; the sending comes after. So two answers that two
-//! threads handle at once are both seen, and an answer for an operation that is over finds nothing.
+//! Invariant: an operation changes only under its shard's lock ([`Pending::update`]), and the caller sends afterwards.
+//! Concurrent responses are therefore both applied, and a response to a finished operation finds nothing.
 
 use crate::ids::Token;
 use crate::time::Instant;
@@ -12,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 const SHARDS: usize = 16;
-/// Deadlines of one kind that are worked off at once.
+/// Limit on timeouts handled per table and tick.
 const DUE_MAX: usize = 1_024;
 
 /// Operations of one kind.
@@ -31,11 +30,11 @@ pub struct Pending<Op> {
 /// What happens to an operation after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// It waits on, with the same deadline.
+    /// Keep it, with the same deadline.
     Keep,
-    /// It waits on until then.
+    /// Keep it, with a new deadline.
     WakeAt(Instant),
-    /// It is over.
+    /// It is finished.
     Remove,
 }
 
@@ -71,10 +70,10 @@ impl<Op> Pending<Op> {
         self.len.load(Ordering::Relaxed)
     }
 
-    /// How many of the operations are so.
-    pub fn count(&self, is_so: impl Fn(&Op) -> bool) -> usize {
+    /// Counts matching operations by scanning the table.
+    pub fn count(&self, predicate: impl Fn(&Op) -> bool) -> usize {
         let of_shard = |shard: &Mutex<HashMap<Token, Entry<Op>, RandomState>>| {
-            shard.lock().values().filter(|entry| is_so(&entry.op)).count()
+            shard.lock().values().filter(|entry| predicate(&entry.op)).count()
         };
         self.shards.iter().map(of_shard).sum()
     }
@@ -91,13 +90,13 @@ impl<Op> Pending<Op> {
         self.len_max <= self.len()
     }
 
-    /// Puts an operation in, to be woken at `deadline`.
+    /// Inserts an operation that times out at `deadline`.
     pub fn insert(&self, token: Token, deadline: Instant, op: Op) {
         let is_new = self.insert_new(token, deadline, op);
         debug_assert!(is_new, "an operation is in the table once");
     }
 
-    /// Puts an operation in, unless there is one with this token.
+    /// Inserts an operation unless its token is in use. Returns whether it did.
     pub fn insert_new(&self, token: Token, deadline: Instant, op: Op) -> bool {
         let mut shard = self.shard(token).lock();
         let std::collections::hash_map::Entry::Vacant(place) = shard.entry(token) else { return false };
@@ -109,8 +108,8 @@ impl<Op> Pending<Op> {
         true
     }
 
-    /// Changes an operation in place; `change` says what happens to it next and what to do about it.
-    /// Returns that, and the operation itself when it was removed. `change` must not send or lock.
+    /// Changes an operation in place. Returns the result of `change`, and the operation if it was removed. `change`
+    /// must not send or lock.
     pub fn update<R>(
         &self,
         token: Token,
@@ -140,7 +139,7 @@ impl<Op> Pending<Op> {
         Some((result, removed))
     }
 
-    /// Takes all operations out, in the order of their tokens.
+    /// Removes all operations, in token order.
     pub fn drain(&self) -> Vec<Op> {
         let mut all = Vec::new();
         for shard in &self.shards {
@@ -157,10 +156,10 @@ impl<Op> Pending<Op> {
         all.into_iter().map(|(_, op)| op).collect()
     }
 
-    /// The token of an operation whose deadline has come.
+    /// The token of an expired operation.
     #[must_use]
     pub fn due(&self, now: Instant) -> Option<Token> {
-        // Asked for every datagram, and mostly in vain.
+        // This runs for every datagram and usually finds nothing, so avoid the lock.
         if now < self.earliest() {
             return None;
         }
@@ -168,7 +167,7 @@ impl<Op> Pending<Op> {
         first.filter(|(deadline, _)| *deadline <= now).map(|(_, token)| token)
     }
 
-    /// Handles the operations whose deadline has come, a bounded number of them.
+    /// Handles a bounded number of expired operations.
     pub fn each_due(&self, now: Instant, mut on_timeout: impl FnMut(Token)) {
         for _ in 0..DUE_MAX {
             let Some(token) = self.due(now) else { break };

@@ -1,15 +1,13 @@
-//! At-most-once: what became of each mutation, by request.
+//! At-most-once execution with completion records (RIFL, section 3).
 //!
-//! The record lives with the key's owners, not with the front end, and its name is a digest of the
-//! whole datagram, the client's id included ([`RequestKey`]). It is made before the request is
-//! executed. Only the status is kept: replies to PUT, REMOVE and WIPEOUT say nothing else, and GET is
-//! never cached. A record takes 16 bytes, and 64 bits of the digest name it: among a million records a
-//! new request is taken for a known one in one of 10^13 cases.
+//! Records live at a key's holders, not at the front end, and are created before execution. They store only the status;
+//! GET is never cached. A record takes 16 bytes and is keyed by 64 bits of a digest of the whole datagram, including
+//! the request ID ([`RequestKey`]). With a million records, one new request in 10^13 is a false match.
 //!
-//! Records sit in time buckets. Expiry drops a whole bucket. It runs on the GET path and with the node's tick, at most
-//! every five seconds. It also runs whenever a new bucket is opened, so that a node that only takes writes does not
-//! fill up. A record's age is also looked at when it is found. Memory is bounded in bytes: when it is full, *new*
-//! mutations are refused, no young record is ever forgotten (RIFL, section 3).
+//! Expiry drops whole time buckets. It runs on the GET path and the node's tick, at most every five seconds, and
+//! whenever a bucket is opened, so that a write-only node does not fill up. Lookups also check a record's age.
+//!
+//! Invariant: no record is evicted within the reply window. A full cache refuses new mutations instead.
 
 use crate::ids::{RequestKey, Token};
 use crate::storage::Budget;
@@ -23,41 +21,40 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Status;
 use violet_client::wire::Format;
 
-/// Many, so that a table that grows is small.
+/// Many shards keep each rehash short.
 const SHARDS: usize = 64;
 /// A window is this many buckets: a record lives for the window and at most one bucket more.
 const BUCKETS_PER_WINDOW: u32 = 4;
-/// Bytes that a record costs: itself, its control byte, and the free room of a hash table that is
-/// between half and all full.
+/// The cost of a record, including its control byte and the slack of a table that is at least half full.
 const RECORD_BYTES: usize = 36;
 const _: () = assert!(size_of::<Record>() == 16);
-/// What records may take beyond the node's budget: a node that is full of values must still answer
-/// removals and overwrites, which need a record each. The process has that much room to its limit.
+/// How far records may exceed the node's budget: a full node still needs them for removes and overwrites. The process
+/// limit leaves this much headroom.
 const OVERDRAFT_BYTES: usize = 1024 * 1024;
-/// How often expiry runs at most.
+/// The minimum interval of periodic expiry.
 pub const EXPIRE_EVERY: Duration = Duration::from_secs(5);
 
-/// What is known of a request.
+/// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// This node's operation is working on it.
+    /// This node is executing it.
     Running(Token),
-    /// This node asks others whether it was executed before ([`crate::requests::coordinator::completion`]). What it hears meanwhile counts.
+    /// A [completion check](crate::requests::coordinator::completion) is running. Any other state overrides this one.
     Asking(Token),
-    /// Done, and the client was told so.
+    /// It finished with this status.
     Done(Status),
     /// Another coordinator's write reached this replica; whether it was finished is not known.
     Replicated,
 }
 
-/// The answer to "may this mutation start?".
+/// Whether a mutation may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// It is new, and now recorded as running.
     New,
-    /// It is known.
+    /// It is a duplicate.
     Known(Progress),
-    /// There is no room for its record.
+    /// There is no memory for its record.
     Full,
 }
 
@@ -65,9 +62,9 @@ pub enum Admission {
 #[derive(Debug)]
 pub struct ReplyCache {
     window: Duration,
-    /// For how long a bucket takes records.
+    /// How long a bucket accepts records.
     bucket_span: Duration,
-    /// How exactly a record says when it was made.
+    /// The resolution of record timestamps.
     step_nanos: u64,
     bytes_max: usize,
     is_nearly_full: AtomicBool,
@@ -83,8 +80,8 @@ struct Bucket {
     records: HashTable<Record>,
 }
 
-/// A record, packed: the low bits say which kind it is, the next when it was made (in steps of its
-/// bucket's span), the others which token or status (as its protobuf code) it has.
+/// `packed` holds, from the low bits up: the kind, the creation time in steps since the bucket opened, and the token or
+/// protobuf status code.
 #[derive(Clone, Copy, Debug)]
 struct Record {
     request: u64,
@@ -122,7 +119,7 @@ impl Record {
         self.packed & ((1 << KIND_BITS) - 1)
     }
 
-    /// How long after the opening of its bucket it was made.
+    /// The creation time, relative to the opening of its bucket.
     fn after(&self, step_nanos: u64) -> Duration {
         Duration::from_nanos(step_nanos * (self.packed >> KIND_BITS & u64::from(STEPS - 1)))
     }
@@ -149,7 +146,7 @@ impl Bucket {
 }
 
 impl ReplyCache {
-    /// Most records that there is room for.
+    /// The capacity in records.
     #[must_use]
     pub fn records_max(&self) -> usize {
         self.bytes_max / RECORD_BYTES
@@ -191,15 +188,14 @@ impl ReplyCache {
         }
     }
 
-    /// Records what became of a mutation. A finished one stays finished. Without room for a record
-    /// the mutation is simply not remembered here; the coordinator has a record of its own.
+    /// Records a mutation's progress; `Done` is final. A full cache adds no record, and relies on the coordinator's.
     pub fn record(&self, now: Instant, request: RequestKey, progress: Progress) {
         let mut shard = self.shard(request).lock();
         for bucket in shard.iter_mut().rev() {
             let opened = bucket.opened;
             if let Some(record) = bucket.find_mut(request) {
                 if self.window < now.since(opened + record.after(self.step_nanos)) {
-                    // It is too old to count. This time the request was executed anew.
+                    // The record has expired, so this is a new execution.
                     break;
                 }
                 let weaker =
@@ -213,7 +209,7 @@ impl ReplyCache {
         let _ = self.insert(&mut shard, now, request, progress);
     }
 
-    /// What is known of a mutation.
+    /// The state of a mutation, if it is recorded.
     #[must_use]
     pub fn look_up(&self, now: Instant, request: RequestKey) -> Option<Progress> {
         self.find(&self.shard(request).lock(), now, request)
@@ -224,7 +220,7 @@ impl ReplyCache {
         self.forget_if(request, |_| true);
     }
 
-    /// Forgets that this node asks for a mutation; what it has heard of it stays.
+    /// Removes a record only if it is still `Asking`.
     pub fn forget_asking(&self, request: RequestKey) {
         self.forget_if(request, |record| record.kind() == ASKING);
     }
@@ -239,8 +235,8 @@ impl ReplyCache {
         }
     }
 
-    /// Remembers that a mutation was refused for want of space: a repeat that is late must not be executed when there is
-    /// room again. Where memory for records is short as well, it is forgotten, so that removals can be remembered.
+    /// Records "out of space", so that a delayed retry does not execute once memory is free. If memory for records is
+    /// also low, drops the record instead, to keep capacity for removes.
     pub fn refuse(&self, now: Instant, request: RequestKey) {
         let is_short = self.budget.limit_bytes() + OVERDRAFT_BYTES / 2 < self.budget.used_bytes();
         if is_short || self.is_nearly_full() {
@@ -250,7 +246,7 @@ impl ReplyCache {
         }
     }
 
-    /// Drops the buckets that are too old, at most every [`EXPIRE_EVERY`].
+    /// Drops expired buckets, at most every [`EXPIRE_EVERY`].
     pub fn expire(&self, now: Instant) {
         let last = self.expired_at.load(Ordering::Relaxed);
         if now.since(Instant::from_nanos(last)) < EXPIRE_EVERY {
@@ -272,14 +268,13 @@ impl ReplyCache {
         }
     }
 
-    /// Whether there is so little room that it is needed for clients who ask for little, as of the last
-    /// [`ReplyCache::look_for_room`].
+    /// Whether the remaining capacity is reserved for low-rate clients, as of the last [`ReplyCache::look_for_room`].
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.is_nearly_full.load(Ordering::Relaxed)
     }
 
-    /// Looks how much room is left.
+    /// Refreshes [`ReplyCache::is_nearly_full`].
     pub fn look_for_room(&self) {
         const KEPT_FREE: usize = 8;
         let is_nearly_full = self.bytes_max - self.bytes_max / KEPT_FREE < self.bytes();
@@ -295,7 +290,7 @@ impl ReplyCache {
         self.shards.iter().map(records).sum::<usize>() * RECORD_BYTES
     }
 
-    /// From the opening of a bucket until its last record is too old.
+    /// The time from the opening of a bucket until its last record expires.
     fn lifetime(&self) -> Duration {
         self.window + self.bucket_span
     }
@@ -314,7 +309,7 @@ impl ReplyCache {
         progress: Progress,
     ) -> bool {
         if shard.back().is_none_or(|bucket| self.bucket_span < now.since(bucket.opened)) {
-            // It will take about as many as the one before, and is made large enough at once.
+            // Size it like the previous bucket to avoid rehashing.
             let expected = shard.back().map_or(0, |bucket| bucket.records.len());
             self.drop_old(shard, now);
             shard.push_back(Bucket { opened: now, records: HashTable::with_capacity(expected) });
@@ -324,7 +319,7 @@ impl ReplyCache {
             (held + 1) * RECORD_BYTES <= self.bytes_max / SHARDS
         };
         if !has_room(shard) {
-            // What is too old must not keep new ones out until the next expiry.
+            // Expired records must not block new ones until the next periodic expiry.
             self.drop_old(shard, now);
         }
         if !has_room(shard) || !self.budget.overdraw(RECORD_BYTES, OVERDRAFT_BYTES) {
@@ -388,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_runs_again_after_the_window_is_done_again() {
+    fn an_expired_request_gets_a_new_record() {
         let (cache, _) = cache(1 << 20);
         let done = Progress::Done(Status::Success);
         assert_eq!(cache.begin(at(0), request(1), 1), Admission::New);
@@ -396,7 +391,7 @@ mod tests {
         assert_eq!(cache.begin(at(10_600), request(1), 2), Admission::New);
         cache.record(at(10_601), request(1), done);
         assert_eq!(cache.begin(at(11_000), request(1), 3), Admission::Known(done));
-        // The same at a holder, where it is not begun.
+        // The same at a holder, which does not call `begin`.
         cache.record(at(0), request(2), Progress::Replicated);
         cache.record(at(10_600), request(2), Progress::Replicated);
         assert_eq!(cache.look_up(at(11_000), request(2)), Some(Progress::Replicated));
@@ -416,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_a_request_hears_of_it() {
+    fn a_replicated_write_overrides_a_completion_check() {
         let (cache, _) = cache(1 << 20);
         let ask = |number| {
             assert_eq!(cache.begin(at(0), request(number), 1), Admission::New);
@@ -433,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn when_it_is_full_new_requests_are_refused_and_none_is_forgotten() {
+    fn a_full_cache_refuses_new_requests_and_evicts_nothing() {
         let (cache, budget) = cache(SHARDS * 2 * RECORD_BYTES);
         let admitted: Vec<u64> = (0..200)
             .filter(|number| cache.begin(at(*number), request(*number), 1) == Admission::New)
@@ -449,8 +444,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_keeps_nobody_out() {
-        // Two buckets of one shard: the first is full, the second was opened just before the first is too old.
+    fn expired_records_do_not_block_new_ones() {
+        // Two buckets of one shard. The second opens just before the first expires.
         let (cache, _) = cache(2 * RECORD_BYTES * SHARDS);
         let of_one_shard = |number: u64| request(number * SHARDS as u64);
         assert_eq!(cache.begin(at(0), of_one_shard(1), 1), Admission::New);
@@ -463,14 +458,14 @@ mod tests {
     fn a_node_that_only_takes_writes_does_not_fill_up() {
         let (cache, _) = cache(SHARDS * 4 * RECORD_BYTES);
         for number in 0..10_000 {
-            // Ten records a second: a window and a bucket of them is 125 to 150, there is room for 256.
+            // At ten records per second, 125 to 150 are live. The capacity is 256.
             let admission = cache.begin(at(number * 100), request(number), 1);
             assert_eq!(admission, Admission::New, "record {number}");
         }
     }
 
     #[test]
-    fn expiry_runs_at_most_every_five_seconds_and_spares_the_young() {
+    fn expiry_is_rate_limited_and_keeps_live_records() {
         let (cache, _) = cache(1 << 20);
         cache.begin(at(0), request(0), 1);
         cache.begin(at(8_000), request(8), 1);

@@ -1,9 +1,9 @@
-//! What programs may watch while a node serves: which keys are asked for most, which requests took long, and what becomes of
-//! the requests for one key.
+//! Live diagnostics: hot keys (Space-Saving), a slow log, and a request trace for one key.
 //!
-//! Nobody watches most of the time. Then each request costs a comparison. Who wants to watch says so again every few
-//! seconds; a program that is gone is forgotten by itself. Only programs with the cluster's key can, because keys may be
-//! names of people.
+//! A watcher holds a lease, which it renews every few seconds. It needs the cluster key, because keys may contain
+//! personal data.
+//!
+//! Invariant: all buffers are bounded, and without a watcher a request costs one comparison.
 
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
@@ -13,41 +13,39 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::{Key, Operation};
 
-/// A watch that is not renewed ends after this.
+/// The duration of the lease.
 const KEEP: Duration = Duration::from_secs(20);
-/// One request in so many is looked at to find the keys that are asked for most.
+/// One in this many requests is sampled for hot keys.
 const SAMPLED: u64 = 8;
-/// Keys that are counted at a time. One with more than one part in so many of all requests is surely among them.
+/// Keys counted at a time. Any key with more than `1 / KEYS_MAX` of the samples is among them.
 const KEYS_MAX: usize = 256;
-/// Slow requests, and steps of a key's requests, that wait to be fetched. Older ones give way.
+/// Limits on buffered slow requests and trace steps. The oldest are dropped.
 const SLOW_MAX: usize = 128;
 const STEPS_MAX: usize = 1_024;
 
-/// What is watched, and what was seen.
+/// The watcher's lease and the collected data.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// Nobody watches from then on, in nanoseconds.
+    /// The end of the lease, in nanoseconds.
     until: AtomicU64,
     requests: AtomicU64,
     seen: Mutex<Seen>,
 }
 
-/// Everything here is short: texts are written before the lock is taken, and read after it was given back.
+/// Text is formatted and serialized outside the lock, to keep critical sections short.
 #[derive(Debug, Default)]
 struct Seen {
-    /// Samples of each key; reads, then writes. Whoever is least gives way to a new one, which takes over its count (Metwally
-    /// and others, 2005).
+    /// Read and write samples per key. A new key evicts the rarest and inherits its count (Metwally et al., 2005).
     keys: Vec<(Key, [u64; 2])>,
     sampled: u64,
-    /// Requests that took longer are kept.
+    /// The threshold of the slow log.
     over: Option<Duration>,
     slow: VecDeque<Slow>,
     followed: Option<Key>,
-    /// What became of requests for that key, and when.
+    /// The trace of the followed key.
     steps: VecDeque<(Instant, String)>,
 }
 
-/// A request that took long.
 #[derive(Debug)]
 struct Slow {
     at: Instant,
@@ -58,14 +56,13 @@ struct Slow {
 }
 
 impl Watch {
-    /// Whether anybody watches.
     #[inline]
     pub(crate) fn is_on(&self, now: Instant) -> bool {
         now.as_nanos() < self.until.load(Ordering::Relaxed)
     }
 
-    /// Answers a program that watches, and goes on for it: `fresh` begins to count anew, `over_ms` wants slow requests,
-    /// `key` (in hex) one key's. What was seen is told once.
+    /// Renews the lease and returns the data, draining the slow log and trace. In the query, `fresh` resets the counts,
+    /// `over_ms` enables the slow log and `key` (hex) selects the key to trace.
     #[must_use]
     pub fn ask(&self, now: Instant, question: &Json) -> Json {
         let followed = question["key"].as_str().and_then(from_hex).and_then(|key| Key::parse(&key).ok());
@@ -95,7 +92,7 @@ impl Watch {
         })
     }
 
-    /// A client asks this node.
+    /// Records the arrival of a client request.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_request(
@@ -120,7 +117,7 @@ impl Watch {
         self.on_step(now, key, || format!("{name} asked by {from}, waited {:.3} ms", millis(waited)));
     }
 
-    /// A request has been answered after so long; `how` says by whom.
+    /// Records a reply; `how` describes its sender.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_answered(
@@ -135,7 +132,7 @@ impl Watch {
         self.on_step(now, key, || format!("{name} {} after {:.3} ms", how(), millis(took)));
     }
 
-    /// Something else happens to a request for a key.
+    /// Adds a trace step if the key is followed.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_step(&self, now: Instant, key: &Key, what: impl FnOnce() -> String) {
@@ -166,7 +163,7 @@ impl Watch {
     }
 }
 
-/// The oldest gives way where there are so many.
+/// Appends, dropping the oldest item if the queue is full.
 fn push<T>(queue: &mut VecDeque<T>, len_max: usize, new: T) {
     if queue.len() == len_max {
         queue.pop_front();
@@ -241,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_watched_is_told_once_and_a_watcher_that_is_gone_is_forgotten() {
+    fn events_are_reported_once_and_the_lease_expires() {
         let watch = Watch::default();
         assert!(!watch.is_on(at(1)));
         let question = json!({ "over_ms": 5, "key": to_hex(b"k") });
