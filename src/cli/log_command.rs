@@ -69,8 +69,8 @@ impl History {
             // A tombstone is purged after a delay, a rejected write immediately.
             Entry::Gone { key } => (key == *wanted).then(|| (self.latest, "record purged".into())),
             Entry::Forgotten { partitions_log2, partition } => {
-                let is_in =
-                    key_hash(wanted.as_bytes()) >> (64 - u32::from(partitions_log2)) == u64::from(partition);
+                let is_in = key_hash(wanted.as_bytes()).unbounded_shr(64 - u32::from(partitions_log2))
+                    == u64::from(partition);
                 is_in.then(|| (self.latest, "partition dropped".into()))
             }
             Entry::Done { .. } | Entry::Cluster { .. } => None,

@@ -1,7 +1,7 @@
 //! Exchanges `suspect-after-ms` between members, and applies the [safe timeouts](crate::replica::state::timeouts).
 
 use super::Node;
-use crate::cluster::{ClusterView, Member, Turn};
+use crate::cluster::{ClusterView, Member, MemberState, Turn};
 use crate::peer::NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::replica::state::timeouts::{self, SUSPECT_AFTER_ASSUMED};
@@ -43,10 +43,10 @@ impl Node {
             // An older release reports nothing, and is assumed to be configured like this node.
             None => self.suspect_after,
         };
-        let peers = view
-            .members()
-            .iter()
-            .filter(|member| Instant::ZERO < member.peer.heard_at() && !member.has_left());
+        let peers = view.members().iter().filter(|member| {
+            Instant::ZERO < member.peer.heard_at()
+                && (member.state == MemberState::Alive || view.is_placed(member.id))
+        });
         peers.map(|member| (suspect_after(member), member.address)).min()
     }
 

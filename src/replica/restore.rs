@@ -108,7 +108,7 @@ impl Replica {
             let mut keys = Vec::new();
             self.engine.scan(held, ALL_LEAVES, &mut |key, _| {
                 let hash = key_hash(key.as_bytes());
-                if hash >> (64 - u32::from(partitions_log2)) == u64::from(partition) {
+                if hash.unbounded_shr(64 - u32::from(partitions_log2)) == u64::from(partition) {
                     keys.push(*key);
                 }
             });

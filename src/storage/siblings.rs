@@ -275,6 +275,7 @@ impl Siblings {
         let Record { version, value, is_set, .. } = *record;
         Some(match value {
             Some(value) if is_set => Self::decode(value.bytes)?,
+            Some(value) if VALUE_BYTES_MAX < value.bytes.len() => return None,
             Some(value) => Self { gone_before: version.time, ..Self::from_plain(version, value) },
             None => Self { gone_before: version.time.saturating_add(1), ..Self::default() },
         })

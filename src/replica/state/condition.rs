@@ -140,7 +140,9 @@ impl Condition {
         let mut next = self;
         match event {
             Event::Fenced(reason) => {
-                (next.fence, next.completions) = (Some(reason), Completions::Incomplete);
+                // The view of a paused node stays stale until it has caught up, whatever else happens meanwhile.
+                next.fence = if self.was_paused() { self.fence } else { Some(reason) };
+                next.completions = Completions::Incomplete;
                 if self.fully_synced == FullySynced::SinceFence {
                     next.fully_synced = FullySynced::BeforeFence;
                 }

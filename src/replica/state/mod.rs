@@ -7,7 +7,8 @@
 //! - A replica that may have been skipped serves again only after a sync that began later.
 //!
 //! A coordinator cannot tell a paused replica from one behind a network partition, and a replica cannot detect a pause
-//! that froze its clock. These are the exceptions; see "Consistency" in docs/guarantees.md.
+//! that froze its clock. Nor can an older release be fenced. For these exceptions see
+//! "Consistency" in docs/guarantees.md.
 //!
 //! ```text
 //!   Joining ──► Syncing(reason) ──catch-up, then digest sync──► InSync ──new layout──► HandingOff ──► Fallback
@@ -121,9 +122,6 @@ impl ReplicaStates {
         let before = self.apply(history, Event::Fenced(reason));
         if reason == SyncReason::Pause {
             history.resumed_at = now;
-        } else if history.resumed_at == now {
-            // Nothing has run since the pause.
-            self.apply(history, Event::Fenced(SyncReason::Pause));
         }
         if !before.is_fenced() && !before.is_ejected() {
             history.absent_since = since;

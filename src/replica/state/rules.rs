@@ -11,6 +11,9 @@ use crate::time::{Duration, Instant};
 use std::sync::Arc;
 use violet_client::Key;
 
+/// A member that has been unreachable for longer no longer lifts the tombstone budget.
+const PARTITION_ASSUMED_FOR: Duration = Duration::from_secs(3_600);
+
 /// The state of this node's copy of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
@@ -94,7 +97,7 @@ pub struct LateReplica {
 /// Why a write may be acknowledged without a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Skip {
-    /// It is down, silent or ejected, and fences itself before it serves again.
+    /// It is down, ejected or unresponsive. Unless the cause is a network partition, it fences itself before it serves.
     Unavailable,
     /// It is a fallback replica, so reads do not rely on it.
     Fallback,
@@ -231,8 +234,11 @@ impl Rules {
     #[must_use]
     pub fn needs_tombstone(&self, turn: &Turn<'_>, is_memory_short: bool) -> bool {
         let members = turn.view.members();
-        let may_have_diverged =
-            |member: &Member| !member.has_left() && member.peer.apart_since(turn.now).is_some();
+        let may_have_diverged = |member: &Member| {
+            !member.has_left()
+                && turn.now.since(member.peer.heard_at()) < PARTITION_ASSUMED_FOR
+                && member.peer.apart_since(turn.now).is_some()
+        };
         1 < members.len()
             && !inject!(self.replica, absent_keys_get_no_tombstone)
             && !self.replica.is_disk_full()

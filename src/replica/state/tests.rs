@@ -129,6 +129,14 @@ fn the_fence_lasts_until_every_live_member_has_delivered_its_hints() {
 }
 
 #[test]
+fn a_later_fence_does_not_hide_a_pause() {
+    let states = joined();
+    assert!(states.eject(at(10)) && states.check_controller(at(1_000)));
+    states.fence(at(1_001), SyncReason::Readmitted, at(1_001));
+    assert!(states.condition().was_paused() && !states.condition().is_ejected());
+}
+
+#[test]
 fn stalled_workers_fence_the_node() {
     let states = joined();
     for now in (100..=1_000).step_by(100) {

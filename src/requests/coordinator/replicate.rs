@@ -28,7 +28,8 @@ const RESTARTS_MAX: u8 = 4;
 /// The action to take once the table is unlocked.
 pub(super) enum After {
     Nothing,
-    Answer(Committed),
+    /// With a copy of the operation if that stays in the table, where another worker may end it.
+    Answer(Committed, Option<Box<WriteOp>>),
     Undo,
     StartOver(u64),
     RemoveFromAll,
@@ -313,7 +314,9 @@ impl Coordinator {
             }
             return (Next::WakeAt(turn.now), After::Nothing);
         }
-        let after = self.try_commit(turn, op).map_or(After::Nothing, After::Answer);
+        let after = self.try_commit(turn, op).map_or(After::Nothing, |committed| {
+            After::Answer(committed, (!op.is_complete()).then(|| Box::new(op.clone())))
+        });
         let next = if op.is_complete() { Next::Remove } else { Next::Keep };
         (next, after)
     }
@@ -324,20 +327,23 @@ impl Coordinator {
         token: Token,
         changed: Option<(After, Option<WriteOp>)>,
     ) {
-        let Some((after, removed)) = changed else {
+        let Some((mut after, removed)) = changed else {
             return turn.outbox.count(Metric::PeerUnexpected);
         };
         if matches!(after, After::Nothing) {
             return;
         }
         let op = removed.or_else(|| {
+            if let After::Answer(_, copy) = &mut after {
+                return copy.take().map(|op| *op);
+            }
             let (op, _) = self.writes.update(token, |op| (Next::Keep, op.clone()))?;
             Some(op)
         });
         let Some(op) = op else { return };
         match after {
             After::Nothing => {}
-            After::Answer(committed) => {
+            After::Answer(committed, _) => {
                 self.store_tombstone_if_found(turn, &op);
                 self.finish(turn, &op, committed);
             }

@@ -37,10 +37,13 @@ impl Coordinator {
     pub fn on_undone(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
         let member = turn.view.member(from).id;
         let changed = self.update_write(turn, token, |op| {
+            if op.phase == Phase::Writing {
+                return (Next::Keep, ());
+            }
             for target in op.targets.iter_mut().filter(|target| target.member == member) {
                 target.state = TargetState::Acknowledged;
             }
-            let over = op.phase != Phase::Writing && op.is_complete();
+            let over = op.is_complete();
             (if over { Next::Remove } else { Next::Keep }, ())
         });
         match changed {

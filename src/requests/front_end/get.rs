@@ -250,13 +250,13 @@ impl FrontEnd {
     /// its copy after handoff.
     fn answer_from_here(&self, turn: &mut Turn<'_>, token: Token, mut op: ReadOp) {
         let partition = Shared::partition_of(turn, &op.key);
-        if self.answer_if_here(turn, &op.client, partition, &op.key) {
+        let serves = self.shared.rules.may_read(turn, partition, &op.key, Reader::Local);
+        if serves && self.answer_if_here(turn, &op.client, partition, &op.key) {
             self.release(turn, &op);
             return self.read_repair(turn, &op, None);
         }
         let me = turn.view.member(turn.view.me()).id;
         let meta = self.shared.replica.meta(partition, &op.key);
-        let serves = self.shared.rules.may_read(turn, partition, &op.key, Reader::Local);
         op.set(me, local_state(serves, meta));
         self.advance_read(turn, token, op);
     }
