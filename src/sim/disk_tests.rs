@@ -120,7 +120,10 @@ fn missing_backpressure_and_missing_fencing_are_found() {
         overload_slow_disk(Bugs { replicas_ignore_backpressure: true, ..none }),
         Err("unbounded buffer")
     );
-    assert_eq!(overload_slow_disk(Bugs { skipped_writes_are_not_fenced: true, ..none }), Err("stale read"));
+    // Coordinators of older releases do not fence, so the replica must do it itself.
+    let legacy = Bugs { late_replicas_are_not_fenced: true, ..none };
+    assert_eq!(overload_slow_disk(legacy), Ok(()));
+    assert_eq!(overload_slow_disk(Bugs { skipped_writes_are_not_fenced: true, ..legacy }), Err("stale read"));
 }
 
 #[test]

@@ -239,7 +239,16 @@ impl History {
             State::Down => host.durable_within().is_some_and(|durable_within| is_known(host, durable_within)),
         };
         let is_reachable = |node: &usize| {
-            is_there(&hosts[*node]) && !op.front_ends.iter().any(|from| self.faults.separates(*from, *node))
+            // A partitioned node may be unable to finish its sync, even if the front end reaches it.
+            let is_stuck = || {
+                (0..hosts.len()).any(|peer| self.faults.separates(peer, *node))
+                    && hosts[*node].process.as_ref().is_some_and(|process| {
+                        !process.node.states().is_current(process.node.view().partition_of(key.as_bytes()))
+                    })
+            };
+            is_there(&hosts[*node])
+                && !op.front_ends.iter().any(|from| self.faults.separates(*from, *node))
+                && !is_stuck()
         };
         let reachable =
             (0..hosts.len()).filter(is_reachable).filter_map(|node| hosts[node].version_of(key)).max();

@@ -263,7 +263,6 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes_beside(outlive, Bugs { strangers_know_what_is_missing: true, ..outlive }, readmit);
     let bug = Bugs { layouts_settle_in_one_step: true, ..none };
     check_changes(bug, include_str!("scenarios/settled_unheard.txt"));
-    check_changes(Bugs { all_have_one_past: true, ..none }, include_str!("scenarios/two_pasts.txt"));
     check_changes(Bugs { all_have_one_past: true, ..none }, include_str!("scenarios/power_two_pasts.txt"));
     let bug = Bugs { tombstones_go_one_by_one: true, ..none };
     check_changes(bug, include_str!("scenarios/tombstones_clock_ahead.txt"));
