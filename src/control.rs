@@ -44,13 +44,13 @@ use warnings::Warnings;
 /// The interval of the controller's heartbeat, polls and hint delivery.
 const TICK_EVERY: Duration = Duration::from_millis(50);
 /// How long a hint waits for its acknowledgement.
-const HINT_AGAIN_AFTER: Duration = Duration::from_millis(250);
+const HINT_RETRY_AFTER: Duration = Duration::from_millis(250);
 /// How often members are asked for their status while the layout is not settled.
 const ASK_STATUS_EVERY: Duration = Duration::from_millis(500);
 /// All members on one side of a network partition evict the other side within this time of each other.
-const FORGOTTEN_WITHIN: Duration = Duration::from_secs(10);
+const EVICTED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node announces its departure after the handoff.
-const FAREWELL: Duration = Duration::from_millis(300);
+const ANNOUNCE_LEAVE_FOR: Duration = Duration::from_millis(300);
 
 /// This process's control plane.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub struct Control {
     await_for: Duration,
     /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the
     /// reverse, and until then this node must not appear to reach both sides.
-    cut_off_until: (Instant, u64),
+    isolated_until: (Instant, u64),
     /// The last fence round in which the layouts were relearned.
     learned_after: u64,
     /// The replica count of layouts that name none: the founding count.
@@ -90,7 +90,7 @@ pub struct Control {
     held_data: Vec<bool>,
     asked_status_at: Instant,
     probed_at: Instant,
-    farewell_until: Option<Instant>,
+    announce_leave_until: Option<Instant>,
     persisted_at: Instant,
     event_log: EventLog,
     timekeeping: Timekeeping,
@@ -159,7 +159,7 @@ impl Control {
             unplaced: BTreeSet::new(),
             awaited: Awaited::default(),
             await_for: Duration::from_secs(config.await_members_s),
-            cut_off_until: (Instant::ZERO, 0),
+            isolated_until: (Instant::ZERO, 0),
             learned_after: 0,
             replicas: config.replicas,
             partitions_log2: config.partitions_log2,
@@ -172,7 +172,7 @@ impl Control {
             held_data: Vec::new(),
             asked_status_at: Instant::ZERO,
             probed_at: Instant::ZERO,
-            farewell_until: None,
+            announce_leave_until: None,
             persisted_at: Instant::ZERO,
             event_log: EventLog::default(),
             timekeeping: Timekeeping::default(),
@@ -241,15 +241,15 @@ impl Control {
     }
 
     /// Records which members are unreachable.
-    fn note_apart(&self, now: Instant, outbox: &mut Outbox) {
+    fn note_unreachable(&self, now: Instant, outbox: &mut Outbox) {
         let (view, suspect_after) = (self.node.view(), self.node.suspect_after(now));
         for (index, member) in (0..).zip(view.members()) {
             if !view.is_usable(index, now, suspect_after) {
                 // Count a suspicion only when it begins.
                 let is_silent =
-                    member.state == MemberState::Alive && !member.peer.was_apart(now, TICK_EVERY * 2);
+                    member.state == MemberState::Alive && !member.peer.was_unreachable(now, TICK_EVERY * 2);
                 outbox.count_many(Metric::PeerSuspicions, u64::from(is_silent));
-                member.peer.note_apart(now);
+                member.peer.note_unreachable(now);
             }
         }
     }
@@ -257,19 +257,18 @@ impl Control {
     /// Sends heartbeats and detects the loss of the majority.
     fn note_isolation(&mut self, now: Instant, outbox: &mut Outbox) {
         let (view, states) = (self.node.view(), self.node.states());
-        if inject!(self.node.replica(), cut_offs_are_not_noticed) {
+        if inject!(self.node.replica(), isolation_is_not_detected) {
             return;
         }
         let review = isolation::review(&view, now, states.resumed_at(), self.node.suspect_after(now));
         let remembers = !inject!(self.node.replica(), evicted_majority_is_forgotten);
         let evicted = isolation::evicted_to_ping(&view, now).filter(|_| remembers);
-        for to in
-            review.ping.iter().copied().chain(isolation::to_be_asked_for_the_time(&view, now)).chain(evicted)
+        for to in review.ping.iter().copied().chain(isolation::clock_check_target(&view, now)).chain(evicted)
         {
             self.node.link().send(now, &view, to, &Message::Ping, outbox);
         }
         if review.is_cut_off {
-            self.cut_off_until = (now + FORGOTTEN_WITHIN, states.round());
+            self.isolated_until = (now + EVICTED_WITHIN, states.round());
         }
         let mut heard_at = now;
         for &member in &review.lost {
@@ -326,23 +325,23 @@ impl Control {
         let verdict = node.anti_entropy().tick(&mut turn);
         node.send_reports(&mut turn);
         self.advance_join(now, verdict);
-        if verdict.everyone_full && !self.layouts.is_all_full() {
+        if verdict.cluster_synced && !self.layouts.is_all_full() {
             self.layouts.retire();
             self.publish(now, outbox);
         }
-        let everyone_knows = verdict.everyone_knows
-            || (verdict.everyone_full && inject!(self.node.replica(), layouts_settle_in_one_step));
-        if everyone_knows && !self.layouts.retired().is_empty() {
+        let cluster_retired = verdict.cluster_retired
+            || (verdict.cluster_synced && inject!(self.node.replica(), layouts_settle_in_one_step));
+        if cluster_retired && !self.layouts.retired().is_empty() {
             self.layouts.settle(now);
             self.publish(now, outbox);
         }
         let is_done = self.node.is_leaving()
-            && verdict.everyone_full
+            && verdict.cluster_synced
             && self.node.is_empty()
             && self.node.commit_leave();
         // Irreversible: after announcing its departure the node ignores gossip.
-        if is_done || self.farewell_until.is_some() {
-            let until = *self.farewell_until.get_or_insert(now + FAREWELL);
+        if is_done || self.announce_leave_until.is_some() {
+            let until = *self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
             self.leave(now, outbox);
             if until <= now {
                 outbox.request_exit();
@@ -375,12 +374,12 @@ impl Control {
     }
 
     fn member_status(&self, now: Instant, full: bool) -> MemberStatus {
-        let (cut_off_until, round) = self.cut_off_until;
+        let (isolated_until, round) = self.isolated_until;
         MemberStatus {
             layout: self.layouts.current().hash(),
             full,
             settled: self.layouts.previous().is_empty() && self.layouts.retired().is_empty(),
-            cut_off: now < cut_off_until && round == self.node.states().round(),
+            cut_off: now < isolated_until && round == self.node.states().round(),
             short: self.node.replica().is_short(),
             all_full: self.layouts.is_all_full(),
             awaits_data: self.awaits_data(),
@@ -395,20 +394,21 @@ impl Control {
         let has_changed = member_status != self.node.link().member_status();
         self.node.link().say(member_status);
         self.me.peer.say(member_status);
-        let asks = !verdict.everyone_knows && ASK_STATUS_EVERY <= now.since(self.asked_status_at);
+        let asks = !verdict.cluster_retired && ASK_STATUS_EVERY <= now.since(self.asked_status_at);
         if !has_changed && !asks {
             return;
         }
         self.asked_status_at = now;
         let view = self.node.view();
-        let came_lately = now.since(self.node.states().resumed_at()) < self.forget_after + FORGOTTEN_WITHIN;
+        let resumed_recently =
+            now.since(self.node.states().resumed_at()) < self.forget_after + EVICTED_WITHIN;
         for index in 0..view.members().len() as u16 {
             let member = view.member(index);
             let theirs = member.peer.member_status();
             let is_where_we_are = theirs.layout == member_status.layout && theirs.full && theirs.all_full;
             if member.id != self.me.id && view.is_up(index) && (has_changed || !is_where_we_are) {
                 // After a start or pause, peers may have evicted a member whose timeout has not expired here.
-                let may_know_better = asks && theirs.layout != member_status.layout && came_lately;
+                let may_know_better = asks && theirs.layout != member_status.layout && resumed_recently;
                 let message = if may_know_better { Message::CatchUp { round: 0 } } else { Message::Ping };
                 self.node.link().send(now, &view, index, &message, outbox);
             }
@@ -489,7 +489,7 @@ impl Control {
             if !view.is_usable(index, now, self.node.suspect_after(now)) {
                 continue;
             }
-            let again_after = HINT_AGAIN_AFTER + view.member(index).peer.round_trip();
+            let again_after = HINT_RETRY_AFTER + view.member(index).peer.round_trip();
             let due = self.node.replica().hints.take_due(
                 owner,
                 now,

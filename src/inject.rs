@@ -52,11 +52,11 @@ pub struct Bugs {
     /// Former replicas get no writes while their successors sync.
     pub no_dual_write: bool,
     /// Leftover partitions are dropped without confirmation.
-    pub leftovers_go_unasked: bool,
+    pub leftovers_are_dropped_unconfirmed: bool,
     /// A restart reuses the writer id and resets the clock.
     pub reused_writer: bool,
     /// After a network partition, a coordinator executes a possible retry without a completion lookup.
-    pub splits_hide_no_completion: bool,
+    pub no_completion_lookup_after_partition: bool,
     /// A coordinator executes a long-queued request that another member may have executed.
     pub long_waits_do_not_count: bool,
     /// Any number of operations may wait for one member.
@@ -66,37 +66,37 @@ pub struct Bugs {
     /// Hedged reads have no budget.
     pub hedges_without_budget: bool,
     /// Read acknowledgements are only piggybacked, never flushed.
-    pub answers_wait_for_a_ride: bool,
+    pub read_acks_are_not_flushed: bool,
     /// Timeouts ignore the RTT.
     pub round_trips_do_not_count: bool,
     /// Replicas are placed as if there were no sites.
     pub sites_are_ignored: bool,
     /// A node does not detect its isolation from the majority.
-    pub cut_offs_are_not_noticed: bool,
+    pub isolation_is_not_detected: bool,
     /// A parity fragment is used undecoded in place of the missing fragment.
-    pub spares_are_taken_for_parts: bool,
+    pub parity_is_used_as_data: bool,
     /// The return of a paused peer is treated as a healed partition.
-    pub standing_still_is_a_cut: bool,
+    pub pause_counts_as_partition: bool,
     /// A member that has not learned of its assignment reports a definite miss.
-    pub strangers_know_what_is_missing: bool,
+    pub non_replicas_report_misses: bool,
     /// A node keeps its layout history after a pause.
-    pub layouts_outlive_standing_still: bool,
+    pub layouts_survive_pause: bool,
     /// Members from another cluster are assumed to share this one's layout history.
-    pub all_have_one_past: bool,
+    pub layout_history_is_assumed_shared: bool,
     /// Writes to former replicas stop as soon as all members are in sync.
     pub layouts_settle_in_one_step: bool,
     /// Each replica collects tombstones regardless of its peers' horizons.
-    pub tombstones_go_one_by_one: bool,
+    pub tombstone_gc_ignores_peers: bool,
     /// A witness treats a request as lost that has not reached its coordinator yet.
     pub late_requests_are_lost: bool,
     /// A node does not detect a frozen clock from its peers' timestamps.
-    pub lost_time_is_not_noticed: bool,
+    pub frozen_clock_is_not_detected: bool,
     /// A coordinator ignores peer clocks that are ahead.
     pub own_clocks_are_trusted: bool,
     /// Worker pauses are not detected.
-    pub only_the_controller_looks_for_gaps: bool,
+    pub worker_pauses_are_not_detected: bool,
     /// A witness serves the old value while the write is pending.
-    pub witnesses_say_what_they_hold: bool,
+    pub witnesses_serve_old_values: bool,
     /// Witnesses do not recover the writes of a failed coordinator.
     pub witnesses_forget: bool,
     /// A write is retried with a version above a later wipeout.
@@ -104,51 +104,51 @@ pub struct Bugs {
     /// A holder may keep the overwritten value if the coordinator is wiped during the write.
     pub wiped_writes_are_done: bool,
     /// A member that may lack completion records witnesses a possible retry.
-    pub repeats_have_witnesses: bool,
+    pub retries_are_witnessed: bool,
     /// A larger value is written without reserving memory on all holders.
-    pub nobody_keeps_room: bool,
+    pub memory_is_not_reserved: bool,
     /// Members with incompatible settings accept each other's frames.
     pub settings_are_not_compared: bool,
     /// Advertised addresses are not validated.
     pub addresses_are_not_proven: bool,
     /// A member that restarts with its clock set back is rejected as an old generation.
-    pub earlier_starts_are_ghosts: bool,
+    pub lower_generations_are_rejected: bool,
     /// Any process at a member's address is a member.
     pub addresses_make_members: bool,
     /// All members probe down members, instead of taking turns.
-    pub all_look_for_the_dead: bool,
+    pub all_probe_down_members: bool,
     /// A log slot is reused before its compaction is durable.
     pub slots_are_free_too_soon: bool,
     /// The next log segment is written before the previous one is fsynced.
     pub segments_do_not_wait: bool,
     /// A new process assumes that the log it reads is durable.
-    pub last_pages_are_believed: bool,
+    pub loaded_log_is_assumed_durable: bool,
     /// A data directory is trusted regardless of its age.
-    pub old_data_is_believed: bool,
+    pub outdated_directory_is_trusted: bool,
     /// A returning member also discards data that its peers never had.
     pub survivors_had_all: bool,
     /// A member discards its data in favour of peers that stopped before it did.
-    pub who_lived_on_is_outlived: bool,
+    pub newer_directory_is_discarded: bool,
     /// The first member to restart serves its data without waiting.
-    pub nobody_is_awaited: bool,
+    pub startup_barrier_is_skipped: bool,
     /// New members join while all their peers wait for members with newer data.
-    pub newcomers_make_a_cluster: bool,
+    pub new_members_skip_barrier: bool,
     /// The first holder in a chain acknowledges the write without forwarding it.
     pub chains_end_early: bool,
     /// A node attributes its own queueing delay to replicas.
     pub own_lateness_is_blamed: bool,
     /// Members that never sent this process a frame count as long down.
-    pub unheard_are_long_gone: bool,
+    pub unseen_members_are_not_awaited: bool,
     /// A copy is served while replicas that may have newer data are unavailable.
-    pub absent_owners_know_no_better: bool,
+    pub absent_replicas_are_not_awaited: bool,
     /// A fallback replica serves records from an earlier outage.
     pub leftovers_are_served: bool,
     /// A restarted fallback replica does not report the data that it has yet to hand off.
-    pub stand_ins_forget: bool,
+    pub restored_fallback_data_is_ignored: bool,
     /// Handoffs are acknowledged before the data is durable.
     pub claims_do_not_wait: bool,
     /// A changed replica count is not gossiped.
-    pub replicas_are_not_told: bool,
+    pub replica_count_is_not_gossiped: bool,
     /// The next release supports none of this release's frame versions.
     pub old_frames_are_forgotten: bool,
     /// Tombstones are collected by age alone.

@@ -235,7 +235,7 @@ fn await_admission(server: &Server, silence: Duration, matches: &ArgMatches, sig
         }
         match server.node().admission() {
             _ if server.node().waits() => {}
-            Admission::TakenIn => return true,
+            Admission::Admitted => return true,
             Admission::Unheard if silence <= begun.elapsed() => return true,
             Admission::Unheard | Admission::Refused => {}
         }

@@ -103,7 +103,7 @@ impl Boot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// A member has answered, or there is none to join.
-    TakenIn,
+    Admitted,
     /// No member has answered yet.
     Unheard,
     /// A member has refused it, and none has admitted it.
@@ -153,21 +153,21 @@ pub struct Node {
     /// [`Node::replicas_change`].
     replicas: AtomicU64,
     /// Layouts of other members that the controller has not seen yet. A leaf lock.
-    heard_layouts: Mutex<Vec<HeardLayouts>>,
+    received_layouts: Mutex<Vec<ReceivedLayouts>>,
     /// A leaf lock.
     reassembly: Mutex<Reassembly>,
 }
 
 /// The layouts that a member uses, the current one first.
 #[derive(Clone, Debug)]
-pub(crate) struct HeardLayouts {
+pub(crate) struct ReceivedLayouts {
     /// `None` if they come from this node's log.
     pub(crate) peer: Option<Arc<Peer>>,
     pub(crate) lists: Vec<Vec<MemberId>>,
     /// Layouts that it settled recently.
     pub(crate) settled: Vec<Vec<MemberId>>,
     /// The [round](ReplicaStates::round) of this node's pause, if the member kept running during it.
-    pub(crate) after_gap: Option<u64>,
+    pub(crate) pause_round: Option<u64>,
     /// This node has caught up, and asked only which members to place.
     pub(crate) only_placed: bool,
 }
@@ -253,7 +253,7 @@ impl Node {
             failover_fits: AtomicBool::new(true),
             persisted: Mutex::default(),
             replicas: AtomicU64::new(0),
-            heard_layouts: Mutex::default(),
+            received_layouts: Mutex::default(),
             reassembly: Mutex::default(),
         }
     }
@@ -313,7 +313,7 @@ impl Node {
         if self.states.condition().join == Join::Refused {
             Admission::Refused
         } else if view.members().len() == 1 || is_heard() {
-            Admission::TakenIn
+            Admission::Admitted
         } else {
             Admission::Unheard
         }
@@ -321,14 +321,14 @@ impl Node {
 
     /// Whether this sender may make bulk requests: other members, and tools that have the cluster key.
     #[must_use]
-    pub fn may_ask(&self, id: MemberId) -> bool {
+    pub fn accepts_bulk_from(&self, id: MemberId) -> bool {
         id == MemberId::PROGRAM || (id != self.me && self.view.load().index_of(id).is_some())
     }
 
     /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
     /// KiB, so keep it off the request path.
     pub fn answer_bulk(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
-        if !self.may_ask(from) {
+        if !self.accepts_bulk_from(from) {
             return false;
         }
         let operation = match *request {
@@ -358,7 +358,7 @@ impl Node {
 
     /// Whether the reply cache is nearly full.
     #[must_use]
-    pub fn remembers_nearly_all_it_can(&self) -> bool {
+    pub fn is_reply_cache_nearly_full(&self) -> bool {
         self.roles.shared.reply_cache().is_nearly_full()
     }
 
@@ -374,8 +374,8 @@ impl Node {
     }
 
     /// The layouts received since the last call.
-    pub(crate) fn take_heard_layouts(&self) -> Vec<HeardLayouts> {
-        std::mem::take(&mut self.heard_layouts.lock())
+    pub(crate) fn take_received_layouts(&self) -> Vec<ReceivedLayouts> {
+        std::mem::take(&mut self.received_layouts.lock())
     }
 
     /// Whether no operations, hints or data remain.
@@ -404,7 +404,7 @@ impl Node {
         self.note_synced();
         self.update_fence_timeout(&view);
         self.ping_silent_peers(&mut turn);
-        while let Some((to, claim)) = self.replica.claim_again() {
+        while let Some((to, claim)) = self.replica.take_durable_claim() {
             if let Some(to) = turn.view.index_of(to) {
                 self.answer_peer(&mut turn, to, &claim.message());
             }
@@ -492,7 +492,7 @@ impl Node {
         if bugs.reused_writer {
             self.roles.shared.clock.reuse(crate::sim::world::BEGIN.as_nanos(), self.me.0);
         }
-        self.reassembly.get_mut().takes_spares_for_parts = bugs.spares_are_taken_for_parts;
+        self.reassembly.get_mut().takes_spares_for_parts = bugs.parity_is_used_as_data;
         self.replica.hints.keeps_older.store(bugs.hint_keeps_older, Ordering::Relaxed);
         self.replica.bugs.get_or_init(|| bugs);
     }

@@ -4,7 +4,7 @@
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
 use crate::node::Node;
-use crate::node::state::{Doing, NodeState};
+use crate::node::state::{NodeState, ReportedState};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -209,11 +209,16 @@ impl Page<'_> {
         ] {
             self.family(name, "gauge", help, [("", millis as f64 / 1e3)]);
         }
-        let count = |(doing, name): (Doing, &str)| {
+        let count = |(doing, name): (ReportedState, &str)| {
             let members = state.members.iter().filter(|member| member.doing == doing);
             (format!("{{state=\"{name}\"}}"), members.count())
         };
-        self.family("members", "gauge", "Members known to this node, by state.", Doing::ALL.map(count));
+        self.family(
+            "members",
+            "gauge",
+            "Members known to this node, by state.",
+            ReportedState::ALL.map(count),
+        );
         let help = "Typical latency of this node's replica reads, including RTT, by member.";
         let asked = state.members.iter().filter(|member| !member.usual_read.is_zero());
         let usual = asked.map(|member| {

@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 const ONE: u32 = 1 << 16;
 const LATE_SHARE_MAX: u32 = ONE / 4;
 /// Each reply has weight 1/n in the moving average.
-const ANSWERS_WEIGHED: u32 = 16;
+const EWMA_SAMPLES: u32 = 16;
 /// How long the share must stay too high before an accusation.
 const LATE_FOR: Duration = Duration::from_secs(2);
 /// The average expires after this long without a sample.
-const IMPRESSION_KEPT: Duration = Duration::from_secs(3);
+const AVERAGE_TTL: Duration = Duration::from_secs(3);
 /// How often an accused member is probed.
 pub const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// A new member is probed in every review until it has this many RTT samples.
@@ -35,7 +35,7 @@ const MEASURE_ONE_IN: u64 = 40;
 /// Consecutive timely replies that end an accusation.
 const ON_TIME_MIN: u32 = 20;
 /// An accusation expires unless it is renewed within this time.
-const ACCUSATION_KEPT: Duration = Duration::from_millis(1_500);
+const ACCUSATION_TTL: Duration = Duration::from_millis(1_500);
 /// The fraction (1/n) of members that may be ejected; at least one.
 const EJECTED_SHARE: usize = 8;
 /// The fraction (1/n) of members that one node may accuse; at least one.
@@ -70,9 +70,9 @@ impl Lateness {
             // The usual case writes nothing.
             return;
         }
-        let is_old = IMPRESSION_KEPT < now.since(at(&self.noted_at));
+        let is_old = AVERAGE_TTL < now.since(at(&self.noted_at));
         let old = if is_old { 0 } else { old };
-        let share = old - old / ANSWERS_WEIGHED + if is_late { ONE / ANSWERS_WEIGHED } else { 0 };
+        let share = old - old / EWMA_SAMPLES + if is_late { ONE / EWMA_SAMPLES } else { 0 };
         self.share.store(share, Ordering::Relaxed);
         self.noted_at.store(now.as_nanos(), Ordering::Relaxed);
         if share <= LATE_SHARE_MAX {
@@ -85,9 +85,7 @@ impl Lateness {
     /// Whether it has been late too often for long enough.
     fn is_late(&self, now: Instant) -> bool {
         let since = at(&self.late_since);
-        since != Instant::ZERO
-            && now.since(at(&self.noted_at)) < IMPRESSION_KEPT
-            && LATE_FOR <= now.since(since)
+        since != Instant::ZERO && now.since(at(&self.noted_at)) < AVERAGE_TTL && LATE_FOR <= now.since(since)
     }
 
     /// Whether this node accuses it.
@@ -103,7 +101,7 @@ impl Lateness {
 
     fn accuses_me(&self, now: Instant) -> bool {
         let at = at(&self.accuses_me_at);
-        at != Instant::ZERO && now.since(at) < ACCUSATION_KEPT
+        at != Instant::ZERO && now.since(at) < ACCUSATION_TTL
     }
 
     /// The member has answered the probe that was sent at `stamp`.
@@ -278,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn two_accusers_send_it_aside_unless_others_stand_there() {
+    fn two_accusers_eject_a_node_unless_another_is_ejected() {
         let view = view(8);
         let lateness = |member: u16| &view.member(member).peer.lateness;
         lateness(1).on_accused(at(0), true);
@@ -297,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn who_stands_aside_holds_nothing_and_can_be_asked() {
+    fn an_ejected_member_is_reachable_but_not_a_holder() {
         let view = view(8);
         let late = Duration::from_millis(350);
         let ejected = view.replicas_of(0)[0];

@@ -15,7 +15,7 @@ const SKEW_RISE_PER_S: i64 = 1_000_000;
 
 /// The interval at which the baseline for detecting a local clock freeze is updated. Frames queued during a freeze arrive in
 /// a burst, each only slightly faster than the last, so comparing neighbours would miss it.
-const COMPARED_FOR: Duration = Duration::from_secs(1);
+const BASELINE_INTERVAL: Duration = Duration::from_secs(1);
 /// Smaller differences, in nanoseconds, are network jitter or clock drift.
 const AHEAD_MIN: i64 = 50_000_000;
 /// If all of a peer's frames are stale for this long, its clock is assumed to have frozen.
@@ -35,7 +35,7 @@ pub(super) struct Inbound {
     /// Lowest seen difference between our clock and the sender's, delay included, in nanoseconds.
     skew: i64,
     skew_at: Instant,
-    /// The baseline: `skew` at the start of this interval, or slightly more; see [`Inbound::compare_anew`].
+    /// The baseline: `skew` at the start of this interval, or slightly more; see [`Inbound::advance_baseline`].
     skew_before: i64,
     compared_from: Instant,
     /// The current run of stale frames: its start, length and lowest clock difference.
@@ -149,7 +149,7 @@ impl Inbound {
             self.follow_clock(difference(received_at, sent_at), received_at);
             lag = now.since(received_at);
         } else if is_late {
-            if !self.is_held_back(sent_at, received_at) {
+            if !self.implies_frozen_clock(sent_at, received_at) {
                 return None;
             }
             self.follow_clock(self.stale_skew, received_at);
@@ -185,8 +185,8 @@ impl Inbound {
             self.skew_at = received_at;
         }
         let compared_for = received_at.since(self.compared_from);
-        if COMPARED_FOR <= compared_for {
-            self.compare_anew(compared_for);
+        if BASELINE_INTERVAL <= compared_for {
+            self.advance_baseline(compared_for);
             self.compared_from = received_at;
         }
         let difference = difference(received_at, sent_at);
@@ -197,8 +197,8 @@ impl Inbound {
         (Duration::from_nanos(u64::try_from(lag).unwrap_or(0)), ahead)
     }
 
-    /// Starts the next [`COMPARED_FOR`] interval. Short freezes accumulate, because peers see their sum as delay.
-    fn compare_anew(&mut self, compared_for: Duration) {
+    /// Starts the next [`BASELINE_INTERVAL`] interval. Short freezes accumulate, because peers see their sum as delay.
+    fn advance_baseline(&mut self, compared_for: Duration) {
         let seconds = i64::try_from(compared_for.as_secs()).unwrap_or(i64::MAX);
         let forgotten = seconds.saturating_mul(SKEW_RISE_PER_S);
         let is_known = self.skew_before != i64::MAX;
@@ -207,7 +207,7 @@ impl Inbound {
     }
 
     /// Records a stale frame. Returns whether the run is long enough to imply that the sender's clock froze.
-    fn is_held_back(&mut self, sent_at: Instant, received_at: Instant) -> bool {
+    fn implies_frozen_clock(&mut self, sent_at: Instant, received_at: Instant) -> bool {
         let difference = difference(received_at, sent_at);
         let Some(since) = self.stale_since else {
             (self.stale_since, self.stale_skew, self.stale_frames) = (Some(received_at), difference, 1);

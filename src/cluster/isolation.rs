@@ -22,13 +22,13 @@ const MONITORED_MAX: usize = 31;
 /// The ping interval for lost members that are not monitored.
 const LOST_EVERY: Duration = Duration::from_secs(1);
 /// A node that receives no frame for this long pings a member.
-const ALONE_AFTER: Duration = Duration::from_millis(100);
+const IDLE_PING_AFTER: Duration = Duration::from_millis(100);
 /// The interval between reviews.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Added to the RTT when holding a request, to allow for processing on both sides.
 const DEFER: Duration = Duration::from_millis(20);
 /// Lost members pinged per held request; the next request pings others. One reply ends the isolation.
-const ASKED_PER_REQUEST: usize = 8;
+const PINGS_PER_REQUEST: usize = 8;
 /// The minimum interval between such pings to one member.
 pub const ASK_EVERY: Duration = Duration::from_millis(5);
 
@@ -87,7 +87,7 @@ pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: D
 /// The member to ping after a short time without frames. After a clock freeze the last contact seems recent, but peers have
 /// marked this node down and send nothing. The reply's timestamp reveals the freeze.
 #[must_use]
-pub fn to_be_asked_for_the_time(view: &ClusterView, now: Instant) -> Option<u16> {
+pub fn clock_check_target(view: &ClusterView, now: Instant) -> Option<u16> {
     let peer = |member: u16| &*view.member(member).peer;
     let was_heard = |member: &u16| Instant::ZERO < peer(*member).heard_at() && view.is_up(*member);
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me()).filter(was_heard);
@@ -95,16 +95,16 @@ pub fn to_be_asked_for_the_time(view: &ClusterView, now: Instant) -> Option<u16>
     // Rotate, because the previous target may be down.
     let turn = now.as_nanos() / LOOK_EVERY.as_nanos() as u64 % others().count() as u64;
     let asked = others().nth(turn as usize)?;
-    (ALONE_AFTER <= now.since(heard_at) && peer(asked).take_ping(now, ALONE_AFTER)).then_some(asked)
+    (IDLE_PING_AFTER <= now.since(heard_at) && peer(asked).take_ping(now, IDLE_PING_AFTER)).then_some(asked)
 }
 
 /// The lost members to ping for a held request.
-pub fn to_be_asked(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16> + '_ {
+pub fn lost_to_ping(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16> + '_ {
     let is_due = move |member: &u16| {
         let peer = &view.member(*member).peer;
         peer.is_lost() && peer.take_ping(now, ASK_EVERY)
     };
-    (0..view.members().len() as u16).filter(is_due).take(ASKED_PER_REQUEST)
+    (0..view.members().len() as u16).filter(is_due).take(PINGS_PER_REQUEST)
 }
 
 /// Members that fell silent together with most others, within this time.
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_of_most_is_a_cut_and_silence_of_half_is_none() {
+    fn isolation_needs_a_silent_majority() {
         let view = view(5);
         let others = others(&view);
         assert_eq!(look(&view, at(9_000)), Review::default(), "nobody was ever heard");
@@ -214,18 +214,18 @@ mod tests {
     }
 
     #[test]
-    fn who_hears_nobody_for_a_moment_asks_one_after_the_other() {
+    fn an_idle_node_pings_members_in_rotation() {
         let view = view(4);
-        assert_eq!(to_be_asked_for_the_time(&view, at(900)), None, "nobody was ever heard");
+        assert_eq!(clock_check_target(&view, at(900)), None, "nobody was ever heard");
         others(&view)[..2].iter().for_each(|member| hear(&view, *member, 1, at(0)));
-        assert_eq!(to_be_asked_for_the_time(&view, at(99)), None);
-        let asked = [100, 150, 200, 250].map(|now| to_be_asked_for_the_time(&view, at(now)));
+        assert_eq!(clock_check_target(&view, at(99)), None);
+        let asked = [100, 150, 200, 250].map(|now| clock_check_target(&view, at(now)));
         assert!(asked[0].is_some() && asked[1].is_some() && asked[0] != asked[1], "{asked:?}");
         assert_eq!(asked[2..], asked[..2]);
     }
 
     #[test]
-    fn who_was_away_itself_blames_nobody() {
+    fn silence_during_a_local_pause_is_ignored() {
         let view = view(3);
         others(&view).iter().for_each(|member| hear(&view, *member, 1, at(0)));
         assert!(look(&view, at(60_000)).is_cut_off);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_ones_are_pinged_until_they_are_heard_or_start_anew() {
+    fn lost_members_are_pinged_until_they_respond_or_restart() {
         let view = view(40);
         let others = others(&view);
         others.iter().for_each(|member| hear(&view, *member, 1, at(0)));
@@ -257,6 +257,6 @@ mod tests {
         sample.iter().for_each(|member| hear(&view, *member, 1, at(2_000)));
         assert_eq!((sample.len(), look(&view, at(2_000)).is_cut_off), (MONITORED_MAX, false));
         others(&view).iter().for_each(|member| view.member(*member).peer.mark_lost());
-        assert_eq!(to_be_asked(&view, at(3_000)).count(), ASKED_PER_REQUEST);
+        assert_eq!(lost_to_ping(&view, at(3_000)).count(), PINGS_PER_REQUEST);
     }
 }

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_in_force_stays_until_it_is_settled() {
+    fn a_replaced_layout_is_kept_until_settled() {
         let at = Instant::from_nanos;
         let mut layouts = Layouts::new(layout(&[1]));
         layouts.replace(layout(&[1, 2]));
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_that_nobody_asks_any_more_are_written_to_until_all_know() {
+    fn retired_replicas_get_writes_until_settled() {
         let mut layouts = Layouts::new(layout(&[1]));
         layouts.settle(Instant::ZERO);
         layouts.replace(layout(&[1, 2]));
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_use_is_kept_by_who_takes_no_part_yet() {
+    fn a_joining_node_keeps_the_layouts_of_its_peers() {
         let mut layouts = Layouts::new(layout(&[1, 2]));
         assert!(!layouts.learn(layout(&[1, 2]).ids(), || unreachable!("it is in force")));
         layouts.replace(layout(&[1]));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn who_stood_still_has_the_layouts_of_the_others_in_their_order() {
+    fn a_paused_node_relearns_layouts_in_order() {
         let mut layouts = Layouts::new(layout(&[1, 2, 3, 4]));
         layouts.found();
         layouts.replace(layout(&[1, 2, 4]));
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_and_the_last_replaced_layout_are_never_given_up() {
+    fn the_first_and_last_replaced_layouts_are_never_evicted() {
         let mut layouts = Layouts::new(layout(&[0]));
         layouts.settle(Instant::ZERO);
         (1..20).for_each(|id| layouts.replace(layout(&[id])));
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standing_is_one_number_and_equal_lists_have_equal_hashes() {
+    fn status_round_trips_and_equal_lists_have_equal_hashes() {
         let (a, b) = (layout(&[1, 2]), layout(&[2, 1]));
         assert_eq!(a.hash(), b.hash());
         assert_ne!(a.hash(), Layout::new(a.ids().iter().copied().collect(), 2, 6).hash());

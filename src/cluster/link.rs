@@ -44,7 +44,7 @@ impl Link {
     }
 
     /// Sets the advertised low-memory flag.
-    pub fn say_short(&self, short: bool) {
+    pub fn advertise_low_memory(&self, short: bool) {
         if self.member_status().short != short {
             self.member_status
                 .fetch_xor(MemberStatus { short: true, ..MemberStatus::default() }.pack(), Ordering::AcqRel);

@@ -157,7 +157,7 @@ impl ClusterView {
         let retired = layouts.retired().iter().map(table).collect();
         let recent = layouts.recent().map(table).collect();
         let mut layout_lists = Vec::new();
-        let settled = layouts.recent().rev().take(SETTLED_TOLD_MAX);
+        let settled = layouts.recent().rev().take(SETTLED_SENT_MAX);
         let others = layouts.retired().iter().chain(layouts.previous()).chain(settled).map(Layout::list);
         MemberLists::push(&mut layout_lists, layouts.current().list(), others);
         Self {
@@ -261,7 +261,7 @@ impl ClusterView {
     #[must_use]
     pub fn all_write_to_former_replicas(&self) -> bool {
         let oldest = self.oldest;
-        let has_it_in_mind = |member: u16| {
+        let writes_to_former = |member: u16| {
             let peer = &self.member(member).peer;
             let member_status = peer.member_status();
             let is_replacing = member_status.layout == self.layout && !member_status.settled;
@@ -270,12 +270,12 @@ impl ClusterView {
             knows || (has_spoken && (member_status.paused || !member_status.joined))
         };
         let members = 0..self.members.len() as u16;
-        members.filter(|member| *member != self.me && self.is_up(*member)).all(has_it_in_mind)
+        members.filter(|member| *member != self.me && self.is_up(*member)).all(writes_to_former)
     }
 
     /// Whether writes may have bypassed this node: it is a former replica, and some member has settled the layout.
     #[must_use]
-    pub fn is_written_past(&self, partition: u16) -> bool {
+    pub fn is_bypassed_by_writes(&self, partition: u16) -> bool {
         let mut members = self.members.iter();
         self.former_replicas(partition).any(|owner| owner == self.me)
             && members.any(|member| member.peer.has_settled(self.layout))
@@ -289,21 +289,21 @@ impl ClusterView {
 
     /// Whether there is a previous layout and all replicas in the oldest one are unreachable.
     #[must_use]
-    pub fn was_given_up(&self, partition: u16, is_usable: impl Fn(u16) -> bool) -> bool {
+    pub fn has_lost_oldest_replicas(&self, partition: u16, is_usable: impl Fn(u16) -> bool) -> bool {
         let owners = self.oldest_replicas(partition);
         !owners.is_empty() && !owners.iter().any(|owner| is_usable(*owner))
     }
 
     /// Whether this node became a replica recently, and so may lack completion records that others have.
     #[must_use]
-    pub fn owns_newly(&self, partition: u16) -> bool {
+    pub fn is_new_replica(&self, partition: u16) -> bool {
         let others = self.retired.iter().chain(&self.previous).chain(&self.recent);
         others.into_iter().any(|table| !table.replicas_of(partition).contains(&self.me))
     }
 
     /// Members that may have completion records for a partition: former replicas and those of recently settled layouts.
     #[must_use]
-    pub fn rememberers(&self, partition: u16) -> Vec<u16> {
+    pub fn completion_holders(&self, partition: u16) -> Vec<u16> {
         let recent = self.recent.iter().flat_map(|table| table.replicas_of(partition)).copied();
         let mut all: Vec<u16> = self.former_replicas(partition).chain(recent).collect();
         all.sort_unstable();
@@ -368,7 +368,7 @@ impl ClusterView {
             MemberState::Alive => true,
             // Gossip may lag: a member that sent a frame just before it was marked down may still serve reads.
             MemberState::Down(since) => {
-                since < member.peer.heard_at() + HEARD_LATELY && !member.peer.reachability.is_deaf()
+                since < member.peer.heard_at() + DOWN_GRACE && !member.peer.reachability.is_deaf()
             }
         }
     }
@@ -472,10 +472,10 @@ impl ClusterView {
 }
 
 /// How many of the most recently settled layouts are sent to peers.
-const SETTLED_TOLD_MAX: usize = 8;
+const SETTLED_SENT_MAX: usize = 8;
 
 /// A frame received this shortly before gossip marks its sender down overrides gossip. Below the default suspicion timeout.
-const HEARD_LATELY: Duration = Duration::from_millis(200);
+const DOWN_GRACE: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn all_former_owners_are_written_to_while_many_members_join() {
+    fn concurrent_joins_keep_all_former_replicas_as_holders() {
         let all: Vec<Member> = (1..=48).map(member).collect();
         let layout = |count: usize| {
             Layout::new(all[..count].iter().map(|member| member.id).collect(), REPLICAS_MAX, 6)
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_called_down_is_there_only_while_it_answers() {
+    fn a_down_member_is_present_only_while_it_responds() {
         let member = |port: u16, state: MemberState| {
             let address: SocketAddr = ([127, 0, 0, 1], port).into();
             Member { id: MemberId::of(address), address, state, peer: Arc::default() }
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn who_owned_a_partition_serves_only_while_everybody_writes_to_it() {
+    fn a_former_replica_serves_only_while_all_members_write_to_it() {
         let all: Vec<Member> = (1..=4).map(member).collect();
         let layout = |members: &[Member]| Layout::new(members.iter().map(|member| member.id).collect(), 2, 6);
         let (old, new) = (layout(&all), layout(&all[1..]));
@@ -560,11 +560,11 @@ mod tests {
             "one may be from another cluster, and replace something else"
         );
         all[3].peer.share(old.hash());
-        assert!(view.all_write_to_former_replicas() && !view.is_written_past(owned));
+        assert!(view.all_write_to_former_replicas() && !view.is_bypassed_by_writes(owned));
         say(2, &new, true);
         assert!(!view.all_write_to_former_replicas(), "one does not think of what was before");
         say(2, &old, false);
-        assert!(view.is_written_past(owned), "it did so once, whatever it uses by now");
+        assert!(view.is_bypassed_by_writes(owned), "it did so once, whatever it uses by now");
         say(2, &layout(&all[2..]), false);
         assert!(!view.all_write_to_former_replicas(), "one has a layout that is not known here");
         let member_status = all[2].peer.member_status();
@@ -591,14 +591,14 @@ mod tests {
 
     #[test]
     fn excess_settled_layouts_are_not_sent() {
-        let all: Vec<Member> = (1..=SETTLED_TOLD_MAX as u16 + 4).map(member).collect();
+        let all: Vec<Member> = (1..=SETTLED_SENT_MAX as u16 + 4).map(member).collect();
         let mut layouts = Layouts::new(Layout::new([all[0].id].into(), 1, 6));
         for member in &all[1..] {
             layouts.replace(Layout::new([member.id].into(), 1, 6));
             layouts.settle(at(1));
         }
         let view = ClusterView::new(all.clone(), all[0].id, &layouts);
-        let newest: Vec<_> = all.iter().rev().take(1 + SETTLED_TOLD_MAX).map(|member| [member.id]).collect();
+        let newest: Vec<_> = all.iter().rev().take(1 + SETTLED_SENT_MAX).map(|member| [member.id]).collect();
         assert_eq!(MemberLists::over(view.layout_lists()).to_vecs(), newest);
     }
 }

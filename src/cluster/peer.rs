@@ -36,8 +36,8 @@ pub struct Peer {
     /// When the first ping since its last frame was sent; 0 = none.
     first_ping_at: AtomicU64,
     /// When it was last unreachable (0 = never in this generation), and when that outage began.
-    apart_at: AtomicU64,
-    apart_since: AtomicU64,
+    unreachable_at: AtomicU64,
+    unreachable_since: AtomicU64,
     /// It fell silent together with the majority and has sent nothing since ([`super::isolation`]).
     lost: AtomicBool,
     reads_in_flight: AtomicI64,
@@ -155,7 +155,7 @@ impl Peer {
             self.proven.store(0, Ordering::Release);
             self.reachability.reset();
             self.set_suspect_after_ms(0);
-            self.apart_at.store(0, Ordering::Relaxed);
+            self.unreachable_at.store(0, Ordering::Relaxed);
             self.shared.store(0, Ordering::Release);
             // A restarted peer does not indicate a healed partition.
             self.lost.store(false, Ordering::Relaxed);
@@ -168,7 +168,7 @@ impl Peer {
             .age(envelope.sent_at, received_at, now, stale_after, paused, is_news)
             .ok_or(Metric::PeerStale)?;
         if age.was_away {
-            self.note_apart(now);
+            self.note_unreachable(now);
         }
         if age.ahead != 0 {
             self.ahead.fetch_max(age.ahead, Ordering::Relaxed);
@@ -203,24 +203,24 @@ impl Peer {
     }
 
     /// Records that it is unreachable.
-    pub fn note_apart(&self, now: Instant) {
-        if !self.was_apart(now, BACK_AFTER) {
-            self.apart_since.store(self.heard_at().as_nanos(), Ordering::Relaxed);
+    pub fn note_unreachable(&self, now: Instant) {
+        if !self.was_unreachable(now, BACK_AFTER) {
+            self.unreachable_since.store(self.heard_at().as_nanos(), Ordering::Relaxed);
         }
-        self.apart_at.store(now.as_nanos(), Ordering::Relaxed);
+        self.unreachable_at.store(now.as_nanos(), Ordering::Relaxed);
     }
 
     /// The start of its current or recent outage. It may hold fallback data from before then that others have not seen.
     #[must_use]
-    pub fn apart_since(&self, now: Instant) -> Option<Instant> {
-        let since = Instant::from_nanos(self.apart_since.load(Ordering::Relaxed));
-        self.was_apart(now, BACK_AFTER).then_some(since)
+    pub fn unreachable_since(&self, now: Instant) -> Option<Instant> {
+        let since = Instant::from_nanos(self.unreachable_since.load(Ordering::Relaxed));
+        self.was_unreachable(now, BACK_AFTER).then_some(since)
     }
 
     /// Whether its current process was unreachable within this window, and so may have executed requests unknown here.
     #[must_use]
-    pub fn was_apart(&self, now: Instant, window: Duration) -> bool {
-        match self.apart_at.load(Ordering::Relaxed) {
+    pub fn was_unreachable(&self, now: Instant, window: Duration) -> bool {
+        match self.unreachable_at.load(Ordering::Relaxed) {
             0 => false,
             at => now.since(Instant::from_nanos(at)) < window,
         }
@@ -311,7 +311,7 @@ impl Peer {
 
     /// The last known time at which it could coordinate writes. An ejected member coordinates none.
     #[must_use]
-    pub fn led_until(&self) -> Instant {
+    pub fn coordinated_until(&self) -> Instant {
         if self.member_status().ejected {
             Instant::from_nanos(self.ejected_at.load(Ordering::Relaxed))
         } else {
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_taken_from_its_address_or_when_it_has_answered_there() {
+    fn a_new_generation_needs_a_matching_or_validated_address() {
         let peer = Peer::default();
         let hear = |generation: u64, is_home: bool| {
             let sequence = peer.next_sequence(FrameLane::Peer);
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stood_still_is_noticed_on_both_sides() {
+    fn both_sides_detect_a_frozen_clock() {
         let (sleeper, other) = (Peer::default(), Peer::default());
         // Both send a frame every 100 ms. After 2 s the sleeper's clock freezes for 5 s.
         let mut refused = 0;
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_that_it_stood_still_is_heard_at_once() {
+    fn a_frame_that_advertises_a_pause_is_accepted_immediately() {
         let peer = Peer::default();
         let hear = |sequence, sent: u64, received, paused| {
             let member_status = MemberStatus { paused, ..MemberStatus::default() };
@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_outside_shows_that_the_clock_stood_still_although_no_frame_does_alone() {
+    fn a_burst_of_queued_frames_reveals_a_frozen_clock() {
         let peer = Peer::default();
         let mut told = Vec::new();
         // One frame every 40 ms. Those sent from 2 s to 3 s queue up, and arrive when the clock resumes at 2 s.
@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn of_answered_reads_none_is_left_untold() {
+    fn every_read_ack_is_sent() {
         let peer = Peer::default();
         assert!(peer.take_answered(at(1)).is_empty());
         for token in 0..20 {
@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_far_away_is_not_silent() {
+    fn the_suspicion_timeout_includes_the_rtt() {
         let peer = Peer::default();
         let suspect_after = Duration::from_millis(80);
         peer.min_rtt.note(at(1), Duration::from_millis(200));

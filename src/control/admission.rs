@@ -42,7 +42,7 @@ impl Control {
         if greeting.is_signed && !outcome.is_refused {
             self.membership.advance_generation(now, greeting.knows, &mut sends);
         }
-        let is_believed = !inject!(self.node.replica(), earlier_starts_are_ghosts);
+        let is_believed = !inject!(self.node.replica(), lower_generations_are_rejected);
         if let Some((address, start)) = outcome.proven.filter(|_| is_believed) {
             self.peers.entry(address).or_default().prove(start);
             // Its gossip has been dropped until now.

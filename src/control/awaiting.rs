@@ -24,11 +24,11 @@ pub(super) struct Awaited {
     /// This process has data itself, which may be older than theirs.
     has_data: bool,
     /// When to log the missing members.
-    say_at: Instant,
+    log_wait_at: Instant,
 }
 
 /// A wait is logged only after this long, and only if this much of it remains.
-const SAY_AFTER: Duration = Duration::from_secs(3);
+const LOG_WAIT_AFTER: Duration = Duration::from_secs(3);
 
 impl Control {
     /// Restores the persisted cluster state and awaits the members of its layouts, or the seeds if the log is new. Call it
@@ -43,11 +43,12 @@ impl Control {
         members.retain(|member| replicas_in(&[*member]).is_none());
         members.remove(&self.me.id);
         members.remove(&persisted.me);
-        if inject!(self.node.replica(), nobody_is_awaited) {
+        if inject!(self.node.replica(), startup_barrier_is_skipped) {
             members.clear();
         }
-        let (until, say_at) = (now + self.await_for, now + SAY_AFTER);
-        self.awaited = Awaited { members, until, has_data: persisted != PersistedState::default(), say_at };
+        let (until, log_wait_at) = (now + self.await_for, now + LOG_WAIT_AFTER);
+        self.awaited =
+            Awaited { members, until, has_data: persisted != PersistedState::default(), log_wait_at };
         if !self.awaited.members.is_empty() {
             self.node.states().advance_join(Join::AwaitingMembers);
         }
@@ -93,11 +94,11 @@ impl Control {
                 let text = format!("data: starting without {names}; reads may be stale until they return");
                 outbox.say(Level::Warn, "data", text);
             }
-        } else if self.awaited.say_at <= now
-            && SAY_AFTER < self.awaited.until.since(now)
+        } else if self.awaited.log_wait_at <= now
+            && LOG_WAIT_AFTER < self.awaited.until.since(now)
             && !missing.is_empty()
         {
-            self.awaited.say_at = Instant::FAR;
+            self.awaited.log_wait_at = Instant::FAR;
             let (names, patience) = (self.names_of(&missing), self.awaited.until.since(now).as_secs());
             let text =
                 format!("data: startup waits for {names}, which may have newer data; timeout {patience} s");
@@ -159,7 +160,7 @@ impl Control {
     pub(super) fn others_await(&self, now: Instant) -> bool {
         if self.node.states().condition().has_joined()
             || self.awaited.until <= now
-            || inject!(self.node.replica(), newcomers_make_a_cluster)
+            || inject!(self.node.replica(), new_members_skip_barrier)
         {
             return false;
         }

@@ -28,7 +28,7 @@ impl Control {
             };
             outbox.count_many(Metric::MembersLost, known.iter().filter(is_lost).count() as u64);
         }
-        has_changed |= self.hear_layouts(now);
+        has_changed |= self.adopt_received_layouts(now);
         if !self.unplaced.is_empty() {
             let gap_at = self.node.states().resumed_at();
             for (address, _) in self.peers.iter().filter(|(_, peer)| gap_at < peer.heard_at()) {
@@ -78,7 +78,7 @@ impl Control {
         let known =
             self.membership.known().keys().zip(&self.held_data).filter(|(_, holds_data)| **holds_data);
         let mut placed: BTreeSet<MemberId> = known.map(|(address, _)| MemberId::of(*address)).collect();
-        if placed.is_empty() && self.farewell_until.is_none() {
+        if placed.is_empty() && self.announce_leave_until.is_none() {
             // All other members want to leave as well, or are gone: one must keep the data.
             let _ = self.node.cancel_leave();
         }
@@ -100,20 +100,20 @@ impl Control {
     }
 
     /// Adopts the layouts received after a start or pause. Returns whether anything changed.
-    fn hear_layouts(&mut self, now: Instant) -> bool {
+    fn adopt_received_layouts(&mut self, now: Instant) -> bool {
         let mut is_news = false;
         let sites = self.sites();
-        for heard in self.node.take_heard_layouts() {
+        for heard in self.node.take_received_layouts() {
             let Some(current) = heard.lists.first() else { continue };
             if heard.only_placed {
                 self.unplace_others(current);
                 continue;
             }
-            let after_gap = heard.after_gap.unwrap_or_default();
-            let after_gap =
-                if inject!(self.node.replica(), layouts_outlive_standing_still) { 0 } else { after_gap };
-            if self.learned_after < after_gap {
-                self.learned_after = after_gap;
+            let pause_round = heard.pause_round.unwrap_or_default();
+            let pause_round =
+                if inject!(self.node.replica(), layouts_survive_pause) { 0 } else { pause_round };
+            if self.learned_after < pause_round {
+                self.learned_after = pause_round;
                 is_news |= self.layouts.start_over();
             }
             if !self.layouts.is_founded() {
@@ -157,8 +157,8 @@ impl Control {
 
     /// Records the members that use the common layout, and so share this node's layout history from now on. Others may come
     /// from another cluster. Once that layout is replaced, using it proves nothing: a member may have reverted to it.
-    pub(super) fn note_who_shares(&self) {
-        let is_assumed = inject!(self.node.replica(), all_have_one_past);
+    pub(super) fn note_shared_history(&self) {
+        let is_assumed = inject!(self.node.replica(), layout_history_is_assumed_shared);
         if !self.layouts.is_all_full() && !is_assumed {
             return;
         }

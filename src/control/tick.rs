@@ -53,7 +53,7 @@ impl Control {
             Step::Membership => self.tick_membership(now, outbox).then_some(Step::Liveness)?,
             Step::Liveness => {
                 self.ticked_at = now;
-                self.note_apart(now, outbox);
+                self.note_unreachable(now, outbox);
                 self.note_isolation(now, outbox);
                 self.follow_awaited(now, outbox);
                 Step::CatchUp
@@ -70,7 +70,7 @@ impl Control {
             }
             Step::Repair => Step::Status(self.repair(now, outbox)),
             Step::Status(verdict) => {
-                self.note_who_shares();
+                self.note_shared_history();
                 self.advertise_status(now, verdict, outbox);
                 Step::Housekeeping
             }
@@ -91,7 +91,7 @@ impl Control {
     fn tick_membership(&mut self, now: Instant, outbox: &mut Outbox) -> bool {
         self.node.detect_pause(now, outbox);
         self.node.states().beat(now);
-        self.membership.dials_alone = inject!(self.node.replica(), all_look_for_the_dead);
+        self.membership.dials_alone = inject!(self.node.replica(), all_probe_down_members);
         let mut sends = Vec::new();
         self.membership.tick(now, &mut sends);
         let is_due = TICK_EVERY <= now.since(self.ticked_at);

@@ -371,7 +371,7 @@ fn planted_bugs_are_found() {
     let bugs = [
         Bugs { slots_are_free_too_soon: true, ..none },
         Bugs { segments_do_not_wait: true, ..none },
-        Bugs { last_pages_are_believed: true, ..none },
+        Bugs { loaded_log_is_assumed_durable: true, ..none },
     ];
     for bugs in bugs {
         let is_found = |seed| std::panic::catch_unwind(|| live(seed, 500, bugs)).is_err();

@@ -389,7 +389,7 @@ impl Writer {
     /// What the last pages say is free may be used again only when they are safe.
     fn write_tail(&mut self) {
         if let Some(Task::Write { slot, at, bytes }) = self.tail.take()
-            && !inject!(self, last_pages_are_believed)
+            && !inject!(self, loaded_log_is_assumed_durable)
         {
             self.tasks.push_back((Task::Write { slot, at, bytes }, Then::Nothing));
             self.tasks.push_back((Task::Sync { slot }, Then::Nothing));

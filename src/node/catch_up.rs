@@ -1,6 +1,6 @@
 //! The handshake after a start or a pause: a node asks every member for its pending hints, its layouts and cluster time.
 
-use super::{HeardLayouts, Node};
+use super::{Node, ReceivedLayouts};
 use crate::cluster::Turn;
 use crate::peer::{MemberLists, Message, NOTICES_SINCE};
 use crate::replica::state::catch_up::{Answer, Responder};
@@ -25,7 +25,7 @@ impl Node {
         let message = Message::HintsLeft {
             times: is_current.then(|| (time.as_nanos(), self.purged_until())),
             round,
-            hints: (hints + self.anti_entropy.keeps_for(turn, from)) as u64,
+            hints: (hints + self.anti_entropy.pending_handoffs_to(turn, from)) as u64,
             remembers: 0 < self.roles.shared.reply_cache_bytes(),
             seen_at,
             outlived: outlived.as_bytes(),
@@ -56,11 +56,17 @@ impl Node {
         // The layouts of a member that was paused are stale. After a full restart, however, persisted ones are all there is.
         let was_there = !member.peer.member_status().paused;
         if was_there || self.states.restored_at().is_some() {
-            let after_gap = (was_there && self.states.condition().was_paused()).then_some(round);
+            let pause_round = (was_there && self.states.condition().was_paused()).then_some(round);
             let (mut lists, only_placed) = (layouts.to_vecs(), round == 0);
             let settled = lists.split_off(lists.len().min(1 + usize::from(replaced)));
             let peer = Some(Arc::clone(&member.peer));
-            self.heard_layouts.lock().push(HeardLayouts { peer, lists, settled, after_gap, only_placed });
+            self.received_layouts.lock().push(ReceivedLayouts {
+                peer,
+                lists,
+                settled,
+                pause_round,
+                only_placed,
+            });
         }
         self.announce_timeout(turn, from);
         let pending = hints + u64::from(!self.has_history_of(turn, from, round, (seen_at, outlived)));

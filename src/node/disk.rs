@@ -282,7 +282,7 @@ mod tests {
         check_restart(24, |node| {
             // A promise of room takes chunks, as compacted records did, and leaves no trace in the log.
             let key = |number: u32| Key::parse(&number.to_le_bytes()).expect("a key");
-            (0..).find(|number| !node.replica.keep_room(0, &key(*number), 60_000, Instant::ZERO));
+            (0..).find(|number| !node.replica.reserve_memory(0, &key(*number), 60_000, Instant::ZERO));
             (0..).find(|number| !write(node, *number, 3_000_000_000, None, |_| true));
         });
     }

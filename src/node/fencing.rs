@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use violet_client::Key;
 
 /// How long a local queueing delay extends the suspicion timeout.
-const LATENESS_KEPT: Duration = Duration::from_secs(1);
+const LOCAL_DELAY_WINDOW: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Fences this node if the controller was paused.
@@ -27,7 +27,7 @@ impl Node {
     /// Fences this node if the controller or the workers were paused.
     pub(super) fn detect_worker_pause(&self, now: Instant, outbox: &mut Outbox) {
         self.detect_pause(now, outbox);
-        if !inject!(self.replica, only_the_controller_looks_for_gaps) && self.states.check_workers(now) {
+        if !inject!(self.replica, worker_pauses_are_not_detected) && self.states.check_workers(now) {
             self.on_pause(now, outbox);
         }
     }
@@ -48,7 +48,7 @@ impl Node {
             self.roles.shared.clock.follow(sent_at, now);
         }
         let has_lost = peer.take_ahead(self.states.fence_after()).is_some()
-            && !inject!(self.replica, lost_time_is_not_noticed);
+            && !inject!(self.replica, frozen_clock_is_not_detected);
         let is_lost = has_lost && self.states.on_frozen_clock(now, heard_at);
         if is_lost {
             self.on_pause(now, outbox);
@@ -67,7 +67,7 @@ impl Node {
     pub(crate) fn ends_partition(&self, peer: &Peer, member_status: MemberStatus) -> bool {
         let hears_both = !member_status.cut_off && self.states.condition().is_isolated();
         let was_lost = peer.take_lost();
-        let paused = member_status.paused && !inject!(self.replica, standing_still_is_a_cut);
+        let paused = member_status.paused && !inject!(self.replica, pause_counts_as_partition);
         !paused && (was_lost || (hears_both && !self.states.condition().is_fenced()))
     }
 
@@ -116,19 +116,19 @@ impl Node {
 
     pub(super) fn note_lateness(&self, now: Instant, waited: Duration) {
         let waited = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
-        if self.lateness.load(Ordering::Relaxed) <= waited || !self.was_late_lately(now) {
+        if self.lateness.load(Ordering::Relaxed) <= waited || !self.has_recent_delay(now) {
             self.lateness.store(waited, Ordering::Relaxed);
             self.late_at.store(now.as_nanos(), Ordering::Relaxed);
         }
     }
 
-    fn was_late_lately(&self, now: Instant) -> bool {
-        now.since(Instant::from_nanos(self.late_at.load(Ordering::Relaxed))) < LATENESS_KEPT
+    fn has_recent_delay(&self, now: Instant) -> bool {
+        now.since(Instant::from_nanos(self.late_at.load(Ordering::Relaxed))) < LOCAL_DELAY_WINDOW
     }
 
     /// How long another member may be silent before it is bypassed.
     pub(crate) fn suspect_after(&self, now: Instant) -> Duration {
         let lateness = Duration::from_nanos(self.lateness.load(Ordering::Relaxed));
-        self.suspect_after + if self.was_late_lately(now) { lateness } else { Duration::ZERO }
+        self.suspect_after + if self.has_recent_delay(now) { lateness } else { Duration::ZERO }
     }
 }

@@ -166,7 +166,7 @@ impl Node {
             Message::HintStored { key, version } => {
                 if self.replica.hints.on_stored(turn.view.member(from).id, &key, version) {
                     turn.outbox.count(Metric::HintsDelivered);
-                    self.drop_handed_over(turn, &key, version);
+                    self.drop_handed_off(turn, &key, version);
                 }
             }
             Message::CatchUp { round } => self.on_catch_up(turn, from, round),
@@ -244,7 +244,7 @@ impl Node {
     }
 
     /// Drops a fallback replica's record after hinted handoff. It would be stale in the next outage.
-    fn drop_handed_over(&self, turn: &Turn<'_>, key: &Key, version: Version) {
+    fn drop_handed_off(&self, turn: &Turn<'_>, key: &Key, version: Version) {
         let partition = turn.view.partition_of(key.as_bytes());
         let is_mine = turn.view.is_replica_of(partition, turn.view.me());
         if !is_mine && !self.replica.hints.has_key(key) && !self.roles.coordinator.is_writing(key) {

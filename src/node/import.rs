@@ -27,7 +27,7 @@ impl Node {
             return true;
         }
         if request == STATUS {
-            let (log_end, log_written) = self.replica.changes_and_kept();
+            let (log_end, log_written) = self.replica.log_offsets();
             let (wiped_at, is_empty) = (self.replica.wiped_at(), self.replica.partitions_held().is_empty());
             NodeStatus { time, wiped_at, log_end, log_written, is_empty }.encode(response);
             return true;

@@ -59,7 +59,7 @@ impl Node {
     /// Merges a change known to another member or to the previous process.
     pub(crate) fn hear_replicas(&self, change: u64) {
         if (1..=REPLICAS_MAX as u64).contains(&(change & 0xff))
-            && !inject!(self.replica, replicas_are_not_told)
+            && !inject!(self.replica, replica_count_is_not_gossiped)
         {
             self.replicas.fetch_max(change, Ordering::Relaxed);
         }

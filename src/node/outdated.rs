@@ -239,7 +239,7 @@ impl Node {
             // What the directory's writer accepted after the last contact exists nowhere else.
             let seen_at = Instant::from_nanos(history.seen_at);
             let ran_alone = seen_at + DEPARTURE_MARGIN < persisted.until
-                && !inject!(self.replica, who_lived_on_is_outlived);
+                && !inject!(self.replica, newer_directory_is_discarded);
             let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { persisted.until };
             for partition in history.vouched.iter().filter(|partition| !chosen.contains(*partition)) {
                 let cutoff = cutoffs.entry(partition).or_default();

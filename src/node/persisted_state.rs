@@ -1,7 +1,7 @@
 //! The cluster state that a node persists in its log for its next process. All times are cluster time.
 
 use super::sweep::is_back;
-use super::{HeardLayouts, Node};
+use super::{Node, ReceivedLayouts};
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
 use crate::log::Entry;
@@ -220,7 +220,7 @@ impl Node {
         let mut persisted = self.persisted.lock();
         let held = self.replica.partitions_held();
         self.clock().advance_to(persisted.until, now);
-        let is_verified = held.is_empty() || inject!(self.replica, old_data_is_believed);
+        let is_verified = held.is_empty() || inject!(self.replica, outdated_directory_is_trusted);
         self.states.on_restored(
             persisted.until,
             if is_verified { Directory::Verified } else { Directory::Unverified },
@@ -250,8 +250,8 @@ impl Node {
         persisted.extension = Some(extension);
         self.persist(&persisted);
         let (lists, settled) = (persisted.layouts(), Vec::new());
-        let heard = HeardLayouts { peer: None, lists, settled, after_gap: None, only_placed: false };
-        self.heard_layouts.lock().push(heard);
+        let heard = ReceivedLayouts { peer: None, lists, settled, pause_round: None, only_placed: false };
+        self.received_layouts.lock().push(heard);
     }
 }
 

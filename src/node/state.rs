@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 /// A member's state as reported to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
+pub enum ReportedState {
     /// In service.
     Alive,
     /// Handing off its data before it exits.
@@ -28,7 +28,7 @@ pub enum Doing {
     Down,
 }
 
-impl Doing {
+impl ReportedState {
     /// Each state with its exported label.
     pub const ALL: [(Self, &str); 5] = [
         (Self::Alive, "alive"),
@@ -45,7 +45,7 @@ pub struct KnownMember {
     /// Its advertised address.
     pub address: SocketAddr,
     /// Its state.
-    pub doing: Doing,
+    pub doing: ReportedState,
     /// Its typical read latency; zero before the first read.
     pub usual_read: Duration,
 }
@@ -94,11 +94,11 @@ impl Node {
                 member.peer.member_status()
             };
             let doing = match member.state {
-                MemberState::Down(_) if member.has_left() => Doing::Left,
-                MemberState::Down(_) => Doing::Down,
-                MemberState::Alive if said.leaving => Doing::Leaving,
-                MemberState::Alive if said.ejected => Doing::Aside,
-                MemberState::Alive => Doing::Alive,
+                MemberState::Down(_) if member.has_left() => ReportedState::Left,
+                MemberState::Down(_) => ReportedState::Down,
+                MemberState::Alive if said.leaving => ReportedState::Leaving,
+                MemberState::Alive if said.ejected => ReportedState::Aside,
+                MemberState::Alive => ReportedState::Alive,
             };
             KnownMember { address: member.address, doing, usual_read: member.peer.usual_read.get() }
         };
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn who_ended_in_order_is_gone_and_stays_so_when_nobody_asks_it_any_more() {
+    fn a_departed_member_stays_absent_when_idle() {
         let plan =
             || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
         let mut world = World::new(1, (0..4).map(|_| plan()).collect(), 4, quiet());
@@ -212,7 +212,7 @@ mod tests {
             assert!((0..3).all(|node| unready(&world, node).is_none()), "at {:?}", world.now);
         }
         let state = world.hosts[0].process.as_ref().expect("it runs").node.state();
-        let down = state.members.iter().filter(|member| member.doing == super::Doing::Down);
+        let down = state.members.iter().filter(|member| member.doing == super::ReportedState::Down);
         assert_eq!((state.members.len(), down.count(), state.syncing.0), (4, 1, 0));
         world.start(3);
         let mut reasons = Vec::new();

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_takes_no_more_room_than_there_is() {
+    fn a_list_fits_its_byte_budget() {
         let list: Vec<serde_json::Value> = (0..500).map(|number| number.to_string().into()).collect();
         for room in [0, 1, 3, 4, 100, 1_000, 10_000] {
             let mut left = room;

@@ -70,7 +70,7 @@ impl Node {
     /// From when on the other owners of what is held here keep tombstones.
     fn others_keep_from(&self, turn: &Turn<'_>) -> u64 {
         if inject!(self.replica, tombstones_without_agreement)
-            || inject!(self.replica, tombstones_go_one_by_one)
+            || inject!(self.replica, tombstone_gc_ignores_peers)
         {
             return u64::MAX;
         }
@@ -96,7 +96,7 @@ impl Node {
                 Some(member.peer.heard_at().min(since))
             }
             MemberState::Down(_) => None,
-            MemberState::Alive => member.peer.apart_since(turn.now),
+            MemberState::Alive => member.peer.unreachable_since(turn.now),
         });
         // The persisted state also knows the members that were gone before this process started.
         let (persisted, given_up_before) =

@@ -36,7 +36,7 @@ use std::sync::Arc;
 /// The steady-state interval between comparisons of a partition with each other replica.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 /// The retry timeouts of a comparison: while syncing, and otherwise.
-const ASK_AGAIN_SOON: Duration = Duration::from_millis(250);
+const SYNC_RETRY_AFTER: Duration = Duration::from_millis(250);
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 /// How often leftover partitions and agreement are reviewed.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
@@ -44,10 +44,10 @@ const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
 /// The time allowed for handing off fallback data that was restored from disk.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(30);
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Any live member, including a new one, answers within this time: it is polled ten times a second.
-const UNHEARD_WITHIN: Duration = Duration::from_secs(1);
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's components that anti-entropy uses.
 #[derive(Debug)]
@@ -67,9 +67,9 @@ pub struct Verdict {
     /// Comparisons can end a sync: every live member uses this layout, or the wait for that timed out.
     pub counting: bool,
     /// Every live member uses this layout and is in sync.
-    pub everyone_full: bool,
+    pub cluster_synced: bool,
     /// Every live member has also seen that, so none reads from a former replica.
-    pub everyone_knows: bool,
+    pub cluster_retired: bool,
 }
 
 /// The metadata that accompanies a member's digests.
@@ -170,7 +170,7 @@ impl AntiEntropy {
                 states.release(round, partition);
             } else if !(before.contains(&partition) && state.sure.contains(&partition))
                 // A replaced layout may return after peers have stopped writing to it.
-                || old.is_written_past(partition)
+                || old.is_bypassed_by_writes(partition)
             {
                 states.begin_sync(partition);
             }
@@ -210,11 +210,11 @@ impl AntiEntropy {
             state.begin_pulls(local, turn);
         }
         let full = !local.states.condition().is_fenced() && state.syncing(local).next().is_none();
-        let everyone_full =
+        let cluster_synced =
             full && confirmed && state.living(local, turn).all(|member| status_of(turn, member).full);
         let knows = |member: u16| status_of(turn, member).all_full;
-        let everyone_knows = everyone_full && knows(turn.view.me()) && state.living(local, turn).all(knows);
-        Verdict { full, counting: state.since.is_some(), everyone_full, everyone_knows }
+        let cluster_retired = cluster_synced && knows(turn.view.me()) && state.living(local, turn).all(knows);
+        Verdict { full, counting: state.since.is_some(), cluster_synced, cluster_retired }
     }
 
     /// The earliest time from which a reachable partner keeps tombstones. If this node collected those, repair would keep
@@ -227,10 +227,12 @@ impl AntiEntropy {
 
     /// How many restored partitions this node has yet to hand off to a member. It may have been that member's fallback
     /// replica before the restart, which loses the hints but not the records.
-    pub fn keeps_for(&self, turn: &Turn<'_>, member: u16) -> usize {
+    pub fn pending_handoffs_to(&self, turn: &Turn<'_>, member: u16) -> usize {
         let (local, view) = (&self.local, turn.view);
-        let is_over = |at: Instant| HANDED_OVER_WITHIN <= turn.now.since(at);
-        if local.states.restored_at().is_none_or(is_over) || inject!(local.replica, stand_ins_forget) {
+        let is_over = |at: Instant| HANDOFF_TIMEOUT <= turn.now.since(at);
+        if local.states.restored_at().is_none_or(is_over)
+            || inject!(local.replica, restored_fallback_data_is_ignored)
+        {
             return 0;
         }
         let state = self.state.lock();
@@ -262,13 +264,13 @@ fn status_of(turn: &Turn<'_>, member: u16) -> crate::peer::MemberStatus {
 }
 
 impl State {
-    /// The other live members. A seed that has never answered is excluded after [`UNHEARD_WITHIN`].
+    /// The other live members. A seed that has never answered is excluded after [`FIRST_CONTACT_TIMEOUT`].
     fn living<'a>(&self, local: &Local, turn: &Turn<'a>) -> impl Iterator<Item = u16> + use<'a> {
         let (view, now) = (turn.view, turn.now);
         // Gossip reports a new member before its first frame is accepted. Without a grace period a single node would settle
         // at once, and stop serving data that the new member has yet to copy.
         let placed_at = if local.states.condition().has_joined() { self.basis_at } else { Instant::ZERO };
-        let is_new = now.since(local.states.fenced_at().max(placed_at)) < UNHEARD_WITHIN;
+        let is_new = now.since(local.states.fenced_at().max(placed_at)) < FIRST_CONTACT_TIMEOUT;
         let is_living = move |index: &u16| {
             let member = view.member(*index);
             // Frames show a member's return before gossip does.

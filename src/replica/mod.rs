@@ -140,10 +140,10 @@ impl Replica {
         outcome
     }
 
-    /// Reserves memory for the next write of a key; see [`Engine::keep_room`].
+    /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].
     #[must_use]
-    pub fn keep_room(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
-        self.engine.keep_room(partition, key, value_bytes, now.as_nanos())
+    pub fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
+        self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
     }
 
     /// Whether memory is running out.
@@ -362,7 +362,7 @@ impl Replica {
         self.has_many_tombstones.load(Ordering::Relaxed)
     }
 
-    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Replica::claim_again`].
+    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Replica::take_durable_claim`].
     pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
         if inject!(self, claims_do_not_wait) {
             Some(claim)
@@ -372,7 +372,7 @@ impl Replica {
     }
 
     /// The next queued acknowledgement whose data has become durable.
-    pub fn claim_again(&self) -> Option<(MemberId, Claim)> {
+    pub fn take_durable_claim(&self) -> Option<(MemberId, Claim)> {
         self.claims.take_durable()
     }
 
@@ -408,7 +408,7 @@ impl Replica {
 
     /// The log's appended and written offsets; zeros without a log. Written entries survive a process crash.
     #[must_use]
-    pub fn changes_and_kept(&self) -> (u64, u64) {
+    pub fn log_offsets(&self) -> (u64, u64) {
         self.log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
     }
 

@@ -69,7 +69,7 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
 
 impl BulkPlane for Node {
     fn is_member(&self, id: MemberId) -> bool {
-        self.may_ask(id)
+        self.accepts_bulk_from(id)
     }
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
         /// Backpressure for clients that do not retry: their request waits up to a second for the disk.

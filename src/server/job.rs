@@ -40,7 +40,7 @@ pub(super) trait DataPlane: Send + Sync + 'static {
         false
     }
     /// How much was changed by now of what is to be kept, and how much of that outlives the process.
-    fn changes_and_kept(&self) -> (u64, u64) {
+    fn log_offsets(&self) -> (u64, u64) {
         (0, 0)
     }
 }
@@ -56,10 +56,10 @@ impl DataPlane for Node {
         Self::next_deadline(self)
     }
     fn has_room_for_few(&self) -> bool {
-        self.remembers_nearly_all_it_can()
+        self.is_reply_cache_nearly_full()
     }
-    fn changes_and_kept(&self) -> (u64, u64) {
-        self.replica().changes_and_kept()
+    fn log_offsets(&self) -> (u64, u64) {
+        self.replica().log_offsets()
     }
 }
 
@@ -260,8 +260,8 @@ impl Runner {
     pub(super) fn exit_if_asked(&mut self, plane: &impl DataPlane) {
         if self.outbox.wants_exit() {
             let until = self.clock.now() + LAST_WRITES_MAX;
-            let (changes, _) = plane.changes_and_kept();
-            while plane.changes_and_kept().1 < changes && self.clock.now() < until {
+            let (changes, _) = plane.log_offsets();
+            while plane.log_offsets().1 < changes && self.clock.now() < until {
                 std::thread::sleep(Duration::from_millis(1));
             }
             self.flush();

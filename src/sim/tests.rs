@@ -104,7 +104,11 @@ fn crashes_take_only_what_all_holders_lost() {
 fn two_releases_are_one_cluster() {
     check(FaultProfile::Upgrades, 16);
     check_is_found(Bugs { old_frames_are_forgotten: true, ..Bugs::default() }, FaultProfile::Upgrades, 5);
-    check_is_found(Bugs { replicas_are_not_told: true, ..Bugs::default() }, FaultProfile::Upgrades, 20);
+    check_is_found(
+        Bugs { replica_count_is_not_gossiped: true, ..Bugs::default() },
+        FaultProfile::Upgrades,
+        20,
+    );
 }
 
 #[test]
@@ -164,8 +168,8 @@ fn bugs_of_requests_are_found() {
     check_is_found(Bugs { early_ack: true, ..none }, FaultProfile::Calm, 5);
     check_is_found(Bugs { first_miss_wins: true, ..none }, FaultProfile::Rolling, 10);
     check_is_found(Bugs { old_version_wins: true, ..none }, FaultProfile::Pauses, 20);
-    check_is_found(Bugs { lost_time_is_not_noticed: true, ..none }, FaultProfile::Guests, 40);
-    check_is_found(Bugs { spares_are_taken_for_parts: true, ..none }, FaultProfile::Rough, 40);
+    check_is_found(Bugs { frozen_clock_is_not_detected: true, ..none }, FaultProfile::Guests, 40);
+    check_is_found(Bugs { parity_is_used_as_data: true, ..none }, FaultProfile::Rough, 40);
 }
 
 /// A planted bug must change how a scenario plays.
@@ -214,57 +218,60 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(Bugs { hedges_without_budget: true, ..none }, include_str!("scenarios/hedge_budget.txt"));
     check_changes(Bugs { round_trips_do_not_count: true, ..none }, include_str!("scenarios/wan_writes.txt"));
     let fast_path = include_str!("scenarios/wan_early.txt");
-    check_changes(Bugs { witnesses_say_what_they_hold: true, ..none }, fast_path);
+    check_changes(Bugs { witnesses_serve_old_values: true, ..none }, fast_path);
     check_changes(Bugs { witnesses_forget: true, ..none }, fast_path);
     let late = include_str!("scenarios/late_forward.txt");
     check_changes(Bugs { long_waits_do_not_count: true, ..none }, late);
     let repeat = include_str!("scenarios/wan_repeat.txt");
-    check_changes(Bugs { repeats_have_witnesses: true, ..none }, repeat);
+    check_changes(Bugs { retries_are_witnessed: true, ..none }, repeat);
     let bug = Bugs { wiped_writes_start_over: true, ..none };
     check_changes(bug, include_str!("scenarios/wipe_after_early_answer.txt"));
     check_changes(bug, include_str!("scenarios/wipe_while_coordinator_paused.txt"));
     let bug = Bugs { wiped_writes_are_done: true, ..none };
     check_changes(bug, include_str!("scenarios/wipe_of_coordinator.txt"));
-    let bug = Bugs { cut_offs_are_not_noticed: true, ..none };
+    let bug = Bugs { isolation_is_not_detected: true, ..none };
     check_changes(bug, include_str!("scenarios/cut_off_and_back.txt"));
-    let bug = Bugs { standing_still_is_a_cut: true, ..none };
+    let bug = Bugs { pause_counts_as_partition: true, ..none };
     check_changes(bug, include_str!("scenarios/most_stand_still.txt"));
-    let bug = Bugs { lost_time_is_not_noticed: true, ..none };
+    let bug = Bugs { frozen_clock_is_not_detected: true, ..none };
     check_changes(bug, include_str!("scenarios/clock_stood_still.txt"));
     let bug = Bugs { own_clocks_are_trusted: true, ..none };
     check_changes(bug, include_str!("scenarios/clock_behind.txt"));
-    let bug = Bugs { only_the_controller_looks_for_gaps: true, ..none };
+    let bug = Bugs { worker_pauses_are_not_detected: true, ..none };
     check_changes(bug, include_str!("scenarios/stalled_threads.txt"));
     check_changes(Bugs { chains_end_early: true, ..none }, include_str!("scenarios/chain.txt"));
-    let bug = Bugs { nobody_is_awaited: true, ..none };
+    let bug = Bugs { startup_barrier_is_skipped: true, ..none };
     check_changes(bug, include_str!("scenarios/power_early.txt"));
     check_changes(Bugs { own_lateness_is_blamed: true, ..none }, include_str!("scenarios/late_itself.txt"));
-    let bug = Bugs { newcomers_make_a_cluster: true, ..none };
+    let bug = Bugs { new_members_skip_barrier: true, ..none };
     check_changes(bug, include_str!("scenarios/power_newcomers.txt"));
-    let bug = Bugs { unheard_are_long_gone: true, ..none };
+    let bug = Bugs { unseen_members_are_not_awaited: true, ..none };
     check_changes(bug, include_str!("scenarios/power_unheard.txt"));
-    let bug = Bugs { absent_owners_know_no_better: true, ..none };
+    let bug = Bugs { absent_replicas_are_not_awaited: true, ..none };
     check_changes(bug, include_str!("scenarios/power_few_left.txt"));
-    let bug = Bugs { old_data_is_believed: true, ..none };
+    let bug = Bugs { outdated_directory_is_trusted: true, ..none };
     check_changes(bug, include_str!("scenarios/power_long_away.txt"));
     let bug = Bugs { survivors_had_all: true, ..none };
     check_changes(bug, include_str!("scenarios/power_replicas_off_for_long.txt"));
-    let bug = Bugs { who_lived_on_is_outlived: true, ..none };
+    let bug = Bugs { newer_directory_is_discarded: true, ..none };
     check_changes(bug, include_str!("scenarios/power_lived_on.txt"));
     let bug = Bugs { leftovers_are_served: true, ..none };
     check_changes(bug, include_str!("scenarios/power_leftover.txt"));
-    let bug = Bugs { stand_ins_forget: true, ..none };
+    let bug = Bugs { restored_fallback_data_is_ignored: true, ..none };
     check_changes(bug, include_str!("scenarios/power_stand_in.txt"));
     let bug = Bugs { claims_do_not_wait: true, ..none };
     check_changes(bug, include_str!("scenarios/power_after_hints.txt"));
     let readmit = include_str!("scenarios/some_of_many_come_back.txt");
-    let outlive = Bugs { layouts_outlive_standing_still: true, ..none };
+    let outlive = Bugs { layouts_survive_pause: true, ..none };
     check_changes(outlive, readmit);
-    check_changes_beside(outlive, Bugs { strangers_know_what_is_missing: true, ..outlive }, readmit);
+    check_changes_beside(outlive, Bugs { non_replicas_report_misses: true, ..outlive }, readmit);
     let bug = Bugs { layouts_settle_in_one_step: true, ..none };
     check_changes(bug, include_str!("scenarios/settled_unheard.txt"));
-    check_changes(Bugs { all_have_one_past: true, ..none }, include_str!("scenarios/power_two_pasts.txt"));
-    let bug = Bugs { tombstones_go_one_by_one: true, ..none };
+    check_changes(
+        Bugs { layout_history_is_assumed_shared: true, ..none },
+        include_str!("scenarios/power_two_pasts.txt"),
+    );
+    let bug = Bugs { tombstone_gc_ignores_peers: true, ..none };
     check_changes(bug, include_str!("scenarios/tombstones_clock_ahead.txt"));
     let bug = Bugs { late_requests_are_lost: true, ..none };
     check_changes(bug, include_str!("scenarios/slow_request.txt"));
@@ -273,15 +280,18 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(Bugs { absence_is_not_awaited: true, ..none }, include_str!("scenarios/removed_twice.txt"));
     check_changes(Bugs { hint_survives_undo: true, ..none }, include_str!("scenarios/out_of_space_hint.txt"));
     let larger = include_str!("scenarios/out_of_space_larger.txt");
-    check_changes(Bugs { nobody_keeps_room: true, ..none }, larger);
+    check_changes(Bugs { memory_is_not_reserved: true, ..none }, larger);
     let far = include_str!("scenarios/out_of_space_far.txt");
-    check_changes(Bugs { nobody_keeps_room: true, ..none }, far);
-    check_changes(Bugs { leftovers_go_unasked: true, ..none }, include_str!("scenarios/stand_ins_keep.txt"));
+    check_changes(Bugs { memory_is_not_reserved: true, ..none }, far);
     check_changes(
-        Bugs { answers_wait_for_a_ride: true, ..none },
+        Bugs { leftovers_are_dropped_unconfirmed: true, ..none },
+        include_str!("scenarios/stand_ins_keep.txt"),
+    );
+    check_changes(
+        Bugs { read_acks_are_not_flushed: true, ..none },
         include_str!("scenarios/answered_reads.txt"),
     );
-    let bug = Bugs { splits_hide_no_completion: true, ..none };
+    let bug = Bugs { no_completion_lookup_after_partition: true, ..none };
     check_changes(bug, include_str!("scenarios/repeat_after_split.txt"));
 }
 
@@ -294,9 +304,9 @@ fn whoever_does_not_fit_gets_in_with_a_bug() {
     check_changes(bug, include_str!("scenarios/wrong_address.txt"));
     let bug = Bugs { addresses_make_members: true, ..none };
     check_changes(bug, include_str!("scenarios/address_used_again.txt"));
-    let bug = Bugs { earlier_starts_are_ghosts: true, ..none };
+    let bug = Bugs { lower_generations_are_rejected: true, ..none };
     check_changes(bug, include_str!("scenarios/clock_set_back.txt"));
-    check_changes(Bugs { all_look_for_the_dead: true, ..none }, include_str!("scenarios/dead_address.txt"));
+    check_changes(Bugs { all_probe_down_members: true, ..none }, include_str!("scenarios/dead_address.txt"));
 }
 
 #[test]
@@ -306,7 +316,7 @@ fn bugs_of_repair_are_found() {
     check_is_found(Bugs { unseen_tombstones: true, ..none }, FaultProfile::Churn, 10);
     check_is_found(Bugs { no_dual_write: true, ..none }, FaultProfile::Rolling, 20);
     check_is_found(Bugs { reused_writer: true, ..none }, FaultProfile::Everything, 40);
-    check_is_found(Bugs { cut_offs_are_not_noticed: true, ..none }, FaultProfile::Split, 80);
+    check_is_found(Bugs { isolation_is_not_detected: true, ..none }, FaultProfile::Split, 80);
 }
 
 #[test]
@@ -319,7 +329,7 @@ fn operations_lose_and_revive_nothing() {
 #[test]
 fn bugs_of_operations_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { old_data_is_believed: true, ..none }, FaultProfile::Restores, 50);
+    check_is_found(Bugs { outdated_directory_is_trusted: true, ..none }, FaultProfile::Restores, 50);
     check_is_found(Bugs { refused_records_are_ignored: true, ..none }, FaultProfile::Full, 50);
     check_is_found(Bugs { any_clock_is_followed: true, ..none }, FaultProfile::Clocks, 50);
     check_is_found(Bugs { gc_uses_local_time: true, ..none }, FaultProfile::Clocks, 50);

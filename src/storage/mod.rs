@@ -153,7 +153,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Reserves memory for the key's next value, for two seconds from `now` (nanoseconds since the epoch). Returns `false` if
     /// it does not fit. Only a key that has a value may use the memory reserve.
-    fn keep_room(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool;
+    fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool;
 
     /// Whether memory is running out, so that a larger value may not fit.
     fn is_short(&self) -> bool;

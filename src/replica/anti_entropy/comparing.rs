@@ -1,6 +1,6 @@
 //! Schedules digest comparisons, earliest deadline first. Invariant: a tick sends at most `compares_per_tick` batches.
 
-use super::{ASK_AGAIN, ASK_AGAIN_SOON, AntiEntropy, Local, Partner, State};
+use super::{ASK_AGAIN, AntiEntropy, Local, Partner, SYNC_RETRY_AFTER, State};
 use crate::cluster::Turn;
 use crate::peer::Roots;
 use crate::time::{Duration, Instant};
@@ -43,8 +43,8 @@ impl State {
 impl Partner {
     /// Whether no comparison is overdue. A member may send but not receive, and a pull from it would block other pulls until
     /// long after the link recovers.
-    pub(super) fn hears_this_node(&self, turn: &Turn<'_>, index: u16) -> bool {
-        let patience = ASK_AGAIN_SOON + self.takes(turn, index);
+    pub(super) fn is_responsive(&self, turn: &Turn<'_>, index: u16) -> bool {
+        let patience = SYNC_RETRY_AFTER + self.takes(turn, index);
         self.unanswered_since.is_none_or(|since| turn.now.since(since) <= patience)
     }
 
@@ -54,8 +54,8 @@ impl Partner {
     }
 
     /// Probes with one comparison, because no regular one may be due.
-    pub(super) fn ask_whether_it_hears(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16) {
-        self.not_before = turn.now + ASK_AGAIN_SOON;
+    pub(super) fn probe_responsiveness(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16) {
+        self.not_before = turn.now + SYNC_RETRY_AFTER;
         let mut roots = Vec::new();
         for &partition in self.wanted.iter().take(1) {
             Roots::push(&mut roots, partition, local.replica.digest(partition).root());
@@ -75,7 +75,7 @@ impl Partner {
         for (&partition, item) in due.take(local.replica.limits().roots_per_message) {
             item.asked_at = turn.now;
             item.asked_root = local.replica.digest(partition).root();
-            let again = if local.states.is_syncing(partition) { ASK_AGAIN_SOON } else { ASK_AGAIN };
+            let again = if local.states.is_syncing(partition) { SYNC_RETRY_AFTER } else { ASK_AGAIN };
             // A retry invalidates the reply in flight, so allow for the response time.
             item.due = turn.now + again + takes;
             Roots::push(&mut roots, partition, item.asked_root);

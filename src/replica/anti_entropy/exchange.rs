@@ -3,7 +3,7 @@
 //! Invariant: only the reply to this node's own request advances `verified_at`, and only to the time of that request.
 
 use super::partner::partner_of;
-use super::{ASK_AGAIN, ASK_AGAIN_SOON, AntiEntropy, COMPARE_EVERY, Local, Since, State};
+use super::{ASK_AGAIN, AntiEntropy, COMPARE_EVERY, Local, SYNC_RETRY_AFTER, Since, State};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Roots};
@@ -107,7 +107,7 @@ impl AntiEntropy {
             let counts = !local.states.is_syncing(partition)
                 || counts_since
                     .is_some_and(|since| since.max(local.states.missed_write_at(partition)) <= asked_at);
-            item.due = turn.now + if counts { COMPARE_EVERY } else { ASK_AGAIN_SOON };
+            item.due = turn.now + if counts { COMPARE_EVERY } else { SYNC_RETRY_AFTER };
         }
         turn.outbox.count_many(Metric::Compares, compared);
     }

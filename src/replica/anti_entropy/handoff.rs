@@ -42,7 +42,7 @@ impl State {
 
     /// Drops the leftover partitions for which all replicas have sent the final confirmation.
     pub(super) fn drop_leftovers(&self, local: &Local, turn: &mut Turn<'_>) {
-        if inject!(local.replica, leftovers_go_unasked) {
+        if inject!(local.replica, leftovers_are_dropped_unconfirmed) {
             return self.leftovers.iter().for_each(|partition| local.replica.forget_partition(*partition));
         }
         if DROP_WITHIN <= turn.now.since(self.dropping_since) {

@@ -14,7 +14,7 @@ use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
 /// Backoff after a failed pull.
-const PULL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const PULL_BACKOFF: Duration = Duration::from_millis(500);
 /// How often records that did not fit are tried again.
 const RETRY_EVERY: Duration = Duration::from_secs(10);
 /// A pull without a response for this long no longer keeps other sources from its partitions.
@@ -113,8 +113,8 @@ impl State {
             if limits.pulls <= count || turn.now < partner.not_before {
                 continue;
             }
-            if !partner.hears_this_node(turn, index) {
-                partner.ask_whether_it_hears(local, turn, index);
+            if !partner.is_responsive(turn, index) {
+                partner.probe_responsiveness(local, turn, index);
                 continue;
             }
             let free = partner.wanted.extract_if(.., |partition| in_transfer.insert(*partition));
@@ -207,7 +207,7 @@ impl Partner {
             (Step::Ask(_) | Step::WaitForDisk | Step::Done | Step::Broken, _) => {
                 turn.outbox.count(Metric::RepairPullsFailed);
                 self.wanted.extend(running.pull.partitions().keys());
-                self.not_before = turn.now + PULL_AGAIN_AFTER;
+                self.not_before = turn.now + PULL_BACKOFF;
             }
         }
     }

@@ -71,7 +71,7 @@ impl State {
                 // All other replicas were wiped while this node was absent, so it would have been wiped too.
                 local.replica.forget_until(partition, wiped_at);
             }
-            let is_orphan = turn.view.was_given_up(partition, |replica| turn.is_usable(replica));
+            let is_orphan = turn.view.has_lost_oldest_replicas(partition, |replica| turn.is_usable(replica));
             if is_orphan {
                 local.states.note_orphan(partition);
             }

@@ -176,7 +176,7 @@ impl Rules {
         let state = self.state(turn.view, partition);
         // The client of a witnessed write may have its reply before the write arrives here.
         let is_promised =
-            || self.replica.witnesses.awaits(key) && !inject!(self.replica, witnesses_say_what_they_hold);
+            || self.replica.witnesses.awaits(key) && !inject!(self.replica, witnesses_serve_old_values);
         let is_current = match state {
             ReplicaState::InSync => true,
             ReplicaState::Degraded(Degradation::Orphaned) => self.replica.meta(partition, key).is_some(),
@@ -237,7 +237,7 @@ impl Rules {
         let may_have_diverged = |member: &Member| {
             !member.has_left()
                 && turn.now.since(member.peer.heard_at()) < PARTITION_ASSUMED_FOR
-                && member.peer.apart_since(turn.now).is_some()
+                && member.peer.unreachable_since(turn.now).is_some()
         };
         1 < members.len()
             && !inject!(self.replica, absent_keys_get_no_tombstone)
@@ -253,7 +253,7 @@ impl Rules {
         let (theirs, settled) = (view.member(member).peer.member_status(), view.is_settled());
         let trusts_status = settled && inject!(self.replica, reader_status_is_trusted);
         (theirs.layout == view.layout() && theirs.settled == settled && (!as_replica || trusts_status))
-            || inject!(self.replica, strangers_know_what_is_missing)
+            || inject!(self.replica, non_replicas_report_misses)
     }
 
     /// Whether an absent key may be among the records that did not fit, on a member that reads do not reach.
@@ -282,7 +282,7 @@ impl Rules {
     /// Whether a member is unreachable and may return with data on its disk.
     pub(super) fn is_awaited(&self, turn: &Turn<'_>, member: u16) -> bool {
         // A member that this process has never heard may have failed just before it started.
-        let earliest = if inject!(self.replica, unheard_are_long_gone) {
+        let earliest = if inject!(self.replica, unseen_members_are_not_awaited) {
             Instant::ZERO
         } else {
             self.states.started_at()

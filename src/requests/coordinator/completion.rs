@@ -45,18 +45,18 @@ impl Shared {
         partition: u16,
         holders: &[HolderInfo],
     ) -> bool {
-        turn.view.owns_newly(partition)
+        turn.view.is_new_replica(partition)
             || self.states.may_lack_completions(turn.now, self.settings.reply_window)
             || self.was_partitioned_from(turn, holders)
     }
 
     /// Whether any holder may have coordinated requests while partitioned from this node.
     fn was_partitioned_from(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
-        let was_apart = |holder: &HolderInfo| {
+        let was_unreachable = |holder: &HolderInfo| {
             let peer = &turn.view.member(holder.member).peer;
-            peer.was_apart(turn.now, self.settings.reply_window)
+            peer.was_unreachable(turn.now, self.settings.reply_window)
         };
-        !inject!(self.replica, splits_hide_no_completion) && holders.iter().any(was_apart)
+        !inject!(self.replica, no_completion_lookup_after_partition) && holders.iter().any(was_unreachable)
     }
 }
 
@@ -71,7 +71,7 @@ impl Coordinator {
     pub(super) fn took_over_recently(&self, turn: &Turn<'_>, partition: u16) -> bool {
         let (view, window) = (turn.view, self.shared.settings.reply_window);
         let mut before = view.replicas_of(partition).iter().take_while(|owner| **owner != view.me());
-        before.any(|owner| turn.now.since(view.member(*owner).peer.led_until()) < window)
+        before.any(|owner| turn.now.since(view.member(*owner).peer.coordinated_until()) < window)
     }
 
     /// Extra timeout for a path that has delayed the request by `waited`.

@@ -64,12 +64,12 @@ impl Coordinator {
             && (self.has_waited_long(arrival.waited)
                 || self.took_over_recently(turn, partition)
                 || self.shared.may_have_missed_requests(turn, partition, holders));
-        let has_room = room.is_none_or(|room| self.holder.keep_room(turn, &room));
+        let has_room = room.is_none_or(|room| self.holder.reserve_memory(turn, &room));
         if !has_room && !may_be_known {
             return self.refuse_space(turn, partition, &arrival.client, arrival.request);
         }
         if may_be_known || room.is_some() {
-            let mut others = turn.view.rememberers(partition);
+            let mut others = turn.view.completion_holders(partition);
             others.extend(holders.iter().map(|holder| holder.member));
             others.sort_unstable();
             others.dedup();

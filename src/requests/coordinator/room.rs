@@ -39,6 +39,7 @@ impl Shared {
     /// Whether this node or any holder is low on memory.
     pub(crate) fn is_short(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
         let is_short = |holder: &HolderInfo| turn.view.member(holder.member).peer.member_status().short;
-        !inject!(self.replica, nobody_keeps_room) && (self.replica.is_short() || holders.iter().any(is_short))
+        !inject!(self.replica, memory_is_not_reserved)
+            && (self.replica.is_short() || holders.iter().any(is_short))
     }
 }

@@ -220,7 +220,7 @@ impl FrontEnd {
     /// Pings some unreachable members. Returns whether any was due.
     fn probe_unreachable(&self, turn: &mut Turn<'_>) -> bool {
         let mut has_asked = false;
-        for lost in isolation::to_be_asked(turn.view, turn.now) {
+        for lost in isolation::lost_to_ping(turn.view, turn.now) {
             self.shared.send(turn, lost, &Message::Ping);
             has_asked = true;
         }

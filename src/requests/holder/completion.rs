@@ -20,7 +20,7 @@ impl Holder {
     ) {
         let known = match self.shared.reply_cache.look_up(turn.now, request) {
             None if self.is_witness_of(turn, from, request) => CompletionRecord::Replicated,
-            None if room.is_some_and(|room| !self.keep_room(turn, room)) => CompletionRecord::NoRoom,
+            None if room.is_some_and(|room| !self.reserve_memory(turn, room)) => CompletionRecord::NoRoom,
             None => CompletionRecord::Nothing,
             Some(Progress::Running(_) | Progress::Asking(_)) => CompletionRecord::Running,
             Some(Progress::Replicated) => CompletionRecord::Replicated,
@@ -46,10 +46,10 @@ impl Holder {
     }
 
     /// Reserves memory if this node is a replica of the key. Returns false if that fails.
-    pub(crate) fn keep_room(&self, turn: &Turn<'_>, room: &Room) -> bool {
+    pub(crate) fn reserve_memory(&self, turn: &Turn<'_>, room: &Room) -> bool {
         let partition = Shared::partition_of(turn, &room.key);
         !turn.view.is_replica_of(partition, turn.view.me())
-            || self.shared.replica.keep_room(
+            || self.shared.replica.reserve_memory(
                 partition,
                 &room.key,
                 room.value_bytes as usize,

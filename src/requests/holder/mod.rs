@@ -71,7 +71,7 @@ impl Holder {
             turn.outbox.count(Metric::RefusedSpace);
             self.shared.replica.forget_record(partition, &write.key, write.version);
         }
-        self.shared.link.say_short(self.shared.replica.is_short());
+        self.shared.link.advertise_low_memory(self.shared.replica.is_short());
         let was_wiped =
             matches!(outcome, WriteOutcome::BelowWipe(_)) && self.knows_request(turn, write.request);
         self.shared.replica.witnesses.release(&write.key, write.request);

@@ -113,7 +113,7 @@ impl Holder {
         }
         // Reset before the scan, so that a deadline that another thread sets meanwhile is not lost.
         self.read_acks_due.swap(u64::MAX, Ordering::SeqCst);
-        if inject!(self.shared.replica, answers_wait_for_a_ride) {
+        if inject!(self.shared.replica, read_acks_are_not_flushed) {
             return;
         }
         for index in 0..turn.view.members().len() as u16 {

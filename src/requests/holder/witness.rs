@@ -40,7 +40,7 @@ impl Holder {
         let Some(index) = turn.view.index_of(coordinator) else { return false };
         // This may be a retry of a finished write, which must not execute again.
         let may_be_repeat = self.shared.may_have_missed_requests(turn, partition, holders.as_slice())
-            && !inject!(self.shared.replica, repeats_have_witnesses);
+            && !inject!(self.shared.replica, retries_are_witnessed);
         !may_be_repeat && self.become_witness(turn, index, write)
     }
 
@@ -49,7 +49,7 @@ impl Holder {
         let partition = Shared::partition_of(turn, &write.key);
         // A witness promises to store the write, which it cannot do while its disk is behind.
         if self.shared.replica.is_behind()
-            || !self.shared.replica.keep_room(
+            || !self.shared.replica.reserve_memory(
                 partition,
                 &write.key,
                 value_bytes,

@@ -89,7 +89,7 @@ impl Host {
     /// Its process has heard other members, or is to be alone.
     #[must_use]
     pub fn is_taken_in(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| process.node.admission() == Admission::TakenIn)
+        self.process.as_ref().is_some_and(|process| process.node.admission() == Admission::Admitted)
     }
 
     /// The key's preference list as this machine sees it, and how many of it are replicas; the first

@@ -116,10 +116,10 @@ impl Engine for Ram {
         shard.lock().rewrite((slot, hash), (key, request), may_use_reserve, (change, set), &self.chunks)
     }
 
-    fn keep_room(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool {
+    fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool {
         let (shard, slot) = self.place(partition);
         let hash = self.hash(key);
-        shard.lock().keep_room((slot, hash), key, value_bytes, now, &self.chunks)
+        shard.lock().reserve_memory((slot, hash), key, value_bytes, now, &self.chunks)
     }
 
     fn is_short(&self) -> bool {

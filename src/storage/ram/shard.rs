@@ -173,8 +173,8 @@ impl Shard {
     }
 
     /// Keeps room for the next write of a key, so that it may have a value of this length then; see
-    /// [`Engine::keep_room`](crate::storage::Engine::keep_room).
-    pub(super) fn keep_room(
+    /// [`Engine::reserve_memory`](crate::storage::Engine::keep_room).
+    pub(super) fn reserve_memory(
         &mut self,
         (slot, hash): (usize, u64),
         key: &Key,

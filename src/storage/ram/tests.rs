@@ -122,7 +122,8 @@ fn room_that_was_promised_is_there_for_that_key_and_for_a_while() {
     let large = vec![7; 10_000];
     (SMALL..).take_while(|number| put(&engine, *number, 1, &large) != Written::NoSpace).count();
     // One after the other until there is no room, and the last that had some again, which changes nothing.
-    let keep = |number: u32, now: u64| engine.keep_room(partition_of(number), &key(number), large.len(), now);
+    let keep =
+        |number: u32, now: u64| engine.reserve_memory(partition_of(number), &key(number), large.len(), now);
     let kept = (0..SMALL).take_while(|number| keep(*number, 1)).count() as u32;
     assert!((2..SMALL).contains(&kept), "{kept}");
     assert!(keep(kept - 1, 1) && !keep(kept, 1));
