@@ -30,13 +30,13 @@ fn damage(head: Head, batches: &[[u64; 3]]) -> Option<Damage> {
 }
 
 fn salvage(mut directory: Directory) -> Salvaged {
-    log::salvage(&mut directory, &mut |_| Ok(())).expect("only the callback can fail")
+    log::salvage::<()>(&mut directory, &mut |_| Ok(())).expect("only the callback can fail")
 }
 
 #[test]
 fn load_rejects_impossible_segment_headers() {
     let last = u64::MAX / SEGMENT_BYTES as u64 / 2;
-    assert_eq!(damage(Head { segment: last, ..HEAD }, &[[0, last, 1]]), None);
+    assert!(damage(Head { segment: last, ..HEAD }, &[[0, last, 1]]).is_none());
     for segment in [0, last + 1, u64::MAX] {
         assert!(damage(Head { segment, ..HEAD }, &[[0, segment, 1]]).is_some(), "segment {segment}");
     }
@@ -46,7 +46,7 @@ fn load_rejects_impossible_segment_headers() {
 #[test]
 fn load_rejects_impossible_batch_headers() {
     let position = (SEGMENT_BYTES + PAGE_BYTES) as u64;
-    assert_eq!(damage(HEAD, &[[position, 1, u64::MAX / 2]]), None);
+    assert!(damage(HEAD, &[[position, 1, u64::MAX / 2]]).is_none());
     let cases: [&[[u64; 3]]; 5] = [
         &[[position + PAGE_BYTES as u64, 1, 1]],
         &[[position - 1, 1, 1]],
@@ -55,9 +55,8 @@ fn load_rejects_impossible_batch_headers() {
         &[[position, 1, 2], [position, 1, 1]],
     ];
     for batches in cases {
-        assert_eq!(
-            damage(HEAD, batches),
-            Some(Damage::Lost { slot: 0, at: batches.len() * PAGE_BYTES }),
+        assert!(
+            matches!(damage(HEAD, batches), Some(Damage::Lost { slot: 0, at }) if at == batches.len() * PAGE_BYTES),
             "{batches:?}"
         );
     }

@@ -93,7 +93,7 @@ impl Directory {
 
     fn salvage(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
-        let salvaged = log::salvage(self, &mut |entry| {
+        let salvaged = log::salvage::<()>(self, &mut |entry| {
             entry.encode(&mut out);
             Ok(())
         });
@@ -107,7 +107,7 @@ impl Slots for Directory {
         self.0.len() as u32
     }
 
-    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> Result<(), String> {
+    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> std::io::Result<()> {
         let slot = &self.0[slot as usize];
         *read = padded(&slot.bytes, if slot.is_truncated { bytes.min(slot.bytes.len()) } else { bytes });
         Ok(())
