@@ -243,3 +243,18 @@ fn excess_read_repairs_are_left_to_anti_entropy() {
     cluster.0.run_for(Duration::from_secs(30));
     assert!((0..60).all(|number| cluster.0.hosts[1].record(&key(number)).is_some()));
 }
+
+#[test]
+fn removes_of_absent_keys_leave_a_bounded_number_of_tombstones() {
+    let mut cluster = Cluster::new(2, &[("memory-mib", "32")]);
+    let budget = cluster.node(0).replica().capacity_bytes() / 2_048;
+    for number in 0..budget + 3_000 {
+        let remove = request(number as u128, Operation::Remove { key: key_of(&format!("k{number}")) });
+        let replies = cluster.deliver(CLIENT, vec![(cluster.0.hosts[0].address, remove)]);
+        assert_eq!(status(&replies), Some(Status::NoSuchKey));
+        if number % 1_000 == 0 {
+            cluster.0.run_for(Duration::from_millis(200));
+        }
+    }
+    assert!((budget..=budget + 1_000).contains(&cluster.node(0).replica().usage().tombstones));
+}
