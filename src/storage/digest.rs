@@ -59,14 +59,21 @@ impl Digest {
 
     /// Counts a record in.
     pub fn add(&mut self, key: &Key, meta: &Meta) {
-        let (leaf, contribution) = contribution(key, meta);
+        let (leaf, contribution) = contribution(xxh3_64(key.as_bytes()), meta);
         self.leaves[leaf] = self.leaves[leaf].wrapping_add(contribution);
     }
 
     /// Counts a record out that was counted in.
     pub fn subtract(&mut self, key: &Key, meta: &Meta) {
-        let (leaf, contribution) = contribution(key, meta);
+        let (leaf, contribution) = contribution(xxh3_64(key.as_bytes()), meta);
         self.leaves[leaf] = self.leaves[leaf].wrapping_sub(contribution);
+    }
+
+    /// Replaces a record that was counted in, hashing the key only once.
+    pub fn replace(&mut self, key: &Key, old: &Meta, new: &Meta) {
+        let key_hash = xxh3_64(key.as_bytes());
+        let ((leaf, old), (_, new)) = (contribution(key_hash, old), contribution(key_hash, new));
+        self.leaves[leaf] = self.leaves[leaf].wrapping_sub(old).wrapping_add(new);
     }
 
     /// One number for all: equal if the leaves are, and 0 exactly if all of them are 0, which they are
@@ -93,8 +100,8 @@ impl Digest {
 
 /// A record's leaf and what it adds to that leaf. The key comes in as its hash, which is needed for the
 /// leaf anyway.
-fn contribution(key: &Key, meta: &Meta) -> (usize, u64) {
-    let key_hash = xxh3_64(key.as_bytes());
+#[inline]
+fn contribution(key_hash: u64, meta: &Meta) -> (usize, u64) {
     let mut input = [0; 33];
     input[..8].copy_from_slice(&key_hash.to_le_bytes());
     input[8..16].copy_from_slice(&meta.version.time.to_le_bytes());

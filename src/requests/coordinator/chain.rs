@@ -91,7 +91,7 @@ impl Coordinator {
 
     /// Handles the tail's report that it has replied to the client.
     pub fn on_chain_end(&self, turn: &mut Turn<'_>, from: u16, answered: &Answered) {
-        let mut waited = None;
+        let mut sent_at = None;
         let ended = self.update_write(turn, answered.token, |op| {
             // A paused tail may acknowledge a write that had the same token before this node restarted.
             let is_of_another = turn.now.since(op.began) < answered.held;
@@ -99,7 +99,7 @@ impl Coordinator {
                 return (Next::Keep, false);
             }
             for target in op.targets.iter_mut().filter(|target| target.hint_for.is_none()) {
-                waited = Some(turn.now.since(target.sent_at).saturating_sub(answered.held));
+                sent_at = Some(target.sent_at);
                 target.state = TargetState::Acknowledged;
             }
             let next = if op.is_complete() { Next::Remove } else { Next::Keep };
@@ -107,8 +107,8 @@ impl Coordinator {
             (next, is_first_ack)
         });
         let Some((is_first_ack, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
-        if let Some(waited) = waited {
-            self.usual_ack.note(waited);
+        if let Some(sent_at) = sent_at {
+            self.usual_ack.note(turn.now.since(sent_at).saturating_sub(answered.held));
             turn.view.member(from).peer.lateness.note(turn.now, false);
         }
         if !is_first_ack {

@@ -65,17 +65,23 @@ impl FrontEnd {
     pub(super) fn start_read(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key) {
         self.shared.reply_cache.expire(turn.now);
         let partition = Shared::partition_of(turn, &key);
+        let quorum = self.shared.settings.read_rule == ReadRule::Quorum;
+        let is_replica = turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me());
+        if is_replica
+            && !quorum
+            && self.shared.rules.may_read(turn, partition, &key, Reader::Local)
+            && self.answer_if_here(turn, &arrival.client, partition, &key)
+        {
+            return;
+        }
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let holders = holders.as_slice();
-        let here = holders.iter().find(|holder| holder.member == turn.view.me());
-        // A fallback replica may have a stale value from an earlier outage, so replicas take precedence.
-        let decides = here.is_some_and(|holder| holder.primary) || holders.len() == 1;
-        let quorum = self.shared.settings.read_rule == ReadRule::Quorum;
         let mut mine = AskedState::Unknown;
         let mut removed = Version::default();
-        if here.is_some() {
+        if holders.iter().any(|holder| holder.member == turn.view.me()) {
             let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);
-            let may_answer = decides && !quorum && serves;
+            // A fallback replica may have a stale value from an earlier outage, so replicas take precedence.
+            let may_answer = !is_replica && holders.len() == 1 && !quorum && serves;
             if may_answer && self.answer_if_here(turn, &arrival.client, partition, &key) {
                 return;
             }

@@ -86,6 +86,16 @@ impl Partition {
         self.count_in(head, key, new);
     }
 
+    /// [`Self::replace`] of one value by another, which changes neither index.
+    pub(super) fn overwrite(&mut self, key: &Key, old: &Header, new: &Header) {
+        self.digest.as_mut().expect("a digest is there beside records").replace(
+            key,
+            &old.meta(),
+            &new.meta(),
+        );
+        self.blocks = self.blocks + new.blocks() as u32 - old.blocks() as u32;
+    }
+
     /// Takes note that the record at `head` is about to go.
     pub(super) fn remove(&mut self, hash: u64, head: u32, blocks: &Blocks) {
         let entry = self.index.find_entry(hash, |block| *block == head).expect("the record is indexed");

@@ -109,7 +109,7 @@ impl Shard {
     }
 
     /// [`Self::write`] after the lookup.
-    #[inline]
+    #[inline(always)]
     pub(super) fn write_over(
         &mut self,
         place: (usize, u64),
@@ -250,10 +250,13 @@ impl Shard {
         let value = record.value.unwrap_or_default();
         let head = self.blocks.write(old_head.unwrap_or(NIL), &new, key, value);
         self.has_held_sets |= record.is_set;
-        self.change(slot, |partition, blocks, hasher| match &old {
-            Some(old) => partition.replace(head, key, old, &new),
-            None => partition.insert(hash, head, blocks, hasher),
-        });
+        match &old {
+            Some(old) if existed && !new.removed => self.partitions[slot].overwrite(key, old, &new),
+            Some(old) => self.change(slot, |partition, _, _| partition.replace(head, key, old, &new)),
+            None => {
+                self.change(slot, |partition, blocks, hasher| partition.insert(hash, head, blocks, hasher))
+            }
+        }
         self.account(old.as_ref(), Some(&new));
         if new.removed && self.backlog_before != 0 {
             self.assist_sweep(slot);
@@ -405,8 +408,7 @@ impl Shard {
         self.partitions.get(slot)?.find(hash, key, &self.blocks)
     }
 
-    /// The only way to change a partition: afterwards it has the size that it should have and has paid
-    /// for it.
+    /// Changes a partition's indexes, then shrinks them and charges the difference to the budget.
     fn change<T>(
         &mut self,
         slot: usize,

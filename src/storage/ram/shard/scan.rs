@@ -41,7 +41,7 @@ impl Shard {
         })
     }
 
-    /// See [`Engine::compact`](crate::storage::Engine::renew).
+    /// See [`Engine::compact`](crate::storage::Engine::compact).
     pub(in super::super) fn compact(&mut self, slot: usize, epoch: u64, cursor: Cursor) -> Option<Cursor> {
         let log = self.log.as_ref()?;
         let (mut heads, mut page_bytes) = (Vec::new(), 0);
