@@ -80,7 +80,7 @@ impl Control {
                 no_capacity,
                 "the other members have the capacity for this node's data",
             ),
-            ("timeouts", Duration::ZERO, self.node.timeout_warning(), "fence-after-ms applies as configured"),
+            ("timeouts", CHECK_EVERY, self.node.timeout_warning(), "fence-after-ms applies as configured"),
             ("clock", CHECK_EVERY, self.wrong_clock(), "all clocks are within max-clock-offset-ms"),
         ];
         for (name, grace, warning, resolved) in conditions {
