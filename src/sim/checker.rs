@@ -38,7 +38,7 @@ pub struct Model {
     pub round_trip: Duration,
     /// A minority fences itself after a partition that is longer than this.
     pub isolation_noticed_after: Duration,
-    /// The deadline for recovery from all faults. A later read may miss only writes that lost all copies.
+    /// The deadline for recovery from partitions and pauses. Separate clusters need only merge before the final reads.
     pub recovered_by: Instant,
     /// The first of the reads after convergence.
     pub final_reads_from: OpId,

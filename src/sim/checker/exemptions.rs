@@ -77,7 +77,7 @@ impl Exemptions<'_> {
             return Some(Exemption::CopiesLost);
         }
         if self.model.recovered_by <= read.invoked {
-            return None;
+            return self.of_separation(read.window());
         }
         let is_unavailable = write.window().until < read.invoked
             && read.reachable.is_some_and(|reachable| Some(reachable) < write.version);
@@ -115,7 +115,7 @@ impl Exemptions<'_> {
 
     fn of_separation(self, window: Window) -> Option<Exemption> {
         let is_separate = self.faults.separate_clusters.iter().any(|it| it.overlaps(window));
-        (is_separate && window.since < self.model.recovered_by).then_some(Exemption::SeparateClusters)
+        is_separate.then_some(Exemption::SeparateClusters)
     }
 
     /// Why a mutation may execute more than once.
