@@ -46,7 +46,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("server", &["config", "control", "events", "ids", "log", "metrics", "node", "outbox", "peer", "time"]),
     ("admin", &["metrics", "node"]),
     ("local_cluster", &["config"]),
-    ("cli", &[]),
+    // Items of `main.rs`.
+    ("cli", &["Failure", "command_line"]),
 ];
 
 /// The top-level modules of the other packages, from below: each may import those of the lines above it. Those that stand on
