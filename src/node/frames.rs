@@ -61,7 +61,11 @@ impl Node {
         metric: Metric,
         outbox: &mut Outbox,
     ) {
-        if metric == Metric::PeerStale && view.member(from).peer.take_ping(now, self.suspect_after / 4) {
+        if metric != Metric::PeerStale {
+            return;
+        }
+        self.states.on_stale_frame(view.member(from).id);
+        if view.member(from).peer.take_ping(now, self.suspect_after / 4) {
             self.link.send(now, view, from, &Message::Ping, outbox);
         }
     }

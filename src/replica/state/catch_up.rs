@@ -117,7 +117,13 @@ impl CatchUp {
         let Some(waiting) = &mut self.waiting else { return };
         if answer.hints == 0 {
             waiting.remove(&member);
-        } else if let Some(polls) = waiting.get_mut(&member) {
+        } else {
+            self.keep_polling(member);
+        }
+    }
+
+    pub(super) fn keep_polling(&mut self, member: MemberId) {
+        if let Some(polls) = self.waiting.as_mut().and_then(|waiting| waiting.get_mut(&member)) {
             *polls = 0;
         }
     }

@@ -153,6 +153,14 @@ impl ReplicaStates {
         self.history.lock().catch_up.on_answer(member, answer);
     }
 
+    /// A member's frame was dropped as too old. The member is running and may be skipping this node, so the catch-up must
+    /// not abandon it. If its clock was frozen, its frames are accepted again within a second.
+    pub fn on_stale_frame(&self, member: MemberId) {
+        if self.condition().is_fenced() {
+            self.history.lock().catch_up.keep_polling(member);
+        }
+    }
+
     /// Lifts the fence and returns its duration, unless a new round has begun.
     ///
     /// # Panics

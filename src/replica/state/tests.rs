@@ -182,3 +182,13 @@ fn a_silent_member_is_abandoned() {
     }
     assert_eq!(poll(&states, 9_000, &[A]), Progress::Complete(2));
 }
+
+#[test]
+fn a_member_whose_frames_are_stale_is_not_abandoned() {
+    let states = joined();
+    assert!(states.check_controller(at(1_000)));
+    for step in 0..u64::from(POLLS_MAX) * 2 {
+        assert_eq!(poll(&states, 1_000 + 200 * step, &[A]), Progress::Poll(2, vec![A]));
+        states.on_stale_frame(A);
+    }
+}
