@@ -74,6 +74,8 @@ impl Node {
     /// Fences this node after a healed partition. `heard_at` is the previous contact with the peer that revealed it.
     pub(crate) fn rejoin(&self, now: Instant, heard_at: Instant, outbox: &mut Outbox) {
         self.states.fence(now, SyncReason::Reconnected, heard_at);
+        // The next read sent to a peer on the same side must fence that peer too.
+        self.link.say(MemberStatus { cut_off: false, ..self.link.member_status() });
         outbox.count(Metric::Rejoins);
         self.abandon_requests(now, outbox);
     }

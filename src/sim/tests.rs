@@ -150,6 +150,17 @@ fn a_removal_reaches_holders_that_are_about_to_get_the_key() {
     assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
 }
 
+/// In the first run a resuming node drops a peer's frames as stale. In the second, a node that has noticed the end of a
+/// partition reads from a peer on its side that has not.
+#[test]
+fn reads_are_regular_while_peers_reconnect() {
+    for (seed, profile) in [(723, FaultProfile::Guests), (927, FaultProfile::Split)] {
+        let options = Options { trouble: Duration::from_secs(10), ..options(seed, Some(profile)) };
+        let run = swarm::run(&options);
+        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+    }
+}
+
 /// Within so many seeds a planted bug must break a claim in a run that keeps all claims without it.
 fn check_is_found(bugs: Bugs, profile: FaultProfile, seeds: u64) {
     let breaks = |seed: u64, bugs: Bugs| {
