@@ -276,7 +276,9 @@ impl Layouts {
 
     /// Records a layout that peers settled recently, whose replicas have completion records. Returns whether it was unknown.
     pub fn remember(&mut self, now: Instant, ids: &[MemberId], make: impl FnOnce() -> Layout) -> bool {
-        let is_news = !self.current.is_of(ids) && !self.recent().any(|layout| layout.is_of(ids));
+        // The first layout of a new process is a guess, and is dropped without a trace when it is replaced.
+        let is_current = self.founded && self.current.is_of(ids);
+        let is_news = !is_current && !self.recent().any(|layout| layout.is_of(ids));
         if is_news {
             self.recent.push((now, make()));
         }

@@ -150,11 +150,17 @@ fn a_removal_reaches_holders_that_are_about_to_get_the_key() {
     assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
 }
 
-/// In the first run a resuming node drops a peer's frames as stale. In the second, a node that has noticed the end of a
-/// partition reads from a peer on its side that has not.
 #[test]
-fn reads_are_regular_while_peers_reconnect() {
-    for (seed, profile) in [(723, FaultProfile::Guests), (927, FaultProfile::Split)] {
+fn seeds_that_found_rare_faults_pass() {
+    let seeds = [
+        // A resuming node drops a peer's frames as stale.
+        (723, FaultProfile::Guests),
+        // A node that has noticed a heal reads from a peer on its side that has not.
+        (927, FaultProfile::Split),
+        // After a lower replica count and two restarts, only a former replica has the record of a retried write.
+        (731, FaultProfile::Upgrades),
+    ];
+    for (seed, profile) in seeds {
         let options = Options { trouble: Duration::from_secs(10), ..options(seed, Some(profile)) };
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
