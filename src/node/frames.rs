@@ -152,9 +152,9 @@ impl Node {
             Message::Stored { token, outcome, existed } => {
                 coordinator.on_stored(turn, from, token, outcome, existed);
             }
-            Message::Undo { token, key, version, request } => {
+            Message::Undo { token, key, version, request, tombstone } => {
                 let write = Write { key, version, value: None, is_set: false, request };
-                holder.on_undo(turn, from, token, &write);
+                holder.on_undo(turn, from, token, &write, tombstone);
             }
             Message::Undone { token } => coordinator.on_undone(turn, from, token),
             Message::Read { .. } => holder.on_read(turn, from, message, late_by),

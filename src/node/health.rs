@@ -138,6 +138,16 @@ impl Node {
         }
     }
 
+    /// Whether another member may have partitions to hand off. Those copies get no deletes.
+    pub(super) fn may_receive_leftovers(&self, turn: &Turn<'_>) -> bool {
+        let mut reports = self.reports.lock();
+        let mut others = (0..).zip(turn.view.members()).filter(|(index, _)| *index != turn.view.me());
+        others.any(|(index, member)| match &reports.with(member).received {
+            Some((_, report)) => report.has_leftovers && !member.has_left(),
+            None => turn.is_usable(index) && self.link.speaks(&member.peer, NOTICES_SINCE),
+        })
+    }
+
     fn review_orphans(&self, turn: &Turn<'_>) {
         let reports = self.reports.lock();
         let has_handed_off = |member: &Member| match reports.of(member.id) {

@@ -81,10 +81,8 @@ impl Node {
         self.anti_entropy.tombstones_from(is_usable)
     }
 
-    /// Tombstones from before this may go, if nothing else speaks against it: older than
-    /// `hint-keep-s`, and older than the departure of every member that may come back, or has just come back, with
-    /// what it held. Of one that was gone before this process started nobody may know any more when it went: those who saw
-    /// it go may have started anew as well. So everything is kept for it.
+    /// The GC horizon by this node's own knowledge. It precedes `hint-keep-s` and the departure of every member that may
+    /// return with its data, and does not advance during a handoff.
     fn tombstones_from(&self, turn: &Turn<'_>) -> Instant {
         if inject!(self.replica, tombstones_without_agreement) {
             return self.expired_before(turn.now);
@@ -98,6 +96,8 @@ impl Node {
             MemberState::Down(_) => None,
             MemberState::Alive => member.peer.unreachable_since(turn.now),
         });
+        let handoff =
+            self.may_receive_leftovers(turn).then(|| Instant::from_nanos(self.replica.tombstones_from()));
         // The persisted state also knows the members that were gone before this process started.
         let (persisted, given_up_before) =
             (self.persisted.lock(), self.clock().time_at(turn.now - self.comes_back_within()));
@@ -106,6 +106,9 @@ impl Node {
             .map(|heard_at| self.last_contact(heard_at))
             .chain(gone_before)
             .chain(persisted.synced_until());
-        absences.map(|since| since - DEPARTURE_MARGIN).fold(self.expired_before(turn.now), Instant::min)
+        absences
+            .map(|since| since - DEPARTURE_MARGIN)
+            .chain(handoff.map(|horizon| horizon.max(given_up_before)))
+            .fold(self.expired_before(turn.now), Instant::min)
     }
 }

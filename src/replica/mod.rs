@@ -195,10 +195,14 @@ impl Replica {
         self.engine.meta(partition, key)
     }
 
-    /// Rolls back a write and its hints. An older record, which the write never replaced, stays.
-    pub fn undo(&self, partition: u16, key: &Key, version: Version) {
+    /// Rolls back a write and its hints, and restores the tombstone that it replaced: without that, repair could bring
+    /// back a deleted value. An older record, which the write never replaced, stays.
+    pub fn undo(&self, partition: u16, key: &Key, version: Version, tombstone: Option<Version>) {
         if self.meta(partition, key).is_some_and(|held| held.version == version) {
             self.forget_record(partition, key, version);
+            if let Some(version) = tombstone.filter(|version| !self.has_wiped(*version)) {
+                self.engine.write(partition, key, &Record { version, ..Record::default() }, true);
+            }
         }
         if !inject!(self, hint_survives_undo) {
             self.hints.roll_back(key, version);

@@ -228,13 +228,17 @@ impl History {
     pub fn note_reachable(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
         let op = &self.ops[id];
         let (Action::Get | Action::Remove, Some(key)) = (&op.action, self.keys.get(op.key)) else { return };
-        // Who keeps its data on a disk is waited for, unless the others had no time to write down that it had come.
+        // A member with a data directory is awaited, unless the others lost power before they had persisted its join.
         let power_cut_at = self.power_cut_at;
         let is_known = |host: &Host, durable_within: Duration| {
             !(host.came_at..host.came_at + KNOWN_AFTER + durable_within).contains(&power_cut_at)
         };
         let is_there = |host: &Host| match host.state {
-            State::Up => host.resumed_at + BACK_AFTER < now,
+            State::Up => {
+                let is_awaited = host.durable_within().is_none_or(|within| is_known(host, within));
+                host.resumed_at + BACK_AFTER < now
+                    && (is_awaited || host.started_at + KNOWN_AFTER + BACK_AFTER < now)
+            }
             State::Paused => false,
             State::Down => host.durable_within().is_some_and(|durable_within| is_known(host, durable_within)),
         };

@@ -138,6 +138,8 @@ pub struct Host {
     pub resumed_at: Instant,
     /// When it had its first process.
     pub came_at: Instant,
+    /// When its current process started.
+    pub started_at: Instant,
     /// It left as planned, and is not expected back.
     pub is_gone: bool,
     /// What its processes had written for their user.
@@ -184,6 +186,7 @@ impl Host {
             starved_until: None,
             resumed_at: Instant::ZERO,
             came_at: Instant::ZERO,
+            started_at: Instant::ZERO,
             is_gone: false,
             news: Vec::new(),
             events: Vec::new(),
@@ -222,6 +225,7 @@ impl Host {
             self.came_at = now;
         }
         self.boots += 1;
+        self.started_at = now;
         let boot = Boot {
             now: self.local(now),
             pid: self.boots,

@@ -159,6 +159,12 @@ fn seeds_that_found_rare_faults_pass() {
         (927, FaultProfile::Split),
         // After a lower replica count and two restarts, only a former replica has the record of a retried write.
         (731, FaultProfile::Upgrades),
+        // A PUT over a tombstone is rolled back while a former replica has the deleted value.
+        (745, FaultProfile::Full),
+        // A handoff outlasts `hint-keep-s`.
+        (947, FaultProfile::Disks),
+        // A fallback replica with an old tombstone coordinates a REMOVE.
+        (758, FaultProfile::Disks),
     ];
     for (seed, profile) in seeds {
         let options = Options { trouble: Duration::from_secs(10), ..options(seed, Some(profile)) };

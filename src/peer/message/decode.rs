@@ -83,7 +83,8 @@ impl<'a> Message<'a> {
                 };
                 Self::Stored { token, outcome, existed }
             }
-            5 => Self::Undo {
+            kind @ (5 | 47) => Self::Undo {
+                tombstone: if kind == 47 { Some(reader.version()?) } else { None },
                 token: reader.u64()?,
                 version: reader.version()?,
                 request: reader.request()?,

@@ -76,8 +76,9 @@ impl Message<'_> {
                 out.push(code);
                 push_u64(out, floor);
             }
-            Self::Undo { token, key, version, request } => {
-                out.push(5);
+            Self::Undo { token, key, version, request, tombstone } => {
+                out.push(if tombstone.is_some() { 47 } else { 5 });
+                tombstone.iter().for_each(|tombstone| push_version(out, *tombstone));
                 push_u64(out, *token);
                 push_version(out, *version);
                 push_request(out, request);

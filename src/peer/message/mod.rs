@@ -196,6 +196,8 @@ pub enum Message<'a> {
         version: Version,
         /// The client's request, which counts as never done.
         request: RequestKey,
+        /// The tombstone that the write replaced, to be restored. Since frame version 3.
+        tombstone: Option<Version>,
     },
     /// Answer to [`Message::Undo`].
     Undone {

@@ -47,7 +47,7 @@ fn samples() -> Vec<Message<'static>> {
         },
         Message::Stored { token: 2, outcome: WriteOutcome::BelowWipe(6), existed: true },
         Message::Stored { token: 2, outcome: WriteOutcome::NoSpace, existed: false },
-        Message::Undo { token: 3, key, version, request },
+        Message::Undo { token: 3, key, version, request, tombstone: None },
         Message::Undone { token: 3 },
         Message::Read {
             token: 4,
@@ -152,6 +152,13 @@ fn samples_3() -> Vec<Message<'static>> {
         Notice::SuspectAfterMs(350),
     ];
     let mut samples = vec![
+        Message::Undo {
+            token: 3,
+            key: Key::parse(b"a key").expect("short enough"),
+            version: Version { time: 7, writer: 9 },
+            request: RequestKey(5),
+            tombstone: Some(Version { time: 6, writer: 8 }),
+        },
         Message::HintsLeft {
             times: Some((5, 6)),
             round: 1,

@@ -45,6 +45,12 @@ pub enum Degradation {
 }
 
 impl ReplicaState {
+    /// Whether no acknowledged write supersedes a record of this copy.
+    #[must_use]
+    pub fn has_current_records(self) -> bool {
+        self.is_serving() && self != Self::Fallback
+    }
+
     fn is_serving(self) -> bool {
         match self {
             Self::InSync

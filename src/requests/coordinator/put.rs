@@ -133,7 +133,11 @@ impl Coordinator {
         let mut write =
             Write { key, version: op.version, value: change.value(), is_set: false, request: op.request };
         let mut plan = Plan::Refuse;
-        let outcome = self.shared.replica.apply_if(partition, &write, |meta| {
+        let may_be_stale = change.is_removal() && self.may_have_stale_tombstone(turn, mutation);
+        let outcome = self.shared.replica.apply_if(partition, &write, |mut meta| {
+            if let Some(tombstone) = meta.take_if(|meta| may_be_stale && meta.removed) {
+                self.shared.clock.observe(tombstone.version.time);
+            }
             plan = self.plan(turn, arrival, mutation, meta, &mut op);
             matches!(plan, Plan::Store | Plan::StoreWitnessed).then_some(op.version)
         });
@@ -159,6 +163,13 @@ impl Coordinator {
         self.wait_or_finish(turn, token, op);
     }
 
+    /// Whether a tombstone here may be left from an earlier outage, so that the replicas must decide a REMOVE's status.
+    fn may_have_stale_tombstone(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
+        !self.shared.rules.state(turn.view, mutation.partition).has_current_records()
+            && mutation.holders.iter().any(|holder| holder.primary && holder.member != turn.view.me())
+            && !self.is_writing(&mutation.key)
+    }
+
     fn new_op(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) -> WriteOp {
         WriteOp {
             began: turn.now - arrival.waited,
@@ -181,6 +192,7 @@ impl Coordinator {
             route: Route::FanOut,
             restarts: 0,
             waits_for: None,
+            replaced_tombstone: None,
             payload: siblings::default_payload(&mutation.change),
             targets: InlineVec::new(),
         }
@@ -227,6 +239,7 @@ impl Coordinator {
         if let Some(meta) = meta {
             clock.observe(meta.version.time);
             op.found = Found::at_coordinator(!meta.removed);
+            op.replaced_tombstone = meta.removed.then_some(meta.version);
         }
         let plan = match mutation.change {
             _ if !op.replaces() && self.lacks_space(turn, holders) => return Plan::Refuse,

@@ -7,7 +7,7 @@ use super::replicate::After;
 use super::write_op::{Phase, TargetState, WriteOp};
 use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
-use crate::peer::{Message, Write};
+use crate::peer::{Message, NOTICES_SINCE, Write};
 use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
 
@@ -25,10 +25,14 @@ impl Coordinator {
     }
 
     pub(super) fn send_undos(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {
-        self.shared.replica.undo(op.partition, &op.key, op.version);
+        self.shared.replica.undo(op.partition, &op.key, op.version, op.replaced_tombstone);
         for target in op.targets.iter().filter(|target| target.state == TargetState::Waiting) {
             let Some(to) = turn.view.index_of(target.member) else { continue };
-            let message = Message::Undo { token, key: op.key, version: op.version, request: op.request };
+            let tombstone = op
+                .replaced_tombstone
+                .filter(|_| self.shared.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));
+            let message =
+                Message::Undo { token, key: op.key, version: op.version, request: op.request, tombstone };
             self.shared.send(turn, to, &message);
         }
     }

@@ -34,6 +34,8 @@ pub(crate) struct WriteOp {
     pub(super) restarts: u8,
     /// The newer write of the key that delays retransmissions of this one.
     pub(super) waits_for: Option<Version>,
+    /// What a rollback restores.
+    pub(super) replaced_tombstone: Option<Version>,
     /// The value of a success reply.
     pub(super) payload: Option<Box<[u8]>>,
     pub(crate) targets: InlineVec<Target>,

@@ -109,9 +109,16 @@ impl Holder {
     }
 
     /// Rolls back a write for its coordinator.
-    pub fn on_undo(&self, turn: &mut Turn<'_>, from: u16, token: Token, write: &Write<'_>) {
+    pub fn on_undo(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        token: Token,
+        write: &Write<'_>,
+        tombstone: Option<Version>,
+    ) {
         let partition = Shared::partition_of(turn, &write.key);
-        self.shared.replica.undo(partition, &write.key, write.version);
+        self.shared.replica.undo(partition, &write.key, write.version, tombstone);
         self.shared.reply_cache.forget(write.request);
         self.shared.replica.witnesses.release(&write.key, write.request);
         self.shared.send(turn, from, &Message::Undone { token });
