@@ -26,6 +26,32 @@ const LENGTH_BYTES: usize = 2;
 /// The length of a reply entry's header: index and length.
 pub const REPLY_HEAD_BYTES: usize = 1 + LENGTH_BYTES;
 
+/// Fills the value field of a reply after its last entry, so that equal datagrams can be sent with GSO.
+pub const PADDING: u8 = 0xff;
+/// The start of a [`split_reply_id`].
+const SPLIT_MAGIC: [u8; 6] = *b"\xf5VBtch";
+/// Lower limits on the size of a reply datagram are raised to this.
+pub const REPLY_DATAGRAM_BYTES_MIN: usize = 512;
+
+/// A batch ID that lets the server split its reply into datagrams of at most `datagram_bytes`, to avoid IP fragments.
+/// Each is a complete reply with this ID and some of the entries. Only a single entry can exceed the limit. Servers
+/// without this feature send one datagram.
+#[must_use]
+pub fn split_reply_id(datagram_bytes: u16, number: u64) -> MessageId {
+    let mut id = [0; 16];
+    id[..6].copy_from_slice(&SPLIT_MAGIC);
+    id[6..8].copy_from_slice(&datagram_bytes.to_be_bytes());
+    id[8..].copy_from_slice(&number.to_be_bytes());
+    MessageId(id)
+}
+
+/// The limit in a [`split_reply_id`]; `None` for any other ID.
+#[must_use]
+pub fn reply_datagram_bytes(id: MessageId) -> Option<usize> {
+    let limit = id.0.strip_prefix(&SPLIT_MAGIC)?.first_chunk()?;
+    Some(usize::from(u16::from_be_bytes(*limit)).max(REPLY_DATAGRAM_BYTES_MIN))
+}
+
 /// A batch builder.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {

@@ -13,6 +13,7 @@ pub mod batch;
 pub mod placement;
 pub mod protobuf;
 pub mod raw;
+pub mod session;
 pub mod siblings;
 
 use std::fmt;
