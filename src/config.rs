@@ -126,7 +126,7 @@ settings! {
         "Deduplication window for retried requests. Clients retry for up to 7.6 s.";
     reply_cache_mib "reply-cache-mib": u64, "MiB", "1024", range(1, 65_536),
         "Memory limit of the reply cache, which deduplicates retries. Counts toward memory-mib and is \
-         capped at an eighth of it.";
+         capped at an eighth of it, or a third while values leave memory unused. Client sessions may add an eighth.";
     hints_mib "hints-mib": u64, "MiB", "64", range(1, 65_536),
         "Memory limit for hinted handoff. Counts toward memory-mib and is capped at a quarter of it.";
     hint_keep_s "hint-keep-s": u64, "s", "3600", range(10, 604_800),

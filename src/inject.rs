@@ -13,6 +13,10 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A delayed duplicate executes after its session has freed the record.
+    pub retired_requests_run_again: bool,
+    /// A holder reports no record of a request that its session has acknowledged.
+    pub completion_checks_ignore_sessions: bool,
     /// A minority that has evicted the majority behaves as if that had crashed.
     pub evicted_majority_is_forgotten: bool,
     /// `fence-after-ms` applies even above a peer's `suspect-after-ms`.

@@ -216,7 +216,13 @@ impl Node {
             rules,
             replica: Arc::clone(&replica),
             states: Arc::clone(&states),
-            reply_cache: ReplyCache::new(window, share(config.reply_cache_mib, 8), Arc::clone(&budget)),
+            reply_cache: ReplyCache::new(
+                window,
+                share(config.reply_cache_mib, 1),
+                memory_bytes,
+                Arc::clone(&budget),
+                boot.seed,
+            ),
             pending_max: config.pending_max,
             seed: boot.seed,
         });
@@ -362,6 +368,11 @@ impl Node {
         self.roles.shared.reply_cache().is_nearly_full()
     }
 
+    /// Whether a completion record did not fit within the last reply window.
+    pub(crate) fn has_dropped_completions(&self, now: Instant) -> bool {
+        self.roles.shared.reply_cache().is_incomplete(now)
+    }
+
     pub(crate) fn anti_entropy(&self) -> &AntiEntropy {
         &self.anti_entropy
     }
@@ -399,8 +410,7 @@ impl Node {
             return;
         }
         self.ticked_at.store(now.as_nanos(), Ordering::Relaxed);
-        self.roles.shared.expire(now);
-        self.roles.shared.reply_cache().look_for_room();
+        self.roles.shared.review_reply_cache(&turn);
         self.note_synced();
         self.update_fence_timeout(&view);
         self.ping_silent_peers(&mut turn);

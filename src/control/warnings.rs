@@ -53,7 +53,11 @@ impl Control {
                 false => "read-only: the filesystem has no space for any write; free some".to_owned(),
             });
         let wiped = self.node.wiped_replica().map(|member| Refusal::Wiped(member).to_string());
+        let reply_cache = self.node.has_dropped_completions(now).then(|| {
+"the reply cache has no room for the records of replicated writes, so deduplication relies on the other \
+             replicas; give all nodes the same memory-mib and reply-cache-mib, or raise them".to_owned() });
         let conditions = [
+            ("reply-cache", Duration::ZERO, reply_cache, "the reply cache is complete again"),
             ("wiped", CHECK_EVERY, wiped, "no replica refuses keys because of a wipeout"),
             ("read-only", Duration::ZERO, read_only, "the log is writable again"),
             (

@@ -99,7 +99,7 @@ impl DiskPlane {
         Start { id, now, flush_after, hands }: Start,
     ) -> Result<Self, Damage> {
         let window = node.roles.shared.settings.reply_window();
-        let most = node.roles.shared.reply_cache().records_max();
+        let most = node.roles.shared.reply_cache().replayed_records_max();
         let mut requests = Requests { window, most, latest: 0, known: VecDeque::new() };
         let view = node.view();
         let mut persisted = PersistedState::default();
@@ -111,7 +111,12 @@ impl DiskPlane {
             node.replica.restore(entries, &view, hands)
         })?;
         for (time, request, progress) in requests.known {
-            node.roles.shared.reply_cache().record(Instant::from_nanos(time).min(now), request, progress);
+            // If one does not fit, the cache reports itself as incomplete.
+            let _ = node.roles.shared.reply_cache().record(
+                Instant::from_nanos(time).min(now),
+                request.into(),
+                progress,
+            );
         }
         if let Some(loaded) = &loaded {
             // Otherwise nothing could be written before the clock is there.

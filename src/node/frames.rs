@@ -13,6 +13,7 @@ use crate::peer::notice::Notice;
 use crate::peer::{Message, Write};
 use crate::replica::anti_entropy::Since;
 use crate::requests::Roles;
+use crate::requests::shared::reply_cache::RequestId;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use violet_client::Key;
@@ -188,11 +189,13 @@ impl Node {
             }
             Message::Covered { roots } => self.anti_entropy.on_covered(turn, from, roots),
             Message::ReadRepair { key, to } => holder.on_read_repair(turn, key, to),
-            Message::AskCompletion { token, request, room } => {
-                holder.on_ask_completion(turn, from, token, request, room.as_ref());
+            Message::AskCompletion { token, request: key, session, room } => {
+                holder.on_ask_completion(turn, from, token, RequestId { key, session }, room.as_ref());
             }
             Message::Completion { token, known } => coordinator.on_completion(turn, from, token, known),
-            Message::Finished { request, existed } => holder.on_finished(turn, request, existed),
+            Message::Finished { request: key, session, existed } => {
+                holder.on_finished(turn, RequestId { key, session }, existed)
+            }
             Message::Probe { stamp, late } => {
                 turn.view.member(from).peer.lateness.on_accused(turn.now, late);
                 self.answer_peer(turn, from, &Message::Echo { stamp });

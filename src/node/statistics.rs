@@ -103,6 +103,7 @@ impl Node {
                 "hints": hints,
                 "hint_bytes": hint_bytes,
                 "reply_cache_bytes": self.roles.shared.reply_cache_bytes(),
+                "sessions": self.roles.shared.reply_cache().sessions(),
             },
             // Null without a log.
             "disk": self.replica.log_state().map(|log| serde_json::json!({

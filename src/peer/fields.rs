@@ -5,6 +5,7 @@ use crate::ids::RequestKey;
 pub(super) use violet_client::members::fields::{
     Reader, push_address, push_content, push_key, push_members, push_u64, push_value, push_version,
 };
+use violet_client::wire::session::SessionId;
 
 pub(super) fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
     push_version(out, write.version);
@@ -17,10 +18,21 @@ pub(super) fn push_request(out: &mut Vec<u8>, request: &RequestKey) {
     out.extend_from_slice(&request.0.to_le_bytes());
 }
 
-/// Reads what [`push_write`] and [`push_request`] write.
+/// Appends 13 bytes, or nothing.
+#[inline]
+pub(super) fn push_session(out: &mut Vec<u8>, id: Option<SessionId>) {
+    if let Some(SessionId { session, sequence, lag }) = id {
+        out.extend_from_slice(&session.to_le_bytes()[..7]);
+        out.extend_from_slice(&sequence.to_le_bytes());
+        out.extend_from_slice(&lag.to_le_bytes());
+    }
+}
+
+/// Decodes the fields of this module.
 pub(super) trait ReadWrite<'a> {
     fn write(&mut self) -> Option<Write<'a>>;
     fn request(&mut self) -> Option<RequestKey>;
+    fn session_if(&mut self, is_present: bool) -> Option<Option<SessionId>>;
 }
 
 impl<'a> ReadWrite<'a> for Reader<'a> {
@@ -34,5 +46,19 @@ impl<'a> ReadWrite<'a> for Reader<'a> {
 
     fn request(&mut self) -> Option<RequestKey> {
         self.take().map(|bytes| RequestKey(u128::from_le_bytes(*bytes)))
+    }
+
+    #[inline]
+    fn session_if(&mut self, is_present: bool) -> Option<Option<SessionId>> {
+        if !is_present {
+            return Some(None);
+        }
+        let mut session = [0; 8];
+        session[..7].copy_from_slice(self.take::<7>()?);
+        Some(Some(SessionId {
+            session: u64::from_le_bytes(session),
+            sequence: self.u32()?,
+            lag: self.u16()?,
+        }))
     }
 }

@@ -49,6 +49,8 @@ pub const GOSSIP_MAGIC: [u8; 4] = *b"VltG";
 pub const CHAINS_SINCE: u8 = 2;
 /// Since this version members exchange [`notice`]s, cluster time and the origin of their copies, and page their listings.
 pub const NOTICES_SINCE: u8 = 3;
+/// Since this version frames name the client session of a request, and carry the writes of a batch together.
+pub const SESSIONS_SINCE: u8 = 3;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

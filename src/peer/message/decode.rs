@@ -42,16 +42,19 @@ impl<'a> Message<'a> {
                 token: reader.u64()?,
                 datagram: reader.rest(),
             },
-            25 => Self::Witness {
+            kind @ (25 | 49) => Self::Witness {
+                session: reader.session_if(kind == 49)?,
                 token: reader.u64()?,
                 coordinator: MemberId(reader.u64()?),
                 write: reader.write()?,
             },
             26 => Self::Witnessed { token: reader.u64()? },
-            3 => {
+            kind @ (3 | 48) => {
+                let session = reader.session_if(kind == 48)?;
                 let (token, hint_for, flags) = (reader.u64()?, reader.u64()?, reader.u8()?);
                 Self::Write {
                     token,
+                    session,
                     hint_for: (flags & 1 != 0).then_some(MemberId(hint_for)),
                     replaces: flags & 2 != 0,
                     only_if_present: flags & 4 != 0,
@@ -139,13 +142,14 @@ impl<'a> Message<'a> {
             }),
             15 => Self::Ping,
             16 => Self::Pong,
-            17 => {
+            kind @ (17 | 50) => {
+                let session = reader.session_if(kind == 50)?;
                 let (token, request) = (reader.u64()?, reader.request()?);
                 let room = match reader.flag()? {
                     true => Some(Room { value_bytes: reader.u32()?, key: reader.key()? }),
                     false => None,
                 };
-                Self::AskCompletion { token, request, room }
+                Self::AskCompletion { token, request, session, room }
             }
             18 => {
                 let (token, code, status) = (reader.u64()?, reader.u8()?, reader.u32()?);
@@ -159,7 +163,11 @@ impl<'a> Message<'a> {
                 };
                 Self::Completion { token, known }
             }
-            19 => Self::Finished { request: reader.request()?, existed: reader.flag()? },
+            kind @ (19 | 51) => Self::Finished {
+                session: reader.session_if(kind == 51)?,
+                request: reader.request()?,
+                existed: reader.flag()?,
+            },
             20 => {
                 let (asked_at, wiped_at, tombstones_from) = (reader.u64()?, reader.u64()?, reader.u64()?);
                 Self::Compare { asked_at, wiped_at, tombstones_from, roots: Roots::over(reader.rest()) }

@@ -2,11 +2,13 @@
 //! [`decode`](super::decode) reads them.
 
 use super::super::fields::{
-    push_address, push_content, push_key, push_request, push_u64, push_value, push_version, push_write,
+    push_address, push_content, push_key, push_request, push_session, push_u64, push_value, push_version,
+    push_write,
 };
 use super::super::fragments::Fragment;
 use super::{CompletionRecord, FastPath, Message, ReadRole, Room, WriteOutcome};
 use violet_client::wire::Format;
+use violet_client::wire::session::SessionId;
 
 impl Message<'_> {
     /// Appends the message.
@@ -35,8 +37,8 @@ impl Message<'_> {
                 push_u64(out, *token);
                 out.extend_from_slice(datagram);
             }
-            Self::Witness { token, coordinator, write } => {
-                out.push(25);
+            Self::Witness { token, coordinator, write, session } => {
+                push_kind(out, [25, 49], *session);
                 push_u64(out, *token);
                 push_u64(out, coordinator.0);
                 push_write(out, write);
@@ -45,8 +47,8 @@ impl Message<'_> {
                 out.push(26);
                 push_u64(out, *token);
             }
-            Self::Write { token, write, hint_for, replaces, only_if_present } => {
-                out.push(3);
+            Self::Write { token, write, hint_for, replaces, only_if_present, session } => {
+                push_kind(out, [3, 48], *session);
                 push_u64(out, *token);
                 push_u64(out, hint_for.map_or(0, |member| member.0));
                 let flags = [hint_for.is_some(), *replaces, *only_if_present];
@@ -153,8 +155,8 @@ impl Message<'_> {
                 out.push(*replaced);
                 out.extend_from_slice(layouts.0);
             }
-            Self::AskCompletion { token, request, room } => {
-                out.push(17);
+            Self::AskCompletion { token, request, room, session } => {
+                push_kind(out, [17, 50], *session);
                 push_u64(out, *token);
                 push_request(out, request);
                 out.push(u8::from(room.is_some()));
@@ -176,8 +178,8 @@ impl Message<'_> {
                 out.push(code);
                 out.extend_from_slice(&status.to_le_bytes());
             }
-            Self::Finished { request, existed } => {
-                out.push(19);
+            Self::Finished { request, existed, session } => {
+                push_kind(out, [19, 51], *session);
                 push_request(out, request);
                 out.push(u8::from(*existed));
             }
@@ -233,4 +235,10 @@ impl Message<'_> {
             Self::Pong => out.push(16),
         }
     }
+}
+
+/// Starts a message that has one kind without a session and another with one.
+fn push_kind(out: &mut Vec<u8>, kinds: [u8; 2], session: Option<SessionId>) {
+    out.push(kinds[usize::from(session.is_some())]);
+    push_session(out, session);
 }

@@ -14,6 +14,7 @@ use crate::ids::{MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
 pub use lists::{MemberLists, Roots};
 use std::net::SocketAddr;
+use violet_client::wire::session::SessionId;
 use violet_client::wire::{Format, Key, MessageId, Value};
 
 /// A client as members tell each other about it.
@@ -139,6 +140,8 @@ pub enum Message<'a> {
         coordinator: MemberId,
         /// What is to be written.
         write: Write<'a>,
+        /// The request's client session. Since frame version 3.
+        session: Option<SessionId>,
     },
     /// The sender has this write: as its coordinator, or as a witness.
     Witnessed {
@@ -151,6 +154,8 @@ pub enum Message<'a> {
         token: Token,
         /// What to keep.
         write: Write<'a>,
+        /// The request's client session. Since frame version 3.
+        session: Option<SessionId>,
         /// Keep it as a hint for this absent member too.
         hint_for: Option<MemberId>,
         /// It replaces a value at the coordinator, or removes one: memory set aside may be used.
@@ -304,6 +309,8 @@ pub enum Message<'a> {
         token: Token,
         /// Which request.
         request: RequestKey,
+        /// The request's client session. Since frame version 3.
+        session: Option<SessionId>,
         /// If it is new: room that an owner keeps for it.
         room: Option<Room>,
     },
@@ -318,6 +325,8 @@ pub enum Message<'a> {
     Finished {
         /// Which request.
         request: RequestKey,
+        /// The request's client session. Since frame version 3.
+        session: Option<SessionId>,
         /// The key had a value (and was removed).
         existed: bool,
     },

@@ -12,18 +12,35 @@
 use super::write_op::{Ack, Kind, Phase, Route, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
 use crate::config::WriteRule;
-use crate::ids::Token;
+use crate::ids::{RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{Answered, CHAINS_SINCE, Message, Write};
 use crate::requests::commit::Evidence;
 use crate::requests::front_end::batch;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Client, Coordinator, Turn};
+use crate::requests::{Arrival, Client, Coordinator, Turn};
+use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Status;
 
 /// Links after the coordinator. A longer chain has higher latency than fan-out.
 const LENGTH_MAX: usize = 2;
+
+/// The tokens of recent chained writes, by request. A collision only makes a retry wait for the chain's timeout.
+#[derive(Debug)]
+pub(super) struct ChainIndex(Box<[AtomicU64; 2_048]>);
+
+impl Default for ChainIndex {
+    fn default() -> Self {
+        Self(Box::new([const { AtomicU64::new(0) }; _]))
+    }
+}
+
+impl ChainIndex {
+    fn slot(&self, request: RequestKey) -> &AtomicU64 {
+        &self.0[request.short() as usize % self.0.len()]
+    }
+}
 
 impl Coordinator {
     /// Starts a chain if the write is eligible. Returns whether it did.
@@ -45,6 +62,7 @@ impl Coordinator {
         }
         let Some(first) = turn.view.index_of(op.targets[0].member) else { return false };
         op.route = Route::Chain;
+        self.chains.slot(op.request).store(token, Ordering::Relaxed);
         if op.client.front_end.is_none() {
             // Another member replies, so a retry may reveal a client that needs a proxy.
             self.shared.clients.note_asked(turn.now, op.client.address);
@@ -123,17 +141,22 @@ impl Coordinator {
         }
         turn.outbox.count(Metric::Delegated);
         self.trace_reply(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
-        self.shared.reply_cache.record(turn.now, op.request, Progress::Done(Status::Success));
+        self.shared.record(turn, op.request, Progress::Done(Status::Success));
+    }
+
+    /// A retry may mean that the client cannot receive the tail's reply.
+    pub(super) fn on_retry_of_running(&self, turn: &mut Turn<'_>, retry: &Arrival<'_>) {
+        self.leave_chain(turn, self.chains.slot(retry.request).load(Ordering::Relaxed), Some(retry));
     }
 
     /// Switches a chained write to fan-out after a timeout or the `retry` of its client. Returns whether it was chained.
-    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token, retry: Option<&Client>) -> bool {
+    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token, retry: Option<&Arrival<'_>>) -> bool {
         let left = self.writes.update(token, |op| {
-            let chained = op.route == Route::Chain;
+            let chained = op.route == Route::Chain && retry.is_none_or(|retry| retry.request == op.request);
             if chained {
                 (op.route, op.ack) = (Route::FanOut, op.ack.max(Ack::Delegated));
-                if let Some(client) = retry {
-                    (op.route, op.client) = (Route::FanOutAfterRetry, *client);
+                if let Some(retry) = retry {
+                    (op.route, op.client) = (Route::FanOutAfterRetry, retry.client);
                 }
             }
             (Next::Keep, chained)

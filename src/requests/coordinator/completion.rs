@@ -47,6 +47,7 @@ impl Shared {
     ) -> bool {
         turn.view.is_new_replica(partition)
             || self.states.may_lack_completions(turn.now, self.settings.reply_window)
+            || self.reply_cache.is_incomplete(turn.now)
             || self.was_partitioned_from(turn, holders)
     }
 
@@ -89,9 +90,10 @@ impl Coordinator {
         room: Option<Room>,
     ) {
         let token = self.completion_checks.token();
-        self.shared.reply_cache.record(turn.now, arrival.request, Progress::Asking(token));
+        self.shared.record(turn, arrival.request, Progress::Asking);
         for &to in others {
-            let message = Message::AskCompletion { token, request: arrival.request, room };
+            let session = self.shared.session_for(turn, to, &arrival.client);
+            let message = Message::AskCompletion { token, request: arrival.request, session, room };
             self.shared.send(turn, to, &message);
         }
         let farthest = others.iter().map(|member| turn.view.member(*member).peer.round_trip()).max();
@@ -146,20 +148,15 @@ impl Coordinator {
             }
             (
                 Next::WakeAt(now + self.shared.settings.hint_after + farthest),
-                Some((late, op.request, op.room)),
+                Some((late, op.request, op.client, op.room)),
             )
         });
         match changed {
-            Some((Some((late, request, room)), None)) => {
+            Some((Some((late, request, client, room)), None)) => {
                 turn.outbox.count_many(Metric::Retransmissions, late.len() as u64);
                 for to in late {
-                    self.shared.link.send(
-                        now,
-                        view,
-                        to,
-                        &Message::AskCompletion { token, request, room },
-                        turn.outbox,
-                    );
+                    let session = self.shared.session_for(turn, to, &client);
+                    self.shared.send(turn, to, &Message::AskCompletion { token, request, session, room });
                 }
             }
             // The members that timed out may have executed it.
@@ -201,17 +198,18 @@ impl Coordinator {
     }
 
     fn repeat_reply(&self, turn: &mut Turn<'_>, op: &CompletionCheck, status: Status) {
-        self.shared.reply_cache.record(turn.now, op.request, Progress::Done(status));
+        self.shared.record(turn, op.request, Progress::Done(status));
         self.shared.answer_again(turn, &op.client, &op.datagram, status);
     }
 
     /// Executes a mutation that no holder knows, or finishes one that another coordinator began (`resumed`).
     fn execute(&self, turn: &mut Turn<'_>, op: &CompletionCheck, resumed: bool) {
         // Its write or outcome may have arrived during the check.
-        let resumed = match self.shared.reply_cache.look_up(turn.now, op.request) {
+        let resumed = match self.shared.reply_cache.look_up(turn.now, Self::arrival_of(op).id()) {
+            Some(Progress::Retired) => return self.shared.drop_retired(turn, &op.client),
             Some(Progress::Done(status)) => return self.repeat_reply(turn, op, status),
             Some(Progress::Replicated) => true,
-            Some(Progress::Running(_) | Progress::Asking(_)) | None => resumed,
+            Some(Progress::Running | Progress::Asking) | None => resumed,
         };
         if op.lacks_room && !resumed {
             return self.refuse_space(turn, op.partition, &op.client, op.request);
@@ -221,7 +219,7 @@ impl Coordinator {
         let arrival = Self::arrival_of(op);
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
         let token = self.writes.token();
-        self.shared.reply_cache.record(turn.now, op.request, Progress::Running(token));
+        self.shared.record(turn, op.request, Progress::Running);
         let mutation = Mutation { partition: op.partition, key, change, holders: holders.as_slice() };
         self.run_write(turn, token, &arrival, &mutation, resumed);
     }

@@ -16,7 +16,7 @@ pub mod undo;
 pub mod write_op;
 pub mod write_timeout;
 
-use crate::ids::{MemberId, RequestKey, Token};
+use crate::ids::{MemberId, RequestKey};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::{ClientAddress, FastPath};
@@ -40,6 +40,7 @@ pub struct Coordinator {
     pub(super) holder: Arc<Holder>,
     pub(super) writes: Pending<WriteOp>,
     pub(super) completion_checks: Pending<CompletionCheck>,
+    chains: chain::ChainIndex,
     /// Time until a replica acknowledges a write.
     pub(super) usual_ack: UsualDuration,
 }
@@ -53,6 +54,7 @@ impl Coordinator {
             holder,
             writes: Pending::new(pending_max, seed),
             completion_checks: Pending::new(pending_max, seed),
+            chains: chain::ChainIndex::default(),
             usual_ack: UsualDuration::default(),
         }
     }
@@ -134,7 +136,7 @@ impl Coordinator {
     /// Whether this node may coordinate the partition, or has a record of the request, which may be the only one.
     pub(super) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
         self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder)
-            || self.shared.reply_cache.look_up(turn.now, arrival.request).is_some()
+            || self.shared.reply_cache.look_up(turn.now, arrival.id()).is_some()
     }
 
     /// Coordinates as the last resort, when there is no other holder.
@@ -147,24 +149,25 @@ impl Coordinator {
 
     /// Deduplicates a mutation. `Ok` means that it is now recorded as running, with `true` if it resumes another
     /// coordinator's write. `Err` means that it was answered, dropped or shed.
-    pub(super) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, token: Token) -> Result<bool, ()> {
-        if turn.outbox.serves_flooders() && self.shared.reply_cache.is_nearly_full() {
-            self.shed_write(turn, arrival, Metric::ShedPending);
-            return Err(());
-        }
-        match self.shared.reply_cache.begin(turn.now, arrival.request, token) {
+    pub(super) fn admit(
+        &self,
+        turn: &mut Turn<'_>,
+        arrival: &Arrival<'_>,
+        holders: usize,
+    ) -> Result<bool, ()> {
+        match self.shared.reply_cache.begin(turn.now, arrival.id(), Shared::cost(turn, holders)) {
             Admission::New => Ok(false),
             Admission::Known(_) if inject!(self.shared.replica, no_dedup) => Ok(false),
             Admission::Known(Progress::Replicated) => {
-                self.shared.reply_cache.record(turn.now, arrival.request, Progress::Running(token));
+                self.shared.record(turn, arrival.request, Progress::Running);
                 Ok(true)
             }
-            Admission::Known(Progress::Running(running)) => {
+            Admission::Known(Progress::Running) => {
                 turn.outbox.count(Metric::DroppedDuplicate);
-                self.leave_chain(turn, running, Some(&arrival.client));
+                self.on_retry_of_running(turn, arrival);
                 Err(())
             }
-            Admission::Known(Progress::Asking(_)) => {
+            Admission::Known(Progress::Asking) => {
                 turn.outbox.count(Metric::DroppedDuplicate);
                 Err(())
             }
@@ -172,7 +175,17 @@ impl Coordinator {
                 self.shared.answer_again(turn, &arrival.client, arrival.datagram, status);
                 Err(())
             }
+            Admission::Known(Progress::Retired)
+                if inject!(self.shared.replica, retired_requests_run_again) =>
+            {
+                Ok(false)
+            }
+            Admission::Known(Progress::Retired) => {
+                self.shared.drop_retired(turn, &arrival.client);
+                Err(())
+            }
             Admission::Full => {
+                turn.outbox.count(Metric::WritesPaced);
                 self.shared.shed(turn, &arrival.client, Metric::ShedPending);
                 Err(())
             }
@@ -186,13 +199,13 @@ impl Coordinator {
             turn.outbox.count(Metric::RefusedReadOnly);
             return self.shared.answer_status(turn, &arrival.client, Status::OutOfSpace);
         }
-        if self.admit(turn, arrival, self.writes.token()).is_err() {
+        if self.admit(turn, arrival, 1).is_err() {
             return;
         }
         self.shared.replica.wipe(self.shared.clock.next(turn.now));
         // Clients wipe all nodes together, so earlier out-of-space refusals are obsolete.
         turn.view.members().iter().for_each(|member| member.peer.forget_refused_space());
-        self.shared.reply_cache.record(turn.now, arrival.request, Progress::Done(Status::Success));
+        self.shared.record(turn, arrival.request, Progress::Done(Status::Success));
         self.shared.replica.note_done(
             self.shared.clock.latest(turn.now),
             arrival.request,

@@ -57,7 +57,7 @@ impl Coordinator {
             return self.shared.forward(turn, other, arrival);
         }
         let token = self.writes.token();
-        let Ok(resumed) = self.admit(turn, arrival, token) else { return };
+        let Ok(resumed) = self.admit(turn, arrival, mutation.holders.len()) else { return };
         let (partition, holders) = (mutation.partition, mutation.holders);
         let room = if resumed { None } else { self.room_for(turn, mutation) };
         let may_be_known = !resumed
@@ -99,13 +99,14 @@ impl Coordinator {
 
     /// Sheds a request unless it is a retry: after "overloaded" a client resends under a new ID, which executes again.
     pub(crate) fn shed_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, reason: Metric) {
-        let known = self.shared.reply_cache.look_up(turn.now, arrival.request);
+        let known = self.shared.reply_cache.look_up(turn.now, arrival.id());
         match known.filter(|_| !inject!(self.shared.replica, retries_are_shed)) {
             None => self.shared.shed(turn, &arrival.client, reason),
             Some(Progress::Done(status)) => {
                 self.shared.answer_again(turn, &arrival.client, arrival.datagram, status)
             }
-            Some(Progress::Running(_) | Progress::Asking(_) | Progress::Replicated) => {
+            Some(Progress::Retired) => self.shared.drop_retired(turn, &arrival.client),
+            Some(Progress::Running | Progress::Asking | Progress::Replicated) => {
                 turn.outbox.count(Metric::DroppedDuplicate)
             }
         }
@@ -284,8 +285,6 @@ impl Coordinator {
         client: &Client,
         request: RequestKey,
     ) {
-        turn.outbox.count(Metric::RefusedSpace);
-        self.shared.reply_cache.refuse(turn.now, request);
         if client.fast_path != 0 {
             // Release the witnesses. They would block reads of the key until their timeout, and replay the write if
             // this node failed first.
@@ -296,13 +295,20 @@ impl Coordinator {
                 }
             }
         }
+        if self.shared.reply_cache.is_borrowing() {
+            // The shortage may end when the reply cache returns its memory.
+            self.shared.reply_cache.forget(request);
+            return self.shared.shed(turn, client, Metric::ShedPending);
+        }
+        turn.outbox.count(Metric::RefusedSpace);
+        self.shared.record(turn, request, Progress::Done(Status::OutOfSpace));
         self.shared.answer(turn, client, &Response::of_status(client.id, Status::OutOfSpace));
     }
 
     /// Caches the outcome and acknowledges the write.
     pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp, committed: Committed) {
         let status = committed.status();
-        self.shared.reply_cache.record(turn.now, op.request, Progress::Done(status));
+        self.shared.record(turn, op.request, Progress::Done(status));
         self.trace_reply(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
         if status == Status::NoSuchKey {
             // No logged write carries this request, so log its outcome separately.
@@ -329,10 +335,11 @@ impl Coordinator {
     /// A REMOVE of a key that was absent here leaves no outcome at the other holders. They need it, because one may
     /// coordinate a retry after the key has been written again.
     fn send_outcome(&self, turn: &mut Turn<'_>, op: &WriteOp) {
-        let message = Message::Finished { request: op.request, existed: op.status() == Status::Success };
+        let (request, existed) = (op.request, op.status() == Status::Success);
         for target in &op.targets {
             if let Some(to) = turn.view.index_of(target.member) {
-                self.shared.send(turn, to, &message);
+                let session = self.shared.session_for(turn, to, &op.client);
+                self.shared.send(turn, to, &Message::Finished { request, session, existed });
             }
         }
     }

@@ -159,6 +159,7 @@ impl Coordinator {
         let message = Message::Write {
             token,
             write: *write,
+            session: self.shared.session_for(turn, to, &op.client),
             hint_for: target.hint_for,
             replaces: op.replaces(),
             only_if_present: op.kind == Kind::RemoveIfPresent,

@@ -52,14 +52,15 @@ impl FrontEnd {
         let coordinator = turn.view.member(leader).id;
         let (others, mine): (InlineVec<_>, InlineVec<_>) =
             holders.iter().partition(|holder| holder.member != turn.view.me());
-        if !mine.is_empty() && !self.holder.keep_witnessed(turn, coordinator, &write) {
+        if !mine.is_empty() && !self.holder.keep_witnessed(turn, coordinator, &write, arrival.id()) {
             return None;
         }
         let token = self.fast_path.token();
         let waits_for = others.iter().map(|holder| turn.view.member(holder.member).id).collect();
         for holder in others {
             if holder.member != leader {
-                let message = Message::Witness { token, coordinator, write };
+                let session = self.shared.session_for(turn, holder.member, &arrival.client);
+                let message = Message::Witness { token, coordinator, write, session };
                 self.shared.send(turn, holder.member, &message);
             }
         }

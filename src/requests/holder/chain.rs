@@ -4,6 +4,7 @@ use crate::ids::{OwnAddress, Version};
 use crate::peer::{CHAINS_SINCE, Message, WriteOutcome};
 use crate::requests::commit::Evidence;
 use crate::requests::{Client, Holder, Turn};
+use violet_client::wire::session::SessionId;
 
 impl Holder {
     /// Stores a chained write and forwards it. The tail acknowledges it to the client.
@@ -16,7 +17,7 @@ impl Holder {
             return;
         }
         let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
-        let (outcome, existed) = self.take_write(turn, &write, None, replaces, false);
+        let (outcome, existed) = self.take_write(turn, &write, SessionId::of(id), None, replaces, false);
         let coordinated_by = turn.view.index_of(coordinator);
         let goes_on = |to: &u16| {
             turn.is_usable(*to) && self.shared.link.speaks(&turn.view.member(*to).peer, CHAINS_SINCE)

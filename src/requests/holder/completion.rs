@@ -2,9 +2,9 @@
 //!
 //! Invariant: memory is reserved only for an unknown request, so "no room" never hides a completion record.
 
-use crate::ids::{RequestKey, Token};
+use crate::ids::Token;
 use crate::peer::{CompletionRecord, Message, Room};
-use crate::requests::shared::reply_cache::Progress;
+use crate::requests::shared::reply_cache::{Progress, RequestId};
 use crate::requests::{Holder, Shared, Turn};
 use violet_client::{Format, Status};
 
@@ -15,14 +15,18 @@ impl Holder {
         turn: &mut Turn<'_>,
         from: u16,
         token: Token,
-        request: RequestKey,
+        request: RequestId,
         room: Option<&Room>,
     ) {
         let known = match self.shared.reply_cache.look_up(turn.now, request) {
-            None if self.is_witness_of(turn, from, request) => CompletionRecord::Replicated,
+            None if self.is_witness_of(turn, from, request.key) => CompletionRecord::Replicated,
             None if room.is_some_and(|room| !self.reserve_memory(turn, room)) => CompletionRecord::NoRoom,
             None => CompletionRecord::Nothing,
-            Some(Progress::Running(_) | Progress::Asking(_)) => CompletionRecord::Running,
+            Some(Progress::Retired) if inject!(self.shared.replica, completion_checks_ignore_sessions) => {
+                CompletionRecord::Nothing
+            }
+            // In all three cases the coordinator drops its copy.
+            Some(Progress::Running | Progress::Asking | Progress::Retired) => CompletionRecord::Running,
             Some(Progress::Replicated) => CompletionRecord::Replicated,
             Some(Progress::Done(status)) => CompletionRecord::Done(status.code(Format::Protobuf)),
         };
@@ -30,17 +34,17 @@ impl Holder {
     }
 
     /// Records the outcome of a REMOVE whose write did not carry it. A local execution or outcome takes precedence.
-    pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestKey, existed: bool) {
+    pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestId, existed: bool) {
         let known = self.shared.reply_cache.look_up(turn.now, request);
-        if known.is_some_and(|known| !matches!(known, Progress::Replicated | Progress::Asking(_))) {
+        if known.is_some_and(|known| !matches!(known, Progress::Replicated | Progress::Asking)) {
             return;
         }
         let status = if existed { Status::Success } else { Status::NoSuchKey };
-        self.shared.reply_cache.record(turn.now, request, Progress::Done(status));
+        self.shared.record(turn, request, Progress::Done(status));
         // Log it: a retry may arrive after this node restarts, while the coordinator is down.
         self.shared.replica.note_done(
             self.shared.clock.latest(turn.now),
-            request,
+            request.key,
             status.code(Format::Protobuf),
         );
     }

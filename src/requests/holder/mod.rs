@@ -13,11 +13,12 @@ use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
 use crate::replica::claims::Claim;
-use crate::requests::shared::reply_cache::Progress;
+use crate::requests::shared::reply_cache::{Progress, RequestId};
 use crate::requests::{Shared, Turn};
 use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_client::wire::session::SessionId;
 
 /// Stores and serves this node's share of the data.
 #[derive(Debug)]
@@ -41,11 +42,13 @@ impl Holder {
 
     /// Applies a replicated write and reports the outcome to its coordinator.
     pub fn on_write(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
-        let Message::Write { token, write, hint_for, replaces, only_if_present } = *message else { return };
+        let Message::Write { token, write, session, hint_for, replaces, only_if_present } = *message else {
+            return;
+        };
         if self.sheds(turn, &write) {
             return;
         }
-        let (outcome, existed) = self.take_write(turn, &write, hint_for, replaces, only_if_present);
+        let (outcome, existed) = self.take_write(turn, &write, session, hint_for, replaces, only_if_present);
         self.shared.send(turn, from, &Message::Stored { token, outcome, existed });
     }
 
@@ -54,6 +57,7 @@ impl Holder {
         &self,
         turn: &mut Turn<'_>,
         write: &Write<'_>,
+        session: Option<SessionId>,
         hint_for: Option<MemberId>,
         replaces: bool,
         only_if_present: bool,
@@ -72,8 +76,8 @@ impl Holder {
             self.shared.replica.forget_record(partition, &write.key, write.version);
         }
         self.shared.link.advertise_low_memory(self.shared.replica.is_short());
-        let was_wiped =
-            matches!(outcome, WriteOutcome::BelowWipe(_)) && self.knows_request(turn, write.request);
+        let request = RequestId { key: write.request, session };
+        let was_wiped = matches!(outcome, WriteOutcome::BelowWipe(_)) && self.knows_request(turn, request);
         self.shared.replica.witnesses.release(&write.key, write.request);
         if self.shared.watch.is_on(turn.now) {
             let became = match outcome {
@@ -86,7 +90,7 @@ impl Holder {
         if outcome == WriteOutcome::Applied {
             turn.outbox.count(Metric::WritesApplied);
             if !only_if_present && write.request != RequestKey(0) {
-                self.shared.reply_cache.record(turn.now, write.request, Progress::Replicated);
+                self.shared.record(turn, request, Progress::Replicated);
             }
             if let Some(owner) = hint_for
                 && (existed || !only_if_present)
@@ -103,9 +107,9 @@ impl Holder {
 
     /// Whether this node knew the request before the coordinator's write arrived. If so, a wipeout in between is
     /// ordered after it: the client may have had the acknowledgement before it sent the wipeout.
-    fn knows_request(&self, turn: &Turn<'_>, request: RequestKey) -> bool {
+    fn knows_request(&self, turn: &Turn<'_>, request: RequestId) -> bool {
         self.shared.reply_cache.look_up(turn.now, request).is_some()
-            || self.shared.replica.witnesses.of_request(|known| known == request).is_some()
+            || self.shared.replica.witnesses.of_request(|known| known == request.key).is_some()
     }
 
     /// Rolls back a write for its coordinator.
@@ -146,7 +150,7 @@ impl Holder {
             }
         }
         if write.request != RequestKey(0) {
-            self.shared.reply_cache.record(turn.now, write.request, Progress::Replicated);
+            self.shared.record(turn, write.request, Progress::Replicated);
         }
         self.shared.replica.witnesses.release(&write.key, write.request);
         let claim = Claim::Hint { key: write.key, version: write.version };

@@ -8,7 +8,7 @@ use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
-use crate::requests::shared::reply_cache::Progress;
+use crate::requests::shared::reply_cache::{Progress, RequestId};
 use crate::requests::{Holder, Shared, Turn};
 use crate::time::Duration;
 use violet_client::{Format, Key, Status};
@@ -16,20 +16,26 @@ use violet_client::{Format, Key, Status};
 impl Holder {
     /// Witnesses a write that its coordinator is about to replicate.
     pub fn on_witness(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
-        let Message::Witness { token, coordinator, write } = *message else { return };
-        if self.keep_witnessed(turn, coordinator, &write) {
+        let Message::Witness { token, coordinator, write, session } = *message else { return };
+        if self.keep_witnessed(turn, coordinator, &write, RequestId { key: write.request, session }) {
             self.shared.send(turn, from, &Message::Witnessed { token });
         }
     }
 
     /// Tries to witness a write. Returns whether it is now witnessed, stored or superseded here.
-    pub(crate) fn keep_witnessed(&self, turn: &Turn<'_>, coordinator: MemberId, write: &Write<'_>) -> bool {
+    pub(crate) fn keep_witnessed(
+        &self,
+        turn: &Turn<'_>,
+        coordinator: MemberId,
+        write: &Write<'_>,
+        request: RequestId,
+    ) -> bool {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let is_here = || {
             self.shared.replica.meta(partition, &write.key).is_some_and(|held| write.version <= held.version)
         };
-        if self.shared.reply_cache.look_up(turn.now, write.request).is_some() || is_here() {
+        if self.shared.reply_cache.look_up(turn.now, request).is_some() || is_here() {
             return true;
         }
         if self.shared.replica.has_wiped(write.version) {
@@ -104,7 +110,7 @@ impl Holder {
                 }
                 turn.outbox.count(Metric::Retransmissions);
                 let (token, request) = (write.request.short(), write.request);
-                let message = Message::AskCompletion { token, request, room: None };
+                let message = Message::AskCompletion { token, request, session: None, room: None };
                 self.shared.send(turn, coordinator, &message);
             } else {
                 self.replay_witnessed(turn, &witnessed);
@@ -158,7 +164,7 @@ impl Holder {
         }
         let partition = Shared::partition_of(turn, &write.key);
         if self.shared.replica.replace(partition, &write) == WriteOutcome::Applied {
-            self.shared.reply_cache.record(turn.now, write.request, Progress::Replicated);
+            self.shared.record(turn, write.request, Progress::Replicated);
             for &primary in turn.view.replicas_of(partition) {
                 if primary != turn.view.me() {
                     self.keep_hint(turn, turn.view.member(primary).id, &write);

@@ -49,6 +49,14 @@ impl Shared {
         }
     }
 
+    /// Drops the delayed duplicate of a request that its client has acknowledged. A batch does not wait for it.
+    pub(crate) fn drop_retired(&self, turn: &mut Turn<'_>, client: &Client) {
+        turn.outbox.count(Metric::DroppedDuplicate);
+        if client.front_end.is_none() && batch::place_of(client.address).is_some() {
+            self.send_reply(turn, client.asked, client.address, |_| {});
+        }
+    }
+
     /// Answers a retried mutation from its cached status.
     pub(crate) fn answer_again(&self, turn: &mut Turn<'_>, client: &Client, datagram: &[u8], status: Status) {
         turn.outbox.count(Metric::RepliesRepeated);

@@ -15,16 +15,17 @@ use crate::cluster::{Holders, Turn};
 use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
-use crate::peer::{ClientAddress, FastPath, Message};
+use crate::peer::{ClientAddress, FastPath, Message, SESSIONS_SINCE};
 use crate::replica::Replica;
 use crate::replica::state::{ReplicaStates, Rules, timeouts};
 use crate::requests::front_end::batch::{BATCHES_MAX, Batch};
 use crate::time::{Duration, Instant};
 use clients::Clients;
 use pending::Pending;
-use reply_cache::ReplyCache;
+use reply_cache::{Cost, Progress, ReplyCache, RequestId};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use violet_client::wire::session::SessionId;
 use violet_client::wire::{self, Accept, Format};
 use violet_client::{Key, MessageId};
 use watch::Watch;
@@ -118,6 +119,12 @@ pub(crate) struct Arrival<'a> {
     pub(super) waited: Duration,
     pub(super) hops: u8,
     pub(super) fast_path: Option<FastPath>,
+}
+
+impl Arrival<'_> {
+    pub(super) fn id(&self) -> RequestId {
+        RequestId::new(self.request, self.client.id)
+    }
 }
 
 /// State common to all roles.
@@ -236,9 +243,31 @@ impl Shared {
         self.send(turn, to, &message);
     }
 
-    /// Expires reply cache records, even on a node that serves no reads.
-    pub fn expire(&self, now: Instant) {
-        self.reply_cache.expire(now);
+    /// Periodic maintenance of the reply cache.
+    pub fn review_reply_cache(&self, turn: &Turn<'_>) {
+        let versions = turn.view.members().iter().map(|member| member.peer.newest_frames());
+        let has_older_members =
+            versions.chain([self.link.key().newest()]).any(|version| (1..SESSIONS_SINCE).contains(&version));
+        self.reply_cache.expire(turn.now);
+        self.reply_cache.review(turn.now, !has_older_members);
+    }
+
+    /// Stores a completion record, or counts its loss.
+    #[inline]
+    pub(super) fn record(&self, turn: &Turn<'_>, request: impl Into<RequestId>, progress: Progress) {
+        if !self.reply_cache.record(turn.now, request.into(), progress) {
+            turn.outbox.count(Metric::CompletionsDropped);
+        }
+    }
+
+    /// What pacing charges for a write with this many holders.
+    pub(super) fn cost(turn: &Turn<'_>, holders: usize) -> Cost {
+        Cost { records: holders, is_flooder: turn.outbox.serves_flooders() }
+    }
+
+    /// The session of a request, if the member can decode it.
+    pub(super) fn session_for(&self, turn: &Turn<'_>, to: u16, client: &Client) -> Option<SessionId> {
+        SessionId::of(client.id).filter(|_| self.link.speaks(&turn.view.member(to).peer, SESSIONS_SINCE))
     }
 
     pub(crate) fn reply_cache(&self) -> &ReplyCache {

@@ -1,218 +1,241 @@
 //! At-most-once execution with completion records (RIFL, section 3).
 //!
-//! Records live at a key's holders, not at the front end, and are created before execution. They store only the status;
-//! GET is never cached. A record takes 16 bytes and is keyed by 64 bits of a digest of the whole datagram, including
-//! the request ID ([`RequestKey`]). With a million records, one new request in 10^13 is a false match.
+//! Records live at a key's holders and are created before execution. They store only the status; GET is never cached.
+//! A record takes 8 bytes and is keyed by a digest of the whole datagram ([`RequestKey`]). In a full shard, one new
+//! request in 10^12 is a false match.
 //!
-//! Expiry drops whole time buckets. It runs on the GET path and the node's tick, at most every five seconds, and
-//! whenever a bucket is opened, so that a write-only node does not fill up. Lookups also check a record's age.
+//! A client session frees its records early. All others stay for the reply window, so their number is proportional to
+//! the write rate. Each shard paces them with a leaky bucket (GCRA) at the rate that its memory sustains. Expiry runs on
+//! the GET path, on the node's tick, and when a shard is full.
 //!
-//! Invariant: no record is evicted within the reply window. A full cache refuses new mutations instead.
+//! Invariant: within the reply window, a recorded request is never admitted again.
 
-use crate::ids::{RequestKey, Token};
+mod sessions;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use crate::ids::RequestKey;
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
+use crossbeam_utils::CachePadded;
+use parking_lot::{Mutex, MutexGuard};
+use sessions::{Sessions, Tracked};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::Status;
-use violet_client::wire::Format;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use table::{EPOCHS_PER_WINDOW, SLOT_BYTES, Table};
+use violet_client::wire::session::SessionId;
+use violet_client::{MessageId, Status};
 
-/// Many shards keep each rehash short.
-const SHARDS: usize = 64;
-/// A window is this many buckets: a record lives for the window and at most one bucket more.
-const BUCKETS_PER_WINDOW: u32 = 4;
-/// The cost of a record, including its control byte and the slack of a table that is at least half full.
-const RECORD_BYTES: usize = 36;
-const _: () = assert!(size_of::<Record>() == 16);
+/// Purging or resizing a shard of this size takes less than a millisecond.
+const SHARD_BYTES: usize = 512 * 1024;
+const SHARDS_MIN: usize = 16;
+const SLOTS_MIN: usize = 32;
 /// How far records may exceed the node's budget: a full node still needs them for removes and overwrites. The process
 /// limit leaves this much headroom.
 const OVERDRAFT_BYTES: usize = 1024 * 1024;
-/// The minimum interval of periodic expiry.
-pub const EXPIRE_EVERY: Duration = Duration::from_secs(5);
+/// Sixteenths of the slots that the paced rate fills. One more is for bursts and one for sessions; 14 is full.
+const PACED_SIXTEENTHS: u32 = 11;
+/// Periodic expiry visits all shards in this many steps.
+const EXPIRY_STEPS: usize = 32;
+const EXPIRY_STEP_EVERY: Duration = Duration::from_millis(100);
+/// What a record occupies while the log is replayed.
+const REPLAYED_RECORD_BYTES: usize = 32;
+
+/// The identity of a mutation.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestId {
+    /// The digest of its datagram.
+    pub key: RequestKey,
+    /// Its place in a client session, if it has one and that is known.
+    pub session: Option<SessionId>,
+}
 
 /// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// This node is executing it.
-    Running(Token),
+    Running,
     /// A [completion check](crate::requests::coordinator::completion) is running. Any other state overrides this one.
-    Asking(Token),
+    Asking,
     /// It finished with this status.
     Done(Status),
     /// Another coordinator's write reached this replica; whether it was finished is not known.
     Replicated,
+    /// Its client has acknowledged or abandoned it, so any further copy is a delayed duplicate.
+    Retired,
 }
 
 /// Whether a mutation may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It is new, and now recorded as running.
+    /// It is new, and now recorded.
     New,
     /// It is a duplicate.
     Known(Progress),
-    /// There is no memory for its record.
+    /// It exceeds the paced rate, or there is no memory for its record.
     Full,
+}
+
+/// What a new mutation is charged by pacing.
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    /// The records that it creates in the cluster. The coordinator pays for all, because replicas cannot refuse theirs.
+    pub records: usize,
+    /// Flooding clients get a smaller burst, which gives the others priority.
+    pub is_flooder: bool,
 }
 
 /// All records of a node.
 #[derive(Debug)]
 pub struct ReplyCache {
     window: Duration,
-    /// How long a bucket accepts records.
-    bucket_span: Duration,
-    /// The resolution of record timestamps.
-    step_nanos: u64,
+    burst_nanos: u64,
+    /// The cache's own share of the memory, and the limit including what it borrows from values.
+    share_bytes: usize,
     bytes_max: usize,
-    is_nearly_full: AtomicBool,
     budget: Arc<Budget>,
-    expired_at: AtomicU64,
-    /// Locked one at a time.
-    shards: Vec<Mutex<VecDeque<Bucket>>>,
+    table_bytes: AtomicUsize,
+    /// The shard size that pacing aims at, and the resulting interval between its records.
+    paced_slots: AtomicUsize,
+    interval_nanos: AtomicU64,
+    is_nearly_full: AtomicBool,
+    frees_early: AtomicBool,
+    /// The end of the reply window of the last record that did not fit.
+    incomplete_until: AtomicU64,
+    expiry_due: AtomicU64,
+    expiry_step: AtomicUsize,
+    /// Lock order: a session, then one shard.
+    sessions: Sessions,
+    shards: Vec<CachePadded<Mutex<Shard>>>,
 }
 
-#[derive(Debug)]
-struct Bucket {
-    opened: Instant,
-    records: HashTable<Record>,
-}
-
-/// `packed` holds, from the low bits up: the kind, the creation time in steps since the bucket opened, and the token or
-/// protobuf status code.
-#[derive(Clone, Copy, Debug)]
-struct Record {
-    request: u64,
-    packed: u64,
-}
-
-const KIND_BITS: u32 = 2;
-const STEP_BITS: u32 = 10;
-const STEPS: u32 = 1 << STEP_BITS;
-const RUNNING: u64 = 0;
-const DONE: u64 = 1;
-const REPLICATED: u64 = 2;
-const ASKING: u64 = 3;
-
-impl Record {
-    fn new(request: RequestKey, progress: Progress, after_nanos: u64, step_nanos: u64) -> Self {
-        let step = (after_nanos / step_nanos).min(u64::from(STEPS - 1));
-        let mut record = Self { request: request.short(), packed: step << KIND_BITS };
-        record.set(progress);
-        record
-    }
-
-    fn set(&mut self, progress: Progress) {
-        let (kind, what) = match progress {
-            Progress::Running(token) => (RUNNING, token),
-            Progress::Done(status) => (DONE, status.code(Format::Protobuf).into()),
-            Progress::Replicated => (REPLICATED, 0),
-            Progress::Asking(token) => (ASKING, token),
-        };
-        let step = self.packed & (u64::from(STEPS - 1) << KIND_BITS);
-        self.packed = what << (KIND_BITS + STEP_BITS) | step | kind;
-    }
-
-    fn kind(&self) -> u64 {
-        self.packed & ((1 << KIND_BITS) - 1)
-    }
-
-    /// The creation time, relative to the opening of its bucket.
-    fn after(&self, step_nanos: u64) -> Duration {
-        Duration::from_nanos(step_nanos * (self.packed >> KIND_BITS & u64::from(STEPS - 1)))
-    }
-
-    fn progress(&self) -> Progress {
-        let what = self.packed >> (KIND_BITS + STEP_BITS);
-        match self.kind() {
-            RUNNING => Progress::Running(what),
-            DONE => Progress::Done(Status::from_code(what as u32, Format::Protobuf)),
-            ASKING => Progress::Asking(what),
-            _ => Progress::Replicated,
-        }
-    }
-}
-
-impl Bucket {
-    fn find(&self, request: RequestKey) -> Option<&Record> {
-        self.records.find(request.short(), |record| record.request == request.short())
-    }
-
-    fn find_mut(&mut self, request: RequestKey) -> Option<&mut Record> {
-        self.records.find_mut(request.short(), |record| record.request == request.short())
-    }
+#[derive(Debug, Default)]
+struct Shard {
+    table: Table,
+    epoch_ends: Instant,
+    /// GCRA's theoretical arrival time, in nanoseconds.
+    paced_until: u64,
 }
 
 impl ReplyCache {
-    /// The capacity in records.
+    /// An empty cache for a node with `memory_bytes`. Records live for `window` and take at most `bytes_max` of `budget`.
     #[must_use]
-    pub fn records_max(&self) -> usize {
-        self.bytes_max / RECORD_BYTES
-    }
-
-    /// An empty cache: records live for `window` and take at most `bytes_max` of `budget`.
-    #[must_use]
-    pub fn new(window: Duration, bytes_max: usize, budget: Arc<Budget>) -> Self {
-        let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
-        let bucket_span = window / BUCKETS_PER_WINDOW;
-        let step = bucket_span / STEPS;
-        let step_nanos = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX / u64::from(STEPS)).max(1);
-        Self {
+    pub fn new(
+        window: Duration,
+        bytes_max: usize,
+        memory_bytes: usize,
+        budget: Arc<Budget>,
+        seed: u64,
+    ) -> Self {
+        let (share_bytes, bytes_max) = (bytes_max.min(memory_bytes / 8), bytes_max.min(memory_bytes / 3));
+        let shards = (bytes_max / SHARD_BYTES).next_power_of_two().max(SHARDS_MIN);
+        let lifetime = window + window / EPOCHS_PER_WINDOW as u32;
+        let cache = Self {
             window,
-            bucket_span,
-            step_nanos,
+            burst_nanos: (lifetime / PACED_SIXTEENTHS).as_nanos() as u64,
+            share_bytes,
             bytes_max,
+            table_bytes: AtomicUsize::new(0),
+            paced_slots: AtomicUsize::new(0),
+            interval_nanos: AtomicU64::new(0),
             is_nearly_full: AtomicBool::new(false),
+            frees_early: AtomicBool::new(false),
+            incomplete_until: AtomicU64::new(0),
+            expiry_due: AtomicU64::new(0),
+            expiry_step: AtomicUsize::new(0),
+            sessions: Sessions::new(share_bytes / 8, Arc::clone(&budget), seed),
+            shards: (0..shards).map(|_| CachePadded::default()).collect(),
             budget,
-            expired_at: AtomicU64::new(0),
-            shards,
-        }
-    }
-
-    fn shard(&self, request: RequestKey) -> &Mutex<VecDeque<Bucket>> {
-        &self.shards[(request.0 >> 64) as usize % SHARDS]
+        };
+        cache.review(Instant::ZERO, false);
+        cache
     }
 
     /// Looks a mutation up and, when it is new, records it as running.
-    pub fn begin(&self, now: Instant, request: RequestKey, token: Token) -> Admission {
-        let mut shard = self.shard(request).lock();
-        if let Some(progress) = self.find(&shard, now, request) {
-            return Admission::Known(progress);
-        }
-        if self.insert(&mut shard, now, request, Progress::Running(token)) {
-            Admission::New
-        } else {
-            Admission::Full
-        }
+    pub fn begin(&self, now: Instant, request: RequestId, cost: Cost) -> Admission {
+        self.upsert(now, request, Progress::Running, Some(cost))
     }
 
-    /// Records a mutation's progress; `Done` is final. A full cache adds no record, and relies on the coordinator's.
-    pub fn record(&self, now: Instant, request: RequestKey, progress: Progress) {
-        let mut shard = self.shard(request).lock();
-        for bucket in shard.iter_mut().rev() {
-            let opened = bucket.opened;
-            if let Some(record) = bucket.find_mut(request) {
-                if self.window < now.since(opened + record.after(self.step_nanos)) {
-                    // The record has expired, so this is a new execution.
-                    break;
-                }
-                let weaker =
-                    progress == Progress::Replicated && !matches!(record.kind(), REPLICATED | ASKING);
-                if record.kind() != DONE && !weaker {
-                    record.set(progress);
-                }
-                return;
-            }
-        }
-        let _ = self.insert(&mut shard, now, request, progress);
-    }
-
-    /// The state of a mutation, if it is recorded.
+    /// Records a mutation's progress; `Done` is final. Returns `false` if a new record does not fit.
     #[must_use]
-    pub fn look_up(&self, now: Instant, request: RequestKey) -> Option<Progress> {
-        self.find(&self.shard(request).lock(), now, request)
+    pub fn record(&self, now: Instant, request: RequestId, progress: Progress) -> bool {
+        let fits = self.upsert(now, request, progress, None) != Admission::Full;
+        if !fits {
+            self.incomplete_until.fetch_max((now + self.window).as_nanos(), Relaxed);
+        }
+        fits
+    }
+
+    /// With a `cost`, an existing record stays as it is and a new one is paced.
+    #[inline(always)]
+    fn upsert(&self, now: Instant, request: RequestId, progress: Progress, cost: Option<Cost>) -> Admission {
+        let mut session = request.session.and_then(|id| Some((id, self.sessions.open(now, id)?)));
+        let mut is_tracked = false;
+        if let Some((id, session)) = session.as_mut().filter(|_| self.frees_early.load(Relaxed)) {
+            session.acknowledge(*id, |record| self.free(record));
+            is_tracked = self.sessions.reserve(session);
+        }
+        let (number, hash) = (self.shard_of(request.key), request.key.short());
+        let mut shard = self.lock(now, number);
+        let (mut index, known) = shard.table.find(hash);
+        if let Some(known) = known {
+            if cost.is_none() && progress.overrides(known) {
+                shard.table.update(index, progress);
+            }
+            return Admission::Known(known);
+        }
+        if session.as_ref().is_some_and(|(id, session)| session.has_retired(*id)) {
+            return Admission::Known(Progress::Retired);
+        }
+        if !is_tracked && cost.is_some_and(|cost| !self.pace(&mut shard, now, cost)) {
+            return Admission::Full;
+        }
+        if shard.table.is_full() {
+            self.rebuild(&mut shard.table, SLOTS_MIN);
+            if shard.table.is_full() {
+                return Admission::Full;
+            }
+            (index, _) = shard.table.find(hash);
+        }
+        shard.table.insert(index, hash, progress);
+        if let Some((id, session)) = session.as_mut().filter(|_| is_tracked) {
+            session.track(Tracked { sequence: id.sequence, shard: number as u32, hash });
+        }
+        Admission::New
+    }
+
+    fn pace(&self, shard: &mut Shard, now: Instant, cost: Cost) -> bool {
+        let burst = if cost.is_flooder { self.burst_nanos / 4 * 3 } else { self.burst_nanos };
+        let conforms = shard.paced_until <= now.as_nanos() + burst;
+        if conforms {
+            let charge = self.interval_nanos.load(Relaxed) * cost.records as u64;
+            shard.paced_until = shard.paced_until.max(now.as_nanos()) + charge;
+        }
+        conforms
+    }
+
+    /// Frees an acknowledged record, unless an operation is still going to update it.
+    #[inline]
+    fn free(&self, record: Tracked) -> bool {
+        let table = &mut self.shards[record.shard as usize].lock().table;
+        match table.find(record.hash) {
+            (_, Some(Progress::Running | Progress::Asking)) => return false,
+            (index, Some(Progress::Done(_) | Progress::Replicated | Progress::Retired)) => {
+                table.remove(index)
+            }
+            (_, None) => {}
+        }
+        true
+    }
+
+    /// The state of a mutation, if it is known.
+    #[must_use]
+    pub fn look_up(&self, now: Instant, request: RequestId) -> Option<Progress> {
+        // In this order, a record that another thread frees meanwhile is found as retired.
+        let (_, known) = self.lock(now, self.shard_of(request.key)).table.find(request.key.short());
+        known.or_else(|| self.sessions.has_retired(request.session?).then_some(Progress::Retired))
     }
 
     /// Forgets a mutation that did not happen.
@@ -222,259 +245,153 @@ impl ReplyCache {
 
     /// Removes a record only if it is still `Asking`.
     pub fn forget_asking(&self, request: RequestKey) {
-        self.forget_if(request, |record| record.kind() == ASKING);
+        self.forget_if(request, |known| known == Progress::Asking);
     }
 
-    fn forget_if(&self, request: RequestKey, condition: impl Fn(&Record) -> bool) {
-        for bucket in self.shard(request).lock().iter_mut() {
-            let is_it = |record: &Record| record.request == request.short() && condition(record);
-            if let Ok(entry) = bucket.records.find_entry(request.short(), is_it) {
-                entry.remove();
-                self.budget.give(RECORD_BYTES);
-            }
+    fn forget_if(&self, request: RequestKey, condition: impl Fn(Progress) -> bool) {
+        let table = &mut self.shards[self.shard_of(request)].lock().table;
+        let (index, known) = table.find(request.short());
+        if known.is_some_and(condition) {
+            table.remove(index);
         }
     }
 
-    /// Records "out of space", so that a delayed retry does not execute once memory is free. If memory for records is
-    /// also low, drops the record instead, to keep capacity for removes.
-    pub fn refuse(&self, now: Instant, request: RequestKey) {
-        let is_short = self.budget.limit_bytes() + OVERDRAFT_BYTES / 2 < self.budget.used_bytes();
-        if is_short || self.is_nearly_full() {
-            self.forget(request);
-        } else {
-            self.record(now, request, Progress::Done(Status::OutOfSpace));
-        }
-    }
-
-    /// Drops expired buckets, at most every [`EXPIRE_EVERY`].
+    /// Runs the next step of periodic expiry, if it is due.
+    #[inline]
     pub fn expire(&self, now: Instant) {
-        let last = self.expired_at.load(Ordering::Relaxed);
-        if now.since(Instant::from_nanos(last)) < EXPIRE_EVERY {
-            return;
+        let due = self.expiry_due.load(Relaxed);
+        if due <= now.as_nanos()
+            && self
+                .expiry_due
+                .compare_exchange(due, (now + EXPIRY_STEP_EVERY).as_nanos(), Relaxed, Relaxed)
+                .is_ok()
+        {
+            self.expire_step(now, self.expiry_step.fetch_add(1, Relaxed) % EXPIRY_STEPS);
         }
-        let claimed =
-            self.expired_at.compare_exchange(last, now.as_nanos(), Ordering::Relaxed, Ordering::Relaxed);
-        if claimed.is_ok() {
-            for shard in &self.shards {
-                self.drop_old(&mut shard.lock(), now);
+    }
+
+    #[cold]
+    fn expire_step(&self, now: Instant, step: usize) {
+        self.sessions.expire(now - self.window, step, EXPIRY_STEPS);
+        for number in (step..self.shards.len()).step_by(EXPIRY_STEPS) {
+            let table = &mut self.lock(now, number).table;
+            if table.len() == 0 || EPOCHS_PER_WINDOW / 4 <= table.epochs_since_purge() {
+                self.rebuild(table, 0);
             }
         }
     }
 
-    fn drop_old(&self, shard: &mut VecDeque<Bucket>, now: Instant) {
-        while shard.front().is_some_and(|bucket| self.lifetime() < now.since(bucket.opened)) {
-            let bucket = shard.pop_front().expect("the front was just looked at");
-            self.budget.give(bucket.records.len() * RECORD_BYTES);
+    /// Purges a table and resizes it for a load of 1/2, or up to 3/4 where that exceeds the paced size.
+    #[cold]
+    fn rebuild(&self, table: &mut Table, slots_min: usize) {
+        table.purge();
+        let (len, slots, paced) = (table.len(), table.slots(), self.paced_slots.load(Relaxed));
+        let wanted =
+            (2 * len).min(paced.max(len + len / 3 + 1)).max(slots_min).min(self.slots_of(self.bytes_max));
+        let bytes = wanted.abs_diff(slots) * SLOT_BYTES;
+        if wanted < slots && (wanted <= slots / 2 || paced < slots) {
+            table.resize(wanted);
+            self.budget.give(bytes);
+            self.table_bytes.fetch_sub(bytes, Relaxed);
+        } else if slots < wanted && 2 * slots <= 3 * (len + 1) && self.budget.overdraw(bytes, OVERDRAFT_BYTES)
+        {
+            table.resize(wanted);
+            self.table_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
-    /// Whether the remaining capacity is reserved for low-rate clients, as of the last [`ReplyCache::look_for_room`].
+    /// Adapts the paced rate to the memory: the cache borrows up to half of what nothing else uses. Sessions free records
+    /// only with `frees_early`, because older members do not name the session when they ask for a record.
+    pub fn review(&self, now: Instant, frees_early: bool) {
+        let others = self.budget.used_bytes().saturating_sub(self.table_bytes.load(Relaxed));
+        let available = (self.budget.limit_bytes() + OVERDRAFT_BYTES).saturating_sub(others);
+        let slots = self.slots_of((available / 2).clamp(self.share_bytes, self.bytes_max).min(available));
+        self.paced_slots.store(slots, Relaxed);
+        self.interval_nanos.store((self.burst_nanos * 16).div_ceil(slots as u64), Relaxed);
+        // Requests are spread evenly, so one shard represents all.
+        let is_nearly_full = now.as_nanos() + self.burst_nanos / 2 < self.shards[0].lock().paced_until;
+        self.is_nearly_full.store(is_nearly_full, Relaxed);
+        self.frees_early.store(frees_early, Relaxed);
+    }
+
+    /// Whether half of the burst allowance was spent at the last [`ReplyCache::review`].
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
-        self.is_nearly_full.load(Ordering::Relaxed)
+        self.is_nearly_full.load(Relaxed)
     }
 
-    /// Refreshes [`ReplyCache::is_nearly_full`].
-    pub fn look_for_room(&self) {
-        const KEPT_FREE: usize = 8;
-        let is_nearly_full = self.bytes_max - self.bytes_max / KEPT_FREE < self.bytes();
-        self.is_nearly_full.store(is_nearly_full, Ordering::Relaxed);
+    /// Whether it holds memory that values are entitled to. That is returned as the records expire.
+    #[must_use]
+    pub fn is_borrowing(&self) -> bool {
+        self.share_bytes + self.share_bytes / 8 < self.table_bytes.load(Relaxed)
     }
 
-    /// Bytes taken by records.
+    /// Whether a record did not fit within the last reply window.
+    #[must_use]
+    pub fn is_incomplete(&self, now: Instant) -> bool {
+        now.as_nanos() < self.incomplete_until.load(Relaxed)
+    }
+
+    /// Bytes taken by records and sessions.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let records = |shard: &Mutex<VecDeque<Bucket>>| -> usize {
-            shard.lock().iter().map(|bucket| bucket.records.len()).sum()
-        };
-        self.shards.iter().map(records).sum::<usize>() * RECORD_BYTES
+        self.table_bytes.load(Relaxed) + self.sessions.bytes()
     }
 
-    /// The time from the opening of a bucket until its last record expires.
-    fn lifetime(&self) -> Duration {
-        self.window + self.bucket_span
+    /// The number of client sessions.
+    #[must_use]
+    pub fn sessions(&self) -> usize {
+        self.sessions.len()
     }
 
-    fn find(&self, shard: &VecDeque<Bucket>, now: Instant, request: RequestKey) -> Option<Progress> {
-        let (bucket, record) = shard.iter().rev().find_map(|bucket| Some((bucket, bucket.find(request)?)))?;
-        let recorded = bucket.opened + record.after(self.step_nanos);
-        (now.since(recorded) <= self.window).then(|| record.progress())
+    /// How many of the log's newest records are restored at startup.
+    #[must_use]
+    pub fn replayed_records_max(&self) -> usize {
+        self.share_bytes / REPLAYED_RECORD_BYTES
     }
 
-    fn insert(
-        &self,
-        shard: &mut VecDeque<Bucket>,
-        now: Instant,
-        request: RequestKey,
-        progress: Progress,
-    ) -> bool {
-        if shard.back().is_none_or(|bucket| self.bucket_span < now.since(bucket.opened)) {
-            // Size it like the previous bucket to avoid rehashing.
-            let expected = shard.back().map_or(0, |bucket| bucket.records.len());
-            self.drop_old(shard, now);
-            shard.push_back(Bucket { opened: now, records: HashTable::with_capacity(expected) });
+    fn slots_of(&self, bytes: usize) -> usize {
+        (bytes / SLOT_BYTES / self.shards.len()).max(SLOTS_MIN)
+    }
+
+    fn shard_of(&self, request: RequestKey) -> usize {
+        (request.0 >> 64) as usize & (self.shards.len() - 1)
+    }
+
+    #[inline]
+    fn lock(&self, now: Instant, number: usize) -> MutexGuard<'_, Shard> {
+        let mut shard = self.shards[number].lock();
+        if shard.epoch_ends <= now {
+            let epoch_nanos = (self.window.as_nanos() as u64).div_ceil(EPOCHS_PER_WINDOW);
+            let epoch = now.as_nanos() / epoch_nanos;
+            shard.table.advance(epoch);
+            shard.epoch_ends = Instant::from_nanos((epoch + 1) * epoch_nanos);
         }
-        let has_room = |shard: &VecDeque<Bucket>| {
-            let held: usize = shard.iter().map(|bucket| bucket.records.len()).sum();
-            (held + 1) * RECORD_BYTES <= self.bytes_max / SHARDS
-        };
-        if !has_room(shard) {
-            // Expired records must not block new ones until the next periodic expiry.
-            self.drop_old(shard, now);
-        }
-        if !has_room(shard) || !self.budget.overdraw(RECORD_BYTES, OVERDRAFT_BYTES) {
-            return false;
-        }
-        let bucket = shard.back_mut().expect("a bucket was just made sure of");
-        let record = Record::new(
-            request,
-            progress,
-            now.as_nanos().saturating_sub(bucket.opened.as_nanos()),
-            self.step_nanos,
-        );
-        let is_it = |record: &Record| record.request == request.short();
-        match bucket.records.entry(request.short(), is_it, |record| record.request) {
-            Entry::Occupied(mut entry) => {
-                *entry.get_mut() = record;
-                self.budget.give(RECORD_BYTES);
-            }
-            Entry::Vacant(entry) => {
-                entry.insert(record);
-            }
-        }
-        true
+        shard
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(millis: u64) -> Instant {
-        Instant::from_nanos(1_000_000_000_000 + millis * 1_000_000)
-    }
-
-    fn request(number: u64) -> RequestKey {
-        RequestKey(u128::from(number) << 64 | u128::from(number))
-    }
-
-    fn cache(bytes_max: usize) -> (ReplyCache, Arc<Budget>) {
-        let budget = Arc::new(Budget::new(1 << 20));
-        (ReplyCache::new(Duration::from_secs(10), bytes_max, Arc::clone(&budget)), budget)
-    }
-
-    #[test]
-    fn a_request_is_known_from_before_it_runs_until_the_window_ends() {
-        let (cache, budget) = cache(1 << 20);
-        assert_eq!(cache.begin(at(0), request(1), 7), Admission::New);
-        assert_eq!(cache.begin(at(1), request(1), 8), Admission::Known(Progress::Running(7)));
-        cache.record(at(2), request(1), Progress::Replicated);
-        assert_eq!(cache.begin(at(3), request(1), 8), Admission::Known(Progress::Running(7)));
-        cache.record(at(4), request(1), Progress::Done(Status::Success));
-        cache.record(at(5), request(1), Progress::Done(Status::NoSuchKey));
-        let done = Admission::Known(Progress::Done(Status::Success));
-        assert_eq!(cache.begin(at(10_000), request(1), 8), done);
-        assert_eq!(cache.begin(at(10_001), request(1), 8), Admission::New);
-        assert_eq!(cache.begin(at(10_002), request(2), 9), Admission::New);
-        cache.forget(request(2));
-        assert_eq!(cache.begin(at(10_003), request(2), 10), Admission::New);
-        cache.expire(at(40_000));
-        assert_eq!((cache.bytes(), budget.used_bytes()), (0, 0));
-    }
-
-    #[test]
-    fn an_expired_request_gets_a_new_record() {
-        let (cache, _) = cache(1 << 20);
-        let done = Progress::Done(Status::Success);
-        assert_eq!(cache.begin(at(0), request(1), 1), Admission::New);
-        cache.record(at(1), request(1), done);
-        assert_eq!(cache.begin(at(10_600), request(1), 2), Admission::New);
-        cache.record(at(10_601), request(1), done);
-        assert_eq!(cache.begin(at(11_000), request(1), 3), Admission::Known(done));
-        // The same at a holder, which does not call `begin`.
-        cache.record(at(0), request(2), Progress::Replicated);
-        cache.record(at(10_600), request(2), Progress::Replicated);
-        assert_eq!(cache.look_up(at(11_000), request(2)), Some(Progress::Replicated));
-    }
-
-    #[test]
-    fn a_refusal_is_remembered_while_there_is_memory_for_it() {
-        let (cache, budget) = cache(1 << 20);
-        assert_eq!(cache.begin(at(0), request(1), 1), Admission::New);
-        cache.refuse(at(1), request(1));
-        let refused = Admission::Known(Progress::Done(Status::OutOfSpace));
-        assert_eq!(cache.begin(at(2), request(1), 2), refused);
-        budget.charge(budget.limit_bytes() + OVERDRAFT_BYTES / 2);
-        assert_eq!(cache.begin(at(3), request(2), 3), Admission::New);
-        cache.refuse(at(4), request(2));
-        assert_eq!(cache.begin(at(5), request(2), 4), Admission::New);
-    }
-
-    #[test]
-    fn a_replicated_write_overrides_a_completion_check() {
-        let (cache, _) = cache(1 << 20);
-        let ask = |number| {
-            assert_eq!(cache.begin(at(0), request(number), 1), Admission::New);
-            cache.record(at(1), request(number), Progress::Asking(2));
-            assert_eq!(cache.look_up(at(1), request(number)), Some(Progress::Asking(2)));
-        };
-        ask(1);
-        cache.forget_asking(request(1));
-        assert_eq!(cache.look_up(at(2), request(1)), None);
-        ask(2);
-        cache.record(at(2), request(2), Progress::Replicated);
-        cache.forget_asking(request(2));
-        assert_eq!(cache.look_up(at(3), request(2)), Some(Progress::Replicated));
-    }
-
-    #[test]
-    fn a_full_cache_refuses_new_requests_and_evicts_nothing() {
-        let (cache, budget) = cache(SHARDS * 2 * RECORD_BYTES);
-        let admitted: Vec<u64> = (0..200)
-            .filter(|number| cache.begin(at(*number), request(*number), 1) == Admission::New)
-            .collect();
-        assert_eq!(admitted.len(), SHARDS * 2);
-        for number in admitted {
-            assert_eq!(cache.begin(at(300), request(number), 2), Admission::Known(Progress::Running(1)));
-        }
-        assert_eq!(cache.begin(at(301), request(199), 2), Admission::Full);
-        assert_eq!(budget.used_bytes(), cache.bytes());
-        cache.expire(at(20_000));
-        assert_eq!(cache.begin(at(20_000), request(199), 2), Admission::New);
-    }
-
-    #[test]
-    fn expired_records_do_not_block_new_ones() {
-        // Two buckets of one shard. The second opens just before the first expires.
-        let (cache, _) = cache(2 * RECORD_BYTES * SHARDS);
-        let of_one_shard = |number: u64| request(number * SHARDS as u64);
-        assert_eq!(cache.begin(at(0), of_one_shard(1), 1), Admission::New);
-        assert_eq!(cache.begin(at(12_400), of_one_shard(2), 2), Admission::New);
-        assert_eq!(cache.begin(at(12_600), of_one_shard(3), 3), Admission::New);
-        assert_eq!(cache.begin(at(12_700), of_one_shard(4), 4), Admission::Full);
-    }
-
-    #[test]
-    fn a_node_that_only_takes_writes_does_not_fill_up() {
-        let (cache, _) = cache(SHARDS * 4 * RECORD_BYTES);
-        for number in 0..10_000 {
-            // At ten records per second, 125 to 150 are live. The capacity is 256.
-            let admission = cache.begin(at(number * 100), request(number), 1);
-            assert_eq!(admission, Admission::New, "record {number}");
+impl Progress {
+    fn overrides(self, known: Self) -> bool {
+        match known {
+            Self::Done(_) | Self::Retired => false,
+            Self::Running => self != Self::Replicated,
+            Self::Asking | Self::Replicated => true,
         }
     }
+}
 
-    #[test]
-    fn expiry_is_rate_limited_and_keeps_live_records() {
-        let (cache, _) = cache(1 << 20);
-        cache.begin(at(0), request(0), 1);
-        cache.begin(at(8_000), request(8), 1);
-        cache.expire(at(13_000));
-        assert_eq!(cache.bytes(), RECORD_BYTES, "the first bucket is gone, the second is not");
-        cache.begin(at(13_001), request(16), 1);
-        cache.expire(at(17_999));
-        assert_eq!(cache.bytes(), 2 * RECORD_BYTES);
-        let known = Admission::Known(Progress::Running(1));
-        assert_eq!(cache.begin(at(17_999), request(8), 2), known);
+impl RequestId {
+    /// The identity of the request with this digest and message ID.
+    #[inline]
+    #[must_use]
+    pub fn new(key: RequestKey, id: MessageId) -> Self {
+        Self { key, session: SessionId::of(id) }
+    }
+}
+
+impl From<RequestKey> for RequestId {
+    fn from(key: RequestKey) -> Self {
+        Self { key, session: None }
     }
 }
