@@ -166,7 +166,10 @@ impl HybridClock {
 
     /// Observes the time of a version that another process assigned.
     pub fn observe(&self, time: u64) {
-        self.last.fetch_max(time, Ordering::Relaxed);
+        // Most versions are older, and a load does not take the cache line from other workers.
+        if self.last() < time {
+            self.last.fetch_max(time, Ordering::Relaxed);
+        }
     }
 }
 

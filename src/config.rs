@@ -12,7 +12,7 @@ mod tests;
 mod value;
 
 pub use choices::{
-    CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes, LogFormat, Protocol, ReadRule,
+    BatchExecution, CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes, LogFormat, Protocol, ReadRule,
     ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
 };
 pub use load::ConfigError;
@@ -155,9 +155,10 @@ settings! {
         "Capacity of the job channel. When it is half full, the listener also processes batches, unless \
          inline-batch is 0.";
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
-        "Largest batch that the listener processes itself while the workers are idle; auto is 16, or any \
-         size with only one core to work on. 0 disables this: client traffic is then shed when the job \
-         channel is half full, and peer traffic when it is full.";
+        "Most datagrams of one receive call that the listener processes itself while the workers are idle; \
+         16 batched operations count as one datagram. auto is 16, or any number with only one core to work \
+         on. 0 disables this: client traffic is then shed when the job channel is half full, and peer traffic \
+         when it is full.";
     receive_buffer_kib "receive-buffer-kib": usize, "KiB", "4096", range(16, 1_048_576),
         "Requested receive buffer (SO_RCVBUF) per socket. The granted size is printed at startup.";
     send_buffer_kib "send-buffer-kib": usize, "KiB", "1024", range(16, 1_048_576),
@@ -167,6 +168,9 @@ settings! {
          Requires Linux and steered lanes.";
     receive_segments "receive-segments": Switch, "switch", "on", ANY,
         "Receive bursts of datagrams with UDP GRO. Requires Linux and steered lanes.";
+    batch_execution "batch-execution": BatchExecution, "mode", "grouped", ANY,
+        "Whether the requests of a client batch are executed and replicated together or one by one, for \
+         profiling experiments; split is much slower.";
     reply_sockets "reply-sockets": ReplySockets, "sockets", "per-worker", ANY,
         "Sockets used to send replies, for profiling experiments. Per-worker sockets require steered \
          lanes.";

@@ -13,6 +13,14 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// A write group is acknowledged after one replica's response.
+    pub groups_commit_on_first_response: bool,
+    /// A grouped write that a replica refused counts as stored.
+    pub groups_ignore_refusals: bool,
+    /// A grouped request overtakes an earlier one for the same key.
+    pub batches_reorder_a_key: bool,
+    /// Time in receive queues counts toward the RTT.
+    pub queueing_counts_as_rtt: bool,
     /// A delayed duplicate executes after its session has freed the record.
     pub retired_requests_run_again: bool,
     /// A holder reports no record of a request that its session has acknowledged.

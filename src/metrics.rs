@@ -120,6 +120,8 @@ metrics! {
         RefusedSpace "refused_space" "requests" "Writes refused for lack of memory or disk space."
         RefusedReadOnly "refused_read_only" "requests" "PUTs and REMOVEs refused because the log cannot be written; also counted in refused_space."
         WritesCoordinated "writes_coordinated" "requests" "PUTs and REMOVEs that this node coordinated."
+        GroupedRequests "grouped_requests" "requests" "Batched requests that were executed together. The others took the slower single-request path."
+        GroupsSplit "groups_split" "batches" "Batches whose writes continued one by one, because a replica was late or refused one."
         WritesPaced "writes_paced" "requests" "Writes shed because they exceeded the rate that the reply cache sustains; also counted in shed_pending."
         CompletionsDropped "completions_dropped" "records" "Completion records of replicated writes that did not fit in the reply cache."
         WritesApplied "writes_applied" "writes" "Replicated writes applied here for other coordinators."

@@ -52,6 +52,8 @@ pub struct Send {
     pub from: OwnAddress,
     /// Where it goes.
     pub to: SocketAddr,
+    /// It is a frame that may be coalesced up to [`crate::peer::LOOPBACK_BYTES_MAX`].
+    pub ignores_mtu: bool,
     range: Range<usize>,
 }
 
@@ -130,6 +132,13 @@ impl Outbox {
         self.push(lane, OwnAddress::default(), to, write);
     }
 
+    /// Sets [`Send::ignores_mtu`] of the last datagram.
+    pub fn ignore_mtu(&mut self) {
+        if let Some(send) = self.sends.last_mut() {
+            send.ignores_mtu = true;
+        }
+    }
+
     /// Adds a reply to a client, in the same way; it leaves from the address that the client asked.
     pub fn reply(&mut self, asked: OwnAddress, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
         self.push(Lane::Client, asked, to, write);
@@ -138,7 +147,7 @@ impl Outbox {
     fn push(&mut self, lane: Lane, from: OwnAddress, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.buffer.len();
         write(&mut self.buffer);
-        self.sends.push(Send { lane, from, to, range: start..self.buffer.len() });
+        self.sends.push(Send { lane, from, to, ignores_mtu: false, range: start..self.buffer.len() });
     }
 
     /// The datagrams to send, in the order they were pushed.

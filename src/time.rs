@@ -91,14 +91,15 @@ impl UsualDuration {
     }
 }
 
-/// How long the way to somewhere and back takes by itself: the least that was seen, which may rise again by 1 ms a
-/// second. So a queue or a lost packet does not lengthen it, a member that has become slow does not get more time for
-/// that, and a route that has become longer is known within a minute or two.
+/// A minimum filter for the RTT. It falls at once, but rises only if three consecutive samples are higher, and by at most
+/// 1 ms per second. A delayed probe therefore has no effect, and a longer route is known within a minute or two.
 #[derive(Debug, Default)]
 pub struct LeastDuration {
     nanos: AtomicU64,
     noted_at: AtomicU64,
     samples: AtomicU32,
+    /// The two previous samples.
+    recent: [AtomicU64; 2],
 }
 
 impl LeastDuration {
@@ -110,10 +111,16 @@ impl LeastDuration {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
         let passed = now.since(Instant::from_nanos(self.noted_at.swap(now.as_nanos(), Ordering::Relaxed)));
         let risen = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX) / Self::RISE;
-        let least = match self.samples.fetch_add(1, Ordering::Relaxed) {
-            0 => sample,
-            _ => self.nanos.load(Ordering::Relaxed).saturating_add(risen).min(sample),
+        let number = self.samples.fetch_add(1, Ordering::Relaxed);
+        let least = if number == 0 {
+            self.recent[1].store(sample, Ordering::Relaxed);
+            sample
+        } else {
+            let recent =
+                self.recent.iter().map(|recent| recent.load(Ordering::Relaxed)).fold(sample, u64::min);
+            self.nanos.load(Ordering::Relaxed).saturating_add(risen).min(recent)
         };
+        self.recent[number as usize % 2].store(sample, Ordering::Relaxed);
         self.nanos.store(least, Ordering::Relaxed);
     }
 
@@ -188,9 +195,9 @@ mod tests {
         for (second, sample) in [(10, 120), (11, 100), (12, 900)] {
             least.note(at(second), ms(sample));
         }
-        assert_eq!(least.get(), ms(101));
+        assert_eq!(least.get(), ms(100));
         (3..6).for_each(|tens| least.note(at(tens * 10), ms(700)));
-        assert_eq!((least.get(), least.samples()), (ms(139), 6));
+        assert_eq!((least.get(), least.samples()), (ms(120), 6));
         least.note(at(60), ms(100));
         assert_eq!(least.get(), ms(100));
     }

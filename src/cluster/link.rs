@@ -2,17 +2,22 @@
 //!
 //! Invariant: every frame, including each fragment, has its own sequence number and MAC, and carries this node's status.
 
-use super::{ClusterView, FrameLane, Member, Peer};
+use super::{ClusterView, FrameLane, Member, Peer, Turn};
 use crate::config::CutFrames;
-use crate::ids::{Generation, MemberId};
+use crate::ids::{Generation, MemberId, Token};
 use crate::metrics::Metric;
 use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
 use crate::peer::message::answered::push_answered;
-use crate::peer::{Envelope, FrameKey, JOINED_BYTES_MAX, MemberStatus, Message};
+use crate::peer::{
+    ENVELOPE_BYTES, Envelope, FrameKey, JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX, MemberStatus, Message,
+};
 use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// An empty acknowledgement list, the kind of [`Message::Writes`] and its token.
+const WRITES_HEADER_BYTES: usize = 1 + 1 + size_of::<Token>();
 
 /// This process as a sender of peer frames.
 #[derive(Clone, Debug)]
@@ -83,6 +88,8 @@ impl Link {
             | Message::Write { .. }
             | Message::Chained { .. }
             | Message::Stored { .. }
+            | Message::Writes { .. }
+            | Message::WritesStored { .. }
             | Message::Undo { .. }
             | Message::Undone { .. }
             | Message::Read { .. }
@@ -121,6 +128,44 @@ impl Link {
         });
         if !more_fragments.is_empty() {
             self.send_fragments(now, member, lane, outbox, &more_fragments);
+        }
+    }
+
+    /// Sends the encoded entries of a write group in as few frames as the path allows. Frames that are nearly full are
+    /// padded to one length, so that GSO can send them together.
+    pub fn send_writes<'a>(
+        &self,
+        turn: &mut Turn<'_>,
+        to: u16,
+        token: Token,
+        entries: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let member = turn.view.member(to);
+        let ignores_mtu = member.address.ip().is_loopback() && !self.cuts(member);
+        let frame_bytes = if ignores_mtu { LOOPBACK_BYTES_MAX } else { JOINED_BYTES_MAX };
+        let room = frame_bytes - ENVELOPE_BYTES - WRITES_HEADER_BYTES;
+        member.peer.note_asked(turn.now);
+        let mut entries = entries.peekable();
+        while let Some(first) = entries.next() {
+            let message = Message::Writes { token, entries: first };
+            if room < first.len() {
+                self.send(turn.now, turn.view, to, &message, turn.outbox);
+                continue;
+            }
+            self.seal(turn.now, member, Lane::Replication, turn.outbox, |out| {
+                let end = out.len() + WRITES_HEADER_BYTES + room;
+                push_answered(out, [].into_iter());
+                message.encode(out);
+                while let Some(entry) = entries.next_if(|entry| out.len() + entry.len() <= end) {
+                    out.extend_from_slice(entry);
+                }
+                if !ignores_mtu && end - out.len() <= room / 4 {
+                    out.resize(end, 0);
+                }
+            });
+            if ignores_mtu {
+                turn.outbox.ignore_mtu();
+            }
         }
     }
 

@@ -78,6 +78,13 @@ choices! {
         /// No.
         Off "off"
     }
+    /// How the requests of a client batch are executed.
+    BatchExecution {
+        /// Together, with shared replication frames.
+        Grouped "grouped"
+        /// As single requests.
+        Split "split"
+    }
     /// The sockets that send replies.
     ReplySockets {
         /// The client receive socket, shared by all threads.

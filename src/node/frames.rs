@@ -10,13 +10,22 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{Message, Write};
+use crate::peer::{Message, NOTICES_SINCE, Write};
 use crate::replica::anti_entropy::Since;
 use crate::requests::Roles;
 use crate::requests::shared::reply_cache::RequestId;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use violet_client::Key;
+
+/// How long a frame took.
+#[derive(Clone, Copy)]
+struct Delay {
+    /// The time beyond that of its sender's fastest frames.
+    late_by: Duration,
+    /// The kernel's timestamp.
+    received_at: Instant,
+}
 
 impl Node {
     pub(super) fn on_frame(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) {
@@ -50,7 +59,7 @@ impl Node {
             self.answer_peer(turn, from, &Message::Pong);
             return turn.outbox.count(Metric::PeerFenced);
         }
-        self.on_body(turn, from, envelope.generation, body, late_by);
+        self.on_body(turn, from, envelope.generation, body, Delay { late_by, received_at });
     }
 
     /// Pings the sender of a stale frame. Its clock may have frozen, which it can detect only from a peer's frame.
@@ -76,14 +85,7 @@ impl Node {
         inject!(self.replica, addresses_are_not_proven) || datagram.from == address
     }
 
-    fn on_body(
-        &self,
-        turn: &mut Turn<'_>,
-        from: u16,
-        generation: Generation,
-        body: &[u8],
-        late_by: Duration,
-    ) {
+    fn on_body(&self, turn: &mut Turn<'_>, from: u16, generation: Generation, body: &[u8], delay: Delay) {
         let Some((answered, body)) = split_answered(body) else {
             return turn.outbox.count(Metric::PeerMalformed);
         };
@@ -98,13 +100,13 @@ impl Node {
             }
         }
         match Message::decode(body) {
-            Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, generation, &fragment, late_by),
+            Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, generation, &fragment, delay),
             Some(message) => {
                 // The tail of a chain got the write from another member.
                 if !ends_chain && message.is_reply() {
                     reachability.reset();
                 }
-                self.on_message(turn, from, &message, late_by);
+                self.on_message(turn, from, &message, delay);
             }
             None => turn.outbox.count(Metric::PeerMalformed),
         }
@@ -116,7 +118,7 @@ impl Node {
         from: u16,
         generation: Generation,
         fragment: &Fragment<'_>,
-        late_by: Duration,
+        delay: Delay,
     ) {
         let mut reassembly = self.reassembly.lock();
         let gathered = reassembly.add(turn.now, (turn.view.member(from).id, generation), fragment);
@@ -127,17 +129,17 @@ impl Node {
             Reassembled::Odd => turn.outbox.count(Metric::PeerMalformed),
             Reassembled::Whole { bytes, recovered } => {
                 turn.outbox.count_many(Metric::FramesMended, u64::from(recovered));
-                self.on_body(turn, from, generation, &bytes, late_by);
+                self.on_body(turn, from, generation, &bytes, delay);
             }
         }
     }
 
-    fn on_message(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, late_by: Duration) {
+    fn on_message(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, delay: Delay) {
         let Roles { front_end, coordinator, holder, .. } = &self.roles;
         match *message {
             Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } => {
                 // Excess network delay counts as queueing delay.
-                let received_at = turn.now - late_by;
+                let received_at = turn.now - delay.late_by;
                 let datagram =
                     Datagram { bytes: datagram, from: client.address, received_at, to: client.asked };
                 let waited = Duration::from_millis(waited_ms.into());
@@ -157,8 +159,12 @@ impl Node {
                 let write = Write { key, version, value: None, is_set: false, request };
                 holder.on_undo(turn, from, token, &write, tombstone);
             }
+            Message::Writes { token, entries } => holder.on_writes(turn, from, token, entries),
+            Message::WritesStored { token, outcome } => {
+                coordinator.on_group_stored(turn, from, token, outcome)
+            }
             Message::Undone { token } => coordinator.on_undone(turn, from, token),
-            Message::Read { .. } => holder.on_read(turn, from, message, late_by),
+            Message::Read { .. } => holder.on_read(turn, from, message, delay.late_by),
             Message::ReadHit { token, version } => front_end.on_read_hit(turn, from, token, version),
             Message::ReadMiss { token, unknown, removed } => {
                 front_end.on_read_miss(turn, from, token, unknown, removed);
@@ -197,10 +203,16 @@ impl Node {
                 holder.on_finished(turn, RequestId { key, session }, existed)
             }
             Message::Probe { stamp, late } => {
-                turn.view.member(from).peer.lateness.on_accused(turn.now, late);
-                self.answer_peer(turn, from, &Message::Echo { stamp });
+                let peer = &turn.view.member(from).peer;
+                peer.lateness.on_accused(turn.now, late);
+                let queued_us = u32::try_from(turn.now.since(delay.received_at).as_micros()).ok();
+                let queued_us = queued_us.filter(|_| self.link.speaks(peer, NOTICES_SINCE));
+                self.answer_peer(turn, from, &Message::Echo { stamp, queued_us });
             }
-            Message::Echo { stamp } => coordinator.on_echo(turn, from, stamp),
+            Message::Echo { stamp, queued_us } => {
+                let queued_there = Duration::from_micros(queued_us.unwrap_or(0).into());
+                coordinator.on_echo(turn, from, stamp, queued_there + turn.now.since(delay.received_at));
+            }
             Message::Ping => self.answer_peer(turn, from, &Message::Pong),
             // A pong only proves liveness, and `on_body` handles fragments.
             Message::Pong | Message::Fragment(_) => {}

@@ -32,8 +32,8 @@ use crate::time::Instant;
 use fields::Reader;
 use greeting::{Accord, FoundingCount};
 pub use message::{
-    Answered, ClientAddress, CompletionRecord, FastPath, MemberLists, Message, ReadRole, Room, Roots, Write,
-    WriteOutcome,
+    Answered, ClientAddress, CompletionRecord, FastPath, GroupEntry, GroupOutcome, MemberLists, Message,
+    ReadRole, Room, Roots, Write, WriteOutcome,
 };
 pub use partition_set::PartitionSet;
 use siphasher::sip128::{Hasher128, SipHasher24};
@@ -103,6 +103,8 @@ const TAG_FROM: usize = LENGTH_FROM + size_of::<u16>();
 const SEALED_FROM: usize = TAG_FROM + TAG_BYTES;
 /// The limit for coalescing frames. With IPv6 and UDP headers it is 1,280 bytes, which fits every path MTU, even in tunnels.
 pub const JOINED_BYTES_MAX: usize = 1_232;
+/// The same for write groups on loopback, where no MTU applies.
+pub const LOOPBACK_BYTES_MAX: usize = 32 * 1024;
 /// Bytes before the body.
 pub const ENVELOPE_BYTES: usize = SEALED_FROM + 5 * 8;
 

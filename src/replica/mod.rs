@@ -189,6 +189,11 @@ impl Replica {
         Some(Record { version: meta.version, value, is_set: meta.is_set(), ..Record::default() })
     }
 
+    /// See [`Engine::prefetch`].
+    pub fn prefetch(&self, keys: &[(u16, &Key)]) {
+        let _ = keys;
+    }
+
     /// Looks a key up without its bytes.
     #[must_use]
     pub fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {

@@ -3,19 +3,20 @@
 //! Three roles acknowledge writes: the coordinator, the tail of a chain, and the front end of a witnessed write. Each
 //! presents its [`Evidence`] to [`Shared::commit`] and gets a [`Committed`] token, which no other code can construct.
 //!
-//! Invariant: "success" and "no such key" reach the client of a mutation only through [`Shared::acknowledge`], which
-//! consumes a token. All other reply functions assert this.
+//! Invariant: "success" and "no such key" reach the client of a mutation only through [`Shared::acknowledge`] or
+//! [`Batch::acknowledge`], which consume a token. All other reply functions assert this.
 
+use super::coordinator::group::GroupTarget;
 use super::coordinator::write_op::{Phase, TargetState, WriteOp};
-use super::front_end::batch;
+use super::front_end::batch::{self, Batch};
 use super::{Client, Shared, Turn};
 use crate::config::WriteRule;
 use crate::ids::{MemberId, OwnAddress};
 use crate::metrics::Metric;
 use crate::peer::{Message, WriteOutcome};
-use violet_client::{Response, Status, Value, wire};
+use violet_client::{Format, MessageId, Response, Status, Value, wire};
 
-/// Permission to acknowledge one mutation.
+/// Permission to acknowledge one mutation, or those of one write group.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct Committed(Status);
@@ -31,6 +32,8 @@ impl Committed {
 pub(super) enum Evidence<'a> {
     /// The coordinator's record of each holder.
     Replicated(&'a WriteOp),
+    /// The other replicas of a write group.
+    Grouped(&'a [GroupTarget]),
     /// The result at one link of a chain. Earlier links forward only what they have stored.
     Chained { outcome: WriteOutcome, next: Option<MemberId> },
     /// The holders that have not confirmed a witnessed write.
@@ -52,6 +55,10 @@ impl Shared {
     pub(super) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
         let (is_committed, status) = match evidence {
             Evidence::Replicated(op) => (self.satisfies_rule(turn, op), op.status()),
+            Evidence::Grouped(targets) => {
+                let is_complete = targets.iter().all(|target| target.waiting == 0);
+                (is_complete || inject!(self.replica, groups_commit_on_first_response), Status::Success)
+            }
             Evidence::Chained { outcome, next } => {
                 (outcome == WriteOutcome::Applied && next.is_none(), Status::Success)
             }
@@ -125,6 +132,22 @@ impl Shared {
             } else if batch::place_of(client.address).is_none() {
                 turn.outbox.reply(asked, client.address, write);
             }
+        }
+    }
+}
+
+impl Batch {
+    /// Adds the replies to the writes of a committed group, given by place, format and ID.
+    #[inline]
+    pub(super) fn acknowledge(
+        &mut self,
+        Committed(status): Committed,
+        writes: impl Iterator<Item = (u8, Format, MessageId)>,
+    ) {
+        for (place, format, id) in writes {
+            self.take(place.into(), |out| {
+                wire::encode_response(format, &Response::of_status(id, status), out)
+            });
         }
     }
 }

@@ -30,6 +30,8 @@ use std::sync::Arc;
 
 /// One item per holder of a key. There are rarely more than four, so it rarely allocates.
 type InlineVec<T> = SmallVec<[T; 4]>;
+/// One item per request of a batch, on the stack.
+type PerRequest<T> = SmallVec<[T; violet_client::wire::batch::REQUESTS_MAX]>;
 
 /// The roles of one node; all workers share them.
 #[derive(Debug)]

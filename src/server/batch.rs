@@ -75,7 +75,7 @@ impl Batch {
     }
 
     /// Datagrams that it holds.
-    #[must_use]
+    #[cfg(test)]
     pub fn len(&self) -> usize {
         self.received.len()
     }

@@ -27,7 +27,7 @@ use super::controller::GossipInlet;
 use super::floods::Floods;
 use super::is_gossip;
 use super::job::{self, DataPlane, Job, JobInlet, Runner, Shared};
-use super::transport;
+use super::{job_size, transport};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
@@ -265,8 +265,11 @@ impl<P: DataPlane> Listener<P> {
         if self.is_full_for(intended) {
             return Share::One;
         }
-        let is_small = self.batch.len() <= self.inline_batch;
-        if is_small && self.shared.no_job_is_open() { Share::This } else { Share::None }
+        if self.shared.no_job_is_open() && job_size::is_at_most(&self.batch, self.inline_batch) {
+            Share::This
+        } else {
+            Share::None
+        }
     }
 
     fn run_this(&mut self) {

@@ -22,6 +22,7 @@ mod disk;
 mod floods;
 pub mod huge_pages;
 mod job;
+mod job_size;
 mod listener;
 pub mod logging;
 mod moved;

@@ -5,23 +5,24 @@
 //! to eight seconds later, as networks and impatient users do. A client that *needs its front end*
 //! takes replies only from the address it asked, as a connected socket does.
 
+mod batching;
+
 use super::history::{Action, History, OpId, Seen};
 use super::host::Host;
 use super::network::Place;
 use super::world::BEGIN;
 use crate::time::{Duration, Instant};
+use batching::{Batching, batch_reply};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use violet_client::wire::batch::{self, Batch};
+use violet_client::wire::batch;
+use violet_client::wire::session::SessionId;
 use violet_client::wire::{self, KEY_BYTES_MAX};
 use violet_client::{
     Exchange, Format, Key, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value, Verdict,
 };
 use violet_link::Rng;
 
-/// Ids of batches begin with eight of these, and those of the requests that fill them up with others.
-const BATCH_MARK: u8 = 0xba;
-const BESIDE_MARK: u8 = 0xbe;
 /// The port of a client's exchange; repeats leave from others.
 const PORT: u16 = 5000;
 /// A repeat comes at most this long after the request was first sent: what a server must recognise.
@@ -109,7 +110,9 @@ pub struct Client {
     /// The key to read next, after a PUT.
     curious: Option<usize>,
     /// What decides which requests go in batches, if any do.
-    batches: Option<Rng>,
+    batches: Option<Batching>,
+    /// Its session, if it uses session IDs.
+    session: Option<u64>,
     /// Nodes still to be wiped in this round.
     wiping: Vec<usize>,
     wipe_round: u64,
@@ -146,6 +149,7 @@ impl Client {
             wakes_at: Instant::ZERO,
             curious: None,
             batches: None,
+            session: None,
             wiping: Vec::new(),
             wipe_round: 0,
             last_sent: None,
@@ -157,37 +161,15 @@ impl Client {
     /// From now on it sends many of its requests in batches.
     #[must_use]
     pub fn in_batches(mut self, seed: u64) -> Self {
-        self.batches = Some(Rng::of_part(seed, "batches", self.number as u64));
+        self.batches = Some(Batching::new(seed, self.number));
         self
     }
 
-    /// A request as it leaves: alone, or between others for a key that nobody else uses.
-    fn perhaps_in_batch(&mut self, request: Vec<u8>) -> Vec<u8> {
-        let format = self.profile.format;
-        let Some(rng) = self.batches.as_mut() else { return request };
-        if rng.chance(300_000) {
-            return request;
-        }
-        let mut id = |mark: u8| {
-            let mut bytes = [mark; 16];
-            bytes[8..].copy_from_slice(&rng.roll().to_be_bytes());
-            MessageId(bytes)
-        };
-        let key = key_of(&format!("beside {}", self.number));
-        let value = Value { bytes: b"beside", version: 0 };
-        let mut others = [Operation::Remove { key }, Operation::Put { key, value }, Operation::Get { key }]
-            .map(|operation| {
-                let mut datagram = Vec::new();
-                wire::encode_request(&Request { format, id: id(BESIDE_MARK), operation }, &mut datagram);
-                datagram
-            });
-        let (batch_id, place) = (id(BATCH_MARK), rng.index(others.len()));
-        others[place] = request;
-        let mut batch = Batch::default();
-        assert!(others.iter().all(|datagram| batch.push(datagram)), "three of them always fit");
-        let mut datagram = Vec::new();
-        batch.encode(format, batch_id, &mut datagram);
-        datagram
+    /// Makes it use session IDs.
+    #[must_use]
+    pub fn in_session(mut self) -> Self {
+        self.session = Some(self.rng.roll());
+        self
     }
 
     /// Whether it waits for nothing.
@@ -229,6 +211,10 @@ impl Client {
     }
 
     fn draw_id(&mut self) -> MessageId {
+        if let Some(session) = self.session {
+            return SessionId { session, sequence: self.count as u32, lag: self.rng.below(3) as u16 }
+                .encode();
+        }
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.rng.roll().to_be_bytes());
         bytes[8..].copy_from_slice(&((self.number as u64) << 32 | self.count).to_be_bytes());
@@ -309,7 +295,10 @@ impl Client {
         history.note_reachable(running.op, now, hosts);
         self.last_sent = Some(bytes.clone());
         let (op, node) = (Some(running.op), running.node);
-        let bytes = if is_wipe { bytes } else { self.perhaps_in_batch(bytes) };
+        let bytes = match self.batches.as_mut().filter(|_| !is_wipe) {
+            Some(batches) => batches.wrap(self.profile.format, bytes, node, hosts),
+            None => bytes,
+        };
         datagrams.push(ClientDatagram { op, node, port: PORT, bytes });
         if is_first && !is_wipe {
             self.plan_repeats(now, hosts);
@@ -452,6 +441,8 @@ impl Client {
             self.wipe_round = (self.number as u64) << 32 | self.count;
             return now;
         }
+        let node =
+            self.batches.as_mut().map_or(node, |batches| batches.route(&history.keys[key], node, hosts));
         self.begin(now, key, action, node, history);
         now
     }
@@ -489,13 +480,6 @@ impl Client {
         };
         Action::Put { value, version }
     }
-}
-
-/// The value of a reply to a batch; `None` for any other reply.
-fn batch_reply(format: Format, bytes: &[u8]) -> Option<&[u8]> {
-    let response = wire::decode_response(format, batch::COMMAND, bytes).ok()?;
-    let is_batch = response.id.0[0] == BATCH_MARK && response.id.0[7] == BATCH_MARK;
-    response.value.filter(|_| is_batch).map(|value| value.bytes)
 }
 
 /// A node to ask. Machines that were never part of the cluster or have left it are on no client's list.

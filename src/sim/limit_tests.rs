@@ -2,6 +2,8 @@
 //!
 //! Datagrams are handed to the nodes directly while virtual time stands still, so that nothing expires.
 
+mod batches;
+
 use super::Bugs;
 use super::client::key_of;
 use super::host::Plan;
@@ -29,11 +31,15 @@ struct Cluster(World);
 
 impl Cluster {
     fn new(nodes: usize, settings: &[(&str, &str)]) -> Self {
+        Self::with_bugs(nodes, settings, Bugs::default())
+    }
+
+    fn with_bugs(nodes: usize, settings: &[(&str, &str)], bugs: Bugs) -> Self {
         let settings = [settings, &[("partitions-log2", "6")]].concat();
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).unwrap();
-        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+        let plan = Plan { config, skew_nanos: 0, bugs, is_upgraded: false };
         let mut world = World::new(1, vec![plan; nodes], nodes, quiet());
         (0..nodes).for_each(|node| world.start(node));
         // Past the reply window, in which a new coordinator asks the replicas about retries first.
@@ -50,9 +56,13 @@ impl Cluster {
     }
 
     fn key_coordinated_by(&self, node: usize) -> Key {
+        self.keys_coordinated_by(node, 1)[0]
+    }
+
+    fn keys_coordinated_by(&self, node: usize, count: usize) -> Vec<Key> {
         let host = &self.0.hosts[node];
-        let mut keys = (0..1_000).map(|number| key_of(&format!("k{number}")));
-        keys.find(|key| host.preference_list(key).0[0] == host.address).unwrap()
+        let keys = (0..).map(|number| key_of(&format!("k{number}")));
+        keys.filter(|key| host.preference_list(key).0[0] == host.address).take(count).collect()
     }
 
     /// Returns what an action sends, instead of delivering it.

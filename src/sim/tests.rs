@@ -188,6 +188,8 @@ fn check_is_found(bugs: Bugs, profile: FaultProfile, seeds: u64) {
 fn bugs_of_requests_are_found() {
     let none = Bugs::default();
     check_is_found(Bugs { no_dedup: true, ..none }, FaultProfile::Calm, 5);
+    check_is_found(Bugs { retired_requests_run_again: true, ..none }, FaultProfile::Calm, 20);
+    check_is_found(Bugs { groups_commit_on_first_response: true, ..none }, FaultProfile::Calm, 40);
     check_is_found(Bugs { early_ack: true, ..none }, FaultProfile::Calm, 5);
     check_is_found(Bugs { first_miss_wins: true, ..none }, FaultProfile::Rolling, 10);
     check_is_found(Bugs { old_version_wins: true, ..none }, FaultProfile::Pauses, 20);

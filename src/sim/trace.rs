@@ -1,7 +1,7 @@
 //! What a traced run prints: one line for each datagram.
 
 use super::network::Place;
-use crate::peer::{GOSSIP_MAGIC, Message, PEER_MAGIC, frames, glance};
+use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, frames, glance};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use violet_client::wire::{self, Accept};
@@ -61,8 +61,8 @@ pub fn kind(to: SocketAddr, bytes: &[u8]) -> Kind {
     }
     match frames(bytes).next().and_then(glance) {
         Some((_, Message::Forward { .. })) => Kind::Forward,
-        Some((_, Message::Write { .. } | Message::Chained { .. })) => Kind::Write,
-        Some((_, Message::Stored { .. })) => Kind::Stored,
+        Some((_, Message::Write { .. } | Message::Writes { .. } | Message::Chained { .. })) => Kind::Write,
+        Some((_, Message::Stored { .. } | Message::WritesStored { .. })) => Kind::Stored,
         Some((_, Message::Read { .. })) => Kind::Read,
         Some((_, Message::ReadHit { .. })) => Kind::ReadHit,
         Some((1.., Message::Pong)) => Kind::Answered,
@@ -123,6 +123,9 @@ fn frame(line: &mut String, bytes: &[u8]) -> std::fmt::Result {
         }
         Some(Message::Reply { client, datagram, .. }) => {
             write!(line, "reply for {}, {} bytes", name(client), datagram.len())
+        }
+        Some(Message::Writes { token, entries }) => {
+            write!(line, "group {token}: {:?}", GroupEntry::decode_all(entries).collect::<Vec<_>>())
         }
         Some(message) => write!(line, "{message:?}"),
         None => write!(line, "damaged frame"),

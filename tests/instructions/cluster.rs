@@ -11,14 +11,18 @@ use std::sync::Arc;
 
 use violet::config::Config;
 use violet::ids::OwnAddress;
+use violet::metrics::Metric;
 use violet::node::Node;
 use violet::outbox::{Datagram, Outbox};
+use violet::peer::{GroupEntry, Message, glance};
 use violet::sim::Bugs;
 use violet::sim::host::Plan;
 use violet::sim::network::{Place, quiet};
 use violet::sim::world::World;
 use violet::time::{Duration, Instant};
 use violet_client::wire;
+use violet_client::wire::batch::{Batch, REQUESTS_MAX};
+use violet_client::wire::session::SessionId;
 use violet_client::{Format, Key, Operation, Request, Value};
 
 use crate::Wanted;
@@ -70,6 +74,9 @@ pub fn run(wanted: Wanted<'_>) {
                 let rows = Rows { wanted, format, replicas };
                 stage.writes_here(rows);
                 stage.passed_on(rows);
+            }
+            for format in [Format::Raw, Format::Protobuf] {
+                stage.batches(Rows { wanted, format, replicas });
             }
             if replicas == 3 {
                 stage.look_ups(wanted);
@@ -318,6 +325,56 @@ impl Stage {
             let forwarded = self.deliver(1, &asked, TIMES, &row);
             assert_eq!((forwarded.replies, forwarded.datagrams.len()), (0, TIMES), "all go on");
         }
+    }
+
+    /// Full batches with session IDs, sent to the coordinator of their keys. Rows count per operation and node.
+    fn batches(&mut self, rows: Rows<'_>) {
+        let keys = self.keys(REQUESTS_MAX, |replicas| replicas[0] == 0);
+        let value = Value { bytes: &[0x61; VALUE_BYTES], version: 0 };
+        let grouped_before = self.nodes[0].metrics().total(Metric::GroupedRequests);
+        for done in (0..WARM_UP + TIMES).step_by(REQUESTS_MAX) {
+            let row = |what: &str| rows.of(what).filter(|_| WARM_UP <= done);
+            let puts = self.batch(rows.format, keys.iter().map(|key| Operation::Put { key: *key, value }));
+            let sent =
+                self.deliver(0, &[puts], keys.len(), &row("batched PUT at its coordinator: the request"));
+            let (mut replies, mut responses) = (sent.replies, Vec::new());
+            for frame in sent.datagrams {
+                let Some((_, Message::Writes { entries, .. })) = glance(&frame.bytes) else {
+                    panic!("not a write group")
+                };
+                let writes = GroupEntry::decode_all(entries).count();
+                responses.extend(
+                    self.deliver(frame.to, &[frame], writes, &row("batched PUT at a replica")).datagrams,
+                );
+            }
+            if !responses.is_empty() {
+                replies += self
+                    .deliver(0, &responses, keys.len(), &row("batched PUT at its coordinator: the responses"))
+                    .replies;
+            }
+            let gets = self.batch(rows.format, keys.iter().map(|key| Operation::Get { key: *key }));
+            replies += self.deliver(0, &[gets], keys.len(), &row("batched GET")).replies;
+            assert_eq!(replies, 2, "each batch is answered once");
+        }
+        let grouped = self.nodes[0].metrics().total(Metric::GroupedRequests) - grouped_before;
+        assert_eq!(grouped as usize, 2 * (WARM_UP + TIMES), "no request leaves its batch");
+    }
+
+    fn batch<'a>(
+        &mut self,
+        format: Format,
+        operations: impl Iterator<Item = Operation<'a>>,
+    ) -> ClientDatagram {
+        let (mut batch, mut bytes) = (Batch::default(), Vec::new());
+        for (lag, operation) in (0..).zip(operations) {
+            self.requests += 1;
+            let id = SessionId { session: 1, sequence: self.requests as u32, lag }.encode();
+            wire::encode_request(&Request { format, id, operation }, &mut bytes);
+            assert!(batch.push(&bytes));
+            bytes.clear();
+        }
+        batch.encode(format, id_of(self.requests), &mut bytes);
+        ClientDatagram { from: SocketAddr::new(Place::Client(0).address().ip(), 5_000), to: 0, bytes }
     }
 
     fn look_ups(&self, wanted: Wanted<'_>) {

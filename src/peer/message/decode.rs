@@ -3,7 +3,8 @@
 use super::super::fields::{ReadWrite, Reader};
 use super::super::fragments::Fragment;
 use super::{
-    ClientAddress, CompletionRecord, FastPath, MemberLists, Message, ReadRole, Room, Roots, WriteOutcome,
+    ClientAddress, CompletionRecord, FastPath, GroupOutcome, MemberLists, Message, ReadRole, Room, Roots,
+    WriteOutcome,
 };
 use crate::ids::{MemberId, OwnAddress};
 use violet_client::wire::{Format, MessageId};
@@ -93,6 +94,15 @@ impl<'a> Message<'a> {
                 request: reader.request()?,
                 key: reader.key()?,
             },
+            52 => Self::Writes { token: reader.u64()?, entries: reader.rest() },
+            53 => Self::WritesStored {
+                token: reader.u64()?,
+                outcome: GroupOutcome {
+                    applied: reader.u64()?,
+                    existed: reader.u64()?,
+                    failed: reader.u64()?,
+                },
+            },
             6 => Self::Undone { token: reader.u64()? },
             7 => Self::Read {
                 token: reader.u64()?,
@@ -133,7 +143,10 @@ impl<'a> Message<'a> {
                 layouts: MemberLists(reader.rest()),
             },
             40 => Self::Probe { stamp: reader.u64()?, late: reader.flag()? },
-            41 => Self::Echo { stamp: reader.u64()? },
+            kind @ (41 | 54) => Self::Echo {
+                stamp: reader.u64()?,
+                queued_us: if kind == 54 { Some(reader.u32()?) } else { None },
+            },
             42 => Self::Fragment(Fragment {
                 whole: reader.u64()?,
                 whole_bytes: reader.u32()?,

@@ -86,6 +86,17 @@ impl Message<'_> {
                 push_request(out, request);
                 push_key(out, key);
             }
+            Self::Writes { token, entries } => {
+                out.push(52);
+                push_u64(out, *token);
+                out.extend_from_slice(entries);
+            }
+            Self::WritesStored { token, outcome } => {
+                out.push(53);
+                for number in [*token, outcome.applied, outcome.existed, outcome.failed] {
+                    push_u64(out, number);
+                }
+            }
             Self::Undone { token } => {
                 out.push(6);
                 push_u64(out, *token);
@@ -220,9 +231,10 @@ impl Message<'_> {
                 push_u64(out, *stamp);
                 out.push(u8::from(*late));
             }
-            Self::Echo { stamp } => {
-                out.push(41);
+            Self::Echo { stamp, queued_us } => {
+                out.push(if queued_us.is_some() { 54 } else { 41 });
                 push_u64(out, *stamp);
+                queued_us.iter().for_each(|queued| out.extend_from_slice(&queued.to_le_bytes()));
             }
             Self::Fragment(Fragment { whole, whole_bytes, index, bytes }) => {
                 out.push(42);

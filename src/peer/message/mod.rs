@@ -7,11 +7,13 @@
 pub mod answered;
 mod decode;
 mod encode;
+mod group;
 pub mod lists;
 
 use super::fragments::Fragment;
 use crate::ids::{MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
+pub use group::{GroupEntry, GroupOutcome};
 pub use lists::{MemberLists, Roots};
 use std::net::SocketAddr;
 use violet_client::wire::session::SessionId;
@@ -190,6 +192,20 @@ pub enum Message<'a> {
         outcome: WriteOutcome,
         /// The key had a value here before.
         existed: bool,
+    },
+    /// Since version 3: store these writes of one client batch.
+    Writes {
+        /// The coordinator's write group.
+        token: Token,
+        /// Encoded [`GroupEntry`]s.
+        entries: &'a [u8],
+    },
+    /// The response to [`Message::Writes`].
+    WritesStored {
+        /// The coordinator's write group.
+        token: Token,
+        /// The result of each write.
+        outcome: GroupOutcome,
     },
     /// Take back a write that another replica had no space for.
     Undo {
@@ -379,6 +395,8 @@ pub enum Message<'a> {
     Echo {
         /// From the question.
         stamp: u64,
+        /// Since version 3: how long the probe waited in the receive queue, in microseconds.
+        queued_us: Option<u32>,
     },
     /// A part of the body of a frame that was too long for its way.
     Fragment(Fragment<'a>),
@@ -398,6 +416,7 @@ impl Message<'_> {
             self,
             Self::Pong
                 | Self::Echo { .. }
+                | Self::WritesStored { .. }
                 | Self::Stored { .. }
                 | Self::HintStored { .. }
                 | Self::ReadHit { .. }
@@ -414,7 +433,7 @@ impl Message<'_> {
     pub fn wants_answer(&self) -> bool {
         match self {
             Self::Forward { .. }
-            | Self::Write { .. }
+            | Self::Write { .. } | Self::Writes { .. }
             | Self::Undo { .. }
             | Self::Read { .. }
             | Self::Hint { .. }
@@ -430,6 +449,7 @@ impl Message<'_> {
             | Self::Witnessed { .. }
             | Self::Reply { .. }
             | Self::Stored { .. }
+            | Self::WritesStored { .. }
             | Self::Undone { .. }
             | Self::ReadHit { .. }
             | Self::ReadMiss { .. }

@@ -103,7 +103,7 @@ fn samples() -> Vec<Message<'static>> {
         Message::Completion { token: 8, known: CompletionRecord::Done(1) },
         Message::Finished { session: None, request, existed: true },
         Message::Probe { stamp: 9, late: true },
-        Message::Echo { stamp: 9 },
+        Message::Echo { queued_us: None, stamp: 9 },
         Message::Fragment(Fragment { whole: 7, whole_bytes: 3_000, index: 2, bytes: b"part" }),
         Message::Ping,
         Message::Pong,
@@ -158,7 +158,25 @@ fn samples_3() -> Vec<Message<'static>> {
         Notice::Fenced(1),
         Notice::SuspectAfterMs(350),
     ];
+    let session = Some(SessionId { session: 1 << 55, sequence: 6, lag: 2 });
+    let (key, request) = (Key::parse(b"a key").expect("short enough"), RequestKey(5));
+    let write = Write { key, version: Version { time: 7, writer: 9 }, value: None, is_set: false, request };
+    let group = [
+        GroupEntry { place: 63, replaces: true, session, write },
+        GroupEntry { place: 0, replaces: false, session: None, write },
+    ];
+    let mut entries = Vec::new();
+    group.iter().for_each(|entry| entry.encode(&mut entries));
+    entries.extend([0; 3]);
+    assert!(GroupEntry::decode_all(&entries).eq(group));
     let mut samples = vec![
+        Message::Write { token: 1, write, session, hint_for: None, replaces: true, only_if_present: false },
+        Message::Witness { token: 1, coordinator: MemberId(8), write, session },
+        Message::AskCompletion { token: 1, request, session, room: None },
+        Message::Finished { request, session, existed: true },
+        Message::Echo { stamp: 4, queued_us: Some(5) },
+        Message::Writes { token: 1, entries: entries.leak() },
+        Message::WritesStored { token: 1, outcome: GroupOutcome { applied: 3, existed: 2, failed: 4 } },
         Message::Undo {
             token: 3,
             key: Key::parse(b"a key").expect("short enough"),
@@ -218,6 +236,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Compare { .. }
                 | Message::Compared { .. }
                 | Message::Covered { .. }
+                | Message::Writes { .. }
                 | Message::Notice(_)
                 | Message::Fragment(_)
         );

@@ -46,9 +46,14 @@ impl Shared {
         holders: &[HolderInfo],
     ) -> bool {
         turn.view.is_new_replica(partition)
-            || self.states.may_lack_completions(turn.now, self.settings.reply_window)
-            || self.reply_cache.is_incomplete(turn.now)
+            || self.may_lack_completions(turn.now)
             || self.was_partitioned_from(turn, holders)
+    }
+
+    /// The same for all partitions.
+    pub(crate) fn may_lack_completions(&self, now: Instant) -> bool {
+        self.states.may_lack_completions(now, self.settings.reply_window)
+            || self.reply_cache.is_incomplete(now)
     }
 
     /// Whether any holder may have coordinated requests while partitioned from this node.

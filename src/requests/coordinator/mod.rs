@@ -8,6 +8,8 @@
 pub mod chain;
 pub mod completion;
 mod fast_path;
+pub mod group;
+pub mod grouping;
 pub mod put;
 pub mod replicate;
 pub mod room;
@@ -29,6 +31,7 @@ use crate::requests::{Arrival, Client, Holder, Shared, Turn};
 use crate::time::{Duration, Instant, UsualDuration};
 use completion::CompletionCheck;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::wire::{self, Accept};
 use violet_client::{Format, Key, Status};
 use write_op::WriteOp;
@@ -40,6 +43,10 @@ pub struct Coordinator {
     pub(super) holder: Arc<Holder>,
     pub(super) writes: Pending<WriteOp>,
     pub(super) completion_checks: Pending<CompletionCheck>,
+    groups: Pending<group::WriteGroup>,
+    /// The writes in `groups`. They count toward `pending_max`.
+    grouped_writes: AtomicUsize,
+    pending_max: usize,
     chains: chain::ChainIndex,
     /// Time until a replica acknowledges a write.
     pub(super) usual_ack: UsualDuration,
@@ -54,6 +61,9 @@ impl Coordinator {
             holder,
             writes: Pending::new(pending_max, seed),
             completion_checks: Pending::new(pending_max, seed),
+            groups: Pending::new(pending_max, seed),
+            grouped_writes: AtomicUsize::new(0),
+            pending_max,
             chains: chain::ChainIndex::default(),
             usual_ack: UsualDuration::default(),
         }
@@ -219,21 +229,28 @@ impl Coordinator {
 
     pub(super) fn tick(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
+        self.groups.each_due(now, |token| self.on_group_timeout(turn, token));
         self.writes.each_due(now, |token| self.on_write_timeout(turn, token));
         self.completion_checks.each_due(now, |token| self.on_completion_timeout(turn, token));
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
-        self.writes.earliest().min(self.completion_checks.earliest())
+        self.writes.earliest().min(self.groups.earliest()).min(self.completion_checks.earliest())
     }
 
     pub(super) fn in_progress(&self) -> usize {
-        self.writes.len()
+        self.writes.len() + self.grouped_writes.load(Ordering::Relaxed)
+    }
+
+    fn room_for_writes(&self) -> usize {
+        self.pending_max.saturating_sub(self.in_progress())
     }
 
     /// Requests whose client waits for other members.
     pub(super) fn unanswered(&self) -> usize {
-        self.writes.count(|op| op.ack != write_op::Ack::Sent) + self.completion_checks.len()
+        self.writes.count(|op| op.ack != write_op::Ack::Sent)
+            + self.grouped_writes.load(Ordering::Relaxed)
+            + self.completion_checks.len()
     }
 
     /// Drops the completion checks that began before this node was fenced.
@@ -241,11 +258,13 @@ impl Coordinator {
         self.completion_checks.drain().iter().for_each(|op| self.give_up(turn, op));
     }
 
-    /// Updates a member's RTT and lateness from its reply to a probe.
-    pub fn on_echo(&self, turn: &Turn<'_>, from: u16, stamp: u64) {
+    /// Updates a member's RTT and lateness from its reply to a probe. The time `queued` at both nodes is load, not distance.
+    pub fn on_echo(&self, turn: &Turn<'_>, from: u16, stamp: u64, queued: Duration) {
+        let queued =
+            if inject!(self.shared.replica, queueing_counts_as_rtt) { Duration::ZERO } else { queued };
         let peer = &turn.view.member(from).peer;
         if !inject!(self.shared.replica, round_trips_do_not_count) {
-            peer.min_rtt.note(turn.now, turn.now.since(Instant::from_nanos(stamp)));
+            peer.min_rtt.note(turn.now, turn.now.since(Instant::from_nanos(stamp)).saturating_sub(queued));
         }
         peer.lateness.on_echo(turn.now, stamp, self.ack_timeout() + peer.round_trip());
     }

@@ -27,7 +27,7 @@ use violet_client::{Format, Response, Status};
 /// A tombstone of this age has reached every serving replica, even under load.
 const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
 /// A replica that had no memory is not offered new keys for this long.
-const SPACE_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const SPACE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What a mutation does, given the key's current record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Coordinator {
     fn overload(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> Option<Metric> {
         let is_congested =
             |holder: &HolderInfo| holder.member != turn.view.me() && self.shared.is_full(turn, holder.member);
-        if self.writes.is_full() {
+        if self.room_for_writes() == 0 {
             Some(Metric::ShedPending)
         } else if self.shared.replica.is_behind() && !self.shared.replica.is_read_only() {
             // A read-only node answers "out of space" instead.

@@ -36,7 +36,7 @@ pub(super) enum After {
 }
 
 /// Adjusts a member's count of writes in flight, and returns its RTT.
-fn count_write(turn: &Turn<'_>, member: MemberId, change: i64) -> Duration {
+pub(super) fn count_write(turn: &Turn<'_>, member: MemberId, change: i64) -> Duration {
     let Some(index) = turn.view.index_of(member) else { return Duration::ZERO };
     let peer = &turn.view.member(index).peer;
     peer.count_writes(change);
@@ -95,7 +95,7 @@ impl Coordinator {
                 (Next::Keep, ())
             });
         }
-        0 < self.writes.count(|other| other.version == newer && other.key == op.key)
+        self.has_write(|key, version| version == newer && *key == op.key)
     }
 
     pub(super) fn add_targets(&self, turn: &Turn<'_>, op: &mut WriteOp, holders: &[HolderInfo]) {
@@ -416,6 +416,11 @@ impl Coordinator {
 
     /// Whether a write of this key is in progress here.
     pub fn is_writing(&self, key: &Key) -> bool {
-        0 < self.writes.count(|op| op.key == *key)
+        self.has_write(|written, _| written == key)
+    }
+
+    fn has_write(&self, is_it: impl Fn(&Key, Version) -> bool) -> bool {
+        0 < self.groups.count(|group| group.writes.iter().any(|write| is_it(&write.key, write.version)))
+            || 0 < self.writes.count(|op| is_it(&op.key, op.version))
     }
 }

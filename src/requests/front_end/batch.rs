@@ -1,25 +1,33 @@
 //! Request batching by scatter-gather: many requests in one datagram, and their replies in another.
 //!
-//! Each request gets a synthetic client address in the discard prefix (100::/64, RFC 6666) that encodes its batch and
-//! index. It is proxied through this front end, which gathers the replies to such addresses. The batch is answered
-//! after the last reply or `BATCH_MAX`. Replies that are missing or do not fit are marked as omitted.
+//! Requests that this node can serve are executed as a unit (`execute`). Each of the others gets a synthetic client
+//! address in the discard prefix (100::/64, RFC 6666) that encodes its batch and index, and is proxied through this front
+//! end. The batch is answered after the last reply or `BATCH_MAX`. Replies that are missing or do not fit are marked as
+//! omitted.
 //!
 //! Invariant: each request is executed and deduplicated as if it had arrived alone.
 
-use crate::ids::{OwnAddress, RequestKey, Token};
+mod execute;
+mod reply;
+
+pub(crate) use execute::BatchedRequest;
+
+use crate::ids::{OwnAddress, Token};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
+use crate::requests::coordinator::grouping::Grouping;
 use crate::requests::shared::pending::Next;
-use crate::requests::{Client, FrontEnd, Shared, Turn};
+use crate::requests::{Arrival, Client, FrontEnd, PerRequest, Shared, Turn};
 use crate::time::Duration;
 use std::net::{Ipv6Addr, SocketAddr};
 use violet_client::wire::batch::{self, BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
-use violet_client::{Response, Status, Value};
 
 /// Limit on batches in progress.
 pub(crate) const BATCHES_MAX: usize = 4_096;
 /// The timeout after which a partial reply is sent. The client retries the batch or the omitted requests.
 const BATCH_MAX: Duration = Duration::from_secs(1);
+/// The initial size of a reply buffer, per request.
+const REPLY_BYTES_EXPECTED: usize = 128;
 /// Each request of a batch has a bit.
 const _: () = assert!(REQUESTS_MAX <= u64::BITS as usize);
 
@@ -33,7 +41,7 @@ pub struct Batch {
 }
 
 /// The synthetic address of a batched request.
-fn address_of(token: Token, place: usize) -> SocketAddr {
+pub(crate) fn address_of(token: Token, place: usize) -> SocketAddr {
     let [a, b, c, d] = [48, 32, 16, 0].map(|shift| (token >> shift) as u16);
     SocketAddr::from((Ipv6Addr::new(0x100, 0, 0, 0, a, b, c, d), place as u16 + 1))
 }
@@ -47,10 +55,20 @@ pub(crate) fn place_of(address: SocketAddr) -> Option<(Token, usize)> {
     Some((token, usize::from(address.port()).wrapping_sub(1)))
 }
 
+/// The set bits of a mask, in ascending order.
+pub(crate) fn places_in(mut mask: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let place = mask.trailing_zeros() as usize;
+        mask &= mask.checked_sub(1)?;
+        Some(place)
+    })
+}
+
 impl Batch {
     /// Appends a reply, or marks it omitted if the remaining headers would not fit. Returns whether the batch is
     /// complete.
-    fn take(&mut self, place: usize, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    #[inline]
+    pub(crate) fn take(&mut self, place: usize, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let bit = 1_u64.checked_shl(place as u32).unwrap_or(0);
         // Replies may be duplicated.
         if self.waiting & bit != 0 {
@@ -82,7 +100,8 @@ impl Batch {
 
 impl FrontEnd {
     /// Starts the requests of a batch in order.
-    pub(super) fn start_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, client: Client) {
+    pub(super) fn start_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, arrival: &Arrival<'_>) {
+        let client = arrival.client;
         let requests = match batch::requests(client.format, datagram.bytes) {
             Ok(requests) => requests,
             Err(status) => return self.shared.answer_status(turn, &client, status),
@@ -92,16 +111,35 @@ impl FrontEnd {
             return self.shared.shed(turn, &client, Metric::ShedPending);
         }
         // A retried batch gets the same token.
-        let token = RequestKey::of(datagram.bytes).short();
-        let count = requests.clone().count();
-        let waiting = u64::MAX >> (u64::BITS as usize - count);
-        let batch = Batch { client, waiting, replies: Vec::new() };
-        if !batches.insert_new(token, turn.now + BATCH_MAX, batch) {
+        let token = arrival.request.short();
+        if batches.contains(token) {
             return turn.outbox.count(Metric::DroppedDuplicate);
         }
-        turn.outbox.count_many(Metric::BatchedRequests, count as u64);
-        for (place, bytes) in requests.enumerate() {
-            self.take_request(turn, &Datagram { from: address_of(token, place), bytes, ..*datagram }, true);
+        let mut datagrams = PerRequest::new();
+        datagrams.extend(requests);
+        turn.outbox.count_many(Metric::BatchedRequests, datagrams.len() as u64);
+        let all = u64::MAX >> (u64::BITS as usize - datagrams.len());
+        let mut batch = Batch {
+            client,
+            waiting: all,
+            replies: Vec::with_capacity(datagrams.len() * REPLY_BYTES_EXPECTED),
+        };
+        let mut grouping = Grouping::new(&self.coordinator, turn, token, datagram);
+        let executed = self.execute_batch(turn, &datagrams, datagram.received_at, &mut batch, &mut grouping);
+        if batch.waiting == 0 {
+            return self.shared.end_batch(turn, &batch);
+        }
+        if !batches.insert_new(token, turn.now + BATCH_MAX, batch) {
+            // Another worker has a copy of the batch, and gathers the replies.
+            turn.outbox.count(Metric::DroppedDuplicate);
+        }
+        grouping.replicate(turn);
+        for place in places_in(all & !executed) {
+            self.take_request(
+                turn,
+                &Datagram { from: address_of(token, place), bytes: datagrams[place], ..*datagram },
+                true,
+            );
         }
     }
 
@@ -130,25 +168,20 @@ impl Shared {
     ) {
         match place_of(client) {
             None => turn.outbox.reply(asked, client, write),
-            Some((token, place)) => self.gather(turn, token, place, write),
+            Some((token, place)) => self.gather(turn, token, |batch| _ = batch.take(place, write)),
         }
     }
 
-    fn gather(&self, turn: &mut Turn<'_>, token: Token, place: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    /// Adds replies to a waiting batch, and answers it after the last one.
+    pub(crate) fn gather(&self, turn: &mut Turn<'_>, token: Token, add: impl FnOnce(&mut Batch)) {
         // A late reply finds no batch.
         let taken = self.batches.update(token, |batch| {
-            let is_last = batch.take(place, write);
-            (if is_last { Next::Remove } else { Next::Keep }, ())
+            add(batch);
+            (if batch.waiting == 0 { Next::Remove } else { Next::Keep }, ())
         });
         if let Some(((), Some(batch))) = taken {
             self.end_batch(turn, &batch);
         }
-    }
-
-    fn end_batch(&self, turn: &mut Turn<'_>, batch: &Batch) {
-        let value = Some(Value { bytes: &batch.replies, version: 0 });
-        let response = Response { value, ..Response::of_status(batch.client.id, Status::Success) };
-        self.answer(turn, &batch.client, &response);
     }
 }
 

@@ -177,7 +177,7 @@ impl FrontEnd {
                 return None;
             }
             Operation::Unknown(wire::batch::COMMAND) => {
-                self.start_batch(turn, datagram, client);
+                self.start_batch(turn, datagram, &arrival);
                 return None;
             }
             Operation::GetStats => return Some((client, NodeRequest::Stats)),

@@ -5,6 +5,7 @@
 mod backpressure;
 mod chain;
 mod completion;
+mod group;
 mod reads;
 pub mod witness;
 

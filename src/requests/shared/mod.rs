@@ -12,7 +12,7 @@ pub mod watch;
 use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{Holders, Turn};
-use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
+use crate::config::{BatchExecution, Config, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{ClientAddress, FastPath, Message, SESSIONS_SINCE};
@@ -45,6 +45,7 @@ pub struct Settings {
     pub(super) read_rule: ReadRule,
     pub(super) fan_out: FanOut,
     pub(super) reply_mode: ReplyMode,
+    pub(super) batch_execution: BatchExecution,
     pub(super) accept: Accept,
     pub(super) hint_after: Duration,
     pub(super) hedge_after: Duration,
@@ -69,6 +70,7 @@ impl Settings {
             read_rule: config.read_rule,
             fan_out: config.fan_out,
             reply_mode: config.reply_mode,
+            batch_execution: config.batch_execution,
             accept: match config.protocol {
                 crate::config::Protocol::Auto => Accept::Auto,
                 crate::config::Protocol::Raw => Accept::Raw,

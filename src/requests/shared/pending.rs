@@ -1,4 +1,4 @@
-//! Pending operations: a lock-striped table by token, with a timer queue.
+//! Pending operations: a lock-striped table by token, with a timer queue per shard.
 //!
 //! Invariant: an operation changes only under its shard's lock ([`Pending::update`]), and the caller sends afterwards.
 //! Concurrent responses are therefore both applied, and a response to a finished operation finds nothing.
@@ -6,6 +6,7 @@
 use crate::ids::Token;
 use crate::time::Instant;
 use ahash::RandomState;
+use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -20,11 +21,16 @@ pub struct Pending<Op> {
     next_token: AtomicU64,
     len: AtomicUsize,
     len_max: usize,
-    /// Nanoseconds of the earliest deadline, or `u64::MAX`.
-    earliest: AtomicU64,
-    /// Lock order: a shard, then the deadlines.
-    shards: Vec<Mutex<HashMap<Token, Entry<Op>, RandomState>>>,
-    deadlines: Mutex<BTreeSet<(Instant, Token)>>,
+    /// Per shard, the nanoseconds of its earliest deadline, or `u64::MAX`.
+    earliest: [AtomicU64; SHARDS],
+    /// Locked one at a time.
+    shards: Vec<CachePadded<Mutex<Shard<Op>>>>,
+}
+
+#[derive(Debug)]
+struct Shard<Op> {
+    entries: HashMap<Token, Entry<Op>, RandomState>,
+    deadlines: BTreeSet<(Instant, Token)>,
 }
 
 /// What happens to an operation after a change.
@@ -48,14 +54,15 @@ impl<Op> Pending<Op> {
     /// An empty table of at most `len_max` operations.
     #[must_use]
     pub fn new(len_max: usize, seed: u64) -> Self {
-        let table = || Mutex::new(HashMap::with_hasher(RandomState::with_seeds(seed, 7, 8, 9)));
+        let entries = || HashMap::with_hasher(RandomState::with_seeds(seed, 7, 8, 9));
         Self {
             next_token: AtomicU64::new(1),
             len: AtomicUsize::new(0),
             len_max,
-            earliest: AtomicU64::new(u64::MAX),
-            shards: (0..SHARDS).map(|_| table()).collect(),
-            deadlines: Mutex::default(),
+            earliest: [const { AtomicU64::new(u64::MAX) }; _],
+            shards: (0..SHARDS)
+                .map(|_| Mutex::new(Shard { entries: entries(), deadlines: BTreeSet::new() }).into())
+                .collect(),
         }
     }
 
@@ -72,10 +79,16 @@ impl<Op> Pending<Op> {
 
     /// Counts matching operations by scanning the table.
     pub fn count(&self, predicate: impl Fn(&Op) -> bool) -> usize {
-        let of_shard = |shard: &Mutex<HashMap<Token, Entry<Op>, RandomState>>| {
-            shard.lock().values().filter(|entry| predicate(&entry.op)).count()
-        };
-        self.shards.iter().map(of_shard).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.lock().entries.values().filter(|entry| predicate(&entry.op)).count())
+            .sum()
+    }
+
+    /// Whether this operation is in progress.
+    #[must_use]
+    pub fn contains(&self, token: Token) -> bool {
+        !self.is_empty() && self.shard(token).lock().entries.contains_key(&token)
     }
 
     /// Whether nothing is in progress.
@@ -99,12 +112,13 @@ impl<Op> Pending<Op> {
     /// Inserts an operation unless its token is in use. Returns whether it did.
     pub fn insert_new(&self, token: Token, deadline: Instant, op: Op) -> bool {
         let mut shard = self.shard(token).lock();
-        let std::collections::hash_map::Entry::Vacant(place) = shard.entry(token) else { return false };
+        let std::collections::hash_map::Entry::Vacant(place) = shard.entries.entry(token) else {
+            return false;
+        };
         place.insert(Entry { deadline, op });
         self.len.fetch_add(1, Ordering::Relaxed);
-        let mut deadlines = self.deadlines.lock();
-        deadlines.insert((deadline, token));
-        self.note_earliest(&deadlines);
+        shard.deadlines.insert((deadline, token));
+        self.note_earliest(token, &shard);
         true
     }
 
@@ -116,7 +130,7 @@ impl<Op> Pending<Op> {
         change: impl FnOnce(&mut Op) -> (Next, R),
     ) -> Option<(R, Option<Op>)> {
         let mut shard = self.shard(token).lock();
-        let entry = shard.get_mut(&token)?;
+        let entry = shard.entries.get_mut(&token)?;
         let (next, result) = change(&mut entry.op);
         let old_deadline = entry.deadline;
         let removed = match next {
@@ -127,30 +141,26 @@ impl<Op> Pending<Op> {
             }
             Next::Remove => {
                 self.len.fetch_sub(1, Ordering::Relaxed);
-                shard.remove(&token).map(|entry| entry.op)
+                shard.entries.remove(&token).map(|entry| entry.op)
             }
         };
-        let mut deadlines = self.deadlines.lock();
-        deadlines.remove(&(old_deadline, token));
+        shard.deadlines.remove(&(old_deadline, token));
         if let Next::WakeAt(deadline) = next {
-            deadlines.insert((deadline, token));
+            shard.deadlines.insert((deadline, token));
         }
-        self.note_earliest(&deadlines);
+        self.note_earliest(token, &shard);
         Some((result, removed))
     }
 
     /// Removes all operations, in token order.
     pub fn drain(&self) -> Vec<Op> {
         let mut all = Vec::new();
-        for shard in &self.shards {
+        for (shard, earliest) in self.shards.iter().zip(&self.earliest) {
             let mut shard = shard.lock();
-            self.len.fetch_sub(shard.len(), Ordering::Relaxed);
-            let mut deadlines = self.deadlines.lock();
-            for (token, entry) in shard.drain() {
-                deadlines.remove(&(entry.deadline, token));
-                all.push((token, entry.op));
-            }
-            self.note_earliest(&deadlines);
+            self.len.fetch_sub(shard.entries.len(), Ordering::Relaxed);
+            all.extend(shard.entries.drain().map(|(token, entry)| (token, entry.op)));
+            shard.deadlines.clear();
+            earliest.store(u64::MAX, Ordering::Relaxed);
         }
         all.sort_unstable_by_key(|(token, _)| *token);
         all.into_iter().map(|(_, op)| op).collect()
@@ -159,11 +169,16 @@ impl<Op> Pending<Op> {
     /// The token of an expired operation.
     #[must_use]
     pub fn due(&self, now: Instant) -> Option<Token> {
-        // This runs for every datagram and usually finds nothing, so avoid the lock.
-        if now < self.earliest() {
+        let earliest = self.earliest();
+        if now < earliest {
             return None;
         }
-        let first = self.deadlines.lock().first().copied();
+        let tied = self
+            .shards
+            .iter()
+            .zip(&self.earliest)
+            .filter(|(_, at)| at.load(Ordering::Relaxed) <= earliest.as_nanos());
+        let first = tied.filter_map(|(shard, _)| shard.lock().deadlines.first().copied()).min();
         first.filter(|(deadline, _)| *deadline <= now).map(|(_, token)| token)
     }
 
@@ -178,16 +193,21 @@ impl<Op> Pending<Op> {
     /// The earliest deadline.
     #[must_use]
     pub fn earliest(&self) -> Instant {
-        Instant::from_nanos(self.earliest.load(Ordering::Relaxed))
+        if self.is_empty() {
+            return Instant::FAR;
+        }
+        Instant::from_nanos(
+            self.earliest.iter().map(|at| at.load(Ordering::Relaxed)).fold(u64::MAX, u64::min),
+        )
     }
 
-    fn shard(&self, token: Token) -> &Mutex<HashMap<Token, Entry<Op>, RandomState>> {
+    fn shard(&self, token: Token) -> &Mutex<Shard<Op>> {
         &self.shards[token as usize % SHARDS]
     }
 
-    fn note_earliest(&self, deadlines: &BTreeSet<(Instant, Token)>) {
-        let earliest = deadlines.first().map_or(u64::MAX, |(deadline, _)| deadline.as_nanos());
-        self.earliest.store(earliest, Ordering::Relaxed);
+    fn note_earliest(&self, token: Token, shard: &Shard<Op>) {
+        let earliest = shard.deadlines.first().map_or(u64::MAX, |(deadline, _)| deadline.as_nanos());
+        self.earliest[token as usize % SHARDS].store(earliest, Ordering::Relaxed);
     }
 }
 

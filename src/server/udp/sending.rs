@@ -2,7 +2,7 @@
 
 use crate::ids::OwnAddress;
 use crate::outbox::{Lane, Outbox, Send as Outgoing};
-use crate::peer::JOINED_BYTES_MAX;
+use crate::peer::{JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX};
 use crate::server::moved::Sent;
 use crate::server::own_addresses::OwnAddresses;
 use crate::server::udp::set_option_at;
@@ -19,6 +19,8 @@ const SEND_BATCH_DATAGRAMS: usize = 64;
 const CONTROL_BYTES: usize = 64;
 /// Of many destinations, only the last few are looked through for one that a datagram can join.
 const GROUPS_LOOKED_AT_MAX: usize = 8;
+/// The same for frames: a batch of writes goes to many members.
+const FRAME_GROUPS_LOOKED_AT_MAX: usize = 32;
 
 /// Sends batches; its headers are used again and again.
 ///
@@ -53,10 +55,10 @@ impl Segmentation {
     /// Every datagram is a message of its own.
     pub(in crate::server) const OFF: Self =
         Self { segment_bytes_max: 0, group_bytes_max: 0, joined_bytes_max: 0 };
-    /// A segment must fit the path's MTU, which 1,400 bytes nearly always do, and a message all
-    /// headers included into 65,535 bytes.
+    /// A segment must fit the path's MTU, or its group is sent one datagram at a time; 1,472 bytes fit Ethernet's.
+    /// A message must fit 65,535 bytes, including headers.
     pub(in crate::server) const ON: Self =
-        Self { segment_bytes_max: 1_400, group_bytes_max: 65_000, joined_bytes_max: JOINED_BYTES_MAX };
+        Self { segment_bytes_max: 1_472, group_bytes_max: 65_000, joined_bytes_max: JOINED_BYTES_MAX };
     /// Puts more into a message than the kernel takes.
     #[cfg(test)]
     pub(in crate::server) const TOO_MUCH: Self =
@@ -67,6 +69,7 @@ impl Segmentation {
 /// last of these may be shorter: that is how the kernel cuts.
 struct Group {
     is_joined: bool,
+    has_frames: bool,
     from: OwnAddress,
     to: SocketAddr,
     name: SockAddr,
@@ -126,9 +129,11 @@ impl Control {
 unsafe impl Send for BatchSender {}
 
 impl Group {
-    fn of(send: &Outgoing) -> Self {
+    fn of(send: &Outgoing, bytes: usize) -> Self {
         Self {
-            is_joined: is_frame(send),
+            // Full frames cannot share a datagram, so they become segments.
+            is_joined: is_frame(send) && bytes != JOINED_BYTES_MAX,
+            has_frames: is_frame(send),
             from: send.from,
             to: send.to,
             name: send.to.into(),
@@ -142,17 +147,18 @@ impl Group {
     }
 
     fn takes(&self, send: &Outgoing, bytes: usize, limits: Segmentation) -> bool {
-        if self.is_joined != is_frame(send) {
+        if self.to != send.to || self.has_frames != is_frame(send) {
             return false;
         }
         if self.is_joined {
-            return self.bytes + bytes <= limits.joined_bytes_max && self.to == send.to;
+            let is_large = send.ignores_mtu && 0 < limits.joined_bytes_max;
+            return self.bytes + bytes <= if is_large { LOOPBACK_BYTES_MAX } else { limits.joined_bytes_max };
         }
         // An empty datagram cannot be a segment.
         let may_follow = !self.is_closed && 0 < bytes && bytes <= self.segment_bytes;
         let fits =
             self.segment_bytes <= limits.segment_bytes_max && self.bytes + bytes <= limits.group_bytes_max;
-        may_follow && fits && self.to == send.to && self.from == send.from
+        may_follow && fits && self.from == send.from
     }
 
     fn add(&mut self, bytes: usize) {
@@ -233,13 +239,14 @@ impl BatchSender {
         self.groups.clear();
         for send in sends {
             let bytes = outbox.bytes(send);
-            let first_looked_at = self.groups.len().saturating_sub(GROUPS_LOOKED_AT_MAX);
+            let looked_at = if is_frame(send) { FRAME_GROUPS_LOOKED_AT_MAX } else { GROUPS_LOOKED_AT_MAX };
+            let first_looked_at = self.groups.len().saturating_sub(looked_at);
             let limits = self.segmentation;
             let takes = |group: &Group| group.takes(send, bytes.len(), limits);
             let index = match self.groups[first_looked_at..].iter().rposition(takes) {
                 Some(found) => first_looked_at + found,
                 None => {
-                    self.groups.push(Group::of(send));
+                    self.groups.push(Group::of(send, bytes.len()));
                     self.groups.len() - 1
                 }
             };

@@ -9,8 +9,9 @@ use crate::sim::profile::FaultProfile;
 use crate::time::{Duration, Instant};
 use violet_client::{Format, RetryPolicy};
 
-/// Clients batch most of their requests in one run out of this many.
-const BATCHES_ONE_IN: u64 = 5;
+/// The last digits of the seeds in which clients batch most requests, and in which they use sessions.
+const BATCH_SEEDS: [u64; 3] = [0, 5, 6];
+const SESSION_SEEDS: [u64; 3] = [0, 6, 9];
 /// Clients wipe nodes in one run out of this many, in the profiles that allow it.
 const WIPES_ONE_IN: u64 = 4;
 
@@ -38,17 +39,10 @@ impl Stage {
         };
         let keys = (0..count).map(|number| key_of(&format!("k{number}")));
         let keys: Vec<usize> = keys.map(|key| self.world.history.key(key)).collect();
-        for number in 0..2 + self.rng.index(5) {
+        for _ in 0..2 + self.rng.index(5) {
             let habits = self.habits(until, &keys);
             let profile = self.profile();
-            let client = Client::new(number, self.world.hosts.len(), profile, Some(habits), self.world.seed);
-            // Derived from the seed, so that later random draws do not shift.
-            let client = match self.world.seed.is_multiple_of(BATCHES_ONE_IN) {
-                true => client.in_batches(self.world.seed),
-                false => client,
-            };
-            let client = self.world.add_client(client);
-            self.world.poke(client);
+            self.start_client(profile, habits);
         }
     }
 
@@ -92,8 +86,16 @@ impl Stage {
     }
 
     fn start_client(&mut self, profile: ClientProfile, habits: Habits) {
-        let world = &mut self.world;
-        let client = Client::new(world.clients.len(), world.hosts.len(), profile, Some(habits), world.seed);
+        let (world, is_writer) = (&mut self.world, 0 < habits.put);
+        let mut client =
+            Client::new(world.clients.len(), world.hosts.len(), profile, Some(habits), world.seed);
+        // Derived from the seed, so that later random draws do not shift.
+        if BATCH_SEEDS.contains(&(world.seed % 10)) && is_writer {
+            client = client.in_batches(world.seed);
+        }
+        if SESSION_SEEDS.contains(&(world.seed % 10)) {
+            client = client.in_session();
+        }
         let client = world.add_client(client);
         world.poke(client);
     }

@@ -6,7 +6,7 @@ use super::BEGIN;
 use crate::ids::MemberId;
 use crate::outbox::Outbox;
 use crate::peer::fragments::{Reassembled, Reassembly};
-use crate::peer::{JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
+use crate::peer::{GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
 use crate::sim::history::History;
 use std::net::SocketAddr;
 
@@ -35,20 +35,25 @@ fn note_write(history: &mut History, reassembly: &mut Reassembly, to: SocketAddr
         return;
     }
     match glance(bytes) {
-        Some((
-            _,
-            Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
-        )) => history.note_write(&write),
         Some((_, Message::Fragment(piece))) => {
-            let whole = reassembly.add(BEGIN, (MemberId::of(to), 0), &piece);
-            let Reassembled::Whole { bytes, .. } = whole else { return };
-            if let Some((
-                _,
-                Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write },
-            )) = glance_body(&bytes)
+            if let Reassembled::Whole { bytes, .. } = reassembly.add(BEGIN, (MemberId::of(to), 0), &piece)
+                && let Some((_, message)) = glance_body(&bytes)
             {
-                history.note_write(&write);
+                note_message(history, &message);
             }
+        }
+        Some((_, message)) => note_message(history, &message),
+        None => {}
+    }
+}
+
+fn note_message(history: &mut History, message: &Message<'_>) {
+    match message {
+        Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write } => {
+            history.note_write(write)
+        }
+        Message::Writes { entries, .. } => {
+            GroupEntry::decode_all(entries).for_each(|entry| history.note_write(&entry.write))
         }
         _ => {}
     }

@@ -1,0 +1,56 @@
+//! Estimates the work in a job, so that the listener keeps only what costs less than waking a worker.
+
+use super::batch::Batch;
+use crate::peer::{GroupEntry, Message, frames, glance};
+use violet_client::Format;
+use violet_client::wire::{MESSAGE_ID_BYTES, batch};
+
+/// This many batched operations cost about as much as a single request with its own reply datagram.
+const OPERATIONS_PER_DATAGRAM: usize = 16;
+/// No batched request or replicated write is shorter.
+const OPERATION_BYTES_MIN: usize = 32;
+
+/// Whether a job is no more work than this many single requests.
+pub(super) fn is_at_most(job: &Batch, datagrams: usize) -> bool {
+    if datagrams == usize::MAX {
+        return true;
+    }
+    job.datagrams().try_fold(datagrams, |left, datagram| left.checked_sub(weight(datagram.bytes))).is_some()
+}
+
+fn weight(datagram: &[u8]) -> usize {
+    if datagram.len() <= OPERATIONS_PER_DATAGRAM * OPERATION_BYTES_MIN {
+        return 1;
+    }
+    let operations = if super::is_peer(datagram) {
+        let operations_of = |frame| match glance(frame) {
+            Some((_, Message::Writes { entries, .. })) => GroupEntry::decode_all(entries).count(),
+            _ => 1,
+        };
+        frames(datagram).map(operations_of).sum()
+    } else {
+        let count = |format| batch::requests(format, datagram).map(Iterator::count).ok();
+        let is_raw_batch = u32::from(datagram[MESSAGE_ID_BYTES]) == batch::COMMAND;
+        is_raw_batch.then_some(Format::Raw).and_then(count).or_else(|| count(Format::Protobuf)).unwrap_or(1)
+    };
+    operations.div_ceil(OPERATIONS_PER_DATAGRAM).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use violet_client::MessageId;
+
+    #[test]
+    fn a_datagram_weighs_by_its_operations_and_not_by_its_length() {
+        for format in [Format::Raw, Format::Protobuf] {
+            for (count, request_bytes, expected) in [(1, 9_000, 1), (16, 150, 1), (17, 49, 2), (64, 49, 4)] {
+                let (mut requests, mut datagram) = (batch::Batch::default(), Vec::new());
+                assert!((0..count).all(|_| requests.push(&vec![1; request_bytes])));
+                requests.encode(format, MessageId([0x87; 16]), &mut datagram);
+                assert_eq!(weight(&datagram), expected);
+            }
+        }
+        assert_eq!(weight(&[0x29; 9_000]), 1);
+    }
+}

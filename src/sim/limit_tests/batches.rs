@@ -1,0 +1,207 @@
+//! Batches, sessions and pacing at their limits, and where a write group meets a fault.
+
+use super::*;
+use crate::peer::JOINED_BYTES_MAX;
+use violet_client::wire::batch::{self, split_reply_id};
+use violet_client::wire::session::SessionId;
+
+fn batch_of(format: Format, id: MessageId, requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
+    let (mut batch, mut bytes) = (Batch::default(), Vec::new());
+    assert!(requests.into_iter().all(|request| batch.push(&request)));
+    batch.encode(format, id, &mut bytes);
+    bytes
+}
+
+fn batch(requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
+    batch_of(Format::Protobuf, MessageId([1; 16]), requests)
+}
+
+fn puts(first: u128, keys: &[Key], value_bytes: usize) -> Vec<u8> {
+    let value = Value { bytes: &vec![7; value_bytes], version: 0 };
+    batch((first..).zip(keys).map(|(number, key)| request(number, Operation::Put { key: *key, value })))
+}
+
+fn in_session(sequence: u32) -> u128 {
+    u128::from_be_bytes(SessionId { session: 1, sequence, lag: 0 }.encode().0)
+}
+
+/// The statuses in batch replies, in request order. Omitted ones are left out.
+fn statuses_in(format: Format, sent: &Sent) -> Vec<Status> {
+    let values = sent
+        .iter()
+        .map(|(_, bytes)| wire::decode_response(format, batch::COMMAND, bytes).unwrap().value.unwrap());
+    let mut replies: Vec<_> = values.flat_map(|value| batch::replies(value.bytes)).collect();
+    replies.sort();
+    replies
+        .iter()
+        .filter_map(|(_, reply)| Some(wire::decode_response(Format::Protobuf, 2, (*reply)?).unwrap().status))
+        .collect()
+}
+
+impl Cluster {
+    fn ask(&mut self, node: usize, datagram: Vec<u8>) -> Sent {
+        self.deliver(CLIENT, vec![(self.0.hosts[node].address, datagram)])
+    }
+
+    fn run_batch(&mut self, datagram: Vec<u8>) -> Vec<Status> {
+        statuses_in(Format::Protobuf, &self.ask(0, datagram))
+    }
+
+    fn key_counts(&self) -> Vec<usize> {
+        (0..self.0.hosts.len()).map(|node| self.node(node).replica().usage().keys).collect()
+    }
+}
+
+#[test]
+fn inserts_overwrites_and_removes_share_frames_that_fit_the_mtu() {
+    let mut cluster = Cluster::new(3, &[]);
+    let keys = cluster.keys_coordinated_by(0, 64);
+    let removes = batch(keys.iter().map(|key| request(200, Operation::Remove { key: *key })));
+    for (datagram, frames, held) in
+        [(puts(0, &keys, 100), 22, 64), (puts(100, &keys, 100), 22, 64), (removes, 8, 0)]
+    {
+        let sent = cluster.handle(0, CLIENT, &datagram);
+        assert_eq!(sent.len(), frames);
+        assert!(sent.iter().all(|(to, bytes)| *to != CLIENT && bytes.len() <= JOINED_BYTES_MAX));
+        let replies = cluster.deliver(cluster.0.hosts[0].address, sent);
+        assert_eq!(statuses_in(Format::Protobuf, &replies), [Status::Success; 64]);
+        assert_eq!(cluster.key_counts(), [held; 3]);
+    }
+    assert_eq!(cluster.run_batch(puts(0, &keys, 100)), [Status::Success; 64], "a retry");
+    assert_eq!((cluster.key_counts(), cluster.count(0, Metric::GroupedRequests)), (vec![0; 3], 192));
+}
+
+#[test]
+fn a_lost_frame_is_retransmitted_and_excess_writes_are_shed() {
+    let mut cluster = Cluster::new(3, &[("pending-max", "400")]);
+    let mut sent = cluster.handle(0, CLIENT, &puts(0, &cluster.keys_coordinated_by(0, 64), 100));
+    assert_eq!(cluster.count(0, Metric::ShedPeerFull), 64 - 400 / 8);
+    sent.remove(0);
+    assert_eq!(cluster.deliver(cluster.0.hosts[0].address, sent), []);
+    cluster.0.run_for(Duration::from_millis(300));
+    assert_eq!(cluster.key_counts(), [50; 3]);
+    let metrics = [Metric::GroupsSplit, Metric::Retransmissions, Metric::Answered];
+    assert_eq!(metrics.map(|metric| cluster.count(0, metric)), [1, 6, 51]);
+    assert!(cluster.node(0).view().members().iter().all(|member| member.peer.in_flight() == 0));
+}
+
+#[test]
+fn a_write_that_a_replica_refuses_continues_alone() {
+    for groups_ignore_refusals in [false, true] {
+        let mut cluster = Cluster::with_bugs(3, &[], Bugs { groups_ignore_refusals, ..Bugs::default() });
+        cluster
+            .node(2)
+            .replica()
+            .wipe(Version { time: (cluster.0.now + Duration::from_secs(1)).as_nanos(), writer: 1 });
+        assert_eq!(
+            cluster.run_batch(puts(0, &cluster.keys_coordinated_by(0, 4), 9_000)),
+            [Status::Success; 4]
+        );
+        assert_eq!(cluster.key_counts() == [4; 3], !groups_ignore_refusals);
+    }
+}
+
+#[test]
+fn requests_for_one_key_run_in_batch_order() {
+    for batches_reorder_a_key in [false, true] {
+        let mut cluster = Cluster::with_bugs(3, &[], Bugs { batches_reorder_a_key, ..Bugs::default() });
+        let key = cluster.key_coordinated_by(0);
+        let statuses = cluster.run_batch(batch([request(1, Operation::Remove { key }), put(2, key)]));
+        assert_eq!(statuses == [Status::NoSuchKey, Status::Success], !batches_reorder_a_key);
+    }
+}
+
+#[test]
+fn split_replies_respect_the_limit() {
+    let mut cluster = Cluster::new(1, &[]);
+    let keys = cluster.keys_coordinated_by(0, 64);
+    cluster.run_batch(puts(0, &keys, 100));
+    cluster.run_batch(puts(100, &keys[..1], 5_000));
+    for (format, limit) in [(Format::Raw, 1_472), (Format::Protobuf, 1_232), (Format::Protobuf, 0)] {
+        let gets = keys.iter().map(|key| request(0, Operation::Get { key: *key }));
+        let sent = cluster.ask(0, batch_of(format, split_reply_id(limit, 1), gets));
+        assert_eq!(statuses_in(format, &sent), [Status::Success; 64]);
+        assert!(
+            sent[0].1.len() < 5_100
+                && sent[1..].iter().all(|(_, bytes)| bytes.len() <= limit.max(512).into())
+        );
+    }
+}
+
+#[test]
+fn a_delayed_duplicate_stays_rejected_after_its_coordinator_restarts() {
+    for completion_checks_ignore_sessions in [false, true] {
+        let mut cluster =
+            Cluster::with_bugs(3, &[], Bugs { completion_checks_ignore_sessions, ..Bugs::default() });
+        let key = cluster.key_coordinated_by(0);
+        for write in [put(in_session(1), key), request(in_session(2), Operation::Remove { key })] {
+            assert_eq!(cluster.run_batch(batch([write])), [Status::Success]);
+        }
+        assert_eq!(
+            cluster.run_batch(batch([put(in_session(1), key), request(0, Operation::Get { key })])),
+            [Status::NoSuchKey]
+        );
+        cluster.0.crash(0);
+        cluster.0.run_for(Duration::from_millis(10));
+        cluster.0.start(0);
+        cluster.0.run_for(Duration::from_secs(3));
+        cluster.ask(0, put(in_session(1), key));
+        assert_eq!(cluster.key_counts() == [0; 3], !completion_checks_ignore_sessions);
+    }
+}
+
+#[test]
+fn course_ids_are_paced_and_sessions_are_not() {
+    let mut cluster = Cluster::new(3, &[("reply-cache-mib", "1")]);
+    let key = cluster.key_coordinated_by(0);
+    let mut stored = |number| cluster.run_batch(batch([put(number, key)])) == [Status::Success];
+    // The burst is a sixteenth of 131,072 slots, at three records per write.
+    assert_eq!((0..4_000).filter(|number| stored(*number)).count(), 2_736);
+    assert!((0..4_000).all(|sequence| stored(in_session(sequence))));
+    assert_eq!(cluster.count(0, Metric::WritesPaced), 4_000 - 2_736);
+}
+
+#[test]
+fn a_replica_reports_a_dropped_record_and_checks_later_writes_with_its_peers() {
+    let mut cluster = Cluster::new(2, &[("reply-cache-mib", "1")]);
+    let key = cluster.key_coordinated_by(0);
+    let write = Write {
+        key,
+        version: Version { time: 1, writer: 1 },
+        value: None,
+        is_set: false,
+        request: RequestKey(0),
+    };
+    // All records fall in one shard, which holds 7/8 of 8,192.
+    for number in 0..7_170_u32 {
+        let request = RequestKey(RequestKey::of(&number.to_le_bytes()).short().into());
+        cluster.handle_message(&Message::Hint { write: Write { request, ..write } });
+    }
+    assert_eq!(cluster.count(0, Metric::CompletionsDropped), 2);
+    let sent = cluster.handle(0, CLIENT, &batch([put(1, key)]));
+    assert!(matches!(messages(&sent)[..], [Message::AskCompletion { .. }]));
+}
+
+#[test]
+fn probes_that_wait_in_a_receive_queue_do_not_make_a_peer_distant() {
+    for queueing_counts_as_rtt in [false, true] {
+        let mut cluster = Cluster::with_bugs(2, &[], Bugs { queueing_counts_as_rtt, ..Bugs::default() });
+        let (view, queued) = (cluster.node(0).view(), Duration::from_millis(20));
+        let (to, mut has_seemed_far) = (1 - view.me(), false);
+        for _ in 0..8 {
+            cluster.0.run_for(Duration::from_secs(1));
+            let mut now = cluster.0.now;
+            let probe = Message::Probe { stamp: now.as_nanos(), late: false };
+            let mut sent =
+                cluster.capture(0, |node, outbox| node.link().send(now, &view, to, &probe, outbox));
+            for node in [1, 0] {
+                let (from, bytes) = (cluster.0.hosts[1 - node].address, &sent.remove(0).1);
+                let datagram = Datagram { from, to: OwnAddress::default(), received_at: now, bytes };
+                now = now + queued;
+                sent = cluster.capture(node, |node, outbox| node.handle(now, &datagram, outbox));
+            }
+            has_seemed_far |= view.member(to).peer.is_far();
+        }
+        assert_eq!(has_seemed_far, queueing_counts_as_rtt);
+    }
+}
