@@ -184,7 +184,7 @@ impl Node {
         let share = |mib: u64, part: usize| (mib as usize * 1024 * 1024).min(memory_bytes / part);
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
         let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);
-        let engine = Ram::new(chunks, boot.seed, boot.log.clone());
+        let engine = Ram::with_workers(chunks, boot.seed, boot.log.clone(), config.workers);
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
         let replica = Arc::new(Replica::new(Box::new(engine), hints, witnesses, boot.log.clone()));
         let states = Arc::new(ReplicaStates::new(

@@ -11,6 +11,7 @@
 //!
 //! This module has no threads, files or clocks. See `format` for the on-disk layout.
 
+mod buffer;
 mod entry;
 mod format;
 mod load;
@@ -20,19 +21,15 @@ mod tests;
 mod writer;
 
 pub use entry::{Entry, Unreadable};
-use format::BATCH_HEAD_BYTES;
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
 pub use load::{Apply, Damage, Loaded, ReplayError, Slots, load, slot_name};
 pub use salvage::{Salvaged, salvage};
 pub use writer::{Outcome, Task, Times, Writer};
 
 use crate::ids::RequestKey;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use buffer::{Batch, Buffer};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Most bytes of entries in a batch: a batch is not cut where a segment ends, so this much of a segment may stay empty.
-const BATCH_BYTES_MAX: usize = SEGMENT_BYTES / 32;
 /// Records in memory carry their epoch in six bits.
 pub const EPOCHS_MAX: u64 = 64;
 
@@ -43,13 +40,11 @@ const IS_READ: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct Log {
     partitions_log2: u8,
-    /// A leaf lock.
-    buffer: Mutex<Buffer>,
+    buffer: Buffer,
     /// While the log is read, the epoch of what is appended, which is in it already; [`IS_READ`] afterwards.
     replayed: AtomicU64,
     /// Entries that wait for the disk may take this much memory; client writes are refused from half of it on.
     limit_bytes: usize,
-    waiting_bytes: AtomicUsize,
     /// Everything that was appended up to here is written, and safe ([`Log::end`]).
     written: AtomicU64,
     durable: AtomicU64,
@@ -84,57 +79,15 @@ pub struct LogState {
     pub is_detached: bool,
 }
 
-#[derive(Debug, Default)]
-struct Buffer {
-    /// Entries that the writer has not taken yet, the oldest first, a batch each.
-    batches: VecDeque<Batch>,
-    /// The epoch of what is appended now.
-    epoch: u64,
-    /// Bytes of the batch that was taken last: the next one may get as long.
-    last_bytes: usize,
-    /// Bytes ever appended.
-    end: u64,
-    /// `end` after the last entry that changed a record.
-    data_end: u64,
-    latest: u64,
-    wiped_at: u64,
-}
-
-/// Entries for one write.
-#[derive(Debug, Default)]
-struct Batch {
-    epoch: u64,
-    /// Room for the batch's head, then the entries.
-    bytes: Vec<u8>,
-    /// [`Log::end`] behind its last entry.
-    end: u64,
-    latest: u64,
-    wiped_at: u64,
-}
-
-impl Batch {
-    /// A batch without entries, for so many bytes of them.
-    fn new(epoch: u64, expected_bytes: usize) -> Self {
-        let mut bytes = Vec::with_capacity(BATCH_HEAD_BYTES + expected_bytes);
-        bytes.resize(BATCH_HEAD_BYTES, 0);
-        Self { epoch, bytes, ..Self::default() }
-    }
-
-    fn entry_bytes(&self) -> usize {
-        self.bytes.len() - BATCH_HEAD_BYTES
-    }
-}
-
 impl Log {
     /// A log that is being read ([`load`]) until [`Log::open`] is called.
     #[must_use]
     pub fn new(limit_bytes: usize, partitions_log2: u8) -> Self {
         Self {
             partitions_log2,
-            buffer: Mutex::new(Buffer::default()),
+            buffer: Buffer::default(),
             replayed: AtomicU64::new(0),
             limit_bytes,
-            waiting_bytes: AtomicUsize::new(0),
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
@@ -158,54 +111,42 @@ impl Log {
         self.partitions_log2
     }
 
-    /// Appends an entry, and returns its epoch for the record. Call it under the lock that orders the changes of the record.
+    /// Appends an entry that comes from no storage shard, and returns its epoch.
     pub fn append(&self, entry: &Entry<'_>) -> u64 {
-        let replayed = self.replayed.load(Ordering::Acquire);
-        if replayed != IS_READ {
-            return replayed;
-        }
-        let mut buffer = self.buffer.lock();
-        let epoch = buffer.epoch;
-        if let Entry::Record { version, .. } = entry {
-            buffer.latest = buffer.latest.max(version.time);
-        }
-        let has_room = |batch: &Batch| batch.epoch == epoch && batch.bytes.len() < BATCH_BYTES_MAX;
-        if !buffer.batches.back().is_some_and(has_room) {
-            let expected = buffer.last_bytes;
-            buffer.batches.push_back(Batch::new(epoch, expected));
-        }
-        let (latest, wiped_at) = (buffer.latest, buffer.wiped_at);
-        let batch = buffer.batches.back_mut().expect("there is one now");
-        let before = batch.bytes.len();
-        entry.encode(&mut batch.bytes);
-        let bytes = batch.bytes.len() - before;
-        (batch.latest, batch.wiped_at) = (latest, wiped_at);
-        buffer.end += bytes as u64;
-        let end = buffer.end;
-        if !matches!(entry, Entry::Done { .. } | Entry::Cluster { .. }) {
-            buffer.data_end = end;
-        }
-        buffer.batches.back_mut().expect("as before").end = end;
-        self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        epoch
+        // All workers log request outcomes, so those are spread over the stripes.
+        let stripe = if let Entry::Done { request, .. } = entry { request.0 as usize } else { 0 };
+        self.append_from(stripe, entry)
     }
 
-    /// Everything up to this time was wiped. What is appended from now on lies behind that.
+    /// Appends an entry and returns its epoch. Call it under the shard's lock, which orders the changes of a record.
+    pub fn append_from(&self, shard: usize, entry: &Entry<'_>) -> u64 {
+        match self.replayed.load(Ordering::Acquire) {
+            IS_READ => self.buffer.append(shard, entry),
+            epoch => epoch,
+        }
+    }
+
+    /// Records the time of a wipeout with the entries that follow.
     pub fn note_wiped(&self, time: u64) {
-        let mut buffer = self.buffer.lock();
-        buffer.wiped_at = buffer.wiped_at.max(time);
+        self.buffer.raise_times(0, time);
     }
 
-    /// It is this late by now. What is appended from now on says so.
+    /// Records the current time with the entries that follow.
     pub fn note_time(&self, time: u64) {
-        let mut buffer = self.buffer.lock();
-        buffer.latest = buffer.latest.max(time);
+        self.buffer.raise_times(time, 0);
+    }
+
+    /// Bytes that are appended but not written.
+    fn waiting_bytes(&self) -> usize {
+        // Read first, so that it cannot exceed the end.
+        let written = self.written();
+        (self.end() - written) as usize
     }
 
     /// The end of what was appended so far, to be compared with [`Log::durable`].
     #[must_use]
     pub fn end(&self) -> u64 {
-        self.buffer.lock().end
+        self.buffer.end()
     }
 
     /// Up to where everything is on the disk.
@@ -223,7 +164,7 @@ impl Log {
     /// Whether half of the memory for it waits for the disk.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        self.limit_bytes / 2 <= self.waiting_bytes.load(Ordering::Relaxed)
+        self.limit_bytes / 2 <= self.waiting_bytes()
     }
 
     /// Whether clients must be told to come back later.
@@ -236,7 +177,7 @@ impl Log {
     /// beyond what compaction needs.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
-        self.limit_bytes <= self.waiting_bytes.load(Ordering::Relaxed)
+        self.limit_bytes <= self.waiting_bytes()
             || self.is_stuck.load(Ordering::Relaxed)
             || self.is_read_only()
     }
@@ -258,7 +199,7 @@ impl Log {
     /// Whether every change of a record is fsynced.
     #[must_use]
     pub fn is_data_durable(&self) -> bool {
-        self.buffer.lock().data_end <= self.durable_offset()
+        self.buffer.data_end() <= self.durable_offset()
     }
 
     /// Records whether compaction is under way.
@@ -290,7 +231,7 @@ impl Log {
     pub fn state(&self) -> LogState {
         LogState {
             held_bytes: self.held_bytes.load(Ordering::Relaxed),
-            waiting_bytes: self.waiting_bytes.load(Ordering::Relaxed) as u64,
+            waiting_bytes: self.waiting_bytes() as u64,
             unsynced_bytes: self.end().saturating_sub(self.durable_offset()),
             is_full: self.is_full(),
             is_read_only: self.is_read_only(),
@@ -310,31 +251,17 @@ impl Log {
 
     /// The log was read, or is new: from now on changes are written, in this epoch.
     fn open(&self, epoch: u64, latest: u64, wiped_at: u64) {
-        let mut buffer = self.buffer.lock();
-        buffer.epoch = epoch;
-        buffer.latest = buffer.latest.max(latest);
-        buffer.wiped_at = buffer.wiped_at.max(wiped_at);
+        self.buffer.change_epoch(|_| epoch);
+        self.buffer.raise_times(latest, wiped_at);
         self.replayed.store(IS_READ, Ordering::Release);
     }
 
     /// What is appended from now on belongs to the next epoch.
     fn begin_epoch(&self) -> u64 {
-        let mut buffer = self.buffer.lock();
-        buffer.epoch += 1;
-        buffer.epoch
-    }
-
-    /// The entries to write next. An empty batch comes only when it `must` be one.
-    fn take(&self, must: bool) -> Option<Batch> {
-        let mut buffer = self.buffer.lock();
-        let Buffer { epoch, end, latest, wiped_at, .. } = *buffer;
-        let batch = buffer.batches.pop_front();
-        buffer.last_bytes = batch.as_ref().map_or(0, Batch::entry_bytes);
-        batch.or_else(|| must.then(|| Batch { end, latest, wiped_at, ..Batch::new(epoch, 0) }))
+        self.buffer.change_epoch(|epoch| epoch + 1)
     }
 
     fn note_written(&self, bytes: usize) {
-        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.written.fetch_add(bytes as u64, Ordering::Release);
     }
 

@@ -330,7 +330,7 @@ impl Writer {
         }
         let is_released = self.release.is_some_and(|(_, after)| after <= self.written);
         let must = is_released || (self.is_closing && self.unsynced_since.is_none());
-        if let Some(batch) = self.next.take().or_else(|| log.take(must)) {
+        if let Some(batch) = self.next.take().or_else(|| log.buffer.take(must)) {
             return self.write(now, batch);
         }
         // The next process needs one, also if the disk is full by then.

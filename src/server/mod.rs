@@ -141,7 +141,7 @@ impl Server {
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
         // With port 0 the system has chosen one, and the node must know itself by it.
         boot.members.iter_mut().filter(|member| **member == config.listen).for_each(|own| *own = address);
-        let config = &Config { listen: address, ..config.clone() };
+        let config = &Config { listen: address, workers, ..config.clone() };
         let controller_senders = senders.pop().expect("the plan counts the controller");
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 

@@ -3,12 +3,10 @@
 //! A chunk is mapped from the system and backed by large pages where the kernel has them: page walks
 //! are most of what a lookup costs otherwise. It does not come from the allocator, whose large pages
 //! would round every thread's small heap up by megabytes, and which would keep what a wipe-out frees.
-//! A dropped chunk goes back to the system, and its bytes to the budget, at once.
 
 use super::Budget;
 use memmap2::MmapMut;
 use std::io;
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 /// Bytes of a chunk: one large page of x86-64 and of most others.
@@ -17,32 +15,6 @@ pub const CHUNK_BYTES: usize = 2 * 1024 * 1024;
 /// Chunks are short when fewer than one in so many are left, and when two are.
 const SHORT_SHARE: usize = 16;
 
-/// A piece of memory that a shard owns.
-#[derive(Debug)]
-pub struct Chunk {
-    memory: MmapMut,
-    budget: Arc<Budget>,
-}
-
-impl Deref for Chunk {
-    type Target = [u8];
-    fn deref(&self) -> &[u8] {
-        &self.memory
-    }
-}
-
-impl DerefMut for Chunk {
-    fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.memory
-    }
-}
-
-impl Drop for Chunk {
-    fn drop(&mut self) {
-        self.budget.give(CHUNK_BYTES);
-    }
-}
-
 /// Where chunks come from.
 #[derive(Debug)]
 pub struct Chunks {
@@ -50,8 +22,6 @@ pub struct Chunks {
     /// Bytes of the budget that are left to others.
     leave_bytes: usize,
     huge_pages: bool,
-    /// Chunks are charged to the budget even beyond its limit.
-    overdraws: bool,
 }
 
 impl Chunks {
@@ -59,13 +29,7 @@ impl Chunks {
     /// memory that was written to.
     #[must_use]
     pub fn new(budget: Arc<Budget>, leave_bytes: usize, huge_pages: bool) -> Self {
-        Self { budget, leave_bytes, huge_pages, overdraws: false }
-    }
-
-    /// The same source without the limit, for a caller that enforces [`Chunks::count_max`] itself.
-    #[must_use]
-    pub fn overdrawing(&self) -> Self {
-        Self { budget: Arc::clone(&self.budget), overdraws: true, ..*self }
+        Self { budget, leave_bytes, huge_pages }
     }
 
     /// What the chunks are taken from.
@@ -80,31 +44,28 @@ impl Chunks {
         self.budget.limit_bytes().saturating_sub(self.leave_bytes) / CHUNK_BYTES
     }
 
-    /// Whether few are left.
+    /// Whether few would be left after this many were returned.
     #[must_use]
-    pub fn are_short(&self) -> bool {
+    pub fn are_short(&self, returned: usize) -> bool {
         let few = (self.count_max() / SHORT_SHARE).max(2) * CHUNK_BYTES;
-        self.budget.limit_bytes() < self.budget.used_bytes() + self.leave_bytes + few
+        self.budget.limit_bytes() + returned * CHUNK_BYTES < self.budget.used_bytes() + self.leave_bytes + few
     }
 
-    /// A chunk of zeros, if there is one.
+    /// Takes the bytes of one chunk from the budget, if they are free. The caller gives them back.
     #[must_use]
-    pub fn take(&self) -> Option<Chunk> {
-        if self.overdraws {
-            self.budget.charge(CHUNK_BYTES);
-        } else if !self.budget.take(CHUNK_BYTES, self.leave_bytes) {
-            return None;
-        }
-        let Ok(memory) = map_aligned(CHUNK_BYTES) else {
-            self.budget.give(CHUNK_BYTES);
-            return None;
-        };
+    pub(super) fn reserve(&self) -> bool {
+        self.budget.take(CHUNK_BYTES, self.leave_bytes)
+    }
+
+    /// Maps a chunk of zeros.
+    pub(super) fn map(&self) -> io::Result<MmapMut> {
+        let memory = map_aligned(CHUNK_BYTES)?;
         // A kernel without large pages refuses the advice; then small ones serve.
         #[cfg(target_os = "linux")]
         if self.huge_pages {
             let _ = memory.advise(memmap2::Advice::HugePage);
         }
-        Some(Chunk { memory, budget: Arc::clone(&self.budget) })
+        Ok(memory)
     }
 }
 
@@ -148,14 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn chunks_leave_something_to_others_and_come_back() {
+    fn chunks_leave_something_to_others() {
         let budget = Arc::new(Budget::new(4 * CHUNK_BYTES));
         let chunks = Chunks::new(Arc::clone(&budget), CHUNK_BYTES, true);
-        let taken: Vec<Chunk> = std::iter::from_fn(|| chunks.take()).collect();
-        assert_eq!((taken.len(), chunks.count_max()), (3, 3), "one is left to others");
+        let taken = (0..9).filter(|_| chunks.reserve()).count();
+        assert_eq!((taken, chunks.count_max()), (3, 3), "one is left to others");
         assert_eq!(budget.used_bytes(), 3 * CHUNK_BYTES);
-        assert!(taken.iter().all(|chunk| chunk.len() == CHUNK_BYTES));
-        drop(taken);
-        assert_eq!(budget.used_bytes(), 0);
     }
 }

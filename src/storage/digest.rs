@@ -30,6 +30,7 @@ const _: () = assert!(LEAVES == u32::BITS as usize, "a set of leaves is a u32");
 
 /// The leaf of a key.
 #[must_use]
+#[inline]
 pub fn leaf_of(key: &Key) -> usize {
     leaf_of_hash(xxh3_64(key.as_bytes()))
 }
@@ -70,6 +71,7 @@ impl Digest {
     }
 
     /// Replaces a record that was counted in, hashing the key only once.
+    #[inline(always)]
     pub fn replace(&mut self, key: &Key, old: &Meta, new: &Meta) {
         let key_hash = xxh3_64(key.as_bytes());
         let ((leaf, old), (_, new)) = (contribution(key_hash, old), contribution(key_hash, new));
@@ -100,8 +102,34 @@ impl Digest {
 
 /// A record's leaf and what it adds to that leaf. The key comes in as its hash, which is needed for the
 /// leaf anyway.
-#[inline]
+#[inline(always)]
 fn contribution(key_hash: u64, meta: &Meta) -> (usize, u64) {
+    let hash = if meta.is_set() { hash_record(key_hash, *meta) } else { hash_plain_record(key_hash, meta) };
+    (leaf_of_hash(key_hash), hash)
+}
+
+/// [`hash_record`] of a value or tombstone: XXH3 for exactly 25 bytes, in registers. Hashing a buffer would load words
+/// that straddle the stores just made, which defeats store forwarding.
+#[inline(always)]
+fn hash_plain_record(key_hash: u64, meta: &Meta) -> u64 {
+    const SECRET: [u64; 4] =
+        [0xbe4b_a423_396c_feb8, 0x1cad_21f7_2c81_017c, 0xdb97_9083_e96d_d4de, 0x1f67_b3b7_a4a4_4072];
+    const LENGTH_TERM: u64 = 0x9e37_79b1_85eb_ca87_u64.wrapping_mul(25);
+    const AVALANCHE: u64 = 0x1656_6791_9e37_79f9;
+    let fold = |left: u64, right: u64| {
+        let product = u128::from(left) * u128::from(right);
+        product as u64 ^ (product >> 64) as u64
+    };
+    let (time, writer, removed) = (meta.version.time, meta.version.writer, u64::from(meta.removed));
+    let first = fold(key_hash ^ SECRET[0], time ^ SECRET[1]);
+    let last = fold((time >> 8 | writer << 56) ^ SECRET[2], (writer >> 8 | removed << 56) ^ SECRET[3]);
+    let sum = LENGTH_TERM.wrapping_add(first).wrapping_add(last);
+    let mixed = (sum ^ sum >> 37).wrapping_mul(AVALANCHE);
+    mixed ^ mixed >> 32
+}
+
+#[inline(never)]
+fn hash_record(key_hash: u64, meta: Meta) -> u64 {
     let mut input = [0; 33];
     input[..8].copy_from_slice(&key_hash.to_le_bytes());
     input[8..16].copy_from_slice(&meta.version.time.to_le_bytes());
@@ -112,7 +140,7 @@ fn contribution(key_hash: u64, meta: &Meta) -> (usize, u64) {
         input[25..].copy_from_slice(&meta.contents.to_le_bytes());
         length = input.len();
     }
-    (leaf_of_hash(key_hash), xxh3_64(&input[..length]))
+    xxh3_64(&input[..length])
 }
 
 #[cfg(test)]
@@ -211,6 +239,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_specialized_hash_is_xxh3(key_hash: u64, time: u64, writer: u64, removed: bool) {
+            let meta = Meta { version: Version { time, writer }, ..meta(0, removed) };
+            prop_assert_eq!(hash_plain_record(key_hash, &meta), hash_record(key_hash, meta));
+        }
+
         #[test]
         fn the_order_does_not_matter_and_every_change_shows(
             records in proptest::collection::btree_map(0u32..1_000, (1u64..100, any::<bool>()), 1..60),

@@ -13,6 +13,9 @@ use siblings::Siblings;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::{Key, Value};
 
+/// Keys that one call of [`Engine::prefetch`] covers. More would not fit the L1 cache.
+pub const PREFETCH_KEYS_MAX: usize = 64;
+
 /// A value, a tombstone or a sibling set. The default, a tombstone older than any write, represents an absent key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
@@ -92,7 +95,7 @@ pub struct Usage {
     pub payload_bytes: usize,
     /// Bytes taken from the budget.
     pub held_bytes: usize,
-    /// Memory that records and their indexes occupy. Unlike `held_bytes` it falls when records are deleted.
+    /// Memory that records and their indexes occupy. Unlike `held_bytes` it falls as soon as records are deleted.
     pub live_bytes: usize,
 }
 
@@ -158,6 +161,10 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Whether memory is running out, so that a larger value may not fit.
     fn is_short(&self) -> bool;
 
+    /// Starts loading what reads and writes of these keys, each with its partition, will touch. It changes nothing,
+    /// never waits for a lock, and ignores keys beyond [`PREFETCH_KEYS_MAX`].
+    fn prefetch(&self, keys: &[(u16, &Key)]);
+
     /// Looks a key up and appends its value's bytes, if it has a value, to `value`. The bytes of a set are
     /// its encoding.
     fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta>;
@@ -208,8 +215,9 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     fn agree(&self, partition: u16, up_to: u64);
 
     /// Collects tombstones older than both this time (nanoseconds since the epoch) and the [watermark](Self::agree), with
-    /// bounded work per call. A write that finds no free block does the same for all but the youngest tombstones. Deletes
-    /// help to collect any backlog. Collection pauses while the log cannot take its entries.
+    /// bounded work per call. A write that finds no memory does the same for all but the youngest tombstones. Deletes
+    /// help to collect any backlog. Collection pauses while the log cannot take its entries. Also returns unused
+    /// memory to the budget.
     fn sweep(&self, older_than: u64);
 
     /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
@@ -220,11 +228,11 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// system has no memory. Call [`replay_fits`](Self::replay_fits) after each batch of entries.
     fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool;
 
-    /// Whether the replayed records fit the memory limit. They always do if an engine with the same limit wrote the log
-    /// and the entries of each [shard](Self::shard_of) were replayed in order.
+    /// Whether the replayed records fit the memory limit. They always do if an engine with the same limit wrote the log,
+    /// whatever its shard count.
     fn replay_fits(&self) -> bool;
 
-    /// Partitions with the same shard number share a lock and their free memory.
+    /// Partitions with the same shard number share a lock.
     fn shard_of(&self, partition: u16) -> usize;
 
     /// Record counts and memory use.

@@ -1,27 +1,25 @@
-//! The engine in memory: hashed indexes over chains of small blocks.
+//! The in-memory engine: sharded hash indexes over a compacting slab allocator.
 //!
-//! A record is a header, its key and its value, written as one stream over 128-byte blocks that are
-//! linked by number. All blocks are alike, so memory that a removed value leaves serves a value of any
-//! other size: nothing fragments and nothing calcifies. Blocks come in [`Chunks`], taken when a shard
-//! runs out; an overwrite reuses its own blocks first. A partition lives in one shard, and has an index,
-//! a digest and a queue of tombstones of its own there, so that it can be compared, scanned and dropped
-//! without a look at others. Reads and writes copy under the shard's lock, for at most some
-//! microseconds; nothing is sent meanwhile.
+//! A partition lives in one shard and has its own index, digest and tombstone queue, so it can be compared, scanned and
+//! dropped alone. Reads and writes copy under the shard's lock. All shards draw on one memory pool.
 //!
-//! Log replay always fits. A running engine never holds more than [`Chunks::count_max`] chunks. At every log position a
-//! replaying shard holds a subset of the records that it held originally, takes a chunk only when it has no free block,
-//! and gives chunks back at the same points (when it is empty). So it never needs more chunks than it had. Replay
-//! therefore checks the number of chunks alone: the size of the indexes depends on the hash seed and on history.
+//! Log replay always fits. A record's cost depends only on its length, and the total cost never exceeds
+//! [`Chunks::count_max`] chunks. At every log position, replay holds a subset of the original records. It checks only
+//! their cost, because indexes and partly filled pages depend on history and on the shard count.
 //!
-//! Deliberately not here: eviction. At the limit a write of a new key is refused.
+//! There is no eviction: at the limit, new keys are refused.
 
-mod blocks;
+mod index;
+mod layout;
 mod partition;
+mod pool;
+mod prefetch;
 mod promises;
 mod shard;
+mod slabs;
 mod tombstone_index;
 
-use super::chunks::{CHUNK_BYTES, Chunks};
+use super::chunks::Chunks;
 use super::digest::Digest;
 use super::{
     Change, Cursor, Engine, Meta, PartitionSize, Precondition, Record, Scan, Usage, Visitor, Written,
@@ -29,15 +27,26 @@ use super::{
 use crate::ids::{RequestKey, Version};
 use crate::log::Log;
 use ahash::RandomState;
+use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
+use pool::{Limit, Pool};
 use shard::Shard;
+use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 use violet_client::Key;
 
-/// Most shards; fewer when the memory is small, because each holds a chunk that is not full.
-const SHARDS_MAX: usize = 16;
-const CHUNKS_PER_SHARD_MIN: usize = 12;
-/// Records of a forgotten partition whose blocks are freed before others get the lock.
+/// Enough that a worker rarely finds a shard locked.
+const SHARDS_PER_WORKER: usize = 4;
+/// Sweeps and statistics visit every shard.
+const SHARDS_MAX: usize = 256;
+/// Keeps the shards' slack near 4% of the memory or below.
+const CHUNKS_PER_SHARD_MIN: usize = 4;
+/// A quarter of what a shard can address.
+const CHUNKS_PER_SHARD_MAX: usize = 4_096;
+/// Pages that one sweep moves, and chunks that it unmaps: about a millisecond each.
+const EVACUATED_MAX: usize = 512;
+const TRIMMED_MAX: usize = 16;
+/// Records of a dropped partition that are freed before others get the lock.
 const FREED_MAX: usize = 256;
 /// Tombstones after which a call of [`Engine::sweep`] starts no further round over the shards: a few milliseconds.
 const SWEEP_CALL_MAX: usize = 8_192;
@@ -45,30 +54,72 @@ const SWEEP_CALL_MAX: usize = 8_192;
 /// Records in memory; see the module's text.
 #[derive(Debug)]
 pub struct Ram {
-    hasher: RandomState,
-    chunks: Chunks,
-    replay_chunks: Chunks,
-    /// Each shard with spare memory holds a clone.
-    spare_token: Arc<()>,
-    /// Locked one at a time.
-    shards: Vec<Mutex<Shard>>,
+    hasher: KeyHasher,
+    pool: Arc<Pool>,
+    /// A power of two. A thread that holds one lock may only try another.
+    shards: Vec<LockedShard>,
+}
+
+type LockedShard = CachePadded<Mutex<Shard>>;
+
+/// Where a key belongs within its shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Place {
+    /// The slot of its partition.
+    slot: usize,
+    hash: u32,
+}
+
+/// The index hash. Unlike the placement hash it is seeded, so clients cannot choose colliding keys.
+#[derive(Clone, Debug)]
+struct KeyHasher(RandomState);
+
+impl KeyHasher {
+    #[inline(always)]
+    fn hash(&self, key: &[u8]) -> u32 {
+        let mut hasher = self.0.build_hasher();
+        hasher.write(key);
+        hasher.finish() as u32
+    }
 }
 
 impl Ram {
-    /// An empty engine that takes its memory from `chunks`, and appends every change to the log, if there is one.
+    /// [`Self::with_workers`] for one worker.
     #[must_use]
     pub fn new(chunks: Chunks, seed: u64, log: Option<Arc<Log>>) -> Self {
-        let hasher = RandomState::with_seeds(seed, 1, 2, 3);
-        let shards = (chunks.count_max() / CHUNKS_PER_SHARD_MIN).clamp(1, SHARDS_MAX);
-        let shard = || Mutex::new(Shard::new(hasher.clone(), Arc::clone(chunks.budget()), log.clone()));
-        let shards = (0..shards).map(|_| shard()).collect();
-        Self { hasher, replay_chunks: chunks.overdrawing(), chunks, spare_token: Arc::default(), shards }
+        Self::with_workers(chunks, seed, log, 1)
+    }
+
+    /// An empty engine, sharded for this many worker threads. It takes its memory from `chunks` and appends every
+    /// change to the log, if there is one.
+    #[must_use]
+    pub fn with_workers(chunks: Chunks, seed: u64, log: Option<Arc<Log>>, workers: usize) -> Self {
+        let hasher = KeyHasher(RandomState::with_seeds(seed, 1, 2, 3));
+        let count = shard_count(workers, chunks.count_max());
+        let pool = Arc::new(Pool::new(chunks, count * slabs::SLACK_BYTES));
+        let shard =
+            |number| Mutex::new(Shard::new(number, hasher.clone(), Arc::clone(&pool), log.clone())).into();
+        let shards = (0..count).map(shard).collect();
+        Self { hasher, pool, shards }
+    }
+
+    fn shard_number(&self, partition: u16) -> usize {
+        usize::from(partition) & (self.shards.len() - 1)
     }
 
     /// The shard of a partition, and its slot there.
+    #[inline(always)]
     fn place(&self, partition: u16) -> (&Mutex<Shard>, usize) {
-        let partition = usize::from(partition);
-        (&self.shards[partition % self.shards.len()], partition / self.shards.len())
+        (
+            &self.shards[self.shard_number(partition)],
+            usize::from(partition) >> self.shards.len().trailing_zeros(),
+        )
+    }
+
+    #[inline(always)]
+    fn locate(&self, partition: u16, key: &Key) -> (&Mutex<Shard>, Place) {
+        let (shard, slot) = self.place(partition);
+        (shard, Place { slot, hash: self.hasher.hash(key.as_bytes()) })
     }
 
     /// The partition in a slot of a shard.
@@ -76,16 +127,36 @@ impl Ram {
         (slot * self.shards.len() + shard) as u16
     }
 
-    fn hash(&self, key: &Key) -> u64 {
-        self.hasher.hash_one(key.as_bytes())
+    /// One bounded step of returning unused chunks to the budget and the operating system.
+    fn trim(&self) {
+        let Some(chunks) = self.pool.trim_target() else { return };
+        for shard in &self.shards {
+            shard.lock().evacuate(chunks, EVACUATED_MAX / self.shards.len());
+        }
+        for _ in 0..TRIMMED_MAX {
+            if !self.pool.trim_one() {
+                break;
+            }
+        }
     }
+}
+
+fn shard_count(workers: usize, chunks: usize) -> usize {
+    let wanted = (workers.max(1) * SHARDS_PER_WORKER).max(chunks.div_ceil(CHUNKS_PER_SHARD_MAX));
+    let affordable = (chunks / CHUNKS_PER_SHARD_MIN).clamp(1, SHARDS_MAX);
+    wanted.next_power_of_two().min(1 << affordable.ilog2())
+}
+
+fn limit(may_use_reserve: bool) -> Limit {
+    if may_use_reserve { Limit::Reserve } else { Limit::Normal }
 }
 
 impl Engine for Ram {
     fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().write((slot, hash), key, record, may_use_reserve, &self.chunks)
+        let (shard, place) = self.locate(partition, key);
+        let mut shard = shard.lock();
+        let old = shard.find(place, key);
+        shard.write(place, key, old, record, limit(may_use_reserve), &self.shards)
     }
 
     fn write_if(
@@ -95,12 +166,11 @@ impl Engine for Ram {
         mut record: Record<'_>,
         precondition: Precondition<'_>,
     ) -> Option<Written> {
-        let (shard, slot) = self.place(partition);
-        let place = (slot, self.hash(key));
+        let (shard, place) = self.locate(partition, key);
         let mut shard = shard.lock();
-        let old = shard.find_with_header(place, key);
-        record.version = precondition(old.map(|(_, header)| header.meta()))?;
-        Some(shard.write_over(place, key, old, &record, false, &self.chunks))
+        let old = shard.find(place, key);
+        record.version = precondition(old.map(|old| old.header.meta()))?;
+        Some(shard.write(place, key, old, &record, Limit::Normal, &self.shards))
     }
 
     fn rewrite(
@@ -111,37 +181,39 @@ impl Engine for Ram {
         change: Change<'_>,
         set: &mut Vec<u8>,
     ) -> Written {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().rewrite((slot, hash), (key, request), may_use_reserve, (change, set), &self.chunks)
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().rewrite(place, (key, request), limit(may_use_reserve), (change, set), &self.shards)
     }
 
     fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().reserve_memory((slot, hash), key, value_bytes, now, &self.chunks)
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().reserve_memory(place, key, value_bytes, now, &self.shards)
     }
 
     fn is_short(&self) -> bool {
-        self.chunks.are_short() && Arc::strong_count(&self.spare_token) - 1 < self.shards.len()
+        self.pool.is_short()
+    }
+
+    fn prefetch(&self, keys: &[(u16, &Key)]) {
+        // A single key has no other misses to overlap with.
+        if 1 < keys.len() {
+            self.prefetch_in_stages(keys);
+        }
     }
 
     fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().read((slot, hash), key, Some(value))
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().read(place, key, value)
     }
 
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().read((slot, hash), key, None)
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().find(place, key).map(|found| found.header.meta())
     }
 
     fn undo(&self, partition: u16, key: &Key, version: Version) {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().undo((slot, hash), key, version);
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().undo(place, key, version);
     }
 
     fn wipe(&self) {
@@ -149,12 +221,12 @@ impl Engine for Ram {
             let mut held = shard.lock();
             let slots: Vec<usize> = held.held().collect();
             slots.into_iter().for_each(|slot| held.log_forgotten(self.partition(slot, index)));
-            let new = held.successor();
-            let old = std::mem::replace(&mut *held, new);
+            let old = held.wipe();
             drop(held);
             // The lock is free again while the memory goes back.
             drop(old);
         }
+        self.pool.trim_all();
     }
 
     fn digest(&self, partition: u16) -> Digest {
@@ -178,8 +250,7 @@ impl Engine for Ram {
     }
 
     fn capacity_bytes(&self) -> usize {
-        let bytes = self.chunks.count_max() * CHUNK_BYTES;
-        bytes - bytes / blocks::RESERVE_SHARE
+        self.pool.capacity_bytes()
     }
 
     fn purged_until(&self) -> u64 {
@@ -213,13 +284,13 @@ impl Engine for Ram {
             for shard in &self.shards {
                 let mut shard = shard.lock();
                 let count = shard.sweep_in_background(older_than);
-                shard.report_spare(&self.spare_token);
                 // A waiting worker gets the lock before the next round does.
                 MutexGuard::unlock_fair(shard);
                 has_backlog |= count == shard::SWEEP_MAX;
                 swept += count;
             }
         }
+        self.trim();
     }
 
     fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
@@ -228,31 +299,33 @@ impl Engine for Ram {
     }
 
     fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool {
-        let (shard, slot) = self.place(partition);
-        let hash = self.hash(key);
-        shard.lock().replay((slot, hash), key, record, &self.replay_chunks)
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().replace(place, key, record, Limit::Replay) != Written::NoSpace
     }
 
     fn replay_fits(&self) -> bool {
-        let bytes: usize = self.shards.iter().map(|shard| shard.lock().trim_after_replay()).sum();
-        bytes <= self.chunks.count_max() * CHUNK_BYTES
+        self.trim();
+        self.pool.fits()
     }
 
     fn shard_of(&self, partition: u16) -> usize {
-        usize::from(partition) % self.shards.len()
+        self.shard_number(partition)
     }
 
     fn usage(&self) -> Usage {
-        self.shards.iter().fold(Usage::default(), |sum, shard| {
-            let one = shard.lock().usage();
-            Usage {
-                keys: sum.keys + one.keys,
-                tombstones: sum.tombstones + one.tombstones,
-                payload_bytes: sum.payload_bytes + one.payload_bytes,
-                held_bytes: sum.held_bytes + one.held_bytes,
-                live_bytes: sum.live_bytes + one.live_bytes,
-            }
-        })
+        self.shards.iter().fold(
+            Usage { held_bytes: self.pool.held_bytes(), ..Usage::default() },
+            |sum, shard| {
+                let one = shard.lock().usage();
+                Usage {
+                    keys: sum.keys + one.keys,
+                    tombstones: sum.tombstones + one.tombstones,
+                    payload_bytes: sum.payload_bytes + one.payload_bytes,
+                    held_bytes: sum.held_bytes + one.held_bytes,
+                    live_bytes: sum.live_bytes + one.live_bytes,
+                }
+            },
+        )
     }
 }
 

@@ -1,48 +1,47 @@
-//! Room that a shard keeps for writes to come.
+//! Quota that a shard reserves for upcoming writes.
 //!
-//! Before a value is replaced by a larger one on a cluster that is short of memory, its coordinator asks every holder
-//! to keep room. Otherwise some would have replaced the old value when another refuses the new one.
+//! Before a value grows on a cluster that is short of memory, its coordinator asks every replica to reserve memory.
+//! Otherwise some would have replaced the old value when another refuses the new one.
 
-/// How long room is kept, in nanoseconds. The write follows when all holders have answered, which takes the coordinator
-/// less than that.
+use super::Place;
+
+/// How long a reservation lasts. The coordinator collects all answers and writes in less than this.
 const KEPT_NANOS: u64 = 2_000_000_000;
 
-/// The promises of one shard. Few: each is for a write in progress.
+/// The reservations of one shard. There are few: each is for a write in progress.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
     made: Vec<Promise>,
-    blocks: usize,
 }
 
 #[derive(Debug)]
 struct Promise {
-    /// The key's slot and hash.
-    place: (usize, u64),
-    blocks: usize,
+    place: Place,
+    bytes: usize,
     /// In nanoseconds since the epoch.
     until: u64,
 }
 
 impl Promises {
-    /// Blocks that others must leave free.
-    pub(super) fn blocks(&self) -> usize {
-        self.blocks
+    pub(super) fn bytes(&self) -> usize {
+        self.made.iter().map(|promise| promise.bytes).sum()
     }
 
-    /// Keeps blocks for the next write at this place.
-    pub(super) fn make(&mut self, place: (usize, u64), blocks: usize, now: u64) {
-        if 0 < blocks {
-            self.made.push(Promise { place, blocks, until: now.saturating_add(KEPT_NANOS) });
-            self.blocks += blocks;
+    /// Holds the caller's quota for the next write at this place.
+    pub(super) fn make(&mut self, place: Place, bytes: usize, now: u64) {
+        if 0 < bytes {
+            self.made.push(Promise { place, bytes, until: now.saturating_add(KEPT_NANOS) });
         }
     }
 
-    /// Ends the promise for this place, whose write has come, and those that are too old.
-    pub(super) fn end(&mut self, place: (usize, u64), now: u64) {
+    /// Ends the reservation for this place and the expired ones. Their quota passes to the caller.
+    #[inline]
+    #[must_use]
+    pub(super) fn end(&mut self, place: Option<Place>, now: u64) -> usize {
         if self.made.is_empty() {
-            return;
+            return 0;
         }
-        self.made.retain(|promise| promise.place != place && now <= promise.until);
-        self.blocks = self.made.iter().map(|promise| promise.blocks).sum();
+        let ended = self.made.extract_if(.., |promise| Some(promise.place) == place || promise.until < now);
+        ended.map(|promise| promise.bytes).sum()
     }
 }

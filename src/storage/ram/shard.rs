@@ -1,18 +1,20 @@
-//! What is under one lock: the blocks of some partitions, their slots, and what all this costs.
+//! Everything under one lock: the records of some partitions, their indexes and their memory accounting.
 
 mod gc;
 mod scan;
+mod write;
 
-use super::blocks::{BLOCK_BYTES, Blocks, Header, NIL, blocks_of};
+use super::index::Index;
+use super::layout::Header;
 use super::partition::Partition;
+use super::pool::{Pool, prefetch};
 use super::promises::Promises;
-use crate::ids::{RequestKey, Version};
+use super::slabs::Slabs;
+use super::{KeyHasher, Place};
+use crate::ids::Version;
 use crate::log::{Entry, Log};
-use crate::storage::chunks::Chunks;
 use crate::storage::digest::Digest;
-use crate::storage::siblings::{self, Joined, Siblings};
-use crate::storage::{Budget, Change, Existing, Meta, PartitionSize, Record, Usage, Written};
-use ahash::RandomState;
+use crate::storage::{Meta, PartitionSize, Record, Usage};
 use std::cmp::Ordering;
 use std::sync::Arc;
 use violet_client::{Key, Value};
@@ -22,23 +24,28 @@ pub(super) const SWEEP_MAX: usize = 256;
 /// When there is no other memory, tombstones older than this go. Frames between members are refused
 /// when they are older, so only a hint could still bring back what such a tombstone removed.
 pub(super) const TOMBSTONE_NANOS_MIN: u64 = 5_000_000_000;
+/// Cache lines of a record to prefetch: enough for the longest key with a value of about 100 bytes.
+const PREFETCHED_LINES: usize = 3;
 
-/// A shard; its bytes return to the budget when it is dropped.
+/// A shard. Dropping it returns its index memory to the budget.
 #[derive(Debug)]
 pub(super) struct Shard {
-    hasher: RandomState,
-    budget: Arc<Budget>,
+    number: usize,
+    hasher: KeyHasher,
+    pool: Arc<Pool>,
     /// Every change is appended to it before the lock is free.
     log: Option<Arc<Log>>,
-    blocks: Blocks,
+    slabs: Slabs,
     /// Slots, up to the last partition that was ever used. Few enough to walk over: a sweep does.
     partitions: Vec<Partition>,
-    /// Bytes taken from the budget, without the chunks, which do so themselves.
+    /// Bytes of slots, indexes and digests, charged to the budget.
     charged_bytes: usize,
     /// Room that is kept for writes to come.
     promises: Promises,
-    /// Records of forgotten partitions, whose blocks are not free yet.
-    doomed: Vec<u32>,
+    /// Indexes of dropped partitions whose records are not free yet, each with the position where freeing continues.
+    doomed: Vec<(Index, usize)>,
+    /// Where the next search for memory in other shards starts.
+    reclaim_shard: usize,
     /// Where the next sweep starts.
     sweep_slot: usize,
     /// No tombstone that all owners hold is older than this. It spares a full shard that refuses writes
@@ -57,21 +64,38 @@ pub(super) struct Shard {
     usage: Usage,
 }
 
+/// The result of a lookup, valid until the shard changes.
+#[derive(Clone, Copy)]
+pub(super) struct Found {
+    /// In the partition's index.
+    position: usize,
+    head: u32,
+    pub(super) header: Header,
+}
+
+impl Found {
+    fn is_value(self) -> bool {
+        !self.header.is_removed()
+    }
+}
+
 impl Drop for Shard {
     fn drop(&mut self) {
-        self.budget.give(self.charged_bytes);
+        self.pool.budget().give(self.charged_bytes);
     }
 }
 
 impl Shard {
-    pub(super) fn new(hasher: RandomState, budget: Arc<Budget>, log: Option<Arc<Log>>) -> Self {
+    pub(super) fn new(number: usize, hasher: KeyHasher, pool: Arc<Pool>, log: Option<Arc<Log>>) -> Self {
         Self {
-            cursor_salt: hasher.hash_one(0_u32) as u32,
+            cursor_salt: hasher.hash(&[]),
             purged_until: 0,
             hasher,
-            budget,
+            number,
             log,
-            blocks: Blocks::new(),
+            slabs: Slabs::new(Arc::clone(&pool)),
+            pool,
+            reclaim_shard: 0,
             partitions: Vec::new(),
             charged_bytes: 0,
             promises: Promises::default(),
@@ -85,228 +109,69 @@ impl Shard {
         }
     }
 
-    /// An empty shard for the same partitions, after this one.
-    pub(super) fn successor(&self) -> Self {
-        let losses = self.losses + u64::from(self.has_held_sets);
-        let mut successor = Self::new(self.hasher.clone(), Arc::clone(&self.budget), self.log.clone());
-        successor.losses = losses;
-        successor.cursor_salt = self.hasher.hash_one(self.cursor_salt) as u32;
+    /// Empties the shard. Returns the old indexes, for the caller to drop after unlocking.
+    pub(super) fn wipe(&mut self) -> Self {
+        // Pages go back before their quota does.
+        self.slabs = Slabs::new(Arc::clone(&self.pool));
+        self.pool.give(self.quota_bytes());
+        let mut successor =
+            Self::new(self.number, self.hasher.clone(), Arc::clone(&self.pool), self.log.clone());
+        successor.losses = self.losses + u64::from(self.has_held_sets);
+        successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
-        successor
+        std::mem::replace(self, successor)
     }
 
-    /// Keeps a record if it is newer than what is there, with blocks of old tombstones if there are no
-    /// others. A set on either side is joined with the other.
-    pub(super) fn write(
-        &mut self,
-        place: (usize, u64),
-        key: &Key,
-        record: &Record<'_>,
-        may_use_reserve: bool,
-        chunks: &Chunks,
-    ) -> Written {
-        self.write_over(place, key, self.find_with_header(place, key), record, may_use_reserve, chunks)
-    }
-
-    /// [`Self::write`] after the lookup.
     #[inline(always)]
-    pub(super) fn write_over(
-        &mut self,
-        place: (usize, u64),
-        key: &Key,
-        mut old: Option<(u32, Header)>,
-        record: &Record<'_>,
-        may_use_reserve: bool,
-        chunks: &Chunks,
-    ) -> Written {
-        loop {
-            let written = match old {
-                Some(old) if record.is_set || old.1.is_set() => {
-                    self.join_if_room(place, key, old, record, may_use_reserve, chunks)
-                }
-                Some((_, old)) if record.version <= old.version => {
-                    return Written::Older { existed: !old.removed };
-                }
-                _ => self.put_if_room(place, key, old, record, may_use_reserve, chunks),
-            };
-            // Removal marks must not hold the space of what they removed.
-            if written != Written::NoSpace
-                || self.lacks_disk(old, record, may_use_reserve)
-                || !self.sweep_for(record.version)
-            {
-                return written;
-            }
-            old = self.find_with_header(place, key);
+    pub(super) fn find(&self, place: Place, key: &Key) -> Option<Found> {
+        let index = &self.partitions.get(place.slot)?.index;
+        let (position, head) = index.find(place.hash, |head| self.slabs.key_bytes(head) == key.as_bytes())?;
+        Some(Found { position, head, header: self.slabs.header(head) })
+    }
+
+    #[inline]
+    pub(super) fn prefetch_partition(&self, place: Place) {
+        prefetch(self.partitions.as_ptr().wrapping_add(place.slot));
+    }
+
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, place: Place, key: &Key) {
+        if let Some(partition) = self.partitions.get(place.slot) {
+            partition.prefetch(place.hash, key);
         }
     }
 
-    /// Changes a key to a set; `set` gets its bytes.
-    pub(super) fn rewrite(
-        &mut self,
-        place: (usize, u64),
-        (key, request): (&Key, RequestKey),
-        may_use_reserve: bool,
-        (change, set): (Change<'_>, &mut Vec<u8>),
-        chunks: &Chunks,
-    ) -> Written {
-        let old = self.find_with_header(place, key);
-        let mut bytes = Vec::new();
-        let meta = old.map(|(_, old)| old.meta());
-        let siblings = old.and_then(|(head, old)| Siblings::of_record(&self.record(head, &old, &mut bytes)));
-        let siblings = siblings.unwrap_or_default();
-        let Some((version, siblings)) = change(Existing { meta, siblings, losses: self.losses }) else {
-            return Written::Older { existed: meta.is_some_and(|meta| !meta.removed) };
-        };
-        siblings.encode(set);
-        let value = Some(Value { bytes: set, version: 0 });
-        let record = Record { version, value, is_set: true, request };
-        loop {
-            let old = self.find_with_header(place, key);
-            let written = self.put_if_room(place, key, old, &record, may_use_reserve, chunks);
-            if written != Written::NoSpace
-                || self.lacks_disk(old, &record, may_use_reserve)
-                || !self.sweep_for(version)
-            {
-                return written;
-            }
+    /// Prefetches the first record with a matching tag, which is nearly always the right one.
+    #[inline]
+    pub(super) fn prefetch_record(&self, place: Place) {
+        if let Some(partition) = self.partitions.get(place.slot)
+            && let Some((_, head)) = partition.index.find(place.hash, |_| true)
+        {
+            self.slabs.prefetch(head, PREFETCHED_LINES);
         }
-    }
-
-    /// Keeps room for the next write of a key, so that it may have a value of this length then; see
-    /// [`Engine::reserve_memory`](crate::storage::Engine::keep_room).
-    pub(super) fn reserve_memory(
-        &mut self,
-        (slot, hash): (usize, u64),
-        key: &Key,
-        value_bytes: usize,
-        now: u64,
-        chunks: &Chunks,
-    ) -> bool {
-        self.promises.end((slot, hash), now);
-        let old = self.find(slot, hash, key).map(|head| self.blocks.header(head));
-        let have = old.map_or(0, |old| old.blocks());
-        let is_urgent = old.is_some_and(|old| !old.removed);
-        let blocks = blocks_of(key.as_bytes().len(), value_bytes).saturating_sub(have);
-        let version = Version { time: now, writer: 0 };
-        while !self.blocks.make_room(blocks, self.promises.blocks(), chunks, is_urgent) {
-            if !self.sweep_for(version) {
-                return false;
-            }
-        }
-        self.promises.make((slot, hash), blocks, now);
-        true
-    }
-
-    fn join_if_room(
-        &mut self,
-        place: (usize, u64),
-        key: &Key,
-        (head, old): (u32, Header),
-        record: &Record<'_>,
-        may_use_reserve: bool,
-        chunks: &Chunks,
-    ) -> Written {
-        let mut bytes = Vec::new();
-        let joined = siblings::join(&self.record(head, &old, &mut bytes), record);
-        let mut set = Vec::new();
-        let record = match joined {
-            Joined::Old => return Written::Older { existed: !old.removed },
-            Joined::New => *record,
-            Joined::Both { version, siblings } => {
-                siblings.encode(&mut set);
-                let value = Some(Value { bytes: &set, version: 0 });
-                Record { version, value, is_set: true, request: record.request }
-            }
-        };
-        self.put_if_room(place, key, Some((head, old)), &record, may_use_reserve, chunks)
-    }
-
-    /// Writes a record over what is there, whatever that is.
-    fn put_if_room(
-        &mut self,
-        (slot, hash): (usize, u64),
-        key: &Key,
-        old: Option<(u32, Header)>,
-        record: &Record<'_>,
-        may_use_reserve: bool,
-        chunks: &Chunks,
-    ) -> Written {
-        let mut new = Header::of(key, record);
-        let (old_head, old) = old.unzip();
-        let existed = old.is_some_and(|header| !header.removed);
-        let is_urgent = may_use_reserve || existed || new.removed;
-        let have = old.map_or(0, |header| header.blocks());
-        self.promises.end((slot, hash), record.version.time);
-        let promised = self.promises.blocks();
-        if !self.blocks.make_room(new.blocks().saturating_sub(have), promised, chunks, is_urgent) {
-            return Written::NoSpace;
-        }
-        if let Some(log) = &self.log {
-            if !is_urgent && log.is_full() {
-                return Written::NoSpace;
-            }
-            new = new.in_epoch(log.append(&entry_of(key, record)));
-        }
-        let value = record.value.unwrap_or_default();
-        let head = self.blocks.write(old_head.unwrap_or(NIL), &new, key, value);
-        self.has_held_sets |= record.is_set;
-        match &old {
-            Some(old) if existed && !new.removed => self.partitions[slot].overwrite(key, old, &new),
-            Some(old) => self.change(slot, |partition, _, _| partition.replace(head, key, old, &new)),
-            None => {
-                self.change(slot, |partition, blocks, hasher| partition.insert(hash, head, blocks, hasher))
-            }
-        }
-        self.account(old.as_ref(), Some(&new));
-        if new.removed && self.backlog_before != 0 {
-            self.assist_sweep(slot);
-        }
-        Written::Stored { existed }
-    }
-
-    pub(super) fn find_with_header(&self, (slot, hash): (usize, u64), key: &Key) -> Option<(u32, Header)> {
-        let head = self.find(slot, hash, key)?;
-        Some((head, self.blocks.header(head)))
     }
 
     fn record<'a>(&self, head: u32, header: &Header, bytes: &'a mut Vec<u8>) -> Record<'a> {
-        self.blocks.read(head, header, bytes);
+        self.slabs.read(head, header, bytes);
         let Meta { version, removed, client_version, .. } = header.meta();
         let value = Value { bytes, version: client_version };
         let value = (!removed).then_some(value);
         Record { version, value, is_set: header.is_set(), ..Record::default() }
     }
 
-    /// Whether a full disk refuses this write, so that freeing memory would not help.
-    fn lacks_disk(&self, old: Option<(u32, Header)>, record: &Record<'_>, may_use_reserve: bool) -> bool {
-        let is_new_key = record.value.is_some() && old.is_none_or(|(_, old)| old.removed);
-        is_new_key && !may_use_reserve && self.log.as_ref().is_some_and(|log| log.is_full())
-    }
-
-    /// Forgets a record if it is not newer than `version`.
-    pub(super) fn undo(&mut self, (slot, hash): (usize, u64), key: &Key, version: Version) {
-        if let Some(head) = self.find(slot, hash, key)
-            && self.blocks.header(head).version <= version
-        {
-            self.log_gone(key);
-            self.losses += u64::from(self.blocks.header(head).is_set());
-            self.change(slot, |partition, blocks, _| partition.remove(hash, head, blocks));
-            self.release(head);
+    /// Drops a record unless it is newer than `version`.
+    pub(super) fn undo(&mut self, place: Place, key: &Key, version: Version) {
+        if let Some(old) = self.find(place, key).filter(|old| old.header.version <= version) {
+            self.losses += u64::from(old.header.is_set());
+            self.remove(place, old.position, old.head);
         }
     }
 
-    /// What is known of a key; appends its value's bytes to `value`, if that is asked for.
-    pub(super) fn read(
-        &self,
-        (slot, hash): (usize, u64),
-        key: &Key,
-        value: Option<&mut Vec<u8>>,
-    ) -> Option<Meta> {
-        let head = self.find(slot, hash, key)?;
-        let header = self.blocks.header(head);
-        if let Some(value) = value {
-            self.blocks.read(head, &header, value);
-        }
+    /// Looks a key up and appends its value.
+    #[inline]
+    pub(super) fn read(&self, place: Place, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
+        let Found { head, header, .. } = self.find(place, key)?;
+        self.slabs.read(head, &header, value);
         Some(header.meta())
     }
 
@@ -336,84 +201,64 @@ impl Shard {
         self.change(slot, |partition, _, _| partition.agree(up_to));
     }
 
-    /// Empties a partition. Its blocks are freed by [`free_doomed`](Self::free_doomed).
+    /// Empties a partition. Its records are freed by [`free_doomed`](Self::free_doomed).
     pub(super) fn forget(&mut self, slot: usize, partition: u16) {
         if slot < self.partitions.len() {
             self.log_forgotten(partition);
-            // For moments this list is not charged to the budget; the index that it replaces was larger.
-            let heads = self.change(slot, |partition, _, _| partition.take());
-            self.losses += u64::from(self.has_held_sets && !heads.is_empty());
-            self.doomed.extend(heads);
+            // The index is briefly not charged to the budget.
+            let index = self.change(slot, |partition, _, _| partition.take());
+            self.losses += u64::from(self.has_held_sets && 0 < index.len());
+            self.doomed.push((index, 0));
         }
     }
 
-    /// Frees at most `records_max` records of forgotten partitions; says whether there are more.
+    /// Frees at most `records_max` records of dropped partitions; returns whether there may be more.
     pub(super) fn free_doomed(&mut self, records_max: usize) -> bool {
-        for _ in 0..records_max.min(self.doomed.len()) {
-            let head = self.doomed.pop().expect("counted");
-            self.release(head);
+        for _ in 0..records_max {
+            let Some((index, next)) = self.doomed.last_mut() else { return false };
+            let found = index.positions_from(*next).find_map(|(position, head)| Some((position, head?)));
+            if let Some((position, head)) = found {
+                *next = position;
+                index.remove(self.hasher.hash(self.slabs.key_bytes(head)), position);
+                self.release(head);
+            } else {
+                self.doomed.pop();
+            }
         }
-        if self.doomed.is_empty() {
-            self.doomed = Vec::new();
-        }
-        !self.doomed.is_empty()
+        true
     }
 
-    /// See [`Engine::replay`](crate::storage::Engine::replay).
-    pub(super) fn replay(
-        &mut self,
-        place: (usize, u64),
-        key: &Key,
-        record: &Record<'_>,
-        chunks: &Chunks,
-    ) -> bool {
-        let old = self.find_with_header(place, key);
-        self.put_if_room(place, key, old, record, true, chunks) != Written::NoSpace
-    }
-
-    /// Gives up the last chunk of an empty shard, as a wipeout did; returns the bytes of the remaining chunks.
-    pub(super) fn trim_after_replay(&mut self) -> usize {
-        self.blocks.trim_if_empty(0);
-        self.blocks.held_bytes()
-    }
-
-    /// See [`Blocks::report_spare`].
-    pub(super) fn report_spare(&mut self, token: &Arc<()>) {
-        self.blocks.report_spare(token);
-    }
-
-    fn log_gone(&self, key: &Key) {
-        if let Some(log) = &self.log {
-            log.append(&Entry::Gone { key: *key });
-        }
+    /// See [`Slabs::evacuate`].
+    pub(super) fn evacuate(&mut self, chunks: usize, pages_max: usize) {
+        self.slabs.evacuate(chunks, pages_max);
     }
 
     /// Takes note in the log that nothing stands in a partition any more.
     pub(super) fn log_forgotten(&self, partition: u16) {
         if let Some(log) = &self.log {
-            log.append(&Entry::Forgotten { partitions_log2: log.partitions_log2(), partition });
+            log.append_from(
+                self.number,
+                &Entry::Forgotten { partitions_log2: log.partitions_log2(), partition },
+            );
         }
     }
 
-    /// How much is held.
+    /// Record counts and memory use, without the pool's chunks.
     pub(super) fn usage(&self) -> Usage {
         Usage {
-            held_bytes: self.blocks.held_bytes() + self.charged_bytes,
+            held_bytes: self.charged_bytes,
             live_bytes: self.usage.live_bytes + self.charged_bytes,
             ..self.usage
         }
     }
 
-    fn find(&self, slot: usize, hash: u64, key: &Key) -> Option<u32> {
-        self.partitions.get(slot)?.find(hash, key, &self.blocks)
+    /// The quota that records and reservations hold.
+    fn quota_bytes(&self) -> usize {
+        self.usage.live_bytes + self.promises.bytes()
     }
 
     /// Changes a partition's indexes, then shrinks them and charges the difference to the budget.
-    fn change<T>(
-        &mut self,
-        slot: usize,
-        change: impl FnOnce(&mut Partition, &Blocks, &RandomState) -> T,
-    ) -> T {
+    fn change<T>(&mut self, slot: usize, change: impl FnOnce(&mut Partition, &Slabs, &KeyHasher) -> T) -> T {
         let slot_bytes = |partitions: &Vec<Partition>| partitions.capacity() * size_of::<Partition>();
         let mut before = 0;
         let mut after = 0;
@@ -424,40 +269,59 @@ impl Shard {
         }
         let partition = &mut self.partitions[slot];
         before += partition.held_bytes();
-        let result = change(partition, &self.blocks, &self.hasher);
-        partition.shrink(&self.blocks, &self.hasher);
+        let result = change(partition, &self.slabs, &self.hasher);
+        partition.shrink(&self.slabs, &self.hasher);
         after += partition.held_bytes();
         self.due_from = self.due_from.min(partition.due_from().unwrap_or(u64::MAX));
         // Most writes change nothing here, and all shards share the budget.
         match after.cmp(&before) {
-            Ordering::Greater => self.budget.charge(after - before),
-            Ordering::Less => self.budget.give(before - after),
+            Ordering::Greater => self.pool.budget().charge(after - before),
+            Ordering::Less => self.pool.budget().give(before - after),
             Ordering::Equal => {}
         }
         self.charged_bytes = self.charged_bytes + after - before;
         result
     }
 
-    /// Frees the blocks of a record that no index leads to any more.
-    fn release(&mut self, head: u32) {
-        let header = self.blocks.header(head);
-        self.blocks.free(head);
-        // One chunk stays, or a single key that comes and goes would map and unmap it each time.
-        self.blocks.trim_if_empty(self.promises.blocks().max(1));
-        self.account(Some(&header), None);
+    /// Drops a record without leaving a tombstone.
+    fn remove(&mut self, place: Place, position: usize, head: u32) {
+        let (key, header) = (self.slabs.key(head), self.slabs.header(head));
+        if let Some(log) = &self.log {
+            log.append_from(self.number, &Entry::Gone { key });
+        }
+        self.change(place.slot, |partition, _, _| partition.remove(place.hash, &key, position, &header));
+        self.release(head);
     }
 
-    fn account(&mut self, old: Option<&Header>, new: Option<&Header>) {
-        if let Some(old) = old {
-            self.usage.payload_bytes -= old.payload_bytes();
-            self.usage.live_bytes -= old.blocks() * BLOCK_BYTES;
-            *self.kind_count(old.removed) -= 1;
-        }
-        if let Some(new) = new {
-            self.usage.payload_bytes += new.payload_bytes();
-            self.usage.live_bytes += new.blocks() * BLOCK_BYTES;
-            *self.kind_count(new.removed) += 1;
-        }
+    /// Frees a record that is in no index, and returns its quota.
+    fn release(&mut self, head: u32) {
+        let header = self.slabs.header(head);
+        self.free_cells(head);
+        self.count_out(&header);
+        self.pool.give(header.cost());
+    }
+
+    /// Frees a record's memory, and updates the index entry of the record that takes its place.
+    fn free_cells(&mut self, head: u32) {
+        let Some(from) = self.slabs.free(head) else { return };
+        let hash = self.hasher.hash(self.slabs.key_bytes(head));
+        let is_updated = self.partitions[self.slabs.header(head).slot()].index.relocate(hash, from, head)
+            || self.doomed.iter_mut().any(|(index, _)| index.relocate(hash, from, head));
+        assert!(is_updated, "every record is indexed");
+    }
+
+    #[inline(always)]
+    fn count_in(&mut self, new: &Header) {
+        self.usage.payload_bytes += new.payload_bytes();
+        self.usage.live_bytes += new.cost();
+        *self.kind_count(new.is_removed()) += 1;
+    }
+
+    #[inline(always)]
+    fn count_out(&mut self, old: &Header) {
+        self.usage.payload_bytes -= old.payload_bytes();
+        self.usage.live_bytes -= old.cost();
+        *self.kind_count(old.is_removed()) -= 1;
     }
 
     fn kind_count(&mut self, removed: bool) -> &mut usize {

@@ -4,7 +4,9 @@ mod log;
 mod memory;
 mod model;
 mod paging;
+mod replay;
 mod sets;
+mod threads;
 mod tombstones;
 
 use super::shard::{SWEEP_MAX, TOMBSTONE_NANOS_MIN};
@@ -63,6 +65,16 @@ fn get(engine: &Ram, number: u32) -> Option<Vec<u8>> {
     let mut value = Vec::new();
     let meta = engine.read(partition_of(number), &key(number), &mut value)?;
     (!meta.removed).then_some(value)
+}
+
+/// A value whose bytes depend on the key and on their position.
+fn pattern(number: u32, length: usize) -> Vec<u8> {
+    // A prime period, so that misplaced pieces show.
+    let period: Vec<u8> =
+        (0..61).map(|at| (number.wrapping_add(at).wrapping_mul(0x9e37_79b1) >> 24) as u8).collect();
+    let mut bytes = period.repeat(length.div_ceil(period.len()));
+    bytes.truncate(length);
+    bytes
 }
 
 /// What a scan visits, each key once.
@@ -226,7 +238,7 @@ fn partitions_without_records_cost_next_to_nothing() {
         let record = Record { version: at(1), value, ..Record::default() };
         assert_ne!(engine.write(partition, &key(0), &record, false), Written::NoSpace);
     }
-    let chunk_bytes = 16 * CHUNK_BYTES;
+    let chunk_bytes = engine.pool.held_bytes();
     assert!(budget.used_bytes() - chunk_bytes <= 512 << 14, "{}", budget.used_bytes() - chunk_bytes);
     (0..1 << 14).for_each(|partition| engine.undo(partition, &key(0), at(1)));
     assert_eq!(budget.used_bytes() - chunk_bytes, slots_bytes);
@@ -258,4 +270,29 @@ fn nothing_is_written_between_a_precondition_and_its_write() {
         assert_eq!(engine.write_if(0, &key(0), Record::default(), &mut |_| None), None);
         assert_eq!(engine.meta(0, &key(0)).map(|meta| meta.version), Some(at(expected)));
     }
+}
+
+#[test]
+fn prefetch_accepts_absent_keys_long_batches_and_locked_shards() {
+    let (engine, _) = engine(32 << 20);
+    put(&engine, 1, 1, b"x");
+    let (before, key) = (engine.usage(), key(1));
+    let keys: Vec<_> = [u16::MAX].into_iter().chain(0..100).map(|partition| (partition, &key)).collect();
+    let locked = engine.shards[0].lock();
+    (0..keys.len()).for_each(|count| engine.prefetch(&keys[..count]));
+    drop(locked);
+    assert_eq!(engine.usage(), before);
+}
+
+#[test]
+fn a_partition_can_be_refilled_while_its_old_records_are_freed() {
+    let (engine, _) = engine(8 << 20);
+    numbers_of(0, 500).for_each(|number| _ = put(&engine, number, 1, &[0; 900]));
+    engine.shards[0].lock().forget(0, 0);
+    for number in numbers_of(0, 200) {
+        assert_eq!(put(&engine, number, 1, &pattern(number, 900)), Written::Stored { existed: false });
+        engine.shards[0].lock().free_doomed(3);
+    }
+    assert_eq!(engine.usage().keys, 200);
+    assert!(numbers_of(0, 200).all(|number| get(&engine, number) == Some(pattern(number, 900))));
 }

@@ -1,11 +1,13 @@
 //! When the tombstones of a partition were written, so that the old ones are found.
 //!
-//! An entry is the time and the block of a tombstone. Entries are kept in a heap with the oldest on top, because
+//! An entry is a tombstone's time and key hash. Entries are kept in a heap with the oldest on top, because
 //! tombstones of other members come in any order. Each partition has its own heap, because its tombstones all wait for
 //! the same two times: when the oldest must stay, all of the partition must, and it stands in no other partition's way.
 //! A tombstone that is overwritten leaves its entry in the heap, to be found void when it comes up. Lest that add up
 //! where the wait is long, the heap is gone through when most of it must be void.
 
+use super::KeyHasher;
+use super::slabs::Slabs;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -15,13 +17,24 @@ const VOID_MAX: usize = 32;
 const SPARSE: usize = 8;
 const SPARSE_AFTER: usize = 2;
 
-/// Where a tombstone is, unless the entry is void.
+/// Identifies a tombstone, unless the entry is void. It holds no address, because records move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C, packed(4))]
 pub(super) struct Entry {
     /// The time of its version.
     pub(super) time: u64,
-    /// Its block.
-    pub(super) block: u32,
+    /// The index hash of its key.
+    pub(super) hash: u32,
+}
+
+impl Entry {
+    /// Whether the record at `head` is a tombstone with this time and hash.
+    pub(super) fn matches(self, head: u32, slabs: &Slabs, hasher: &KeyHasher) -> bool {
+        let header = slabs.header(head);
+        header.is_removed()
+            && header.version.time == self.time
+            && hasher.hash(slabs.key_bytes(head)) == self.hash
+    }
 }
 
 /// The tombstones of a partition that has any, by age.
@@ -34,6 +47,10 @@ pub(super) struct TombstoneIndex {
 impl TombstoneIndex {
     /// Takes note of a tombstone.
     pub(super) fn add(&mut self, entry: Entry) {
+        if self.heap.len() == self.heap.capacity() {
+            // Deletes are never refused, so doubling could take a full node far beyond its budget.
+            self.heap.reserve_exact(self.heap.len() / 4 + 4);
+        }
         self.heap.push(Reverse(entry));
         self.tombstones += 1;
     }
@@ -58,15 +75,15 @@ impl TombstoneIndex {
         self.heap.pop().map(|Reverse(entry)| entry)
     }
 
-    /// Gives back what is not needed any more.
-    pub(super) fn shrink(&mut self, is_void: impl Fn(&Entry) -> bool) {
+    /// Drops void entries if there are many. `matches` counts the tombstones that match an entry.
+    pub(super) fn shrink(&mut self, matches: impl Fn(Entry) -> usize) {
         if 2 * self.tombstones + VOID_MAX < self.heap.len() {
             let mut entries = std::mem::take(&mut self.heap).into_vec();
-            entries.retain(|Reverse(entry)| !is_void(entry));
-            // A tombstone that was undone and written anew in the same place has two.
+            // Equal entries come from one tombstone that was written twice, or from two whose hashes collide.
             entries.sort_unstable();
             entries.dedup();
-            self.heap = entries.into();
+            self.heap =
+                entries.into_iter().flat_map(|entry| std::iter::repeat_n(entry, matches(entry.0))).collect();
         }
         if SPARSE * self.heap.len() < self.heap.capacity() {
             self.heap.shrink_to(SPARSE_AFTER * self.heap.len());

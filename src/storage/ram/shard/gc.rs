@@ -4,10 +4,12 @@
 //! than it creates, so collection keeps up with any delete rate. A write that finds no memory collects early.
 
 use super::{Partition, SWEEP_MAX, Shard, TOMBSTONE_NANOS_MIN};
-use crate::ids::Version;
+use crate::storage::ram::{LockedShard, Place};
 
 /// Tombstones that a delete collects while there is a backlog.
 const SWEPT_PER_DELETE: usize = 2;
+/// Shards that a write without memory searches before it is refused.
+const RECLAIM_SHARDS_MAX: usize = 8;
 
 impl Shard {
     /// One step of the periodic sweep; returns [`SWEEP_MAX`] if another step may find more.
@@ -25,10 +27,23 @@ impl Shard {
         }
     }
 
-    /// Frees memory for a write of this version; `false` when no tombstone can be collected.
-    pub(super) fn sweep_for(&mut self, version: Version) -> bool {
-        self.log.as_ref().is_none_or(|log| !log.is_saturated())
-            && 0 < self.sweep(version.time.saturating_sub(TOMBSTONE_NANOS_MIN))
+    /// Frees memory for a write at this time, here or in another shard that is not locked. Records may move.
+    #[cold]
+    pub(super) fn reclaim(&mut self, now: u64, shards: &[LockedShard]) -> bool {
+        self.reclaim_locally(now)
+            || (0..shards.len().min(RECLAIM_SHARDS_MAX)).any(|_| {
+                let other = shards[self.reclaim_shard].try_lock();
+                let has_freed = other.is_some_and(|mut other| other.reclaim_locally(now));
+                self.reclaim_shard = (self.reclaim_shard + usize::from(!has_freed)) % shards.len();
+                has_freed
+            })
+    }
+
+    fn reclaim_locally(&mut self, now: u64) -> bool {
+        let expired = self.promises.end(None, now);
+        self.pool.give(expired);
+        let may_log = self.log.as_ref().is_none_or(|log| !log.is_saturated());
+        0 < expired || (may_log && 0 < self.sweep(now.saturating_sub(TOMBSTONE_NANOS_MIN)))
     }
 
     fn log_admits_gc(&self) -> bool {
@@ -56,28 +71,15 @@ impl Shard {
     }
 
     fn sweep_partition(&mut self, slot: usize, older_than: u64, entries_max: usize) -> usize {
-        if self.partitions[slot].due_from().is_none_or(|time| older_than <= time) {
-            return 0;
-        }
-        let mut freed = Vec::new();
-        let closed = self.change(slot, |partition, blocks, hasher| {
-            let mut closed = 0;
-            while closed < entries_max
-                && let Some(tombstone) = partition.take_oldest_tombstone(older_than, blocks, hasher)
-            {
-                closed += 1;
-                if let Some((hash, head)) = tombstone {
-                    partition.remove(hash, head, blocks);
-                    freed.push(head);
-                }
+        for closed in 0..entries_max {
+            let partition = &mut self.partitions[slot];
+            let Some(entry) = partition.pop_tombstone(older_than) else { return closed };
+            let matches = |head| entry.matches(head, &self.slabs, &self.hasher);
+            if let Some((position, head)) = partition.index.find(entry.hash, matches) {
+                self.purged_until = self.purged_until.max(entry.time);
+                self.remove(Place { slot, hash: entry.hash }, position, head);
             }
-            closed
-        });
-        for head in freed {
-            self.purged_until = self.purged_until.max(self.blocks.header(head).version.time);
-            self.log_gone(&self.blocks.key(head));
-            self.release(head);
         }
-        closed
+        entries_max
     }
 }

@@ -14,7 +14,7 @@ fn engine_with(log: &Arc<Log>) -> Ram {
 }
 
 /// An engine that holds what the log has, and the log's writer.
-fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer) {
+pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer) {
     let log = Arc::new(Log::new(1 << 20, 6));
     let engine = engine_with(&log);
     let apply = |entry: &Entry<'_>| match *entry {
@@ -41,7 +41,7 @@ fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer) {
     (engine, log, writer)
 }
 
-fn write_all(log: &Log, writer: &mut Writer, disk: &mut Disk, now: Instant) {
+pub(super) fn write_all(log: &Log, writer: &mut Writer, disk: &mut Disk, now: Instant) {
     while let Some(task) = writer.next_task(now, log) {
         let outcome = disk.obey(&task);
         writer.on_done(now, log, outcome);

@@ -111,7 +111,7 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..200),
         leaves in any::<u32>(),
     ) {
-        // Large enough for two shards.
+        // Large enough for several shards.
         let (engine, budget) = engine(64 << 20);
         let mut model = Model::default();
         for step in &steps {

@@ -135,3 +135,20 @@ fn gc_keeps_up_with_more_deletes_than_a_sweep_collects() {
         engine.sweep(u64::from(tick) + 1);
     }
 }
+
+#[test]
+fn tombstones_with_the_same_time_and_hash_are_both_collected() {
+    let (engine, _) = engine(8 << 20);
+    let mut seen = BTreeMap::new();
+    let pair = numbers_of(0, 1 << 22)
+        .skip(1)
+        .find_map(|number| Some([seen.insert(engine.hasher.hash(key(number).as_bytes()), number)?, number]));
+    for number in pair.expect("32-bit hashes collide") {
+        remove(&engine, number, 1);
+    }
+    // Enough void entries for the queue to be rebuilt.
+    (1..100).for_each(|time| _ = remove(&engine, 0, time));
+    engine.agree(0, 100);
+    engine.sweep(100);
+    assert_eq!(engine.usage().tombstones, 0);
+}

@@ -1,0 +1,247 @@
+//! The in-memory record format and its cost.
+//!
+//! ```text
+//! head:  header | key | optional fields | addresses of the pieces | start of the value
+//! piece: address of the head | more of the value
+//! ```
+//!
+//! A record of up to [`HEAD_BYTES_MAX`] is only a head. A longer one adds pieces whose sizes are powers of two.
+//! Header flags select the optional fields, so a record pays only for those it has. Today there is one, for sibling
+//! sets; the top two bits of the key length are free for an expiry and a log offset.
+
+use super::pool::PAGE_BYTES;
+use crate::ids::Version;
+use crate::log::EPOCHS_MAX;
+use crate::storage::siblings::SET_BYTES_MAX;
+use crate::storage::{Meta, Record};
+use violet_client::Key;
+use violet_client::wire::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Sizes and addresses are multiples of this.
+pub(super) const UNIT_BYTES: usize = 8;
+pub(super) const ADDRESS_BYTES: usize = 4;
+/// Fits any tombstone, and bounds the index memory per byte of records.
+pub(super) const HEAD_BYTES_MIN: usize = PREFIX_BYTES_MAX.next_multiple_of(UNIT_BYTES);
+pub(super) const HEAD_BYTES_MAX: usize = HEAD_BYTES_MIN + PIECE_BYTES_MIN;
+pub(super) const PIECE_BYTES_MIN: usize = 256;
+/// Enough for the longest record; computing [`COSTS`] proves it at compile time.
+const PIECES_MAX: usize = 14;
+const HEADER_BYTES: usize = 26;
+/// The upper half of [`Meta::contents`]. The lower half replaces the client version.
+const SET_FIELD_BYTES: usize = 4;
+const PREFIX_BYTES_MAX: usize = HEADER_BYTES + KEY_BYTES_MAX + SET_FIELD_BYTES;
+const LENGTH_MAX: usize = u16::MAX as usize;
+const UNITS_MAX: usize = (PREFIX_BYTES_MAX + LENGTH_MAX).div_ceil(UNIT_BYTES);
+
+const REMOVED: u8 = 1;
+const SET: u8 = 2;
+/// The bits above the flags hold the epoch of the record's last log entry.
+const EPOCH_SHIFT: u32 = 2;
+
+const _: () = assert!(VALUE_BYTES_MAX <= LENGTH_MAX && SET_BYTES_MAX <= LENGTH_MAX);
+const _: () = assert!(EPOCHS_MAX == 1 << (u8::BITS - EPOCH_SHIFT), "an epoch fits beside the flags");
+
+/// Quota by record length in units, including the head's share of its page's unused end. It is a running maximum, so
+/// that a shorter value always fits in place of a longer one.
+static COSTS: [u32; UNITS_MAX + 1] = {
+    let mut costs = [0; UNITS_MAX + 1];
+    let mut units = 1;
+    while units <= UNITS_MAX {
+        let shape = Shape::of(units);
+        let mut cost = PAGE_BYTES.div_ceil(PAGE_BYTES / shape.head_bytes) as u32;
+        let mut piece = 0;
+        while piece < shape.count {
+            cost += shape.pieces[piece] as u32;
+            piece += 1;
+        }
+        costs[units] = if cost < costs[units - 1] { costs[units - 1] } else { cost };
+        units += 1;
+    }
+    costs
+};
+
+/// A decoded header with its optional fields.
+#[derive(Clone, Copy)]
+pub(super) struct Header {
+    pub(super) version: Version,
+    /// [`Meta::contents`] for a set, else the client version.
+    detail: u64,
+    /// The partition's slot in its shard, which leads to the index entry when the record moves.
+    slot: u16,
+    value_bytes: u16,
+    key_bytes: u8,
+    flags: u8,
+}
+
+impl Header {
+    #[inline]
+    pub(super) fn of(slot: usize, key: &Key, record: &Record<'_>) -> Self {
+        let value = record.value.unwrap_or_default();
+        Self {
+            version: record.version,
+            detail: if record.is_set { xxh3_64(value.bytes).max(1) } else { u64::from(value.version as u32) },
+            slot: slot as u16,
+            value_bytes: value.bytes.len() as u16,
+            key_bytes: key.as_bytes().len() as u8,
+            flags: if record.value.is_none() { REMOVED } else { 0 } | if record.is_set { SET } else { 0 },
+        }
+    }
+
+    /// Sets the epoch of the record's last log entry.
+    pub(super) fn in_epoch(self, epoch: u64) -> Self {
+        Self { flags: self.flags & (REMOVED | SET) | ((epoch % EPOCHS_MAX) as u8) << EPOCH_SHIFT, ..self }
+    }
+
+    /// Whether the record's last log entry is of this epoch.
+    pub(super) fn is_of(&self, epoch: u64) -> bool {
+        u64::from(self.flags >> EPOCH_SHIFT) == epoch % EPOCHS_MAX
+    }
+
+    #[inline(always)]
+    pub(super) fn encode(&self, head: &mut [u8]) {
+        let head = &mut head[..HEAD_BYTES_MIN];
+        (head[0], head[1]) = (self.key_bytes, self.flags);
+        head[2..4].copy_from_slice(&self.value_bytes.to_le_bytes());
+        head[4..8].copy_from_slice(&(self.detail as u32).to_le_bytes());
+        head[8..16].copy_from_slice(&self.version.time.to_le_bytes());
+        head[16..24].copy_from_slice(&self.version.writer.to_le_bytes());
+        head[24..26].copy_from_slice(&self.slot.to_le_bytes());
+        if self.is_set() {
+            head[self.key_end()..][..SET_FIELD_BYTES].copy_from_slice(&self.detail.to_le_bytes()[4..]);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn decode(head: &[u8]) -> Self {
+        let head = &head[..HEAD_BYTES_MIN];
+        let (time, writer) = (u64::from_le_bytes(field(head, 8)), u64::from_le_bytes(field(head, 16)));
+        let mut header = Self {
+            version: Version { time, writer },
+            detail: u32::from_le_bytes(field(head, 4)).into(),
+            slot: u16::from_le_bytes(field(head, 24)),
+            value_bytes: u16::from_le_bytes(field(head, 2)),
+            key_bytes: head[0],
+            flags: head[1],
+        };
+        if header.is_set() {
+            header.detail |= u64::from(u32::from_le_bytes(field(head, header.key_end()))) << 32;
+        }
+        header
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.flags & SET != 0
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.flags & REMOVED != 0
+    }
+
+    pub(super) fn slot(&self) -> usize {
+        self.slot.into()
+    }
+
+    pub(super) fn value_bytes(&self) -> usize {
+        self.value_bytes.into()
+    }
+
+    pub(super) fn payload_bytes(&self) -> usize {
+        usize::from(self.key_bytes) + self.value_bytes()
+    }
+
+    fn key_end(&self) -> usize {
+        HEADER_BYTES + usize::from(self.key_bytes)
+    }
+
+    /// The length of the header, the key and the optional fields.
+    pub(super) fn prefix_bytes(&self) -> usize {
+        self.key_end() + if self.is_set() { SET_FIELD_BYTES } else { 0 }
+    }
+
+    fn units(&self) -> usize {
+        (self.prefix_bytes() + self.value_bytes()).max(HEAD_BYTES_MIN).div_ceil(UNIT_BYTES)
+    }
+
+    pub(super) fn has_pieces(&self) -> bool {
+        HEAD_BYTES_MAX < self.prefix_bytes() + self.value_bytes()
+    }
+
+    /// Whether this record can overwrite `old` in place.
+    #[inline]
+    pub(super) fn has_layout_of(&self, old: &Self) -> bool {
+        self.units() == old.units() && self.prefix_bytes() == old.prefix_bytes()
+    }
+
+    #[inline]
+    pub(super) fn shape(&self) -> Shape {
+        Shape::of(self.units())
+    }
+
+    /// The quota that the record takes, in bytes.
+    #[inline]
+    pub(super) fn cost(&self) -> usize {
+        COSTS[self.units()] as usize
+    }
+
+    #[inline]
+    pub(super) fn meta(&self) -> Meta {
+        let (client_version, contents) =
+            if self.is_set() { (0, self.detail) } else { (self.detail as i32, 0) };
+        Meta { version: self.version, removed: self.is_removed(), client_version, contents }
+    }
+}
+
+/// The sizes of a record's head and pieces.
+pub(super) struct Shape {
+    pub(super) head_bytes: usize,
+    pieces: [u16; PIECES_MAX],
+    count: usize,
+}
+
+impl Shape {
+    /// Splits off the largest piece that the value fills, until the rest fits a head.
+    #[inline]
+    const fn of(units: usize) -> Self {
+        /// The head and a piece hold each other's address.
+        const LINK_BYTES: usize = 2 * ADDRESS_BYTES;
+        let (mut pieces, mut count) = ([0; PIECES_MAX], 0);
+        let (mut rest, mut head_min, mut piece) = (units * UNIT_BYTES, HEAD_BYTES_MIN, PAGE_BYTES);
+        while HEAD_BYTES_MAX < rest {
+            head_min += ADDRESS_BYTES;
+            while PIECE_BYTES_MIN < piece && rest + LINK_BYTES < head_min + piece {
+                piece /= 2;
+            }
+            rest -= piece - LINK_BYTES;
+            pieces[count] = piece as u16;
+            count += 1;
+        }
+        let head_bytes = if rest < head_min { head_min.next_multiple_of(UNIT_BYTES) } else { rest };
+        Self { head_bytes, pieces, count }
+    }
+
+    pub(super) fn pieces(&self) -> &[u16] {
+        &self.pieces[..self.count]
+    }
+}
+
+/// The most quota that a value or sibling set of up to this length takes.
+pub(super) fn cost_max(key: &Key, value_bytes: usize) -> usize {
+    let bytes = HEADER_BYTES + key.as_bytes().len() + SET_FIELD_BYTES + value_bytes.min(LENGTH_MAX);
+    COSTS[bytes.div_ceil(UNIT_BYTES)] as usize
+}
+
+#[inline]
+pub(super) fn key_of(head: &[u8]) -> &[u8] {
+    &head[HEADER_BYTES..][..usize::from(head[0])]
+}
+
+#[inline]
+pub(super) fn set_key(head: &mut [u8], key: &Key) {
+    head[HEADER_BYTES..][..key.as_bytes().len()].copy_from_slice(key.as_bytes());
+}
+
+#[inline(always)]
+pub(super) fn field<const BYTES: usize>(bytes: &[u8], at: usize) -> [u8; BYTES] {
+    *bytes[at..].first_chunk().expect("the field is inside the record")
+}

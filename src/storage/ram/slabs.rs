@@ -1,0 +1,240 @@
+//! A compacting slab allocator for the records of one shard.
+//!
+//! Each size class is a dense array of cells over pages. Freeing a cell moves the class's last cell into the hole, so
+//! only the last page of a class is partly filled, and an empty page can serve any class or shard. Freeing a record
+//! copies at most its own size.
+
+use super::layout::{
+    self, ADDRESS_BYTES, HEAD_BYTES_MAX, HEAD_BYTES_MIN, Header, PIECE_BYTES_MIN, UNIT_BYTES,
+};
+use super::pool::{PAGE_BYTES, PageTable, Pool, SPARE_PAGES_MAX, prefetch};
+use std::sync::Arc;
+use violet_client::Key;
+
+const HEAD_CLASSES: usize = (HEAD_BYTES_MAX - HEAD_BYTES_MIN) / UNIT_BYTES + 1;
+const CLASSES: usize = HEAD_CLASSES + (PAGE_BYTES / PIECE_BYTES_MIN).ilog2() as usize + 1;
+const PAGE_UNITS: u32 = (PAGE_BYTES / UNIT_BYTES) as u32;
+const CACHE_LINE_BYTES: usize = 64;
+
+/// The most memory that a shard holds beyond the cost of its records.
+pub(super) const SLACK_BYTES: usize = (CLASSES + SPARE_PAGES_MAX) * PAGE_BYTES;
+/// The most quota that 32-bit addresses allow a shard.
+pub(super) const SHARD_BYTES_MAX: u64 = ((UNIT_BYTES as u64) << u32::BITS) - SLACK_BYTES as u64;
+
+/// A record is identified by the address of its head: a page number and an offset in units.
+#[derive(Debug)]
+pub(super) struct Slabs {
+    table: PageTable,
+    classes: [Slab; CLASSES],
+}
+
+#[derive(Debug, Default)]
+struct Slab {
+    pages: Vec<u32>,
+    /// Bytes in use in the last page.
+    end: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Class {
+    number: usize,
+    bytes: usize,
+}
+
+impl Class {
+    fn of_head(bytes: usize) -> Self {
+        Self { number: (bytes - HEAD_BYTES_MIN) / UNIT_BYTES, bytes }
+    }
+
+    fn of_piece(bytes: u16) -> Self {
+        let bytes = usize::from(bytes);
+        Self { number: HEAD_CLASSES + (bytes / PIECE_BYTES_MIN).ilog2() as usize, bytes }
+    }
+}
+
+impl Slabs {
+    pub(super) fn new(pool: Arc<Pool>) -> Self {
+        Self { table: PageTable::new(pool), classes: std::array::from_fn(|_| Slab::default()) }
+    }
+
+    #[inline(always)]
+    pub(super) fn header(&self, head: u32) -> Header {
+        Header::decode(self.cell(head))
+    }
+
+    /// Replaces a header with one of the same layout.
+    pub(super) fn set_header(&mut self, head: u32, header: &Header) {
+        header.encode(self.cell_mut(head));
+    }
+
+    #[inline(always)]
+    pub(super) fn key_bytes(&self, head: u32) -> &[u8] {
+        layout::key_of(self.cell(head))
+    }
+
+    pub(super) fn key(&self, head: u32) -> Key {
+        Key::parse(self.key_bytes(head)).expect("a record was written with a valid key")
+    }
+
+    /// Prefetches the first cache lines of a record.
+    #[inline]
+    pub(super) fn prefetch(&self, head: u32, lines: usize) {
+        let start = self.cell(head).as_ptr();
+        (0..lines).for_each(|line| prefetch(start.wrapping_add(line * CACHE_LINE_BYTES)));
+    }
+
+    /// Appends a record's value.
+    #[inline(always)]
+    pub(super) fn read(&self, head: u32, header: &Header, value: &mut Vec<u8>) {
+        if header.has_pieces() {
+            return self.read_pieces(head, value);
+        }
+        value.extend_from_slice(&self.cell(head)[header.prefix_bytes()..][..header.value_bytes()]);
+    }
+
+    fn read_pieces(&self, head: u32, value: &mut Vec<u8>) {
+        let header = self.header(head);
+        let (shape, end) = (header.shape(), value.len() + header.value_bytes());
+        value.reserve(header.value_bytes());
+        value.extend_from_slice(&self.cell(head)[link_at(&header, shape.pieces().len())..shape.head_bytes]);
+        for (index, &bytes) in shape.pieces().iter().enumerate() {
+            let part = &self.cell(self.link(head, link_at(&header, index)))[ADDRESS_BYTES..bytes.into()];
+            value.extend_from_slice(&part[..part.len().min(end - value.len())]);
+        }
+    }
+
+    /// Stores a new record. The caller must hold quota for it.
+    pub(super) fn insert(&mut self, header: &Header, key: &Key, value: &[u8]) -> u32 {
+        let shape = header.shape();
+        let head = self.push(Class::of_head(shape.head_bytes));
+        layout::set_key(self.cell_mut(head), key);
+        for (index, &bytes) in shape.pieces().iter().enumerate() {
+            let piece = self.push(Class::of_piece(bytes));
+            self.set_link(piece, 0, head);
+            self.set_link(head, link_at(header, index), piece);
+        }
+        self.overwrite(head, header, value);
+        head
+    }
+
+    /// Replaces a record with one of the same key and layout.
+    #[inline(always)]
+    pub(super) fn overwrite(&mut self, head: u32, header: &Header, value: &[u8]) {
+        let cell = self.cell_mut(head);
+        header.encode(cell);
+        if header.has_pieces() {
+            return self.write_pieces(head, value);
+        }
+        cell[header.prefix_bytes()..][..value.len()].copy_from_slice(value);
+    }
+
+    fn write_pieces(&mut self, head: u32, mut value: &[u8]) {
+        let mut fill = |room: &mut [u8]| {
+            let (part, rest) = value.split_at(room.len().min(value.len()));
+            room[..part.len()].copy_from_slice(part);
+            value = rest;
+        };
+        let header = self.header(head);
+        let shape = header.shape();
+        fill(&mut self.cell_mut(head)[link_at(&header, shape.pieces().len())..shape.head_bytes]);
+        for (index, &bytes) in shape.pieces().iter().enumerate() {
+            let piece = self.link(head, link_at(&header, index));
+            fill(&mut self.cell_mut(piece)[ADDRESS_BYTES..bytes.into()]);
+        }
+    }
+
+    /// Frees a record. If another one moved to `head`, returns its former address, and the caller updates its index.
+    #[must_use]
+    pub(super) fn free(&mut self, head: u32) -> Option<u32> {
+        let header = self.header(head);
+        let shape = header.shape();
+        // Backwards: if a piece of this record moves, the search below must find its link before any stale one.
+        for (index, &bytes) in shape.pieces().iter().enumerate().rev() {
+            let hole = self.link(head, link_at(&header, index));
+            if let Some(moved) = self.swap_remove(Class::of_piece(bytes), hole) {
+                let owner = self.link(hole, 0);
+                let at = self.links(owner).find(|at| self.link(owner, *at) == moved);
+                self.set_link(owner, at.expect("a head links to its pieces"), hole);
+            }
+        }
+        let moved = self.swap_remove(Class::of_head(shape.head_bytes), head)?;
+        for at in self.links(head) {
+            self.set_link(self.link(head, at), 0, head);
+        }
+        Some(moved)
+    }
+
+    /// See [`PageTable::evacuate`].
+    pub(super) fn evacuate(&mut self, chunks: usize, pages_max: usize) {
+        self.table.evacuate(chunks, pages_max);
+    }
+
+    fn push(&mut self, class: Class) -> u32 {
+        let slab = &mut self.classes[class.number];
+        if slab.pages.is_empty() || PAGE_BYTES < slab.end + class.bytes {
+            slab.pages.push(self.table.allocate());
+            slab.end = 0;
+        }
+        slab.end += class.bytes;
+        slab.last_cell(class)
+    }
+
+    /// Moves the last cell of a class into `hole`; returns its former address unless it was the hole.
+    fn swap_remove(&mut self, class: Class, hole: u32) -> Option<u32> {
+        let slab = &mut self.classes[class.number];
+        let moved = Some(slab.last_cell(class)).filter(|last| *last != hole);
+        if let Some(last) = moved {
+            self.table.copy(split(last), split(hole), class.bytes);
+        }
+        slab.end -= class.bytes;
+        if slab.end == 0 {
+            self.table.free(slab.pages.pop().expect("it held the last cell"));
+            slab.end = PAGE_BYTES - PAGE_BYTES % class.bytes;
+            if slab.pages.len() < slab.pages.capacity() / 8 {
+                slab.pages.shrink_to_fit();
+            }
+        }
+        moved
+    }
+
+    /// The bytes from an address to the end of its page.
+    #[inline(always)]
+    fn cell(&self, address: u32) -> &[u8] {
+        let (page, offset) = split(address);
+        &self.table.page(page)[offset..]
+    }
+
+    #[inline(always)]
+    fn cell_mut(&mut self, address: u32) -> &mut [u8] {
+        let (page, offset) = split(address);
+        &mut self.table.page_mut(page)[offset..]
+    }
+
+    /// The offsets of a head's links to its pieces.
+    fn links(&self, head: u32) -> impl Iterator<Item = usize> + use<> {
+        let header = self.header(head);
+        (0..header.shape().pieces().len()).map(move |index| link_at(&header, index))
+    }
+
+    fn link(&self, cell: u32, at: usize) -> u32 {
+        u32::from_le_bytes(layout::field(self.cell(cell), at))
+    }
+
+    fn set_link(&mut self, cell: u32, at: usize, target: u32) {
+        self.cell_mut(cell)[at..][..ADDRESS_BYTES].copy_from_slice(&target.to_le_bytes());
+    }
+}
+
+impl Slab {
+    fn last_cell(&self, class: Class) -> u32 {
+        self.pages[self.pages.len() - 1] * PAGE_UNITS + ((self.end - class.bytes) / UNIT_BYTES) as u32
+    }
+}
+
+fn split(address: u32) -> (u32, usize) {
+    (address / PAGE_UNITS, (address % PAGE_UNITS) as usize * UNIT_BYTES)
+}
+
+fn link_at(header: &Header, piece: usize) -> usize {
+    header.prefix_bytes() + piece * ADDRESS_BYTES
+}
