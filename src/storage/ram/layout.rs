@@ -75,7 +75,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(slot: usize, key: &Key, record: &Record<'_>) -> Self {
         let value = record.value.unwrap_or_default();
         Self {

@@ -125,7 +125,12 @@ impl Shard {
     #[inline(always)]
     pub(super) fn find(&self, place: Place, key: &Key) -> Option<Found> {
         let index = &self.partitions.get(place.slot)?.index;
-        let (position, head) = index.find(place.hash, |head| self.slabs.key_bytes(head) == key.as_bytes())?;
+        let key = key.as_bytes();
+        let (position, head) = index.find(
+            place.hash,
+            #[inline(always)]
+            |head| self.slabs.key_bytes(head) == key,
+        )?;
         Some(Found { position, head, header: self.slabs.header(head) })
     }
 
