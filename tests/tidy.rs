@@ -198,8 +198,8 @@ const IMPURE: &[&str] = &[
     "eprintln!",
 ];
 
-/// Runs of the simulator are whole; side by side they are on threads.
-const THREADED: &str = "sim/many.rs";
+/// These run independent simulations or stress tests in parallel.
+const THREADED: [&str; 3] = ["sim/many.rs", "ram/tests/threads.rs", "reply_cache/tests.rs"];
 
 /// The shell.
 const SHELL: &[&str] = &["server", "admin", "local_cluster", "cli", "main"];
@@ -338,7 +338,8 @@ fn the_core_touches_nothing_outside() {
         if SHELL.contains(&module.as_str()) {
             continue;
         }
-        let is_allowed = |impure: &str| impure == "std::thread" && path.ends_with(THREADED);
+        let is_allowed =
+            |impure: &str| impure == "std::thread" && THREADED.iter().any(|file| path.ends_with(file));
         let impure = IMPURE.iter().filter(|impure| code.contains(**impure) && !is_allowed(impure));
         for impure in impure {
             wrong.push(format!("{} has {impure}", path.display()));
@@ -351,7 +352,10 @@ fn the_core_touches_nothing_outside() {
 fn unsafe_is_where_linux_is_called_and_explained() {
     for (path, _, code) in sources() {
         let blocks = code.matches("unsafe {").count();
-        if path.ends_with("server/udp.rs") || path.ends_with("server/udp/sending.rs") {
+        if ["server/udp.rs", "server/udp/sending.rs", "ram/pool/page_table.rs"]
+            .iter()
+            .any(|file| path.ends_with(file))
+        {
             let text = fs::read_to_string(&path).expect("readable");
             assert!(blocks <= text.matches("// SAFETY:").count(), "every block has its line");
         } else {

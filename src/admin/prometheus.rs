@@ -144,7 +144,7 @@ impl Page<'_> {
             ),
             (
                 "memory_allocated_bytes",
-                "Memory in use plus free blocks that the storage engine keeps.",
+                "Memory in use plus free pages that the storage engine keeps.",
                 state.allocated_bytes,
             ),
             ("memory_live_bytes", "Memory that stored records and their indexes occupy.", state.live_bytes.0),

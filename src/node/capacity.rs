@@ -12,7 +12,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-/// A plan may fill a node to this percentage of its capacity. Shards do not fill evenly.
+/// A plan may fill a node to this percentage of its capacity. The rest covers estimation error.
 const FILL_PERCENT_MAX: u64 = 95;
 
 /// Why a layout does not fit: its most overfull member.

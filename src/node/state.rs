@@ -55,7 +55,7 @@ pub struct KnownMember {
 pub struct NodeState {
     /// Memory used by records, hints and the reply cache, and its limit.
     pub memory_bytes: (usize, usize),
-    /// The memory in use plus free blocks that the engine keeps.
+    /// The memory in use plus free pages that the engine keeps.
     pub allocated_bytes: usize,
     /// Memory that stored records occupy, and the amount at which new keys are refused.
     pub live_bytes: (usize, usize),

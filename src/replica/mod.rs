@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::{Key, Value};
 use witness::Witnesses;
 
-/// Deletes of absent keys may leave one tombstone, of about 150 bytes, per this many bytes of capacity.
+/// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
 const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 
 /// This node's share of the data.
@@ -191,7 +191,7 @@ impl Replica {
 
     /// See [`Engine::prefetch`].
     pub fn prefetch(&self, keys: &[(u16, &Key)]) {
-        let _ = keys;
+        self.engine.prefetch(keys);
     }
 
     /// Looks a key up without its bytes.

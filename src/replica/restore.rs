@@ -1,7 +1,7 @@
 //! Parallel log replay into the storage engine.
 //!
-//! Invariant: each shard replays its entries in log order, so it needs no more memory than it had. Shards replay in
-//! parallel if the shell has threads to spare.
+//! Invariant: each shard replays its entries in log order, so after each batch the engine holds no more than it did.
+//! Shards replay in parallel if the shell has threads to spare.
 
 use super::Replica;
 use crate::cluster::ClusterView;
