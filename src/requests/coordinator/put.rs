@@ -138,6 +138,7 @@ impl Coordinator {
         let outcome = self.shared.replica.apply_if(partition, &write, |mut meta| {
             if let Some(tombstone) = meta.take_if(|meta| may_be_stale && meta.removed) {
                 self.shared.clock.observe(tombstone.version.time);
+                op.replaced_tombstone = Some(tombstone.version);
             }
             plan = self.plan(turn, arrival, mutation, meta, &mut op);
             matches!(plan, Plan::Store | Plan::StoreWitnessed).then_some(op.version)

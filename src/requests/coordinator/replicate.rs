@@ -252,7 +252,11 @@ impl Coordinator {
                 WriteOutcome::Applied => {
                     // An overdue target has been counted as late.
                     waited = (target.state == TargetState::Waiting).then(|| turn.now.since(target.sent_at));
-                    op.found = op.found.with(existed);
+                    // A fallback replica's value may be left from an earlier outage, so it does not outweigh a tombstone.
+                    let may_be_stale = target.hint_for.is_some()
+                        && op.kind.polls_holders()
+                        && op.replaced_tombstone.is_some();
+                    op.found = op.found.with(existed && !may_be_stale);
                     TargetState::Acknowledged
                 }
                 WriteOutcome::NoSpace if target.hint_for.is_some() => TargetState::Skipped(Skip::Fallback),

@@ -34,7 +34,7 @@ pub(crate) struct WriteOp {
     pub(super) restarts: u8,
     /// The newer write of the key that delays retransmissions of this one.
     pub(super) waits_for: Option<Version>,
-    /// What a rollback restores.
+    /// The coordinator's previous record, if that was a tombstone. A rollback restores it.
     pub(super) replaced_tombstone: Option<Version>,
     /// The value of a success reply.
     pub(super) payload: Option<Box<[u8]>>,
