@@ -165,6 +165,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "servers",
             "stages",
             "cluster_bench cores_bench",
+            "goals_bench",
             "endure",
             "flame",
             "check_command",
@@ -349,7 +350,7 @@ fn the_core_touches_nothing_outside() {
 }
 
 #[test]
-fn unsafe_is_where_linux_is_called_and_explained() {
+fn unsafe_is_confined_and_explained() {
     for (path, _, code) in sources() {
         let blocks = code.matches("unsafe {").count();
         if ["server/udp.rs", "server/udp/sending.rs", "ram/pool/page_table.rs"]

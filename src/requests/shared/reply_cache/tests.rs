@@ -129,14 +129,14 @@ fn borrowed_memory_is_returned_without_a_stall() {
     for now in (0..24_000).step_by(100) {
         if now == 6_000 {
             assert!(cache.is_borrowing());
-            cache.budget.charge(17 << 20);
+            cache.budget.charge(16 << 20);
         }
         if now == 10_000 {
-            cache.budget.charge(2 << 20);
+            cache.budget.charge(3 << 20);
         }
         cache.review(at(now), true);
         cache.expire(at(now));
-        let offered = (0..if now < 6_000 { 5_000 } else { 3_500 }).map(|number| request(now << 16 | number));
+        let offered = (0..if now < 6_000 { 6_500 } else { 2_700 }).map(|number| request(now << 16 | number));
         admitted[now as usize / 1_000] +=
             offered.filter(|request| execute(&cache, now, *request, ONE)).count();
     }
