@@ -147,10 +147,14 @@ upgrade: build ## Rolling upgrade and rollback under load, from each earlier rel
 endure-list: build ## List the fault scenarios
 	$(TEST) endure --list
 
-bench: build ## Benchmark against an echo server, memcached and Redis (20 minutes, needs an idle machine); results in DIR/bench.md
+bench: build ## Benchmark against an echo server, memcached, Redis and Valkey (20 minutes, needs an idle machine); results in DIR/bench.md
 	$(BENCH)
 
-bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis Cluster and etcd (5 minutes, needs an idle machine); results in DIR/bench-cluster.md
+.PHONY: bench-goals
+bench-goals: build ## Measure the speed goals against Redis and Valkey (9 minutes, needs an idle machine; ROWS=a,b selects rows); results in DIR/bench-goals.md
+	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
+
+bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md
 	$(TEST) bench --cluster --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cluster.json --markdown $(DIR)/bench-cluster.md $(BENCH_OPTIONS)
 
 .PHONY: pictures
@@ -227,7 +231,7 @@ lookups: ## Measure preference list lookups per second on one core
 flamegraph: build ## Profile an episode before and after its change (EPISODE=n), or one configuration (CONFIG=name [NAME=x])
 	$(TEST) flame take $(if $(EPISODE),--episode $(EPISODE)) $(if $(CONFIG),--config $(CONFIG)) $(if $(NAME),--name $(NAME)) $(FLAME_HOW)
 
-flamegraph-all: build ## Profile all episodes and write the index: 11 x 2 x 5 runs of about 4 + FLAME_SECONDS seconds
+flamegraph-all: build ## Profile all episodes and write the index: 14 x 2 x 5 runs of about 4 + FLAME_SECONDS seconds
 	$(TEST) flame all $(FLAME_HOW)
 
 flamegraph-diff: build ## Compare two profiles (A=name B=name) as flame graphs and tables

@@ -41,8 +41,8 @@ pub enum Command {
     Compare(reports::CompareArguments),
     /// Prints shell completions or the man page; without arguments, lists what it can print
     Print(Print),
-    /// Starts and benchmarks one Violet node, an echo server, memcached and Redis, and checks the ratios
-    /// between them.
+    /// Starts and benchmarks one Violet node, an echo server, memcached, Redis and Valkey, and checks the
+    /// ratios between them.
     #[cfg(target_os = "linux")]
     Bench(bench::BenchArguments),
     /// Runs the echo server for `bench`.

@@ -22,7 +22,7 @@ use crate::check_command::still_there;
 use crate::host::{self, Ticks};
 use crate::interrupt::Stop;
 use crate::load::phase::{format_name, run_phase};
-use crate::load::{Glimpse, PhasePlan, Work};
+use crate::load::{Glimpse, IdKind, PhasePlan, Work};
 use crate::names::{KEY_BYTES_MAX, KEY_BYTES_MIN, KeyNames, Mark};
 use crate::report::{Preamble, Progress};
 use crate::settings::CommonArguments;
@@ -95,6 +95,9 @@ pub struct LoadArguments {
     /// same server. The preload is not batched.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub batch: usize,
+    /// Kind of request ID, for the preload too.
+    #[arg(long, default_value = "course")]
+    pub ids: IdKind,
     /// Load generator threads. The keys are divided among them.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub threads: usize,
@@ -229,6 +232,7 @@ fn plans(arguments: &LoadArguments) -> Plans {
         mix: arguments.mix,
         key_order: arguments.key_order,
         route: arguments.route,
+        ids: arguments.ids,
         waits_ms: arguments.waits_ms.clone(),
         in_flight_max: arguments.in_flight_max,
         overload_restarts: arguments.overload_restarts,
@@ -236,6 +240,7 @@ fn plans(arguments: &LoadArguments) -> Plans {
     };
     let fill = PhasePlan {
         route: arguments.route,
+        ids: arguments.ids,
         waits_ms: arguments.waits_ms.clone(),
         ..PhasePlan::fill(arguments.fill_clients.max(arguments.threads))
     };
@@ -273,7 +278,7 @@ fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Cont
 }
 
 fn begin_result(arguments: &LoadArguments, servers: &[SocketAddr], seed: u64, format: Format) -> RunResult {
-    let settings = BTreeMap::from([
+    let mut settings = BTreeMap::from([
         ("format".to_owned(), format_name(format).to_owned()),
         ("keys".to_owned(), arguments.keys.to_string()),
         ("key-bytes".to_owned(), arguments.key_bytes.to_string()),
@@ -286,6 +291,10 @@ fn begin_result(arguments: &LoadArguments, servers: &[SocketAddr], seed: u64, fo
         ("batch".to_owned(), arguments.batch.to_string()),
         ("threads".to_owned(), arguments.threads.to_string()),
     ]);
+    // `compare` rejects results whose settings differ, and older results lack this one.
+    if arguments.ids != IdKind::Course {
+        settings.insert("ids".to_owned(), arguments.ids.name().to_owned());
+    }
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     RunResult {
         layout: LAYOUT,

@@ -20,6 +20,8 @@ mod command_line;
 mod cores_bench;
 mod endure;
 mod flame;
+#[cfg(target_os = "linux")]
+mod goals_bench;
 mod grid_command;
 mod host;
 mod judge;
@@ -68,6 +70,8 @@ fn main() -> ExitCode {
         Command::Bench(arguments) if arguments.cluster => cluster_bench::run(&arguments),
         #[cfg(target_os = "linux")]
         Command::Bench(arguments) if arguments.cores => cores_bench::run(&arguments),
+        #[cfg(target_os = "linux")]
+        Command::Bench(arguments) if arguments.goals => goals_bench::run(&arguments),
         #[cfg(target_os = "linux")]
         Command::Bench(arguments) => bench::run(&arguments),
         #[cfg(target_os = "linux")]

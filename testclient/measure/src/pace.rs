@@ -10,8 +10,8 @@
 //! as it always has, or graphs taken now could not be held against those in the folder. The number of sockets is a
 //! setting of each episode, since few sockets make many replies go to one address, while the engine chooses it itself.
 //! And the engine gathers what is due and lets the kernel cut packed bursts, which fills a node's receive batches and
-//! would change the very thing that the episodes about batches show; here each request is a datagram and a call of its
-//! own.
+//! would change the very thing that the episodes about batches show; here each request or batch is one datagram and
+//! one system call.
 //!
 //! Deliberately not here: closed loops, retries and judged values (`load`), and several threads: one sends far more
 //! than a cluster on the same machine can take.
@@ -23,15 +23,17 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use socket2::SockRef;
+use violet_client::wire::batch::{self, Batch};
 use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
 
-use crate::load::RECEIVE_BUFFER_BYTES;
+use crate::load::{IdKind, RECEIVE_BUFFER_BYTES, Sessions};
+use crate::routes::Routes;
 use crate::values::Random;
 
 /// Longest sleep between two looks at sockets and clock.
 const REST_MAX: Duration = Duration::from_micros(100);
-/// Requests sent before replies are looked at, when many are due.
+/// Datagrams sent before replies are looked at, when many are due.
 const BURST_MAX: u64 = 32;
 /// Requests that can be under way; an older one that is still unanswered then is lost.
 const UNDER_WAY_MAX: usize = 1 << 16;
@@ -47,6 +49,8 @@ pub enum Entry {
     First,
     /// A random node for each request.
     Random,
+    /// A random node for each datagram, with keys that it coordinates.
+    Coordinator,
 }
 
 impl Entry {
@@ -55,6 +59,7 @@ impl Entry {
         match self {
             Self::First => "first",
             Self::Random => "random",
+            Self::Coordinator => "coordinator",
         }
     }
 }
@@ -68,6 +73,12 @@ pub struct Pace {
     pub entry: Entry,
     /// Requests a second.
     pub rate: u32,
+    /// Requests per datagram, which are all due at once.
+    pub batch: u64,
+    /// The wire format.
+    pub format: Format,
+    /// The kind of request ID.
+    pub ids: IdKind,
     /// Sockets that they are spread over.
     pub sockets: usize,
     /// Keys are the numbers below this.
@@ -128,6 +139,9 @@ struct Engine<'a> {
     sockets: Vec<UdpSocket>,
     started: Instant,
     nonce: u64,
+    sessions: Option<Sessions>,
+    /// The keys to request from each server.
+    keys: Vec<Vec<Key>>,
     random: Random,
     /// When each request under way was due, in nanoseconds plus one; 0 = not under way.
     due_at: Vec<u64>,
@@ -139,17 +153,21 @@ struct Engine<'a> {
 /// Asks at the pace until the window is over.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or the placement cannot be fetched.
 pub fn run(pace: &Pace, watch: &Watch) -> io::Result<Paced> {
     let sockets = (0..pace.sockets).map(|_| open_socket()).collect::<io::Result<_>>()?;
     let histogram = || Histogram::new_with_bounds(1_000, LATENCY_NS_MAX, 3).expect("the bounds are in order");
     let mut random = Random::new(pace.seed);
+    // A raw datagram must not start like a protobuf envelope.
+    let nonce = Random::new(Random::fresh_seed()).next() | 0x80;
     let mut engine = Engine {
         pace,
         watch,
         sockets,
+        keys: keys_by_server(pace)?,
         started: Instant::now(),
-        nonce: Random::new(Random::fresh_seed()).next(),
+        nonce,
+        sessions: (pace.ids == IdKind::Session).then(|| Sessions::new(nonce)),
         value: random.bytes(pace.value_bytes),
         random,
         due_at: vec![0; UNDER_WAY_MAX],
@@ -158,6 +176,20 @@ pub fn run(pace: &Pace, watch: &Watch) -> io::Result<Paced> {
     };
     engine.run();
     Ok(engine.paced)
+}
+
+fn keys_by_server(pace: &Pace) -> io::Result<Vec<Vec<Key>>> {
+    let all = (0..pace.keys).map(Pace::key);
+    if pace.entry != Entry::Coordinator {
+        return Ok(vec![all.collect(); pace.servers.len()]);
+    }
+    let routes = Routes::learn(&pace.servers, pace.format).map_err(io::Error::other)?;
+    let (mut keys, mut random) = (vec![Vec::new(); pace.servers.len()], Random::new(pace.seed));
+    all.for_each(|key| keys[routes.server(&key, true, &mut random)].push(key));
+    if keys.iter().any(Vec::is_empty) {
+        return Err(io::Error::other("a node coordinates none of the keys"));
+    }
+    Ok(keys)
 }
 
 fn open_socket() -> io::Result<UdpSocket> {
@@ -175,8 +207,8 @@ impl Engine<'_> {
         let mut next = 0;
         while next < total && !self.watch.stop.load(Ordering::Relaxed) {
             let due = self.number_due_before(self.started.elapsed()).min(total);
-            let until = due.min(next + BURST_MAX);
-            (next..until).for_each(|number| self.send(number));
+            let until = due.min(next + BURST_MAX * self.pace.batch);
+            (next..until).step_by(self.pace.batch as usize).for_each(|number| self.send(number));
             next = until;
             self.drain(&mut buffer);
             if next == due {
@@ -191,18 +223,49 @@ impl Engine<'_> {
     }
 
     fn due(&self, number: u64) -> Duration {
-        Duration::from_nanos((u128::from(number) * 1_000_000_000 / u128::from(self.pace.rate)) as u64)
+        let first = number - number % self.pace.batch;
+        Duration::from_nanos((u128::from(first) * 1_000_000_000 / u128::from(self.pace.rate)) as u64)
     }
 
     fn number_due_before(&self, moment: Duration) -> u64 {
-        (moment.as_nanos() * u128::from(self.pace.rate)).div_ceil(1_000_000_000) as u64
+        let due = (moment.as_nanos() * u128::from(self.pace.rate)).div_ceil(1_000_000_000) as u64;
+        due.next_multiple_of(self.pace.batch)
     }
 
     fn is_counted(&self, due: Duration) -> bool {
         self.pace.warm_up <= due && due < self.pace.warm_up + self.pace.window
     }
 
-    fn send(&mut self, number: u64) {
+    /// Sends the datagram that starts with request `first`.
+    fn send(&mut self, first: u64) {
+        let server = match self.pace.entry {
+            Entry::First => 0,
+            Entry::Random | Entry::Coordinator => self.random.below(self.pace.servers.len()),
+        };
+        if self.pace.batch == 1 {
+            self.encode(first, server);
+        } else {
+            let mut batch = Batch::default();
+            for number in first..first + self.pace.batch {
+                self.encode(number, server);
+                assert!(batch.push(&self.datagram), "the requests fit in a batch");
+            }
+            self.datagram.clear();
+            batch.encode(self.pace.format, id_of(self.nonce, !first), &mut self.datagram);
+        }
+        let socket = &self.sockets[(first / self.pace.batch) as usize % self.sockets.len()];
+        // A failed send gets no reply and counts as lost.
+        let _ = socket.send_to(&self.datagram, self.pace.servers[server]);
+    }
+
+    /// Starts a request and leaves it in `self.datagram`.
+    fn encode(&mut self, number: u64, server: usize) {
+        let id = match &mut self.sessions {
+            Some(sessions) => {
+                sessions.issue(number as usize % UNDER_WAY_MAX, |slot, _| self.due_at[slot] != 0)
+            }
+            None => id_of(self.nonce, number),
+        };
         let due = self.due(number);
         self.due_at[number as usize % UNDER_WAY_MAX] = due.as_nanos() as u64 + 1;
         if self.is_counted(due) {
@@ -210,35 +273,41 @@ impl Engine<'_> {
             let lateness = self.started.elapsed().saturating_sub(due);
             self.paced.lateness.saturating_record(lateness.as_nanos() as u64);
         }
-        let key = Pace::key(self.random.below(self.pace.keys));
+        let key = self.keys[server][self.random.below(self.keys[server].len())];
         let operation = if self.random.below(100) < self.pace.gets_percent {
             Operation::Get { key }
         } else {
             Operation::Put { key, value: Value { bytes: &self.value, version: 0 } }
         };
-        let request = Request { format: Format::Protobuf, id: id_of(self.nonce, number), operation };
+        let request = Request { format: self.pace.format, id, operation };
         self.datagram.clear();
         encode_request(&request, &mut self.datagram);
-        let server = match self.pace.entry {
-            Entry::First => 0,
-            Entry::Random => self.random.below(self.pace.servers.len()),
-        };
-        let socket = &self.sockets[number as usize % self.sockets.len()];
-        // What the kernel refuses gets no answer, and so is counted as lost.
-        let _ = socket.send_to(&self.datagram, self.pace.servers[server]);
     }
 
     fn drain(&mut self, buffer: &mut [u8]) {
         for index in 0..self.sockets.len() {
             while let Ok(bytes) = self.sockets[index].recv(buffer) {
-                self.on_reply(&buffer[..bytes]);
+                self.on_datagram(&buffer[..bytes]);
             }
         }
     }
 
+    fn on_datagram(&mut self, datagram: &[u8]) {
+        if self.pace.batch == 1 {
+            return self.on_reply(datagram);
+        }
+        let response = decode_response(self.pace.format, batch::COMMAND, datagram).ok();
+        let Some(value) = response.and_then(|response| response.value) else { return };
+        batch::replies(value.bytes).filter_map(|(_, reply)| reply).for_each(|reply| self.on_reply(reply));
+    }
+
     fn on_reply(&mut self, datagram: &[u8]) {
-        let Ok(response) = decode_response(Format::Protobuf, 0, datagram) else { return };
-        let Some(number) = number_of(self.nonce, response.id) else { return };
+        let Ok(response) = decode_response(self.pace.format, 0, datagram) else { return };
+        let number = match &self.sessions {
+            Some(sessions) => sessions.read(response.id).map(|(_, number)| number),
+            None => number_of(self.nonce, response.id),
+        };
+        let Some(number) = number else { return };
         let due = self.due(number);
         let place = &mut self.due_at[number as usize % UNDER_WAY_MAX];
         // A second reply, or one to a request whose place was taken over by a later one.
@@ -283,6 +352,9 @@ mod tests {
             servers: vec![server.local_addr().expect("bound")],
             entry: Entry::Random,
             rate: 1_000,
+            batch: 1,
+            format: Format::Protobuf,
+            ids: IdKind::Course,
             sockets: 3,
             keys: 10,
             value_bytes: 20,

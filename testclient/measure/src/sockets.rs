@@ -3,7 +3,7 @@
 //! [`Inbox`] takes up to [`BATCH`] datagrams with one `recvmmsg`. [`Outbox`] sends runs of datagrams of
 //! one length, either with `sendmmsg`, each a message of its own, or packed with `UDP_SEGMENT`: one
 //! message that the kernel cuts, which costs the sender a quarter. The receiver sees no difference.
-//! Deliberately not here: `UDP_GRO`. Ordinary clients do not have it, and with it a server that sends
+//! [`Inbox`] does not use `UDP_GRO`. Ordinary clients do not have it, and with it a server that sends
 //! segments would be measured at what only this generator can receive.
 
 use std::io::{self, IoSlice, IoSliceMut};
@@ -13,7 +13,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::sys::socket::{
-    ControlMessage, MsgFlags, MultiHeaders, SockaddrLike, recvmmsg, sendmmsg, sendmsg, setsockopt, sockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, MultiHeaders, RecvMsg, SockaddrLike, recvmmsg, sendmmsg,
+    sendmsg, setsockopt, sockopt,
 };
 use socket2::{Domain, Socket, Type};
 
@@ -194,6 +195,15 @@ impl<S: SockaddrLike + Copy> Outbox<S> {
         }
         Ok(())
     }
+}
+
+/// The length of the datagrams that GRO coalesced into a message, or else of the message itself. Never 0.
+pub fn segment_bytes<S>(message: &RecvMsg<'_, '_, S>) -> usize {
+    let coalesced = message.cmsgs().into_iter().flatten().find_map(|control| match control {
+        ControlMessageOwned::UdpGroSegments(bytes) => usize::try_from(bytes).ok(),
+        _ => None,
+    });
+    coalesced.unwrap_or(message.bytes).max(1)
 }
 
 /// How many datagrams of this length one message takes.

@@ -15,16 +15,19 @@ pub struct Counters {
     pub switches: u64,
     /// UDP datagrams and TCP segments that this machine has sent, whoever did.
     pub packets: u64,
+    /// IP fragments created in this thread's network namespace.
+    pub fragments: u64,
 }
 
 impl Counters {
     /// Reads them.
     pub fn look(pids: &[u32]) -> Self {
-        let tables = fs::read_to_string("/proc/net/snmp").unwrap_or_default();
+        let tables = fs::read_to_string("/proc/thread-self/net/snmp").unwrap_or_default();
         Self {
             processor_nanos: processor_nanos(pids).unwrap_or_default(),
             switches: pids.iter().map(|&pid| switches_of(pid)).sum(),
             packets: sent(&tables, "Udp:", "OutDatagrams") + sent(&tables, "Tcp:", "OutSegs"),
+            fragments: sent(&tables, "Ip:", "FragCreates"),
         }
     }
 
@@ -34,6 +37,7 @@ impl Counters {
             processor_nanos: self.processor_nanos.saturating_sub(before.processor_nanos),
             switches: self.switches.saturating_sub(before.switches),
             packets: self.packets.saturating_sub(before.packets),
+            fragments: self.fragments.saturating_sub(before.fragments),
         }
     }
 }

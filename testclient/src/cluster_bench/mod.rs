@@ -1,4 +1,4 @@
-//! `bench --cluster`: fifteen nodes of Violet beside a bare relay with the same datagrams, Redis Cluster and etcd.
+//! `bench --cluster`: fifteen nodes of Violet beside a bare relay with the same datagrams, Redis, Valkey and etcd.
 //!
 //! All clusters run at the same time and are measured one after the other, in an order that turns with the round, by the same
 //! clients with the same keys, values and mix ([`violet_measure::bench::clients`]). Ratios are taken within a round. Besides
@@ -6,8 +6,8 @@
 //! node has a machine of its own, packets, system calls and switches. Deliberately not here: one node (`bench`), and clusters
 //! that fail (`endure`).
 
-mod counters;
-mod subjects;
+pub mod counters;
+pub mod subjects;
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use violet_measure::bench::clients::{
     Clients, Counts, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, Speaker, VALUE_BYTES, WARM_UP,
 };
 use violet_measure::bench::speakers::{Data, Datagrams, Entry, Etcd, Language, Redis};
-use violet_measure::bench::{BenchArguments, Machine};
+use violet_measure::bench::{BenchArguments, Machine, Peer};
 use violet_measure::routes::Routes;
 use violet_results::result_file::check_writable;
 use violet_results::statistics::Estimate;
@@ -35,7 +35,7 @@ const ROUNDS_QUICK: u32 = 3;
 const SAMPLE: Duration = Duration::from_millis(1_000);
 const SAMPLE_QUICK: Duration = Duration::from_millis(400);
 /// From one cluster's first port to the next one's.
-const PORTS: u16 = 40;
+pub const PORTS: u16 = 40;
 
 /// A way to ask a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -47,17 +47,21 @@ enum Subject {
     Relay,
     RedisWait,
     Redis,
+    ValkeyWait,
+    Valkey,
     Etcd,
 }
 
 impl Subject {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Violet,
         Self::VioletRouted,
         Self::VioletProtobuf,
         Self::Relay,
         Self::RedisWait,
         Self::Redis,
+        Self::ValkeyWait,
+        Self::Valkey,
         Self::Etcd,
     ];
 
@@ -69,6 +73,8 @@ impl Subject {
             Self::Relay => "bare relay",
             Self::RedisWait => "redis cluster, WAIT 2",
             Self::Redis => "redis cluster",
+            Self::ValkeyWait => "valkey cluster, WAIT 2",
+            Self::Valkey => "valkey cluster",
             Self::Etcd => "etcd",
         }
     }
@@ -130,6 +136,7 @@ struct Clusters {
     violet: Running,
     relay: Running,
     redis: Option<Running>,
+    valkey: Option<Running>,
     etcd: Option<Running>,
 }
 
@@ -144,14 +151,20 @@ impl Clusters {
             port = port.checked_add(PORTS).ok_or("--port: too few ports above it; use a lower port")?;
             Ok::<_, String>(own)
         };
+        let peer = |peer: Peer, port| {
+            peer.find().ok().map(|_| subjects::peer(peer, directory, port, NODES)).transpose()
+        };
         let clusters = Self {
-            violet: subjects::violet(&violet, &arguments.settings, directory, next("violet")?)?,
+            violet: subjects::violet(&violet, &arguments.settings, directory, next("violet")?, NODES)?,
             relay: subjects::relay(directory, next("the relay")?)?,
-            redis: subjects::redis(directory, next("redis")?)?,
+            redis: peer(Peer::Redis, next("redis")?)?,
             etcd: subjects::etcd(directory, next("etcd")?)?,
+            valkey: peer(Peer::Valkey, next("valkey")?)?,
         };
         progress.clear();
-        for (program, cluster) in [("redis-server", &clusters.redis), ("etcd", &clusters.etcd)] {
+        for (program, cluster) in
+            [("redis-server", &clusters.redis), ("valkey-server", &clusters.valkey), ("etcd", &clusters.etcd)]
+        {
             if cluster.is_none() {
                 eprintln!("violet-testclient: {program} is not installed: its rows are skipped");
             }
@@ -161,7 +174,13 @@ impl Clusters {
 
     /// Whether all processes are still there: figures of a cluster without one of its nodes would be another's.
     fn check(&mut self) -> Result<(), String> {
-        let all = [Some(&mut self.violet), Some(&mut self.relay), self.redis.as_mut(), self.etcd.as_mut()];
+        let all = [
+            Some(&mut self.violet),
+            Some(&mut self.relay),
+            self.redis.as_mut(),
+            self.valkey.as_mut(),
+            self.etcd.as_mut(),
+        ];
         all.into_iter().flatten().find_map(Running::loss).map_or(Ok(()), Err)
     }
 
@@ -170,6 +189,7 @@ impl Clusters {
             Subject::Violet | Subject::VioletRouted | Subject::VioletProtobuf => Some(&self.violet),
             Subject::Relay => Some(&self.relay),
             Subject::RedisWait | Subject::Redis => self.redis.as_ref(),
+            Subject::ValkeyWait | Subject::Valkey => self.valkey.as_ref(),
             Subject::Etcd => self.etcd.as_ref(),
         }
     }
@@ -188,8 +208,10 @@ fn clients(subject: Subject, cluster: &Running, cell: Cell, data: Data, mix: Mix
         }
         Subject::VioletProtobuf => Box::new(datagrams(Language::Protobuf, any())?),
         Subject::Relay => Box::new(datagrams(Language::Relay, any())?),
-        Subject::RedisWait => Box::new(Redis::new(data, servers, REPLICAS, cell.clients)?),
-        Subject::Redis => Box::new(Redis::new(data, servers, 0, cell.clients)?),
+        Subject::RedisWait | Subject::ValkeyWait => {
+            Box::new(Redis::new(data, servers, REPLICAS, cell.clients)?)
+        }
+        Subject::Redis | Subject::Valkey => Box::new(Redis::new(data, servers, 0, cell.clients)?),
         Subject::Etcd => Box::new(Etcd::new(data, servers, cell.clients)?),
     };
     Clients::new(speaker, cell.clients, mix, data.seed)
@@ -283,6 +305,7 @@ struct Record {
     #[serde(skip)]
     seed: u64,
     machine: Machine,
+    peers: [String; 2],
     nodes: usize,
     rounds: usize,
     sample_ms: u128,
@@ -307,7 +330,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
     let mut progress = Progress::begin();
     let clusters = Clusters::start(arguments, &mut progress)?;
     let mut bench = Bench { clusters, seed, sample, loads: 0 };
-    for subject in [Subject::Violet, Subject::Redis, Subject::Etcd] {
+    for subject in [Subject::Violet, Subject::Redis, Subject::Valkey, Subject::Etcd] {
         progress.show(&format!("filling {}", subject.name()));
         bench.fill(subject)?;
     }
@@ -336,6 +359,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
         preamble: Preamble::new(seed, &[]),
         seed,
         machine: Machine::look(),
+        peers: Peer::ALL.map(Peer::describe),
         nodes: NODES,
         rounds,
         sample_ms: sample.as_millis(),
@@ -378,8 +402,12 @@ impl Record {
             "# Cluster comparison\n\n- {processor}, {processors} CPUs, Linux {kernel}, commit \
              {commit}\n- {NODES} nodes with 3 replicas (etcd: 3 members, in memory, through its JSON \
              gateway); {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET\n- seed {}; {} rounds of {} \
-             ms samples; {:.0} s total\n{settings}",
-            self.seed, self.rounds, self.sample_ms, self.took_seconds
+             ms samples; {:.0} s total\n- {}\n{settings}",
+            self.seed,
+            self.rounds,
+            self.sample_ms,
+            self.took_seconds,
+            self.peers.join("; ")
         );
         for cell in CELLS {
             let whom = if cell.asks_first { "requests to the first node" } else { "requests to any node" };
@@ -448,6 +476,9 @@ impl Record {
             (Subject::Violet, Subject::RedisWait),
             (Subject::VioletRouted, Subject::RedisWait),
             (Subject::VioletRouted, Subject::Redis),
+            (Subject::Violet, Subject::ValkeyWait),
+            (Subject::VioletRouted, Subject::ValkeyWait),
+            (Subject::VioletRouted, Subject::Valkey),
         ] {
             for cell in CELLS {
                 let ratio = |figure| self.ratio([violet, other], cell, figure);

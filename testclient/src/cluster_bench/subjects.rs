@@ -2,22 +2,20 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use violet_cli_support::child;
 use violet_measure::bench::speakers::slots_of;
-use violet_measure::bench::{find_program, watch_over};
+use violet_measure::bench::{Peer, find_program, watch_over};
 
 use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
 
 /// Nodes of Violet, of the relay and of Redis.
 pub const NODES: usize = 15;
-/// Those of Redis that have slots; each of them has two replicas.
-pub const MASTERS: usize = 5;
 /// Copies of a key that the master does not have itself.
 pub const REPLICAS: usize = 2;
 /// Members of etcd.
@@ -129,7 +127,13 @@ fn ports(first: u16, count: usize) -> Vec<SocketAddr> {
 ///
 /// # Errors
 /// One sentence.
-pub fn violet(violet: &Path, settings: &[String], directory: &Path, port: u16) -> Result<Running, String> {
+pub fn violet(
+    violet: &Path,
+    settings: &[String],
+    directory: &Path,
+    port: u16,
+    nodes: usize,
+) -> Result<Running, String> {
     let home = Home {
         violet: violet.to_owned(),
         directory: directory.join("violet"),
@@ -137,7 +141,7 @@ pub fn violet(violet: &Path, settings: &[String], directory: &Path, port: u16) -
         admin_port: None,
         settings: settings.to_vec(),
     };
-    let cluster = OwnCluster::start(&home, NODES, &Stop::default())?;
+    let cluster = OwnCluster::start(&home, nodes, &Stop::default())?;
     let (servers, pids) = (cluster.servers.clone(), cluster.pids());
     Ok(Running { servers, pids, processes: Processes::Own(cluster) })
 }
@@ -160,52 +164,67 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
     Ok(running(servers, children))
 }
 
-/// Redis Cluster; the servers are its masters. `None` if it is not installed.
+/// Starts Redis or Valkey: one node, or masters with [`REPLICAS`] replicas each. Only several masters need cluster mode,
+/// whose bus uses the next `count` ports. The servers of the result are the masters.
 ///
 /// # Errors
-/// One sentence.
-pub fn redis(directory: &Path, port: u16) -> Result<Option<Running>, String> {
-    if !is_installed("redis-server") {
-        return Ok(None);
+/// If a port is taken or the nodes do not become ready.
+pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize) -> Result<Running, String> {
+    let (name, addresses) = (peer.name(), ports(port, 2 * count));
+    for address in &addresses {
+        TcpListener::bind(address).map_err(|error| format!("{address} for {name}: {error}; see --port"))?;
     }
-    let nodes = ports(port, NODES);
+    let (nodes, buses) = addresses.split_at(count);
+    let masters = &nodes[..count.div_ceil(1 + REPLICAS)];
     let mut commands = Vec::new();
-    for node in &nodes {
-        let home = directory.join(format!("redis-{}", node.port()));
-        // Of the last run; there may be none.
+    for (node, bus) in nodes.iter().zip(buses) {
+        let home = directory.join(format!("{name}-{}", node.port()));
+        // An earlier run may have left one.
         let _ = fs::remove_dir_all(&home);
         fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
-        let mut command = child::command("redis-server");
-        let text =
-            format!("--bind 127.0.0.1 --port {} --cluster-enabled yes --appendonly no --save", node.port());
-        command.args(text.split(' ')).arg("").arg("--dir").arg(home);
+        let mut command = peer.command(node.port(), &home)?;
+        command.args(["--repl-diskless-sync-delay", "0"]);
+        if 1 < masters.len() {
+            command.args(["--cluster-enabled", "yes", "--cluster-port", &bus.port().to_string()]);
+        } else if *node != masters[0] {
+            command.args(["--replicaof", "127.0.0.1", &port.to_string()]);
+        }
         commands.push(command);
     }
-    let mut children = Children::start(commands, directory, "redis")?;
-    children.await_ready("redis", || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
-    for (master, &node) in nodes.iter().take(MASTERS).enumerate() {
-        let (from, to) = slots_of(master, MASTERS);
-        tell(node, &format!("CLUSTER ADDSLOTSRANGE {from} {}", to - 1))?;
-    }
-    for node in &nodes[1..] {
-        tell(nodes[0], &format!("CLUSTER MEET 127.0.0.1 {}", node.port()))?;
-    }
-    let info = |node, expected: &str| tell(node, "CLUSTER INFO").is_ok_and(|info| info.contains(expected));
-    let everybody = format!("cluster_known_nodes:{NODES}\r");
-    children.await_ready("redis", || nodes.iter().all(|&node| info(node, &everybody)))?;
-    for (replica, &node) in nodes[MASTERS..].iter().enumerate() {
-        let master = tell(nodes[replica % MASTERS], "CLUSTER MYID")?;
-        tell(node, &format!("CLUSTER REPLICATE {}", master.trim()))?;
+    let mut children = Children::start(commands, directory, name)?;
+    children.await_ready(name, || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
+    if 1 < masters.len() {
+        form_cluster(&mut children, name, nodes, masters.len())?;
     }
     let has_replicas = |&node: &SocketAddr| {
-        let expected = format!("connected_slaves:{REPLICAS}\r");
         let replication = tell(node, "INFO replication").unwrap_or_default();
-        replication.contains(&expected) && replication.matches("state=online").count() == REPLICAS
+        replication.matches("state=online").count() == REPLICAS.min(count - 1)
     };
-    children.await_ready("redis", || {
-        nodes.iter().all(|&node| info(node, "cluster_state:ok")) && nodes[..MASTERS].iter().all(has_replicas)
-    })?;
-    Ok(Some(running(nodes[..MASTERS].to_vec(), children)))
+    children.await_ready(name, || masters.iter().all(has_replicas))?;
+    Ok(running(masters.to_vec(), children))
+}
+
+fn form_cluster(
+    children: &mut Children,
+    name: &str,
+    nodes: &[SocketAddr],
+    masters: usize,
+) -> Result<(), String> {
+    for (master, &node) in nodes[..masters].iter().enumerate() {
+        let (from, to) = slots_of(master, masters);
+        tell(node, &format!("CLUSTER ADDSLOTSRANGE {from} {}", to - 1))?;
+        for port in nodes[master + 1..].iter().map(SocketAddr::port) {
+            tell(node, &format!("CLUSTER MEET 127.0.0.1 {port} {}", port + nodes.len() as u16))?;
+        }
+    }
+    for (replica, &node) in nodes[masters..].iter().enumerate() {
+        let master = tell(nodes[replica % masters], "CLUSTER MYID")?;
+        // This fails until the handshake with the master completes.
+        children.await_ready(name, || tell(node, &format!("CLUSTER REPLICATE {}", master.trim())).is_ok())?;
+    }
+    let all_known = format!("cluster_known_nodes:{}\r", nodes.len());
+    let is_ready = |info: String| info.contains("cluster_state:ok") && info.contains(&all_known);
+    children.await_ready(name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
 }
 
 /// Gives Redis a command on a line; its answer without the length.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 
-use super::episodes::{Episode, Side};
+use super::episodes::{Episode, SINGLE, Side};
 use super::groups::{self, Forbidden};
 use super::sampler::Sampler;
 use super::stacks::Stacks;
@@ -49,6 +49,7 @@ const RUN: Episode = Episode {
     entry: Entry::Random,
     rate: 2_000,
     sockets: 16,
+    traffic: SINGLE,
     look_at: "",
     original: None,
 };

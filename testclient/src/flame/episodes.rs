@@ -5,6 +5,8 @@
 //! an episode get the same load: the same nodes, requests and offered rate, which the slower side must
 //! be able to serve, since graphs of different amounts of work cannot be compared.
 
+use violet_client::Format;
+use violet_measure::load::IdKind;
 use violet_measure::pace::Entry;
 
 /// Settings of nodes, `(name, value)`.
@@ -40,11 +42,42 @@ pub struct Episode {
     pub rate: u32,
     /// Sockets of the generator: few make many replies go to one address.
     pub sockets: usize,
+    /// What the generator sends.
+    pub traffic: Traffic,
     /// What to look for in the graphs.
     pub look_at: &'static str,
     /// What the original of 2015 reported, if this is one of its three: an improvement, each time.
     pub original: Option<&'static str>,
 }
+
+impl Episode {
+    /// The request IDs of one side.
+    pub fn ids(&self, side: Side) -> IdKind {
+        self.traffic.ids[usize::from(side.config == self.after.config)]
+    }
+}
+
+/// The requests of an episode.
+#[derive(Clone, Copy, Debug)]
+pub struct Traffic {
+    /// Requests per datagram.
+    pub batch: u64,
+    /// The wire format.
+    pub format: Format,
+    /// The number of keys.
+    pub keys: usize,
+    /// The share of GETs; the rest are PUTs.
+    pub gets_percent: usize,
+    /// Request IDs before and after.
+    pub ids: [IdKind; 2],
+}
+
+/// The requests of a course client.
+pub const SINGLE: Traffic =
+    Traffic { batch: 1, format: Format::Protobuf, keys: 10_000, gets_percent: 50, ids: [IdKind::Course; 2] };
+/// Full batches on enough keys to miss the CPU caches.
+const BATCHED: Traffic =
+    Traffic { batch: 64, format: Format::Raw, keys: 100_000, gets_percent: 50, ids: [IdKind::Session; 2] };
 
 /// The shape of the original's node: four workers, and every datagram a job of its own.
 const AS_IN_2015: Settings =
@@ -72,6 +105,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 5_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Compare the workers' send stacks. On Linux, threads that share a UDP socket rarely contend, \
             so the two graphs should look the same.",
         original: Some("Base: 1,430 requests/s at S16, with a reply socket per worker"),
@@ -89,6 +123,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 5_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Look at SingleUse::open and the matching close: socket, setsockopt, bind and close for every \
             peer message. The change removes these calls.",
         original: Some("Replication: 1,430 to 1,670 requests/s at S16"),
@@ -103,6 +138,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 4_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Compare the send stacks for peer traffic. Neither graph shows lock contention.",
         original: Some("Forwarding: 1,670 to 3,020 requests/s at S16"),
     },
@@ -116,6 +152,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 5_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Look at the lock's slow path and its futex calls, which emulate Go's per-descriptor lock in \
             the 2015 system. Contention grows with the core count, not the request rate.",
         original: None,
@@ -130,6 +167,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 10_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Look at the channel, its wake-ups, and the receive and send calls. Each is now paid once per \
             batch instead of once per request.",
         original: None,
@@ -144,6 +182,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 6_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "The worker stacks disappear, along with the futex calls that wake a thread for one or two datagrams.",
         original: None,
     },
@@ -157,6 +196,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 20_000,
         sockets: 1,
+        traffic: SINGLE,
         look_at: "Look at the callees of sendmmsg: many replies share one pass through the network stack, and \
             skb_segment splits them at the end.",
         original: None,
@@ -171,6 +211,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 8_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Look at a replica's work for a remote read: receive, authenticate, look up the key, reply. \
             It runs once instead of three times.",
         original: None,
@@ -185,6 +226,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::First,
         rate: 10_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Four worker stacks become one. The saving is in wake-ups and scheduling; request processing is unchanged.",
         original: None,
     },
@@ -198,6 +240,7 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 8_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "Each forwarded request needs one peer message fewer, so the forwarding node spends less on \
             sending, receiving and authentication.",
         original: None,
@@ -212,7 +255,53 @@ pub const EPISODES: &[Episode] = &[
         entry: Entry::Random,
         rate: 8_000,
         sockets: 16,
+        traffic: SINGLE,
         look_at: "recvfrom and sendto become recvmmsg and sendmmsg, and datagram classification moves into the kernel.",
+        original: None,
+    },
+    Episode {
+        name: "sessions",
+        title: "Session IDs instead of course IDs for batched writes",
+        before: Side { config: "ids-course", settings: &[] },
+        after: Side { config: "ids-session", settings: &[] },
+        common: &[],
+        nodes: 1,
+        entry: Entry::Coordinator,
+        rate: 200_000,
+        sockets: 4,
+        traffic: Traffic { gets_percent: 0, ids: [IdKind::Course, IdKind::Session], ..BATCHED },
+        look_at: "Look at the reply cache. Course IDs fill a large table for the whole reply window; a session \
+            keeps only its unacknowledged writes. The rate is below the limit for course IDs.",
+        original: None,
+    },
+    Episode {
+        name: "batch-execution",
+        title: "A batch is executed as a unit instead of being split into single requests",
+        before: Side { config: "execution-split", settings: &[("batch-execution", "split")] },
+        after: Side { config: "execution-grouped", settings: &[("batch-execution", "grouped")] },
+        common: &[],
+        nodes: 1,
+        entry: Entry::Coordinator,
+        rate: 300_000,
+        sockets: 4,
+        traffic: BATCHED,
+        look_at: "Look at per-request dispatch and at the index lookups, whose cache misses overlap when the \
+            whole batch is prefetched.",
+        original: None,
+    },
+    Episode {
+        name: "batch-replication",
+        title: "A batch is replicated as a unit instead of write by write",
+        before: Side { config: "replication-split", settings: &[("batch-execution", "split")] },
+        after: Side { config: "replication-grouped", settings: &[("batch-execution", "grouped")] },
+        common: &[],
+        nodes: 3,
+        entry: Entry::Coordinator,
+        rate: 80_000,
+        sockets: 4,
+        traffic: BATCHED,
+        look_at: "Look at frame authentication, the table of pending writes and the send calls. They are paid \
+            per datagram or batch instead of per write.",
         original: None,
     },
 ];
@@ -256,9 +345,9 @@ mod tests {
     #[test]
     fn episodes_and_configurations_are_found_or_what_there_is_is_said() {
         assert_eq!(find("2").map(|(number, episode)| (number, episode.name)), Ok((2, "replication-sockets")));
-        assert_eq!(find("lanes").map(|(number, _)| number), Ok(EPISODES.len()));
+        assert_eq!(find("lanes").map(|(number, _)| number), Ok(11));
         let error = find("12x").expect_err("there is none");
-        assert!(error.starts_with("unknown episode '12x'; use 1 to 11 or one of reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use 1 to 14 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").contains("batch-32"));
@@ -267,7 +356,9 @@ mod tests {
     #[test]
     fn both_sides_differ_and_names_are_unique() {
         for (index, episode) in EPISODES.iter().enumerate() {
-            assert_ne!(episode.before.settings, episode.after.settings);
+            let [before, after] =
+                [episode.before, episode.after].map(|side| (side.settings, episode.ids(side)));
+            assert_ne!(before, after);
             assert!(EPISODES[..index].iter().all(|other| other.name != episode.name));
         }
     }

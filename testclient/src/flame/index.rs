@@ -104,7 +104,7 @@ impl Pair {
         let size = |(_, before, after): &(&str, f64, f64)| (after - before).abs();
         let largest = groups.into_iter().max_by(|one, other| size(one).total_cmp(&size(other)));
         largest.map_or_else(String::new, |(name, before, after)| {
-            format!("The largest change is in {name}: {before:.1} to {after:.1} us")
+            format!("The largest change is in {name}: {before:.2} to {after:.2} us")
         })
     }
 
@@ -144,7 +144,7 @@ impl Pair {
 
 /// The processor time per request of every round.
 fn rounds(meta: &Meta) -> String {
-    let times: Vec<String> = meta.result.cpu_us_rounds.iter().map(|us| format!("{us:.1}")).collect();
+    let times: Vec<String> = meta.result.cpu_us_rounds.iter().map(|us| format!("{us:.2}")).collect();
     times.join(" / ")
 }
 
@@ -184,7 +184,7 @@ fn verdict(taken: &[Pair]) -> String {
 
 fn table_row(pair: &Pair) -> String {
     let both = |value: &dyn Fn(&Meta) -> String| format!("{} → {}", value(&pair.before), value(&pair.after));
-    let us = |meta: &Meta| meta.result.cpu_us_per_request.map_or("?".into(), |us| format!("{us:.1}"));
+    let us = |meta: &Meta| meta.result.cpu_us_per_request.map_or("?".into(), |us| format!("{us:.2}"));
     let change = pair.change().map_or("?".into(), |change| format!("{:+.0} %", change * 100.0));
     format!(
         "<tr><td><a href=\"#{name}\">{number}. {name}</a><td>{change}<td>{us}<td>{nodes}<td>{offered}<td>{reached}<td>{p50}<td>{p99}</tr>\n",
@@ -202,7 +202,10 @@ fn table_row(pair: &Pair) -> String {
 fn section(pair: &Pair) -> String {
     let mut html = String::new();
     let Pair { number, episode, before, after } = pair;
-    let settings = |meta: &Meta| escape(&meta.settings.join(" "));
+    let settings = |meta: &Meta| match &meta.config {
+        Some(config) if meta.settings.is_empty() => escape(config),
+        _ => escape(&meta.settings.join(" ")),
+    };
     let figure = |folder: &str, file: &str, caption: &str| {
         format!(
             "<figure><a href=\"{folder}/{file}\"><img loading=\"lazy\" alt=\"{caption}\" src=\"{folder}/{file}\"></a><figcaption>{caption}</figcaption></figure>\n"

@@ -48,10 +48,13 @@ pub struct Meta {
 pub struct LoadRecord {
     /// Nodes of the cluster.
     pub nodes: usize,
-    /// Which node the clients asked: first or random.
+    /// Which node the clients asked: first, random or coordinator.
     pub entry: String,
     /// Requests a second.
     pub rate_offered: u32,
+    /// Requests per datagram, if they were batched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<u64>,
     /// Sockets of the generator.
     pub sockets: usize,
     /// Different keys.

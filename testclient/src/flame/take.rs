@@ -8,9 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use violet_client::Format;
 
-use super::episodes::{self, Episode, Side};
+use super::episodes::{self, Episode, Side, Traffic};
 use super::record::{
     self, FLAME_FILE, LoadRecord, META_FILE, MachineRecord, Meta, ResultRecord, STACKS_FILE, SamplingRecord,
 };
@@ -22,13 +21,11 @@ use crate::interrupt::Stop;
 use crate::load::{Ask, Call};
 use crate::machine::processor_nanos;
 use crate::servers::own::{Home, OwnCluster};
-use violet_measure::pace::{self, Entry, Pace, Paced, Watch};
+use violet_measure::pace::{self, Pace, Paced, Watch};
 
 /// From a node's UDP port to the TCP port of its admin server.
 const ADMIN_PORT_OFFSET: u16 = 500;
-const KEYS: usize = 10_000;
 const VALUE_BYTES: usize = 100;
-const GETS_PERCENT: usize = 50;
 /// Clients that store the keys in the beginning.
 const STORING_CLIENTS: usize = 32;
 /// Waits of each attempt to store one.
@@ -207,7 +204,7 @@ pub fn try_to_take(
         settings: settings.clone(),
     };
     let cluster = OwnCluster::start(&home, load.nodes, &Stop::default())?;
-    store_keys(&cluster.servers)?;
+    store_keys(&cluster.servers, episode.traffic)?;
     let admins: Vec<SocketAddr> =
         (admin_port..).take(load.nodes).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
     let target = Target {
@@ -218,7 +215,7 @@ pub fn try_to_take(
         seconds: how.seconds,
         hz: how.hz,
     };
-    let measured = measure(&load, episode.entry, &cluster.servers, sampler, &target)?;
+    let measured = measure(&load, episode, side, &cluster.servers, sampler, &target)?;
     // The nodes have done their part; reading the samples takes no processor time from them.
     let stacks = measured.recording.stacks(&target)?;
     let (rate, cpu_us) = (load.rate_offered, measured.cpu_us_per_request);
@@ -241,9 +238,10 @@ fn load(episode: &Episode, how: &HowArguments) -> LoadRecord {
         entry: episode.entry.name().into(),
         rate_offered: how.rate.unwrap_or(episode.rate),
         sockets: episode.sockets,
-        keys: KEYS,
+        batch: Some(episode.traffic.batch).filter(|&batch| 1 < batch),
+        keys: episode.traffic.keys,
         value_bytes: VALUE_BYTES,
-        gets_percent: GETS_PERCENT,
+        gets_percent: episode.traffic.gets_percent,
         warm_up_seconds: how.warm_up_seconds,
         seconds: how.seconds,
         rounds: 1,
@@ -251,11 +249,11 @@ fn load(episode: &Episode, how: &HowArguments) -> LoadRecord {
 }
 
 /// Puts every key once, so that every GET finds one.
-fn store_keys(servers: &[SocketAddr]) -> Result<(), String> {
+fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> Result<(), String> {
     let mut number = 0;
     let mut failed = 0;
     let next = |value: &mut Vec<u8>| {
-        let key = (number < KEYS).then(|| Pace::key(number))?;
+        let key = (number < keys).then(|| Pace::key(number))?;
         number += 1;
         value.resize(VALUE_BYTES, b'v');
         Some((Call { server: number % servers.len(), ask: Ask::Put { key, version: 0 } }, ()))
@@ -263,8 +261,8 @@ fn store_keys(servers: &[SocketAddr]) -> Result<(), String> {
     let on_end = |(), end: crate::load::End<'_>| {
         failed += usize::from(end.status() != Some(violet_client::Status::Success));
     };
-    batch::run(servers, Format::Protobuf, &STORING_WAITS, STORING_CLIENTS, next, on_end)?;
-    if failed == 0 { Ok(()) } else { Err(format!("cannot preload {failed} of {KEYS} keys")) }
+    batch::run(servers, format, &STORING_WAITS, STORING_CLIENTS, next, on_end)?;
+    if failed == 0 { Ok(()) } else { Err(format!("cannot preload {failed} of {keys} keys")) }
 }
 
 struct Measured {
@@ -276,7 +274,8 @@ struct Measured {
 /// Loads, warms up, samples.
 fn measure(
     load: &LoadRecord,
-    entry: Entry,
+    episode: &Episode,
+    side: Side,
     servers: &[SocketAddr],
     sampler: Sampler,
     target: &Target<'_>,
@@ -284,7 +283,10 @@ fn measure(
     let (warm_up, window) = (Duration::from_secs(load.warm_up_seconds), Duration::from_secs(load.seconds));
     let pace = Pace {
         servers: servers.to_vec(),
-        entry,
+        entry: episode.entry,
+        batch: episode.traffic.batch,
+        format: episode.traffic.format,
+        ids: episode.ids(side),
         rate: load.rate_offered,
         sockets: load.sockets,
         keys: load.keys,
@@ -306,7 +308,7 @@ fn measure(
             watch.stop.store(true, Ordering::Relaxed);
         }
         let paced = loading.join().expect("the generator does not panic");
-        let paced = paced.map_err(|error| format!("cannot open sockets: {error}"))?;
+        let paced = paced.map_err(|error| format!("cannot generate load: {error}"))?;
         let answers = answers_after - answers_before;
         let nanos = cpu_before.zip(cpu_after).map(|(before, after)| after.saturating_sub(before));
         let cpu_us_per_request =

@@ -171,6 +171,7 @@ fn phase_plan(order: &Order) -> PhasePlan {
         in_flight_max: settings.in_flight_max,
         overload_restarts: 0,
         batch: settings.batch,
+        ids: load::IdKind::Course,
     };
     match order.work {
         // The graders' loop makes plans of its own.

@@ -80,6 +80,21 @@ fn is_near(seen: f64, expected: f64) -> bool {
 }
 
 #[test]
+fn session_ids_work_with_a_server_that_has_no_sessions() {
+    let cluster = Reference::start(1, Defect::None);
+    for format in ["raw", "protobuf"] {
+        let loaded = Loaded::new(
+            &cluster,
+            "sessions",
+            &format!("--ids session --format {format} --fill-only --keys 200"),
+        );
+        assert_eq!(loaded.code, Some(0), "{}", loaded.text);
+        assert_eq!(loaded.result["settings"]["ids"], "session");
+        assert!(loaded.text.contains("200 of 200 keys are confirmed stored"), "{}", loaded.text);
+    }
+}
+
+#[test]
 fn rate_and_delay_are_those_of_the_server() {
     let cluster = Reference::start(2, Defect::Delays);
     let loaded = Loaded::new(

@@ -42,6 +42,9 @@ fn a_bad_server_list_is_one_line_and_exit_code_2() {
         ("grid --servers 127.0.0.1:9 --cells Q7", "invalid cell"),
         ("grid --servers 127.0.0.1:9 --threads 0", "--threads 0"),
         ("check --servers 127.0.0.1:9 --stages alive,nonsense", "nonsense"),
+        ("bench --goals --only fast", "unknown row \"fast\"; choose from load, "),
+        ("bench --goals --port 65417", "too few ports"),
+        ("bench --goals --sustained-seconds 3601", "3601"),
     ] {
         let output = testclient(arguments);
         let stderr = String::from_utf8_lossy(&output.stderr);

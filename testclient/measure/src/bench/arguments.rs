@@ -15,26 +15,33 @@ pub struct BenchArguments {
     /// Lists the benchmark groups and exits.
     #[arg(long)]
     pub list: bool,
-    /// Benchmarks clusters instead: fifteen Violet nodes against a bare relay, Redis Cluster and etcd.
+    /// Benchmarks clusters instead: fifteen Violet nodes against a bare relay, Redis, Valkey and etcd.
     #[arg(long, conflicts_with_all = ["list", "only", "value_bytes", "window", "server_cpus", "client_cpus"])]
     pub cluster: bool,
     /// Benchmarks one node instead, varying the number of workers and clients.
     #[arg(long, conflicts_with_all = ["cluster", "list", "only", "value_bytes", "window", "server_cpus", "client_cpus"])]
     pub cores: bool,
-    /// Runs only these groups, comma separated; see --list.
+    /// Measures the speed goals instead: pipelined throughput against Redis and Valkey, sustained writes,
+    /// overload and memory per key.
+    #[arg(long, conflicts_with_all = ["cluster", "cores", "value_bytes", "window"])]
+    pub goals: bool,
+    /// Duration of each sustained row of --goals. Default: 30, or 3 with --quick.
+    #[arg(long, requires = "goals", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3_600))]
+    pub sustained_seconds: Option<u32>,
+    /// Runs only these groups (rows with --goals), comma separated; see --list.
     #[arg(long, value_delimiter = ',', value_name = "GROUPS")]
     pub only: Vec<String>,
     /// Runs only these value sizes, in bytes.
     #[arg(long, value_delimiter = ',', value_name = "8,100,1000,10000")]
     pub value_bytes: Vec<usize>,
-    /// Samples per cell. Default: 9, or 7 with --cores, or 3 with --quick.
+    /// Samples per cell. Default: 9, or 7 with --cores and --goals, or 3 with --quick.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: Option<u32>,
     /// Runs fewer rounds with shorter samples; not enough to resolve small differences.
     #[arg(long)]
     pub quick: bool,
     /// Sample duration in milliseconds. Default: 850, or 300 with --quick; slightly longer with
-    /// --cluster and --cores.
+    /// --cluster, --cores and --goals.
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(50..=60_000))]
     pub sample_ms: Option<u64>,
     /// Requests in flight in closed loops. The default depends on the value size. Servers with a small
@@ -50,7 +57,7 @@ pub struct BenchArguments {
     /// Directory for server logs.
     #[arg(long, default_value = ".violet/bench", value_name = "DIR")]
     pub dir: PathBuf,
-    /// First server port. The next seven are also used; --cluster uses 130, plus some at an offset of 10,000.
+    /// First server port. The next nine are also used; --goals uses 120 and --cluster 200.
     #[arg(long, default_value_t = 28_410, value_parser = clap::value_parser!(u16).range(1..=65_530))]
     pub port: u16,
     /// CPUs for the server under test, comma separated. Default: chosen automatically and printed.
@@ -103,6 +110,15 @@ impl BenchArguments {
         made.map_err(|error| format!("{}: {error}", self.dir.display()))
     }
 
+    /// Checks that `count` consecutive ports fit.
+    ///
+    /// # Errors
+    /// If `--port` is too high.
+    pub fn check_ports(&self, count: u16) -> Result<(), String> {
+        let last = self.port.checked_add(count - 1);
+        last.map(drop).ok_or_else(|| "--port: too few ports above it; use a lower port".to_owned())
+    }
+
     /// How many rounds there are and how long a sample takes, where nothing else was said: `whole`, or `quick`.
     pub fn effort(&self, whole: (u32, Duration), quick: (u32, Duration)) -> (u32, Duration) {
         let (rounds, sample) = if self.quick { quick } else { whole };
@@ -139,4 +155,7 @@ impl BenchArguments {
 pub struct EchoArguments {
     /// Loopback port to listen on.
     pub port: u16,
+    /// Disables GRO and GSO.
+    #[arg(long)]
+    pub no_offload: bool,
 }

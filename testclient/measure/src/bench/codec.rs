@@ -8,7 +8,6 @@
 
 use std::mem;
 
-use violet_client::wire::batch::{self, Batch};
 use violet_client::wire::protobuf::Envelope;
 use violet_client::wire::{MESSAGE_ID_BYTES, decode_response, encode_request};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
@@ -27,6 +26,15 @@ pub enum Dialect {
     Protobuf,
     /// memcached's text commands in UDP frames.
     Memcached,
+}
+
+impl From<Format> for Dialect {
+    fn from(format: Format) -> Self {
+        match format {
+            Format::Raw => Self::Raw,
+            Format::Protobuf => Self::Protobuf,
+        }
+    }
 }
 
 /// What is asked.
@@ -54,7 +62,7 @@ pub struct Asked {
 pub enum Answer {
     /// As it must.
     Right,
-    /// Rightly so far; more datagrams must follow.
+    /// Incomplete: more datagrams must follow, or a batch reply omitted the entry.
     Partial,
     /// The server is overloaded and says so.
     Refused,
@@ -132,27 +140,6 @@ impl Codec {
         self.put.bytes.len() + 64
     }
 
-    /// The format in which Violet is spoken to.
-    fn format(&self) -> Format {
-        if self.dialect == Dialect::Protobuf { Format::Protobuf } else { Format::Raw }
-    }
-
-    /// Writes requests into one datagram with a number of its own.
-    pub fn write_batch(&self, requests: &[&[u8]], number: u64, out: &mut Vec<u8>) {
-        let mut batch = Batch::default();
-        for request in requests {
-            assert!(batch.push(request), "so many of these fit");
-        }
-        batch.encode(self.format(), MessageId(self.id(number)), out);
-    }
-
-    /// The replies in the reply to such a datagram; those that were left out count as lost.
-    pub fn replies<'a>(&self, datagram: &'a [u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let reply = decode_response(self.format(), batch::COMMAND, datagram).ok();
-        let value = reply.and_then(|reply| reply.value).map_or(&[][..], |value| value.bytes);
-        batch::replies(value).filter_map(|(_, reply)| reply)
-    }
-
     fn id(&self, number: u64) -> [u8; MESSAGE_ID_BYTES] {
         let mut id = [0; MESSAGE_ID_BYTES];
         id[..8].copy_from_slice(&self.prefix);
@@ -163,6 +150,12 @@ impl Codec {
     /// Appends a request. `number` is the running number, of which memcached carries only 16 bits; `put`
     /// goes into the value.
     pub fn write(&self, kind: Kind, key: u32, number: u64, put: u32, out: &mut Vec<u8>) {
+        self.write_with_id(kind, key, MessageId(self.id(number)), put, out);
+    }
+
+    /// Appends a request with the caller's ID.
+    #[inline]
+    pub fn write_with_id(&self, kind: Kind, key: u32, id: MessageId, put: u32, out: &mut Vec<u8>) {
         let template = self.template(kind);
         let start = out.len();
         out.extend_from_slice(&template.bytes);
@@ -172,9 +165,9 @@ impl Codec {
             datagram[head_at..][..HEAD_BYTES].copy_from_slice(&Contents::head(key, put));
         }
         match self.dialect {
-            Dialect::Echo | Dialect::Raw => datagram[..MESSAGE_ID_BYTES].copy_from_slice(&self.id(number)),
+            Dialect::Echo | Dialect::Raw => datagram[..MESSAGE_ID_BYTES].copy_from_slice(&id.0),
             Dialect::Protobuf => {
-                datagram[2..][..MESSAGE_ID_BYTES].copy_from_slice(&self.id(number));
+                datagram[2..][..MESSAGE_ID_BYTES].copy_from_slice(&id.0);
                 let sum_at = datagram.len() - mem::size_of::<u64>();
                 let mut hasher = crc32fast::Hasher::new();
                 hasher.update(&datagram[2..][..MESSAGE_ID_BYTES]);
@@ -182,19 +175,25 @@ impl Codec {
                 datagram[sum_at..].copy_from_slice(&u64::from(hasher.finalize()).to_le_bytes());
             }
             Dialect::Memcached => {
-                datagram[..memcached::FRAME_BYTES].copy_from_slice(&Frame::of_request(number as u16));
+                let number = u16::from_le_bytes([id.0[8], id.0[9]]);
+                datagram[..memcached::FRAME_BYTES].copy_from_slice(&Frame::of_request(number));
             }
         }
     }
 
+    /// The ID of a raw or protobuf reply.
+    #[inline]
+    pub fn id_of(&self, datagram: &[u8]) -> Option<MessageId> {
+        let id_at = if self.dialect == Dialect::Protobuf { 2 } else { 0 };
+        datagram.get(id_at..)?.first_chunk().copied().map(MessageId)
+    }
+
     /// The running number in a reply, as many bits as the dialect carries; `None` when it is none of ours.
     pub fn number(&self, datagram: &[u8]) -> Option<u64> {
-        let id_at = match self.dialect {
-            Dialect::Memcached => return Frame::parse(datagram).map(|(frame, _)| frame.request.into()),
-            Dialect::Echo | Dialect::Raw => 0,
-            Dialect::Protobuf => 2,
-        };
-        let id: &[u8; MESSAGE_ID_BYTES] = datagram.get(id_at..)?.first_chunk()?;
+        if self.dialect == Dialect::Memcached {
+            return Frame::parse(datagram).map(|(frame, _)| frame.request.into());
+        }
+        let MessageId(id) = self.id_of(datagram)?;
         let (prefix, number) = id.split_first_chunk()?;
         (*prefix == self.prefix).then(|| number.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)))?
     }

@@ -1,20 +1,19 @@
-//! The yardstick: a server that sends every datagram back, in batches, and does nothing else.
+//! The baseline for any UDP server: a single-threaded process that returns every datagram.
 //!
-//! One thread, one `recvmmsg` of up to 64 datagrams, one `sendmmsg`; no segmentation, no parsing. What a
-//! key-value server on UDP can reach is measured against this. It runs as a process of its own, so that its
-//! processor time can be told from the generator's. Deliberately not here: anything that would make it
-//! faster than a plain loop of two system calls.
+//! Like Violet, it uses `recvmmsg` with GRO and `sendmmsg` with GSO. Without the offloads it is the baseline for
+//! `send-segments=off`.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use nix::sys::socket::{MsgFlags, SockaddrIn};
+use nix::errno::Errno;
+use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg, setsockopt, sockopt};
 
-use crate::sockets::{self, Inbox, Outbox};
+use crate::sockets::{self, BATCH, Outbox};
 
-/// Longest datagram that is sent back whole.
-const SLOT_BYTES: usize = 16 << 10;
+/// Fits any GRO message. The extra bytes spread the slots over cache sets.
+const SLOT_BYTES: usize = (64 << 10) + 320;
 /// How often it looks whether the process that started it is still there.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -22,16 +21,18 @@ const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// One sentence, when the port cannot be had or receiving fails.
-pub fn serve(port: u16) -> Result<bool, String> {
+pub fn serve(port: u16, offload: bool) -> Result<bool, String> {
     let opened = sockets::open(port).map_err(|error| format!("echo: port {port}: {error}"))?;
     let socket = opened.socket;
     // The time-out applies to the first datagram of a batch; the others are taken without waiting.
     socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).map_err(|error| format!("echo: {error}"))?;
     let parent = std::os::unix::process::parent_id();
-    let mut inbox = Inbox::new(SLOT_BYTES);
+    // Every kernel with GRO also has GSO.
+    let offload = offload && setsockopt(&socket, sockopt::UdpGroSegment, &true).is_ok();
+    let mut memory = vec![0; BATCH * SLOT_BYTES];
     let mut outbox = Outbox::allocate();
     loop {
-        match echo_batch(&socket, &mut inbox, &mut outbox) {
+        match echo_batch(&socket, &mut memory, &mut outbox, offload) {
             Ok(0) if std::os::unix::process::parent_id() != parent => return Ok(true),
             Ok(_) => {}
             // A client that has gone makes its last replies fail; that is no reason to stop.
@@ -41,43 +42,99 @@ pub fn serve(port: u16) -> Result<bool, String> {
     }
 }
 
+/// One datagram, or several that GRO coalesced.
+struct Message {
+    slot: usize,
+    bytes: usize,
+    segment_bytes: usize,
+    from: Option<SockaddrIn>,
+}
+
+fn receive(socket: &impl AsRawFd, memory: &mut [u8]) -> io::Result<Vec<Message>> {
+    // The kernel shrinks a header's control length and nix does not restore it, so headers cannot be reused.
+    let mut headers = MultiHeaders::preallocate(BATCH, Some(nix::cmsg_space!(i32)));
+    let mut slots: Vec<_> = memory.chunks_mut(SLOT_BYTES).map(|slot| [IoSliceMut::new(slot)]).collect();
+    let received =
+        match recvmmsg(socket.as_raw_fd(), &mut headers, &mut slots, MsgFlags::MSG_WAITFORONE, None) {
+            Err(Errno::EAGAIN | Errno::EINTR) => return Ok(Vec::new()),
+            result => result?,
+        };
+    let messages = received.enumerate().map(|(slot, message)| Message {
+        slot,
+        bytes: message.bytes,
+        segment_bytes: sockets::segment_bytes(&message),
+        from: message.address,
+    });
+    Ok(messages.collect())
+}
+
+/// Returns the number of bytes echoed.
 fn echo_batch(
     socket: &impl AsRawFd,
-    inbox: &mut Inbox<SockaddrIn>,
+    memory: &mut [u8],
     outbox: &mut Outbox<SockaddrIn>,
+    offload: bool,
 ) -> io::Result<usize> {
-    let count = inbox.receive(socket.as_raw_fd(), MsgFlags::MSG_WAITFORONE)?;
-    let mut addresses = [None; sockets::BATCH];
-    let mut parts = [[IoSlice::new(&[])]; sockets::BATCH];
-    for (slot, (datagram, from)) in inbox.datagrams().enumerate() {
-        (parts[slot], addresses[slot]) = ([IoSlice::new(datagram)], from);
+    let mut messages = receive(socket, memory)?;
+    if offload {
+        messages.sort_by_key(|message| (message.segment_bytes, message.from.map(|from| from.port())));
     }
-    outbox.send_all(socket.as_raw_fd(), &parts[..count], &addresses[..count])?;
-    Ok(count)
+    let slice = |message: &Message| IoSlice::new(&memory[message.slot * SLOT_BYTES..][..message.bytes]);
+    let slices: Vec<_> = messages.iter().map(slice).collect();
+    let mut unsent = &slices[..];
+    let can_merge = |a: &Message, b: &Message| {
+        offload && a.from == b.from && a.bytes == a.segment_bytes && b.bytes == b.segment_bytes
+    };
+    // One `sendmmsg` has one segment size.
+    for group in messages.chunk_by(|a, b| !offload || a.segment_bytes == b.segment_bytes) {
+        let segment_bytes = group[0].segment_bytes;
+        let runs = group.chunk_by(can_merge).flat_map(|run| run.chunks(sockets::segments_max(segment_bytes)));
+        let (replies, addresses): (Vec<_>, Vec<_>) = runs
+            .map(|run| (unsent.split_off(..run.len()).expect("one slice per message"), run[0].from))
+            .unzip();
+        if offload {
+            outbox.send_packed(socket.as_raw_fd(), &replies, &addresses, segment_bytes as u16)?;
+        } else {
+            outbox.send_some(socket.as_raw_fd(), &replies, &addresses)?;
+        }
+    }
+    Ok(messages.iter().map(|message| message.bytes).sum())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sockets::Packing;
 
     #[test]
-    fn what_arrives_is_sent_back_to_whom_it_came_from() {
-        let server = sockets::open(0).unwrap().socket;
-        let clients = [sockets::open(0).unwrap().socket, sockets::open(0).unwrap().socket];
-        for (index, client) in clients.iter().enumerate() {
-            client.connect(server.local_addr().unwrap()).unwrap();
-            client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-            client.send(&[index as u8; 10_051]).unwrap();
-        }
-        let (mut inbox, mut outbox) = (Inbox::new(SLOT_BYTES), Outbox::allocate());
-        let mut echoed = 0;
-        while echoed < clients.len() {
-            echoed += echo_batch(&server, &mut inbox, &mut outbox).unwrap();
-        }
-        for (index, client) in clients.iter().enumerate() {
-            let mut buffer = [9; SLOT_BYTES];
-            assert_eq!(client.recv(&mut buffer).unwrap(), 10_051);
-            assert_eq!(buffer[..10_051], [index as u8; 10_051]);
+    fn datagrams_return_to_their_senders_with_their_boundaries() {
+        for offload in [false, true] {
+            let server = sockets::open(0).unwrap().socket;
+            setsockopt(&server, sockopt::UdpGroSegment, &offload).unwrap();
+            let (mut memory, mut outbox) = (vec![0; BATCH * SLOT_BYTES], Outbox::allocate());
+            for (packing, bytes) in [(Packing::Single, 10_051), (Packing::Segments, 49)] {
+                let clients = [1, 2].map(|byte| (byte, sockets::open(0).unwrap().socket));
+                for (byte, client) in &clients {
+                    client.connect(server.local_addr().unwrap()).unwrap();
+                    client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+                    sockets::send_run(
+                        &mut Outbox::allocate(),
+                        client,
+                        &vec![*byte; 3 * bytes],
+                        bytes,
+                        packing,
+                    )
+                    .unwrap();
+                }
+                let mut echoed = 0;
+                while echoed < 6 * bytes {
+                    echoed += echo_batch(&server, &mut memory, &mut outbox, offload).unwrap();
+                }
+                for (byte, client) in clients.iter().cycle().take(6) {
+                    let length = client.recv(&mut memory).unwrap();
+                    assert_eq!(memory[..length], vec![*byte; bytes]);
+                }
+            }
         }
     }
 }

@@ -134,7 +134,6 @@ fn bare(
         sockets: 4,
         pace: Pace::Closed { window: arguments.clients as usize },
         packing: Packing::Segments,
-        batch: 1,
         seed: 1,
     };
     let failed = |error: io::Error| format!("the bare generator failed: {error}");

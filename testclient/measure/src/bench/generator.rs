@@ -17,9 +17,13 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::MsgFlags;
+use violet_client::Format;
 
 use super::codec::{Answer, Asked, Codec, Kind};
+use super::contents::Contents;
 use super::load::{Mix, Stream, Tally};
+use super::pipelined::Workload;
+use super::plan::SOCKETS;
 use crate::sockets::{self, BATCH, Inbox, Outbox, Packing};
 use crate::values::Random;
 
@@ -59,8 +63,6 @@ pub struct Load {
     pub pace: Pace,
     /// How they leave.
     pub packing: Packing,
-    /// Requests that share a datagram; 1 = none do.
-    pub batch: usize,
     /// Seed of the draws.
     pub seed: u64,
 }
@@ -154,8 +156,6 @@ pub struct Generator<'a> {
     /// The socket that the next burst of an open load goes to.
     turn_of: usize,
     puts: u32,
-    /// Datagrams with several requests so far, and the last of them.
-    batches: (u64, Vec<u8>),
     swept_nanos: u64,
     tally: Tally,
 }
@@ -183,7 +183,7 @@ impl<'a> Generator<'a> {
             Pace::Closed { .. } => f64::INFINITY,
         });
         Ok(Self {
-            inbox: Inbox::new((codec.reply_bytes_max() * load.batch).next_multiple_of(64)),
+            inbox: Inbox::new(codec.reply_bytes_max().next_multiple_of(64)),
             codec,
             mix,
             ports,
@@ -195,7 +195,6 @@ impl<'a> Generator<'a> {
             scheduled: 0,
             turn_of: 0,
             puts: 0,
-            batches: (0, Vec::new()),
             swept_nanos: 0,
             tally,
         })
@@ -285,14 +284,8 @@ impl<'a> Generator<'a> {
             // One look at the clock for the batch: what is in it came before.
             let now_nanos = self.now_nanos();
             let port = &mut self.ports[index];
-            let mut take = |datagram: &[u8]| {
-                Self::on_datagram(self.codec, port, &mut self.tally, &mut self.mix, now_nanos, datagram);
-            };
             for (datagram, _) in self.inbox.datagrams() {
-                match self.load.batch {
-                    1 => take(datagram),
-                    _ => self.codec.replies(datagram).for_each(&mut take),
-                }
+                Self::on_datagram(self.codec, port, &mut self.tally, &mut self.mix, now_nanos, datagram);
             }
         }
         Ok(count)
@@ -355,21 +348,6 @@ impl<'a> Generator<'a> {
 
     fn flush(&mut self, index: usize) -> io::Result<()> {
         let port = &mut self.ports[index];
-        if 1 < self.load.batch {
-            let of = |kind, run| <[u8]>::chunks(run, self.codec.request_bytes(kind));
-            let requests: Vec<&[u8]> = of(Kind::Get, &port.gets).chain(of(Kind::Put, &port.puts)).collect();
-            let (number, datagram) = &mut self.batches;
-            for requests in requests.chunks(self.load.batch) {
-                *number += 1;
-                datagram.clear();
-                // No socket has this number.
-                self.codec.write_batch(requests, wire_number(self.load.sockets, *number), datagram);
-                port.socket.send(datagram)?;
-            }
-            port.gets.clear();
-            port.puts.clear();
-            return Ok(());
-        }
         for (kind, run) in [(Kind::Get, &mut port.gets), (Kind::Put, &mut port.puts)] {
             if !run.is_empty() {
                 let bytes = self.codec.request_bytes(kind);
@@ -463,6 +441,26 @@ impl Stream for Generator<'_> {
     }
 }
 
+/// Passes `measure` a load of unbatched requests with course IDs, sent in GSO bursts. `pace` replaces the workload's
+/// clients and depth, and `run` must be unique per server.
+///
+/// # Errors
+/// If the sockets cannot be opened or `measure` fails.
+pub fn with_bursts<T>(
+    server: SocketAddr,
+    format: Format,
+    workload: Workload,
+    pace: Pace,
+    run: u32,
+    measure: impl FnOnce(&mut dyn Stream) -> io::Result<T>,
+) -> io::Result<T> {
+    let codec = Codec::new(format.into(), Contents::new(workload.seed, workload.value_bytes), run);
+    let mix = Mix::Random { keys: workload.keys, get_percent: workload.get_percent };
+    let seed = workload.seed.wrapping_add(run.into());
+    let load = Load { server, sockets: SOCKETS, pace, packing: Packing::Segments, seed };
+    measure(&mut Generator::new(&codec, mix, load)?)
+}
+
 /// The number on the wire: it differs between the sockets of a run, and its low bits are those of the
 /// number on the socket.
 fn wire_number(port: usize, number: u64) -> u64 {
@@ -520,7 +518,7 @@ mod tests {
     #[test]
     fn every_request_of_a_closed_load_is_answered_and_right() {
         let server = sockets::open(0).unwrap().socket;
-        let contents = super::super::contents::Contents::new(1, 100);
+        let contents = Contents::new(1, 100);
         let codec = Codec::new(super::super::codec::Dialect::Echo, contents, 1);
         for packing in [Packing::Single, Packing::Segments] {
             let load = Load {
@@ -528,7 +526,6 @@ mod tests {
                 sockets: 3,
                 pace: Pace::Closed { window: 10 },
                 packing,
-                batch: 1,
                 seed: 1,
             };
             let mix = Mix::fill(500);

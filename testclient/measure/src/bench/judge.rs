@@ -236,7 +236,13 @@ pub fn goals() -> Vec<Goal> {
     };
     let echo = || main(Group::Saturation, Target::ECHO);
     let saturated = |target| main(Group::Saturation, target);
-    rate("raw / echo, 100 B, replies single", saturated(Target::RAW_SINGLE), echo(), 0.75, 0.90);
+    rate(
+        "raw / echo, 100 B, replies single",
+        saturated(Target::RAW_SINGLE),
+        saturated(Target::ECHO_SINGLE),
+        0.75,
+        0.90,
+    );
     rate("raw / echo, 100 B", saturated(Target::RAW), echo(), 1.0, 1.3);
     rate("protobuf / echo, 100 B", saturated(Target::PROTOBUF), echo(), 0.85, 1.1);
     for (target, layout, at_100, moonshot_at_100) in
@@ -256,6 +262,8 @@ pub fn goals() -> Vec<Goal> {
     let batches = |target| main(Group::Batches, target);
     let what = "raw, 16 requests in a datagram / redis TCP pipelined, 100 B";
     rate(what, batches(Target::RAW), batches(Target::REDIS), 1.5, 2.0);
+    let what = "raw, 16 requests in a datagram / valkey TCP pipelined, 100 B";
+    rate(what, batches(Target::RAW), batches(Target::VALKEY), 1.5, 2.0);
     for (value_bytes, least, moonshot) in [(100, 0.92, 0.97), (1_000, 0.85, 0.95)] {
         let of = |target| id(Group::Disk, value_bytes, target, None);
         let what = format!("PUTs with data on a disk / without, {value_bytes} B");
@@ -417,7 +425,7 @@ mod tests {
     #[test]
     fn goals_are_about_cells_of_the_plan() {
         let goals = goals();
-        assert_eq!(goals.len(), 18);
+        assert_eq!(goals.len(), 19);
         let plan: Vec<String> = super::super::plan::VALUE_SIZES
             .iter()
             .flat_map(|&bytes| block(bytes))

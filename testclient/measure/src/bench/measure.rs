@@ -9,17 +9,19 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use violet_client::Format;
 
-use super::codec::Codec;
+use super::codec::{Codec, Dialect};
 use super::contents::Contents;
 use super::generator::{Generator, Load, Pace};
 use super::load::{Mix, Stream, Tally};
 use super::ping::Ping;
-use super::plan::{self, Cell, KEYS, SOCKETS, Shape};
+use super::pipelined::{Pipelined, Protocol, Workload};
+use super::plan::{self, Cell, SOCKETS, Shape};
 use super::probe::{self, Between, Snapshot};
 use super::processors::{self, Pinning, Processors};
-use super::redis::Pipeline;
 use super::subjects::Running;
+use crate::load::IdKind;
 use crate::machine;
 use crate::sockets::Packing;
 
@@ -29,6 +31,8 @@ const GENERATOR_SHARE_MAX: f64 = 0.95;
 const SERVER_SHARE_MIN: f64 = 0.95;
 /// From this shortfall on, the generator of an open load did not keep up.
 const SENT_SHARE_MIN: f64 = 0.98;
+/// Larger windows deepen the pipelines instead of opening more sockets. The largest window gives a depth of 64.
+const PIPELINES_MAX: usize = 256;
 /// Cores that others may use before a sample is marked.
 pub const OTHERS_CORES_MAX: f64 = 0.25;
 
@@ -138,32 +142,31 @@ impl Bench {
     /// One sentence that names the server.
     pub fn fill(&mut self, server: &Running, cell: &Cell) -> Result<(), String> {
         let contents = Contents::new(self.seed, cell.value_bytes);
-        let mix = Mix::fill(KEYS);
+        let mix = Mix::fill(plan::keys(cell.value_bytes));
         let window = plan::window(cell.value_bytes, true);
         self.loads += 1;
         let filled = match cell.target.dialect {
             Some(dialect) => {
                 let codec = Codec::new(dialect, contents, self.loads);
                 let pace = Pace::Closed { window };
-                let load = self.load(server, pace, Packing::Segments, 1);
+                let load = self.load(server, pace, Packing::Segments);
                 let generator = Generator::new(&codec, mix, load).map_err(|error| error.to_string());
                 generator.and_then(|mut generator| generator.fill())
             }
             None => {
-                let pipeline = Pipeline::new(contents, mix, server.address, SOCKETS, window, self.seed);
-                pipeline.map_err(|error| error.to_string()).and_then(|mut pipeline| pipeline.fill())
+                self.pipeline(server, cell).and_then(Pipelined::preload).map_err(|error| error.to_string())
             }
         };
         filled.map_err(|error| format!("{}: {error}", server.subject.name()))
     }
 
-    fn load(&self, server: &Running, pace: Pace, packing: Packing, batch: usize) -> Load {
+    fn load(&self, server: &Running, pace: Pace, packing: Packing) -> Load {
         let window = match pace {
             Pace::Closed { window } => window,
             Pace::Open { .. } => SOCKETS,
         };
         let sockets = SOCKETS.min(window);
-        Load { server: server.address, sockets, pace, packing, batch, seed: self.draws() }
+        Load { server: server.address, sockets, pace, packing, seed: self.draws() }
     }
 
     /// Takes a sample. `rate` is what saturates the server, for open loads.
@@ -191,10 +194,10 @@ impl Bench {
             Shape::Closed { .. } | Shape::Ping => None,
         };
         let contents = Contents::new(self.seed, cell.value_bytes);
-        let codec = cell.target.dialect.map(|dialect| Codec::new(dialect, contents.clone(), self.loads));
+        let codec = cell.target.dialect.map(|dialect| Codec::new(dialect, contents, self.loads));
         let stream = match &codec {
-            Some(codec) => self.datagrams(codec, server, cell, offered),
-            None => self.pipeline(contents, server, cell),
+            Some(codec) if cell.batch == 1 => self.datagrams(codec, server, cell, offered),
+            _ => self.pipeline(server, cell).map(|load| Box::new(load) as Box<dyn Stream>),
         };
         let mut stream = stream.map_err(|error| named(error.to_string()))?;
         let (measured, between) =
@@ -211,29 +214,39 @@ impl Bench {
         cell: &Cell,
         offered: Option<f64>,
     ) -> io::Result<Box<dyn Stream + 'a>> {
-        let mix = Mix::Random { keys: KEYS, get_percent: cell.get_percent };
+        let mix = Mix::Random { keys: plan::keys(cell.value_bytes), get_percent: cell.get_percent };
         let pace = match cell.shape {
             Shape::Ping => return Ok(Box::new(Ping::new(codec, mix, server.address, self.draws())?)),
             Shape::Closed { window } => Pace::Closed { window },
             Shape::Open { .. } => Pace::Open { rate: offered.expect("an open shape has a rate") },
         };
-        Ok(Box::new(Generator::new(codec, mix, self.load(server, pace, cell.packing, cell.batch))?))
+        Ok(Box::new(Generator::new(codec, mix, self.load(server, pace, cell.packing))?))
     }
 
-    /// A load over TCP.
-    fn pipeline(
-        &self,
-        contents: Contents,
-        server: &Running,
-        cell: &Cell,
-    ) -> io::Result<Box<dyn Stream + 'static>> {
-        let mix = Mix::Random { keys: KEYS, get_percent: cell.get_percent };
+    /// A load of batches or TCP pipelines.
+    fn pipeline(&self, server: &Running, cell: &Cell) -> io::Result<Pipelined> {
         let window = match cell.shape {
             Shape::Closed { window } => window,
             Shape::Open { .. } | Shape::Ping => 1,
         };
-        let connections = SOCKETS.min(window);
-        Ok(Box::new(Pipeline::new(contents, mix, server.address, connections, window, self.draws())?))
+        let clients = match cell.batch {
+            1 => SOCKETS.min(window),
+            depth => window.div_ceil(depth).min(PIPELINES_MAX),
+        };
+        let protocol = match cell.target.dialect {
+            None => Protocol::Resp(0),
+            Some(Dialect::Protobuf) => Protocol::Violet(Format::Protobuf, IdKind::Session),
+            Some(_) => Protocol::Violet(Format::Raw, IdKind::Session),
+        };
+        let workload = Workload {
+            seed: self.seed,
+            keys: plan::keys(cell.value_bytes),
+            value_bytes: cell.value_bytes,
+            get_percent: cell.get_percent,
+            clients,
+            depth: window.div_ceil(clients),
+        };
+        Pipelined::new(protocol, &[server.address], workload, self.loads)
     }
 
     /// The seed of this load's draws.

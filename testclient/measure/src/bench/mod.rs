@@ -1,9 +1,9 @@
-//! `bench`: Violet beside a bare echo server, memcached and Redis, under one generator, in one run.
+//! `bench`: Violet beside a bare echo server, memcached, Redis and Valkey, under one generator, in one run.
 //!
 //! Machines differ and are never quiet, so nothing here is worth more than a ratio: in every round all
 //! servers are measured one after the other ([`plan`]), ratios are taken within a round, and over the rounds
 //! they have a median and an interval ([`violet_results::statistics`]). [`judge`] holds them against what Violet must reach
-//! and names no winner where intervals overlap. The generator ([`generator`], [`ping`], [`redis`]) is not
+//! and names no winner where intervals overlap. The generator ([`generator`], [`ping`], [`pipelined`]) is not
 //! that of the other commands: it prepares what it can and packs its bursts, so that one of its processors
 //! can saturate the server on another. Deliberately not here: clusters (`grid`), instruction counts.
 
@@ -18,7 +18,10 @@ mod judge;
 mod load;
 mod measure;
 mod memcached;
+mod namespace;
+mod peers;
 mod ping;
+pub mod pipelined;
 mod plan;
 mod probe;
 mod processors;
@@ -32,7 +35,13 @@ mod tables;
 
 pub use arguments::{BenchArguments, EchoArguments};
 pub use engine::{GeneratorArguments, run as compare_generators};
+pub use generator::{Pace, with_bursts};
+pub use load::Stream;
+pub use namespace::with_loopback_mtu;
+pub use peers::Peer;
+pub use plan::{OVERLOAD_FACTOR, window};
 pub use probe::Machine;
+pub use processors::{Pinning, Processors, pin_this_thread};
 pub use relay::{RelayArguments, serve as relay};
 pub use store::StoreArguments;
 pub use subjects::{find_program, watch_over};
@@ -45,7 +54,7 @@ use violet_results::result_file::check_writable;
 /// # Errors
 /// One sentence, when it cannot serve.
 pub fn echo(arguments: &EchoArguments) -> Result<bool, String> {
-    echo::serve(arguments.port)
+    echo::serve(arguments.port, !arguments.no_offload)
 }
 
 /// Runs the minimal store until the process that started it is gone.

@@ -12,7 +12,9 @@ use super::processors::Pinning;
 use super::subjects::Subject;
 use crate::sockets::Packing;
 
-/// Keys in every server.
+/// The data set must fit a node on default settings.
+const DATA_BYTES_MAX: usize = 50_000_000;
+/// Keys in every server, unless the values are large; see [`keys`].
 pub const KEYS: u32 = 100_000;
 /// Sockets, or connections, of the generator.
 pub const SOCKETS: usize = 4;
@@ -20,7 +22,7 @@ pub const SOCKETS: usize = 4;
 pub const VALUE_SIZES: [usize; 4] = [8, 100, 1_000, 10_000];
 /// The value size for everything that is measured at one size only.
 pub const MAIN_VALUE_BYTES: usize = 100;
-/// Requests that share a datagram where any do.
+/// The batch size and pipeline depth of [`Group::Batches`].
 const BATCH: usize = 16;
 /// What is offered in the overload, as a multiple of what saturates.
 pub const OVERLOAD_FACTOR: f64 = 4.0;
@@ -100,7 +102,7 @@ impl Group {
             Self::Unloaded => "one request at a time, client and server on one CPU, 100 B",
             Self::Overload => "open loop at four times the saturated rate, 250 ms reply deadline, 100 B",
             Self::Workers => "closed loop, Violet with 1 and 4 workers, no CPU pinning, 100 B",
-            Self::Batches => "closed loop, Violet with 16 requests per datagram, 50 % GET, 100 B",
+            Self::Batches => "closed loop, batches (session IDs) or pipelines of 16, 50 % GET, 100 B",
             Self::Disk => {
                 "closed loop, 100 % PUT, with and without persistence, 100 B and 1,000 B; needs --only"
             }
@@ -158,6 +160,10 @@ impl Target {
     pub const MEMCACHED: Self = Self { subject: Subject::Memcached, dialect: Some(Dialect::Memcached) };
     /// Redis.
     pub const REDIS: Self = Self { subject: Subject::Redis, dialect: None };
+    /// Valkey.
+    pub const VALKEY: Self = Self { subject: Subject::Valkey, dialect: None };
+    /// The echo server without GRO and GSO.
+    pub const ECHO_SINGLE: Self = Self { subject: Subject::EchoSingle, dialect: Some(Dialect::Echo) };
     /// Violet with its data on a disk, raw.
     pub const RAW_DISK: Self = Self { subject: Subject::VioletDisk, dialect: Some(Dialect::Raw) };
     /// Redis with its data on a disk.
@@ -171,14 +177,15 @@ impl Target {
             Some(Dialect::Echo | Dialect::Memcached) | None => "",
         };
         let settings = match self.subject {
-            Subject::VioletSingle => ", replies single",
+            Subject::VioletSingle | Subject::EchoSingle => ", replies single",
             Subject::VioletFour => ", 4 workers",
             Subject::VioletDisk => ", data on disk",
             Subject::RedisDisk => ", appendfsync everysec",
-            Subject::Echo | Subject::Violet | Subject::Memcached | Subject::Redis => "",
+            Subject::Echo | Subject::Violet | Subject::Memcached | Subject::Redis | Subject::Valkey => "",
         };
         let server = match self.subject {
-            Subject::Echo => "echo",
+            Subject::Echo | Subject::EchoSingle => "echo",
+            Subject::Valkey => "valkey TCP",
             Subject::VioletSingle | Subject::Violet | Subject::VioletFour | Subject::VioletDisk => "violet",
             Subject::Memcached => "memcached UDP",
             Subject::Redis | Subject::RedisDisk => "redis TCP",
@@ -202,7 +209,7 @@ pub struct Cell {
     pub shape: Shape,
     /// How requests leave.
     pub packing: Packing,
-    /// Requests that share a datagram; 1 = none do.
+    /// Requests per batch or pipeline; 1 if only the window limits them.
     pub batch: usize,
     /// How server and generator use the processors.
     pub pinning: Pinning,
@@ -217,6 +224,11 @@ impl Cell {
         };
         format!("{}/{}B/{share}{}", self.group.name(), self.value_bytes, self.target.name())
     }
+}
+
+/// The number of keys at a value size.
+pub fn keys(value_bytes: usize) -> u32 {
+    KEYS.min((DATA_BYTES_MAX / value_bytes) as u32)
 }
 
 /// The window at a value size. A small one fits the default receive buffer of a server that does not ask for more: 92
@@ -271,13 +283,21 @@ fn cells(group: Group, value_bytes: usize) -> Vec<Cell> {
         pinning: Pinning::Apart,
     };
     let all = |targets: &[Target]| targets.iter().map(|&target| cell(target)).collect::<Vec<_>>();
-    let with_redis = [&peers[..], &[Target::REDIS]].concat();
+    let with_redis = [&peers[..], &[Target::REDIS, Target::VALKEY]].concat();
     match group {
         Group::Saturation if is_main => {
-            let singly = [Target::REDIS, Target::RAW_SINGLE, Target::PROTOBUF_SINGLE];
+            let singly = [
+                Target::REDIS,
+                Target::VALKEY,
+                Target::ECHO_SINGLE,
+                Target::RAW_SINGLE,
+                Target::PROTOBUF_SINGLE,
+            ];
             all(&[&violet[..], &singly].concat())
         }
-        Group::Saturation if has_small_window => all(&[&violet[..], &[Target::REDIS]].concat()),
+        Group::Saturation if has_small_window => {
+            all(&[&violet[..], &[Target::REDIS, Target::VALKEY]].concat())
+        }
         Group::Saturation => all(&with_redis),
         Group::SmallWindow if has_small_window => all(&peers),
         Group::SmallWindow => Vec::new(),
@@ -308,7 +328,7 @@ fn cells(group: Group, value_bytes: usize) -> Vec<Cell> {
         }
         Group::Batches => {
             let batched = |target| Cell { batch: BATCH, ..cell(target) };
-            vec![batched(Target::RAW), batched(Target::PROTOBUF), cell(Target::REDIS)]
+            [Target::RAW, Target::PROTOBUF, Target::REDIS, Target::VALKEY].map(batched).to_vec()
         }
         Group::Workers => {
             let targets = [Target::RAW, Target::RAW_FOUR];

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::arguments::BenchArguments;
 use super::measure::{Bench, Sample, Times};
+use super::peers::Peer;
 use super::plan::{self, Cell, Choice, MAIN_VALUE_BYTES, Target};
 use super::probe::LargePages;
 use super::processors::Processors;
@@ -44,6 +45,8 @@ pub struct Run {
     pub times: Times,
     /// What was left out, and why; one sentence each.
     pub skipped: Vec<String>,
+    /// The versions of Redis and Valkey, if installed.
+    pub peers: Vec<String>,
     /// The servers' command lines.
     pub commands: Vec<ServerRecord>,
     /// Large pages of Violet's value memory, at the size where most is measured.
@@ -113,6 +116,7 @@ pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
         rounds: runner.rounds,
         times,
         skipped,
+        peers: Peer::ALL.into_iter().filter(|peer| peer.find().is_ok()).map(Peer::describe).collect(),
         took: runner.bench.started.elapsed(),
         samples: runner.samples,
         commands: runner.commands,
@@ -121,6 +125,7 @@ pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
 }
 
 fn recipe(arguments: &BenchArguments) -> Result<Recipe, String> {
+    arguments.check_ports(Subject::ALL.len() as u16)?;
     let violet = arguments.program()?;
     let directory = arguments.directory()?;
     Ok(Recipe { violet, settings: arguments.settings.clone(), directory, port: arguments.port })
@@ -129,15 +134,17 @@ fn recipe(arguments: &BenchArguments) -> Result<Recipe, String> {
 /// The servers that can be started, and a sentence for each that cannot.
 fn look_for_programs() -> (Vec<Subject>, Vec<String>) {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut skipped = Vec::new();
-    let is_present = |subject: &Subject| match subject.foreign_program() {
-        Some(program) if find_program(program, &path).is_none() => {
+    let (mut present, mut skipped) = (Subject::ALL.to_vec(), Vec::new());
+    for (program, is_installed) in [
+        ("memcached", find_program("memcached", &path).is_some()),
+        ("redis-server", Peer::Redis.find().is_ok()),
+        ("valkey-server", Peer::Valkey.find().is_ok()),
+    ] {
+        if !is_installed {
+            present.retain(|subject| subject.foreign_program() != Some(program));
             skipped.push(format!("{program} is not installed: its rows are skipped"));
-            false
         }
-        _ => true,
-    };
-    let present = Subject::ALL.into_iter().filter(is_present).collect();
+    }
     (present, skipped)
 }
 
@@ -187,7 +194,7 @@ impl Runner {
             }
             self.progress.show(&format!("{} B: starting and preloading {}", value_bytes, subject.name()));
             let server = Running::start(subject, &self.recipe, &self.bench.processors)?;
-            if subject != Subject::Echo {
+            if !matches!(subject, Subject::Echo | Subject::EchoSingle) {
                 self.bench.fill(&server, cell)?;
             }
             if subject == Subject::Violet && value_bytes == MAIN_VALUE_BYTES {

@@ -199,6 +199,12 @@ pub fn slots_of(master: usize, masters: usize) -> (usize, usize) {
     (master * SLOTS / masters, (master + 1) * SLOTS / masters)
 }
 
+/// The master that owns a key.
+pub(super) fn master_of(key: &[u8], masters: usize) -> usize {
+    let slot = slot_of(key);
+    (0..masters).find(|&master| slot < slots_of(master, masters).1).unwrap_or(0)
+}
+
 /// The slot of a key: CRC-16 as XMODEM has it.
 fn slot_of(key: &[u8]) -> usize {
     let step = |sum: u16, byte: &u8| {
@@ -254,8 +260,7 @@ impl Speaker for Redis {
         if 1 < self.replies_to(request.kind) {
             self.buffer.extend_from_slice(format!("WAIT {} 1000\r\n", self.awaited).as_bytes());
         }
-        let slot = slot_of(&key);
-        let master = (0..self.masters).find(|&master| slot < slots_of(master, self.masters).1).unwrap_or(0);
+        let master = master_of(&key, self.masters);
         self.asked[client] = (master, self.replies_to(request.kind));
         self.connections[client][master].stream.write_all(&self.buffer)
     }

@@ -16,22 +16,21 @@ use serde::Serialize;
 
 use super::codec::{Codec, Dialect, Kind};
 use super::contents::Contents;
+use super::peers::Peer;
 use super::processors::{self, Processors};
 
 /// How long a server may take to its first answer.
 const START_TIME_MAX: Duration = Duration::from_secs(20);
 /// How often it is asked meanwhile.
 const START_POLL: Duration = Duration::from_millis(50);
-/// Memory limits of the servers, in MiB: more than the largest set of values takes, so that it is none.
-const MEMORY_MIB: u32 = 12_288;
-/// Violet remembers every PUT for ten seconds; this many MiB hold those of a busy core.
-const REPLY_CACHE_MIB: u32 = 1_024;
+/// memcached evicts above its limit, and its default of 64 MiB is too close to the largest data set.
+const MEMCACHED_MIB: u32 = 1_024;
 
 /// A server, with its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
-    /// The bare batched echo server.
+    /// The echo server, with GRO and GSO.
     Echo,
     /// One Violet node with one worker, every reply a message of its own.
     VioletSingle,
@@ -47,11 +46,15 @@ pub enum Subject {
     VioletDisk,
     /// Redis with a log of all writes, which it syncs every second.
     RedisDisk,
+    /// Valkey, over TCP.
+    Valkey,
+    /// The echo server without GRO and GSO.
+    EchoSingle,
 }
 
 impl Subject {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Echo,
         Self::VioletSingle,
         Self::Violet,
@@ -60,6 +63,8 @@ impl Subject {
         Self::Redis,
         Self::VioletDisk,
         Self::RedisDisk,
+        Self::Valkey,
+        Self::EchoSingle,
     ];
 
     /// As it is called in tables and file names.
@@ -73,6 +78,8 @@ impl Subject {
             Self::Redis => "redis",
             Self::VioletDisk => "violet-disk",
             Self::RedisDisk => "redis-disk",
+            Self::Valkey => "valkey",
+            Self::EchoSingle => "echo-single",
         }
     }
 
@@ -81,17 +88,23 @@ impl Subject {
         match self {
             Self::Memcached => Some("memcached"),
             Self::Redis | Self::RedisDisk => Some("redis-server"),
-            Self::Echo | Self::VioletSingle | Self::Violet | Self::VioletFour | Self::VioletDisk => None,
+            Self::Valkey => Some("valkey-server"),
+            Self::Echo
+            | Self::EchoSingle
+            | Self::VioletSingle
+            | Self::Violet
+            | Self::VioletFour
+            | Self::VioletDisk => None,
         }
     }
 
     /// How it is spoken to first; `None` over TCP.
     fn first_dialect(self) -> Option<Dialect> {
         match self {
-            Self::Echo => Some(Dialect::Echo),
+            Self::Echo | Self::EchoSingle => Some(Dialect::Echo),
             Self::VioletSingle | Self::Violet | Self::VioletFour | Self::VioletDisk => Some(Dialect::Raw),
             Self::Memcached => Some(Dialect::Memcached),
-            Self::Redis | Self::RedisDisk => None,
+            Self::Redis | Self::RedisDisk | Self::Valkey => None,
         }
     }
 }
@@ -131,19 +144,20 @@ impl Recipe {
     fn command(&self, subject: Subject) -> Result<Command, String> {
         let port = self.port_of(subject);
         let mut command = match subject {
-            Subject::Echo => {
+            Subject::Echo | Subject::EchoSingle => {
                 let own = std::env::current_exe()
                     .map_err(|error| format!("cannot locate this executable: {error}"))?;
                 let mut command = Command::new(own);
                 command.arg("bench-echo").arg(port.to_string());
+                command.args((subject == Subject::EchoSingle).then_some("--no-offload"));
                 command
             }
             Subject::VioletSingle => self.violet(port, &["workers=1", "send-segments=off"]),
-            Subject::Violet => self.violet(port, &["workers=1", "send-segments=on"]),
-            Subject::VioletFour => self.violet(port, &["workers=4", "send-segments=on"]),
+            Subject::Violet => self.violet(port, &["workers=1"]),
+            Subject::VioletFour => self.violet(port, &["workers=4"]),
             Subject::Memcached => {
                 let mut command = Command::new("memcached");
-                let text = format!("-l 127.0.0.1 -p 0 -U {port} -t 1 -m {MEMORY_MIB}");
+                let text = format!("-l 127.0.0.1 -p 0 -U {port} -t 1 -m {MEMCACHED_MIB}");
                 command.args(text.split(' '));
                 if rustix::process::geteuid().is_root() {
                     command.args(["-u", "nobody"]);
@@ -151,18 +165,17 @@ impl Recipe {
                 command
             }
             Subject::VioletDisk => {
-                let mut command = self.violet(port, &["workers=1", "send-segments=on"]);
+                let mut command = self.violet(port, &["workers=1"]);
                 command.arg("--data").arg(self.empty_directory(subject)?);
                 command
             }
             Subject::Redis | Subject::RedisDisk => {
                 let appends = if subject == Subject::RedisDisk { "yes" } else { "no" };
-                let mut command = Command::new("redis-server");
-                let text =
-                    format!("--bind 127.0.0.1 --port {port} --appendonly {appends} --daemonize no --save");
-                command.args(text.split(' ')).arg("").arg("--dir").arg(self.empty_directory(subject)?);
+                let mut command = Peer::Redis.command(port, &self.empty_directory(subject)?)?;
+                command.args(["--appendonly", appends]);
                 command
             }
+            Subject::Valkey => Peer::Valkey.command(port, &self.empty_directory(subject)?)?,
         };
         command.stdin(Stdio::null());
         Ok(command)
@@ -181,15 +194,10 @@ impl Recipe {
         let mut command = violet_cli_support::child::command(&self.violet);
         command.arg("serve").arg("--listen").arg(format!("127.0.0.1:{port}"));
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
-        let common = [
-            "replicas=1".to_owned(),
-            format!("memory-mib={MEMORY_MIB}"),
-            format!("reply-cache-mib={REPLY_CACHE_MIB}"),
-        ];
         let variant = settings.iter().map(ToString::to_string);
         // What the user sets comes last, and the last one counts.
         let mut chosen: Vec<(String, String)> = Vec::new();
-        for setting in common.into_iter().chain(variant).chain(self.settings.iter().cloned()) {
+        for setting in variant.chain(self.settings.iter().cloned()) {
             let (name, value) = setting.split_once('=').unwrap_or((&setting, ""));
             chosen.retain(|(other, _)| other != name);
             chosen.push((name.to_owned(), value.to_owned()));
@@ -368,7 +376,7 @@ mod tests {
     #[test]
     fn every_subject_has_a_port_of_its_own() {
         let ports: Vec<u16> = Subject::ALL.iter().map(|&subject| recipe().port_of(subject)).collect();
-        assert_eq!(ports, [100, 101, 102, 103, 104, 105, 106, 107]);
+        assert_eq!(ports, [100, 101, 102, 103, 104, 105, 106, 107, 108, 109]);
     }
 
     #[test]

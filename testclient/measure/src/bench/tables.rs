@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::judge::{self, Judged, Verdict, Wanted};
 use super::measure::{OTHERS_CORES_MAX, Sample};
-use super::plan::{Cell, Group, KEYS, SOCKETS, Shape};
+use super::plan::{Cell, Group, KEYS, SOCKETS, Shape, keys};
 use super::probe::{LargePages, Machine};
 use super::processors::{Pinning, Processors};
 use super::rounds::{Run, ServerRecord};
@@ -58,6 +58,7 @@ pub struct Record<'a> {
     sockets: usize,
     took_seconds: f64,
     skipped: &'a [String],
+    peers: &'a [String],
     servers: &'a [ServerRecord],
     cells: Vec<CellRecord>,
     goals: &'a [Judged],
@@ -71,6 +72,7 @@ struct CellRecord {
     id: String,
     group: Group,
     server: String,
+    keys: u32,
     value_bytes: usize,
     get_percent: u32,
     load: Shape,
@@ -86,6 +88,7 @@ impl<'a> Record<'a> {
             id: cell.id(),
             group: cell.group,
             server: cell.target.name(),
+            keys: keys(cell.value_bytes),
             value_bytes: cell.value_bytes,
             get_percent: cell.get_percent,
             load: cell.shape,
@@ -104,6 +107,7 @@ impl<'a> Record<'a> {
             sockets: SOCKETS,
             took_seconds: run.took.as_secs_f64(),
             skipped: &run.skipped,
+            peers: &run.peers,
             servers: &run.commands,
             cells: run.cells.iter().map(cell).collect(),
             goals,
@@ -115,7 +119,7 @@ impl<'a> Record<'a> {
 
 /// The whole page.
 pub fn markdown(run: &Run, machine: &Machine, goals: &[Judged]) -> String {
-    let mut page = String::from("# Violet compared with an echo server, memcached and Redis\n\n");
+    let mut page = String::from("# Violet compared with an echo server, memcached, Redis and Valkey\n\n");
     page += &setting(run, machine);
     let _ = write!(page, "\n## Targets\n\n{}\n\n{ELSEWHERE}\n", goals_table(run, goals));
     for group in Group::ALL {
@@ -151,7 +155,7 @@ fn setting(run: &Run, machine: &Machine) -> String {
             run.took.as_secs_f64()
         ),
         format!(
-            "- {KEYS} keys of 32 bytes, all present; {SOCKETS} sockets, each with a receive buffer of {buffer}"
+            "- up to {KEYS} keys of 32 bytes, all present; {SOCKETS} sockets, each with a receive buffer of {buffer}"
         ),
         format!(
             "- other processes used more than {OTHERS_CORES_MAX} cores in {disturbed} of {} samples \
@@ -160,7 +164,7 @@ fn setting(run: &Run, machine: &Machine) -> String {
             steal * 100.0
         ),
     ];
-    lines.extend(run.skipped.iter().map(|sentence| format!("- {sentence}")));
+    lines.extend(run.peers.iter().chain(&run.skipped).map(|sentence| format!("- {sentence}")));
     lines.join("\n") + "\n"
 }
 
@@ -235,7 +239,12 @@ fn section(run: &Run, group: Group, value_bytes: usize) -> String {
     };
     let winner = winner.map_or(String::new(), |sentence| format!("\n{sentence}.\n"));
     let what = group.describe();
-    format!("\n## {}, {value_bytes} B\n\n{what}{window}\n\n{}\n{winner}", group.name(), table.text())
+    format!(
+        "\n## {}, {value_bytes} B\n\n{what}{window}, {} keys\n\n{}\n{winner}",
+        group.name(),
+        keys(value_bytes),
+        table.text()
+    )
 }
 
 fn row(samples: &[Sample], cell: &Cell) -> [String; COLUMNS.len()] {
@@ -294,6 +303,7 @@ mod tests {
             rounds,
             times: Times { warm_up: Duration::from_millis(1), measured: Duration::from_secs(1) },
             skipped: vec!["redis-server is not installed: its rows are skipped".to_owned()],
+            peers: vec!["valkey 9.1.0".to_owned()],
             commands: Vec::new(),
             large_pages: Some(LargePages { advised_bytes: 4 << 20, large_bytes: 3 << 20 }),
             took: Duration::from_secs(9),
@@ -328,6 +338,7 @@ mod tests {
             "no winner: the intervals of echo and violet raw overlap",
             "| 1.00 | 1.00..1.00 | 9 | 0.75 | reached | 0.9 | reached |",
             "| 0.75 | - | 1 | 0.8 | missed | 1 | missed |",
+            "- valkey 9.1.0",
             "| not measured |",
         ] {
             assert!(page.contains(expected), "{expected} is not in {page}");

@@ -31,6 +31,7 @@ use super::ids::Ids;
 use super::parcels::Parcels;
 use super::ports::{BATCH, Leaving, Ports};
 use super::punctual::{ProcessorTime, be_punctual};
+use super::sessions::{IdKind, Sessions};
 use super::sheet::{SHEET, Sheet};
 use super::slot::{Fate, Slot, State};
 use super::{Ask, Conduct, End, NEVER, Nanos, Pace, Plan, Signals, Workload, nanos};
@@ -84,6 +85,8 @@ struct Engine<'a> {
     next_number: u64,
     fates: Vec<Fate>,
     ids: Ids,
+    /// Replaces `ids` for requests, but not for the batches around them.
+    sessions: Option<Sessions>,
     random: Random,
     value: Vec<u8>,
     sheet: Sheet,
@@ -146,6 +149,7 @@ pub(super) fn conduct(
         next_number: 0,
         fates: vec![Fate::Open; FATES],
         ids: Ids::new(RandomState::new().hash_one(0)),
+        sessions: (conduct.ids == IdKind::Session).then(|| Sessions::new(RandomState::new().hash_one(0))),
         random: Random::new(conduct.seed),
         value: Vec::new(),
         sheet: Sheet::new(0),
@@ -331,6 +335,7 @@ impl Engine<'_> {
     fn start(&mut self, index: usize, due: Nanos) -> bool {
         self.value.clear();
         let Some(call) = self.workload.next(index, &mut self.value) else { return false };
+        let id = self.next_id(index);
         let operation = match call.ask {
             Ask::Put { key, version } => Operation::Put { key, value: Value { bytes: &self.value, version } },
             Ask::Get { key } => Operation::Get { key },
@@ -342,7 +347,6 @@ impl Engine<'_> {
             },
         };
         let format = self.conduct.format;
-        let number = self.next_number;
         let slot = &mut self.slots[index];
         slot.server = call.server as u32;
         slot.command = operation.command();
@@ -350,9 +354,19 @@ impl Engine<'_> {
         slot.value_bytes = self.value.len() as u32;
         slot.restarts = 0;
         slot.datagram.clear();
-        encode_request(&Request { format, id: self.ids.of(index, number), operation }, &mut slot.datagram);
+        encode_request(&Request { format, id, operation }, &mut slot.datagram);
         self.enter(index, due);
         true
+    }
+
+    /// The ID of the request that enters next.
+    fn next_id(&mut self, index: usize) -> MessageId {
+        match &mut self.sessions {
+            Some(sessions) => sessions.issue(index, |slot, number| {
+                self.slots[slot].number == number && self.slots[slot].state == State::Waiting
+            }),
+            None => self.ids.of(index, self.next_number),
+        }
     }
 
     /// Asks the same again under a new id.
@@ -363,7 +377,7 @@ impl Engine<'_> {
             self.start_next(index, now);
             return;
         }
-        let id = self.ids.of(index, self.next_number);
+        let id = self.next_id(index);
         raw_datagram::replace_id(self.conduct.format, id, &mut self.slots[index].datagram);
         if self.conduct.redraw_server {
             self.slots[index].server = self.random.below(self.conduct.servers.len()) as u32;
@@ -612,6 +626,7 @@ mod tests {
             overload_restarts_max: 0,
             redraw_server: false,
             batch: 1,
+            ids: IdKind::Course,
             seed: 0,
             reply_bytes_max: 1_000,
         };
@@ -697,6 +712,7 @@ mod tests {
             overload_restarts_max: 0,
             redraw_server: false,
             batch: 1,
+            ids: IdKind::Course,
             seed: 0,
             reply_bytes_max: 1_000,
         }

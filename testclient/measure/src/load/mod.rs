@@ -19,6 +19,7 @@ mod plan;
 mod ports;
 mod punctual;
 mod schedule;
+mod sessions;
 mod sheet;
 mod slot;
 
@@ -30,6 +31,7 @@ use violet_client::{Key, Response, Status};
 pub use engine::run;
 pub use phase::{Glimpse, Observer, run_phase};
 pub use plan::{Conduct, Pace, PhasePlan, Plan, Work, course_policy, waits};
+pub use sessions::{IdKind, Sessions};
 
 /// What is asked of the kernel for each receive buffer, in bytes; it may grant less.
 pub const RECEIVE_BUFFER_BYTES: usize = 4 << 20;

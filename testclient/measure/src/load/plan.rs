@@ -10,6 +10,7 @@ use violet_client::wire::batch::REQUESTS_MAX;
 use violet_client::{Format, RetryPolicy};
 
 use super::schedule::Schedule;
+use super::sessions::IdKind;
 use crate::workload::{KeyOrder, Mix, Route};
 use violet_results::result::{Arrivals, Loop};
 
@@ -54,6 +55,8 @@ pub struct PhasePlan {
     pub overload_restarts: u32,
     /// Most requests that share a datagram; 1 = each has its own, as all servers take it.
     pub batch: usize,
+    /// The kind of request ID.
+    pub ids: IdKind,
 }
 
 impl Default for PhasePlan {
@@ -74,6 +77,7 @@ impl Default for PhasePlan {
             in_flight_max: IN_FLIGHT_USUAL,
             overload_restarts: 0,
             batch: 1,
+            ids: IdKind::Course,
         }
     }
 }
@@ -250,6 +254,8 @@ pub struct Conduct {
     pub redraw_server: bool,
     /// See [`PhasePlan::batch`].
     pub batch: usize,
+    /// The kind of request ID.
+    pub ids: IdKind,
     /// Of those draws.
     pub seed: u64,
     /// Longest reply that is to be taken whole.
@@ -269,6 +275,7 @@ impl From<&Plan> for Conduct {
             overload_restarts_max: plan.overload_restarts_max,
             redraw_server: plan.redraw_server,
             batch: 1,
+            ids: IdKind::Course,
             seed: plan.seed,
             reply_bytes_max: MESSAGE_BYTES_MAX,
         }

@@ -22,7 +22,7 @@ impl Engine<'_> {
         // What the trailing bytes of a raw reply mean depends on the request, so its slot is found first.
         let command = match format {
             Format::Raw => {
-                let place = datagram.first_chunk().and_then(|id| self.ids.read(MessageId(*id)));
+                let place = datagram.first_chunk().and_then(|id| self.read_id(MessageId(*id)));
                 place.and_then(|(index, _)| self.slots.get(index)).map_or(0, |slot| slot.command)
             }
             Format::Protobuf => 0,
@@ -30,7 +30,7 @@ impl Engine<'_> {
         let Ok(response) = decode_response(format, command, datagram) else {
             return self.count_unasked(from, now, |counts| counts.undecodable += 1);
         };
-        let place = self.ids.read(response.id);
+        let place = self.read_id(response.id);
         let Some((index, number)) = place.filter(|&(_, number)| number < self.next_number) else {
             return self.count_unasked(from, now, |counts| counts.foreign += 1);
         };
@@ -55,6 +55,11 @@ impl Engine<'_> {
             self.tally.unreadable_by_proto2 += 1;
         }
         self.on_reply(index, response, now);
+    }
+
+    /// The slot and number of the request with this ID.
+    fn read_id(&self, id: MessageId) -> Option<(usize, u64)> {
+        self.sessions.as_ref().map_or_else(|| self.ids.read(id), |sessions| sessions.read(id))
     }
 
     /// Counts a datagram that answers nothing. One that comes from no server of the list may be another program's, or a

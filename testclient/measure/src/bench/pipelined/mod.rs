@@ -1,0 +1,294 @@
+//! A closed-loop load with the same pipeline depth for Violet, Redis and Valkey.
+//!
+//! Each client sends `depth` operations to the server that owns all their keys, waits for every reply, and repeats.
+//! One thread drives all clients. Only the encoding differs between servers ([`udp`], [`resp`]), and both encoders
+//! patch a template, so the generator costs about the same for each. Nothing is retried except during a preload.
+
+mod resp;
+mod udp;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use rustix::event::{Timespec, epoll};
+use violet_client::{Format, Key};
+
+use super::codec::{Answer, Kind};
+use super::contents::Contents;
+use super::load::{Stream, Tally};
+use super::speakers::master_of;
+use crate::load::IdKind;
+use crate::routes::Routes;
+use crate::values::Random;
+
+/// The interval between timeout checks.
+const TICK: Duration = Duration::from_millis(5);
+/// A preload fails after this long. It spans several reply windows of a node that refuses writes.
+const PRELOAD_TIME_MAX: Duration = Duration::from_secs(60);
+/// Events per `epoll_wait`.
+const EVENTS_MAX: usize = 64;
+
+/// How operations are encoded.
+#[derive(Clone, Copy, Debug)]
+pub enum Protocol {
+    /// One batch per pipeline, or a plain request at depth 1.
+    Violet(Format, IdKind),
+    /// Raw batches with session IDs and split replies, in datagrams of at most this many bytes, with GSO and GRO.
+    VioletSplit(u16),
+    /// RESP. A pipeline with writes ends in `WAIT` for this many replicas, unless that is 0.
+    Resp(usize),
+}
+
+/// The parameters that all compared servers share.
+#[derive(Clone, Copy, Debug)]
+pub struct Workload {
+    /// Determines keys and values.
+    pub seed: u64,
+    /// The number of keys.
+    pub keys: u32,
+    /// The length of each value.
+    pub value_bytes: usize,
+    /// The share of GETs; the rest are PUTs.
+    pub get_percent: u32,
+    /// Concurrent pipelines.
+    pub clients: usize,
+    /// Operations per pipeline; at most 64 for Violet.
+    pub depth: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Operation {
+    kind: Kind,
+    key: u32,
+    answer: Option<Answer>,
+}
+
+/// One client's sockets and encoding.
+trait Transport {
+    fn sockets(&self) -> Vec<BorrowedFd<'_>>;
+    fn send(&mut self, server: usize, operations: &[Operation], buffer: &mut Vec<u8>) -> io::Result<()>;
+    /// Reads a ready socket and records the answers. Returns whether the pipeline is complete.
+    fn receive(&mut self, socket: usize, operations: &mut [Operation], buffer: &mut [u8])
+    -> io::Result<bool>;
+    /// Whether to abandon a pipeline of this age.
+    fn has_timed_out(&self, age: Duration) -> io::Result<bool>;
+    fn udp_port(&self) -> Option<u16>;
+}
+
+struct Client {
+    transport: Box<dyn Transport>,
+    /// Empty while the client is idle.
+    operations: Vec<Operation>,
+    server: usize,
+    sent_at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Run,
+    Preload,
+    Drain,
+}
+
+/// A running load.
+pub struct Pipelined {
+    workload: Workload,
+    /// The keys that each server owns. A preload removes them as it goes.
+    keys: Vec<Vec<u32>>,
+    clients: Vec<Client>,
+    epoll: OwnedFd,
+    random: Random,
+    next_tick: Instant,
+    send_buffer: Vec<u8>,
+    receive_buffer: Vec<u8>,
+    tally: Tally,
+}
+
+impl Pipelined {
+    /// Connects to all Violet nodes, or to all masters. `run` varies the random draws.
+    ///
+    /// # Errors
+    /// If a socket cannot be opened or the placement cannot be fetched.
+    pub fn new(protocol: Protocol, servers: &[SocketAddr], workload: Workload, run: u32) -> io::Result<Self> {
+        let contents = Contents::new(workload.seed, workload.value_bytes);
+        let keys = keys_by_server(protocol, servers, &contents, workload.keys)?;
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let mut clients = Vec::new();
+        for client in 0..workload.clients {
+            let udp = |format, ids, limit| udp::Udp::open(servers, &contents, format, ids, limit);
+            let transport: Box<dyn Transport> = match protocol {
+                Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
+                Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
+                Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
+            };
+            for (index, socket) in transport.sockets().into_iter().enumerate() {
+                let token = epoll::EventData::new_u64((client as u64) << 32 | index as u64);
+                epoll::add(&epoll, socket, token, epoll::EventFlags::IN)?;
+            }
+            clients.push(Client { transport, operations: Vec::new(), server: 0, sent_at: Instant::now() });
+        }
+        Ok(Self {
+            workload,
+            keys,
+            clients,
+            epoll,
+            random: Random::new(workload.seed.wrapping_add(run.into())),
+            next_tick: Instant::now(),
+            send_buffer: Vec::new(),
+            receive_buffer: vec![0; 256 << 10],
+            tally: Tally::new(),
+        })
+    }
+
+    /// Writes every key, retrying refused and lost writes.
+    ///
+    /// # Errors
+    /// If a write fails or the preload times out.
+    pub fn preload(mut self) -> io::Result<()> {
+        let started = Instant::now();
+        while self.tally.answered < self.workload.keys.into() {
+            self.poll(Mode::Preload)?;
+            let Tally { answered, wrong, refused, lost, .. } = self.tally;
+            if 0 < wrong || PRELOAD_TIME_MAX < started.elapsed() {
+                return Err(io::Error::other(format!(
+                    "preload stored {answered} of {} keys: {wrong} PUTs failed, {refused} were refused, {lost} were lost",
+                    self.workload.keys
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, mode: Mode) -> io::Result<()> {
+        let now = Instant::now();
+        if self.next_tick <= now {
+            self.next_tick = now + TICK;
+            for index in 0..self.clients.len() {
+                let client = &self.clients[index];
+                if client.operations.is_empty() || client.transport.has_timed_out(now - client.sent_at)? {
+                    self.finish(index, mode);
+                    self.start(index, mode)?;
+                }
+            }
+        }
+        let empty = epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
+        let mut events = [empty; EVENTS_MAX];
+        let timeout = Timespec::try_from(TICK).expect("a few milliseconds");
+        let count = match epoll::wait(&self.epoll, &mut events, Some(&timeout)) {
+            Err(rustix::io::Errno::INTR) => 0,
+            result => result?,
+        };
+        for token in events[..count].iter().map(|event| event.data.u64()) {
+            let (index, socket) = ((token >> 32) as usize, token as u32 as usize);
+            let client = &mut self.clients[index];
+            if client.transport.receive(socket, &mut client.operations, &mut self.receive_buffer)? {
+                self.finish(index, mode);
+                self.start(index, mode)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, index: usize, mode: Mode) {
+        let client = &mut self.clients[index];
+        let mut right = 0;
+        for operation in client.operations.drain(..) {
+            match operation.answer {
+                Some(Answer::Right) => right += 1,
+                Some(Answer::Refused) => self.tally.refused += 1,
+                Some(Answer::Wrong) => self.tally.wrong += 1,
+                Some(Answer::Partial) | None => self.tally.lost += 1,
+            }
+            if mode == Mode::Preload && operation.answer != Some(Answer::Right) {
+                self.keys[client.server].push(operation.key);
+            }
+        }
+        if 0 < right {
+            self.tally.answered += right;
+            self.tally.latency.saturating_record_n(client.sent_at.elapsed().as_nanos() as u64, right);
+        }
+    }
+
+    fn start(&mut self, index: usize, mode: Mode) -> io::Result<()> {
+        let Some(server) = self.draw_server().filter(|_| mode != Mode::Drain) else { return Ok(()) };
+        let (client, keys) = (&mut self.clients[index], &mut self.keys[server]);
+        if mode == Mode::Preload {
+            let next = keys.drain(keys.len().saturating_sub(self.workload.depth)..);
+            client.operations.extend(next.map(|key| Operation { kind: Kind::Put, key, answer: None }));
+        } else {
+            client.operations.extend((0..self.workload.depth).map(|_| {
+                let is_get = self.random.below(100) < self.workload.get_percent as usize;
+                let kind = if is_get { Kind::Get } else { Kind::Put };
+                Operation { kind, key: keys[self.random.below(keys.len())], answer: None }
+            }));
+        }
+        self.tally.sent += client.operations.len() as u64;
+        (client.server, client.sent_at) = (server, Instant::now());
+        self.send_buffer.clear();
+        client.transport.send(server, &client.operations, &mut self.send_buffer)
+    }
+
+    /// Weights servers by their key count, so that all keys are equally likely.
+    fn draw_server(&mut self) -> Option<usize> {
+        let drawn = self.random.below(self.keys.iter().map(Vec::len).sum());
+        let mut total = 0;
+        self.keys.iter().position(|keys| {
+            total += keys.len();
+            drawn < total
+        })
+    }
+}
+
+impl Stream for Pipelined {
+    fn run(&mut self, duration: Duration) -> io::Result<()> {
+        let end = Instant::now() + duration;
+        while Instant::now() < end {
+            self.poll(Mode::Run)?;
+        }
+        Ok(())
+    }
+
+    fn drain(&mut self) -> io::Result<()> {
+        while self.clients.iter().any(|client| !client.operations.is_empty()) {
+            self.poll(Mode::Drain)?;
+        }
+        Ok(())
+    }
+
+    fn tally(&mut self) -> &mut Tally {
+        &mut self.tally
+    }
+
+    fn local_ports(&self) -> Vec<u16> {
+        self.clients.iter().filter_map(|client| client.transport.udp_port()).collect()
+    }
+}
+
+fn keys_by_server(
+    protocol: Protocol,
+    servers: &[SocketAddr],
+    contents: &Contents,
+    count: u32,
+) -> io::Result<Vec<Vec<u32>>> {
+    if servers.len() == 1 {
+        return Ok(vec![(0..count).collect()]);
+    }
+    let routes = match protocol {
+        Protocol::Resp(_) => None,
+        Protocol::Violet(..) | Protocol::VioletSplit(_) => {
+            Some(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
+        }
+    };
+    let (mut keys, mut random) = (vec![Vec::new(); servers.len()], Random::new(0));
+    for index in 0..count {
+        let key = contents.key(index);
+        let server = match &routes {
+            Some(routes) => routes.server(&Key::parse(&key).expect("32 bytes are valid"), true, &mut random),
+            None => master_of(&key, servers.len()),
+        };
+        keys[server].push(index);
+    }
+    Ok(keys)
+}

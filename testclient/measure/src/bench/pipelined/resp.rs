@@ -1,0 +1,167 @@
+//! Pipelines for Redis and Valkey: one connection per master, one write per pipeline.
+//!
+//! Writes block. That cannot deadlock, because these servers keep reading while their replies queue up.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+use super::super::codec::{Answer, Kind};
+use super::super::contents::{Contents, HEAD_BYTES, KEY_BYTES};
+use super::super::redis::{self, Reply};
+use super::{Operation, Transport};
+
+/// TCP loses nothing, so a server that is silent for this long has failed.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The offset of the key in both GET and SET.
+const KEY_AT: usize = "*2\r\n$3\r\nGET\r\n$32\r\n".len();
+
+pub struct Resp {
+    streams: Vec<TcpStream>,
+    contents: Contents,
+    get: Vec<u8>,
+    set: Vec<u8>,
+    /// The `WAIT` command and its expected result.
+    wait: Option<(String, String)>,
+    sets: u32,
+    replies_seen: usize,
+    replies_expected: usize,
+    /// The start of an incomplete reply.
+    unparsed: Vec<u8>,
+}
+
+impl Resp {
+    pub fn connect(masters: &[SocketAddr], contents: &Contents, replicas: usize) -> io::Result<Self> {
+        let connect = |master| {
+            let stream = TcpStream::connect_timeout(master, TIMEOUT)?;
+            stream.set_nodelay(true)?;
+            stream.set_write_timeout(Some(TIMEOUT))?;
+            Ok(stream)
+        };
+        let (mut get, mut set) = (Vec::new(), Vec::new());
+        redis::write_request(&contents.key(0), None, &mut get);
+        redis::write_request(&contents.key(0), Some(&contents.value(0, 0)), &mut set);
+        let count = replicas.to_string();
+        let wait = format!("*3\r\n$4\r\nWAIT\r\n${}\r\n{count}\r\n$1\r\n0\r\n", count.len());
+        Ok(Self {
+            streams: masters.iter().map(connect).collect::<io::Result<_>>()?,
+            contents: contents.clone(),
+            get,
+            set,
+            wait: (0 < replicas).then_some((wait, count)),
+            sets: 0,
+            replies_seen: 0,
+            replies_expected: 0,
+            unparsed: Vec::new(),
+        })
+    }
+
+    fn encode(&mut self, operations: &[Operation], out: &mut Vec<u8>) {
+        let sets_before = self.sets;
+        for operation in operations {
+            let key_at = out.len() + KEY_AT;
+            match operation.kind {
+                Kind::Get => out.extend_from_slice(&self.get),
+                Kind::Put => {
+                    self.sets = self.sets.wrapping_add(1);
+                    out.extend_from_slice(&self.set);
+                    let value_at = out.len() - "\r\n".len() - self.contents.value_bytes();
+                    out[value_at..][..HEAD_BYTES].copy_from_slice(&Contents::head(operation.key, self.sets));
+                }
+            }
+            out[key_at..][..KEY_BYTES].copy_from_slice(&self.contents.key(operation.key));
+        }
+        (self.replies_seen, self.replies_expected) = (0, operations.len());
+        if let Some((command, _)) = self.wait.as_ref().filter(|_| self.sets != sets_before) {
+            out.extend_from_slice(command.as_bytes());
+            self.replies_expected += 1;
+        }
+    }
+
+    fn on_bytes(&mut self, bytes: &[u8], operations: &mut [Operation]) -> io::Result<bool> {
+        self.unparsed.extend_from_slice(bytes);
+        let mut parsed = 0;
+        while let Some((reply, length)) =
+            redis::parse(&self.unparsed[parsed..]).map_err(|_| io::Error::other("cannot parse a reply"))?
+        {
+            if let Some(operation) = operations.get_mut(self.replies_seen) {
+                let is_right = match (operation.kind, reply) {
+                    (Kind::Put, Reply::Simple(text)) => text == b"OK",
+                    (Kind::Get, Reply::Bulk(Some(value))) => self.contents.is_value(operation.key, value),
+                    _ => false,
+                };
+                operation.answer = Some(if is_right { Answer::Right } else { Answer::Wrong });
+            } else if self.wait.as_ref().is_none_or(|(_, count)| reply != Reply::Integer(count.as_bytes())) {
+                let text = self.unparsed[parsed..][..length].escape_ascii();
+                return Err(io::Error::other(format!("unexpected reply at the end of a pipeline: {text}")));
+            }
+            self.replies_seen += 1;
+            parsed += length;
+        }
+        self.unparsed.drain(..parsed);
+        Ok(self.replies_seen == self.replies_expected)
+    }
+}
+
+impl Transport for Resp {
+    fn sockets(&self) -> Vec<BorrowedFd<'_>> {
+        self.streams.iter().map(AsFd::as_fd).collect()
+    }
+
+    fn send(&mut self, server: usize, operations: &[Operation], buffer: &mut Vec<u8>) -> io::Result<()> {
+        self.encode(operations, buffer);
+        self.streams[server].write_all(buffer)
+    }
+
+    fn receive(
+        &mut self,
+        socket: usize,
+        operations: &mut [Operation],
+        buffer: &mut [u8],
+    ) -> io::Result<bool> {
+        match self.streams[socket].read(buffer)? {
+            0 => Err(ErrorKind::UnexpectedEof.into()),
+            bytes => self.on_bytes(&buffer[..bytes], operations),
+        }
+    }
+
+    fn has_timed_out(&self, age: Duration) -> io::Result<bool> {
+        if TIMEOUT < age { Err(ErrorKind::TimedOut.into()) } else { Ok(false) }
+    }
+
+    fn udp_port(&self) -> Option<u16> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pipeline_with_writes_waits_for_replicas() {
+        let contents = Contents::new(1, 100);
+        let mut resp = Resp::connect(&[], &contents, 2).unwrap();
+        let mut operations = [Kind::Get, Kind::Put].map(|kind| Operation { kind, key: 7, answer: None });
+        let (mut sent, mut expected) = (Vec::new(), Vec::new());
+        resp.encode(&operations[..1], &mut sent);
+        redis::write_request(&contents.key(7), None, &mut expected);
+        assert_eq!(sent, expected);
+
+        sent.clear();
+        resp.encode(&operations, &mut sent);
+        redis::write_request(&contents.key(7), Some(&contents.value(7, 1)), &mut expected);
+        assert_eq!(sent.strip_prefix(&expected[..]).unwrap(), b"*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$1\r\n0\r\n");
+        let parts = ["$-1\r\n+O", "K\r\n", ":2\r\n"];
+        assert_eq!(
+            parts.map(|part| resp.on_bytes(part.as_bytes(), &mut operations).unwrap()),
+            [false, false, true]
+        );
+        assert_eq!(operations.map(|operation| operation.answer), [Some(Answer::Wrong), Some(Answer::Right)]);
+
+        resp.encode(&operations, &mut sent);
+        assert!(resp.on_bytes(b"$-1\r\n+OK\r\n:1\r\n", &mut operations).is_err(), "too few replicas");
+        assert!(resp.has_timed_out(TIMEOUT + Duration::from_millis(1)).is_err());
+    }
+}

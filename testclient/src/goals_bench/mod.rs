@@ -1,0 +1,50 @@
+//! `bench --goals`: Violet's speed goals on default settings, against Redis and Valkey.
+//!
+//! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
+//! those to a verdict, and [`report`] formats it. See "Speed goals" in `docs/benchmarks.md`.
+
+mod outcome;
+mod report;
+mod rows;
+mod runner;
+mod sample;
+
+use std::time::Instant;
+
+use violet_measure::bench::{BenchArguments, Machine, Peer};
+use violet_results::result_file::check_writable;
+
+use self::outcome::Verdict;
+use self::report::Record;
+use self::runner::Runner;
+use crate::report::Preamble;
+
+/// Runs the selected rows. Returns `false` if one failed; a missed goal is not a failure.
+///
+/// # Errors
+/// If the arguments are invalid or the results cannot be written.
+pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
+    let rows = rows::select(&arguments.only)?;
+    if arguments.list {
+        rows.iter().for_each(|row| println!("{:<26}{}", row.name, row.what));
+        return Ok(true);
+    }
+    let (started, runner) = (Instant::now(), Runner::new(arguments)?);
+    check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
+    let (preamble, peers) = (Preamble::new(runner.seed, &[]), Peer::ALL.map(Peer::describe));
+    eprintln!("{}", peers.join("; "));
+    let outcomes = rows.into_iter().map(|row| runner.measure(row));
+    let rows = outcomes.inspect(|outcome| eprintln!("{}", report::progress_line(outcome))).collect();
+    let record = Record {
+        preamble,
+        machine: Machine::look(),
+        peers,
+        settings: arguments.settings.clone(),
+        rounds: runner.rounds,
+        sample_ms: runner.sample.as_millis(),
+        took_seconds: started.elapsed().as_secs_f64(),
+        rows,
+    };
+    arguments.publish(&record.markdown(runner.seed), &record)?;
+    Ok(record.rows.iter().all(|outcome| outcome.verdict != Verdict::Failed))
+}

@@ -1,0 +1,215 @@
+//! Reduces a row's samples to its figure and verdict. Ratios are taken within a round, so drift cancels.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use violet_measure::bench::Peer;
+use violet_results::statistics::Estimate;
+
+use super::rows::{Comparison, Goal, Method, Row};
+use super::sample::{PEAK, Sample, VIOLET};
+use crate::load::IdKind;
+
+/// The median and range of some figures.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct Summary {
+    pub median: f64,
+    pub min: f64,
+    pub max: f64,
+}
+
+impl Summary {
+    /// Ignores the results of division by zero.
+    pub fn of(figures: impl IntoIterator<Item = f64>) -> Option<Self> {
+        let mut sorted: Vec<f64> = figures.into_iter().filter(|figure| figure.is_finite()).collect();
+        sorted.sort_by(f64::total_cmp);
+        Some(Self { median: Estimate::of(&sorted)?.median, min: *sorted.first()?, max: *sorted.last()? })
+    }
+}
+
+/// How a row ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    Reached,
+    Missed,
+    /// The row has no goal.
+    Measured,
+    /// A peer or a privilege is missing.
+    Skipped,
+    /// A server failed, a reply was wrong or a datagram was fragmented.
+    Failed,
+}
+
+/// A measured row.
+#[derive(Debug, Serialize)]
+pub struct Outcome {
+    #[serde(flatten)]
+    pub row: Row,
+    pub figure: Option<Summary>,
+    /// The series that the figure is relative to.
+    pub baseline: Option<&'static str>,
+    /// Violet relative to each other series.
+    pub ratios: BTreeMap<&'static str, Summary>,
+    pub verdict: Verdict,
+    pub notes: Vec<String>,
+    /// In chronological order.
+    pub samples: Vec<Sample>,
+}
+
+impl Outcome {
+    pub fn unmeasured(row: Row, verdict: Verdict, reason: String) -> Self {
+        Self { verdict, notes: vec![reason], ..Self::of(row, Vec::new()) }
+    }
+
+    pub fn of(row: Row, samples: Vec<Sample>) -> Self {
+        let ratios = ratios(&samples);
+        let baseline = baseline(row.method, &ratios);
+        let total = |count: fn(&Sample) -> u64| series(&samples, VIOLET).map(count).sum::<u64>();
+        let unserved = total(|sample| sample.refused + sample.lost);
+        let rates = || series(&samples, VIOLET).map(|sample| sample.answered_per_second);
+        let (range, sum) = (Summary::of(rates()), rates().sum::<f64>());
+        let mean = sum / rates().count() as f64;
+        let figure = match row.method {
+            Method::LoadCommand => Summary::of([unserved as f64 / (sum + unserved as f64)]),
+            Method::SustainedBatches(IdKind::Session) => Summary::of(range.map(|range| mean / range.max)),
+            Method::SustainedBatches(IdKind::Course) | Method::SustainedOpen(_) => {
+                Summary::of(range.map(|range| range.min / mean))
+            }
+            Method::Compare(_) | Method::Overload(_) | Method::Memory => baseline.map(|name| ratios[name]),
+        };
+        let mut notes = faults(row.method, &samples);
+        let verdict = match (figure.map(|figure| figure.median), row.goal) {
+            _ if !notes.is_empty() => Verdict::Failed,
+            (None, _) => Verdict::Skipped,
+            (Some(_), None) => Verdict::Measured,
+            (Some(median), Some(Goal::AtLeast(goal))) if goal <= median => Verdict::Reached,
+            (Some(median), Some(Goal::AtMost(goal))) if median <= goal => Verdict::Reached,
+            (Some(median), Some(Goal::LosslessAtLeast(goal))) if goal <= median && unserved == 0 => {
+                Verdict::Reached
+            }
+            (Some(_), Some(_)) => Verdict::Missed,
+        };
+        notes.extend(caveats(row.method, &samples));
+        Self { row, figure, baseline, ratios, verdict, notes, samples }
+    }
+}
+
+/// The names of all series, in report order.
+pub fn series_names() -> impl Iterator<Item = &'static str> {
+    [VIOLET, PEAK].into_iter().chain(Peer::ALL.map(Peer::name))
+}
+
+pub fn series<'a>(samples: &'a [Sample], name: &'a str) -> impl Iterator<Item = &'a Sample> {
+    samples.iter().filter(move |sample| sample.series == name)
+}
+
+fn compared(sample: &Sample) -> f64 {
+    sample.rss_growth_bytes_per_key.unwrap_or(sample.answered_per_second)
+}
+
+fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
+    let ratio = |name| {
+        let rounds = series(samples, VIOLET).zip(series(samples, name));
+        Some((name, Summary::of(rounds.map(|(own, other)| compared(own) / compared(other)))?))
+    };
+    series_names().filter(|&name| name != VIOLET).filter_map(ratio).collect()
+}
+
+/// The least favourable comparison, except that the 15-node goals are set against Valkey.
+fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<&'static str> {
+    let mut names: Vec<_> = ratios.keys().copied().collect();
+    names.sort_by(|a, b| ratios[a].median.total_cmp(&ratios[b].median));
+    match method {
+        Method::Compare(Comparison { nodes: 15, .. }) => {
+            names.into_iter().find(|&name| name == Peer::Valkey.name())
+        }
+        Method::Memory => names.pop(),
+        _ => names.first().copied(),
+    }
+}
+
+/// What invalidates the figure.
+fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
+    let mut faults = Vec::new();
+    for name in series_names() {
+        let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
+        let (wrong, fragments) = (total(|sample| sample.wrong), total(|sample| sample.fragments));
+        if 0 < wrong {
+            faults.push(format!("{name}: {wrong} wrong replies"));
+        }
+        // Outside a private namespace, the counter includes other programs.
+        if 0 < fragments && matches!(method, Method::Compare(Comparison { mtu: Some(_), .. })) {
+            faults.push(format!("{name}: {fragments} IP fragments"));
+        }
+        if series(samples, name).map(compared).reduce(f64::max) == Some(0.0) {
+            faults.push(format!("{name}: no request succeeded"));
+        }
+    }
+    faults
+}
+
+/// What qualifies the figure.
+fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
+    let mut notes = Vec::new();
+    let rounds = series(samples, VIOLET).zip(series(samples, PEAK));
+    let offered = Summary::of(rounds.map(|(open, peak)| open.sent_per_second / peak.answered_per_second));
+    notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
+    // An overloaded node is expected to shed load.
+    let name = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
+    let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
+    let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
+    if 0 < refused + lost {
+        notes.push(format!("{name}: {refused} refused, {lost} lost"));
+    }
+    if matches!(method, Method::Compare(_) | Method::Memory) {
+        let missing = Peer::ALL.into_iter().filter(|peer| series(samples, peer.name()).next().is_none());
+        notes.extend(missing.map(|peer| format!("{} is not installed", peer.name())));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rows::select;
+    use super::*;
+
+    fn rates(series: &'static str, rates: &[f64]) -> Vec<Sample> {
+        rates.iter().map(|&rate| Sample { series, answered_per_second: rate, ..Sample::default() }).collect()
+    }
+
+    #[track_caller]
+    fn check(row: &str, samples: &[Sample], median: Option<f64>, verdict: Verdict) {
+        let outcome = Outcome::of(select(&[row.to_owned()]).unwrap()[0], samples.to_vec());
+        assert_eq!((outcome.figure.map(|figure| figure.median), outcome.verdict), (median, verdict));
+    }
+
+    #[test]
+    fn each_comparison_uses_its_baseline() {
+        let mut samples =
+            [rates(VIOLET, &[6.0, 60.0]), rates("redis", &[3.0, 30.0]), rates("valkey", &[2.0, 20.0])]
+                .concat();
+        check("n1-d16", &samples, Some(2.0), Verdict::Reached);
+        check("n1-d64", &samples, Some(2.0), Verdict::Missed);
+        check("memory", &samples, Some(3.0), Verdict::Missed);
+        check("n15-d64", &samples, Some(3.0), Verdict::Reached);
+        check("n15-d64", &samples[..4], None, Verdict::Skipped);
+        check("n1-d64-mtu", &samples, Some(2.0), Verdict::Measured);
+        samples[0].fragments = 1;
+        check("n1-d64-mtu", &samples, Some(2.0), Verdict::Failed);
+        samples[5].wrong = 1;
+        check("n1-d16", &samples, Some(2.0), Verdict::Failed);
+    }
+
+    #[test]
+    fn stalls_and_refusals_miss_the_sustained_goals() {
+        check("sustained-course", &rates(VIOLET, &[9.0, 0.0, 9.0]), Some(0.0), Verdict::Missed);
+        check("sustained-course", &rates(VIOLET, &[0.0]), None, Verdict::Failed);
+        let mut samples = rates(VIOLET, &[10.0, 9.0]);
+        check("sustained-session", &samples, Some(0.95), Verdict::Reached);
+        check("load", &samples, Some(0.0), Verdict::Reached);
+        samples[1].refused = 1;
+        check("sustained-session", &samples, Some(0.95), Verdict::Missed);
+        check("load", &samples, Some(0.05), Verdict::Missed);
+    }
+}

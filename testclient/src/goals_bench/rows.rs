@@ -1,0 +1,166 @@
+//! The rows of the benchmark: what each measures and the figure it must reach.
+
+use serde::Serialize;
+use violet_client::Format;
+
+use crate::load::IdKind;
+
+/// Sockets, or connections per master, in the batched rows.
+pub const CLIENTS: usize = 16;
+
+/// The target for a row's median.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Goal {
+    AtLeast(f64),
+    AtMost(f64),
+    /// Also requires that no write was refused or lost.
+    LosslessAtLeast(f64),
+}
+
+/// A closed-loop comparison with the peers.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison {
+    pub nodes: usize,
+    pub clients: usize,
+    pub depth: usize,
+    /// Runs in a network namespace with this MTU.
+    pub mtu: Option<u16>,
+}
+
+/// How a row is measured.
+#[derive(Clone, Copy, Debug)]
+pub enum Method {
+    LoadCommand,
+    /// Unbatched writes at this offered rate per second.
+    SustainedOpen(f64),
+    SustainedBatches(IdKind),
+    Compare(Comparison),
+    Overload(Format),
+    Memory,
+}
+
+/// One figure of the report.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Row {
+    pub name: &'static str,
+    pub what: &'static str,
+    #[serde(skip)]
+    pub method: Method,
+    pub goal: Option<Goal>,
+}
+
+const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None };
+const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
+const ETHERNET: Comparison = Comparison { mtu: Some(1_500), ..BATCHED };
+
+/// All rows, in the order in which they run.
+pub const ROWS: &[Row] = &[
+    Row {
+        name: "load",
+        what: "`load` with 64 writing clients: share refused or lost",
+        method: Method::LoadCommand,
+        goal: Some(Goal::AtMost(0.0)),
+    },
+    Row {
+        name: "sustained-course",
+        what: "course IDs, 500,000 unbatched writes/s offered: worst second / mean",
+        method: Method::SustainedOpen(500_000.0),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "sustained-course-batched",
+        what: "course IDs, writes at depth 64: worst second / mean",
+        method: Method::SustainedBatches(IdKind::Course),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "sustained-session",
+        what: "session IDs, writes at depth 64: mean / best second",
+        method: Method::SustainedBatches(IdKind::Session),
+        goal: Some(Goal::LosslessAtLeast(0.9)),
+    },
+    Row {
+        name: "n1-d16",
+        what: "one node, depth 16",
+        method: Method::Compare(Comparison { depth: 16, ..BATCHED }),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
+        name: "n1-d64",
+        what: "one node, depth 64",
+        method: Method::Compare(BATCHED),
+        goal: Some(Goal::AtLeast(2.5)),
+    },
+    Row {
+        name: "n3-d64",
+        what: "3 nodes, depth 64, WAIT 2",
+        method: Method::Compare(Comparison { nodes: 3, ..BATCHED }),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
+        name: "n15-d64",
+        what: "15 nodes, depth 64, WAIT 2",
+        method: Method::Compare(Comparison { nodes: 15, ..BATCHED }),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "n15-d1",
+        what: "15 nodes, unbatched, 16 routed clients, WAIT 2",
+        method: Method::Compare(UNBATCHED),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "n15-d1-c64",
+        what: "15 nodes, unbatched, 64 routed clients, WAIT 2",
+        method: Method::Compare(Comparison { clients: 64, ..UNBATCHED }),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "overload-raw",
+        what: "goodput at 4 x saturation / peak, raw",
+        method: Method::Overload(Format::Raw),
+        goal: Some(Goal::AtLeast(0.95)),
+    },
+    Row {
+        name: "overload-protobuf",
+        what: "goodput at 4 x saturation / peak, protobuf",
+        method: Method::Overload(Format::Protobuf),
+        goal: Some(Goal::AtLeast(0.95)),
+    },
+    Row {
+        name: "memory",
+        what: "RSS growth per key, 500,000 keys",
+        method: Method::Memory,
+        goal: Some(Goal::AtMost(1.1)),
+    },
+    Row {
+        name: "n1-d64-mtu",
+        what: "one node, depth 64, MTU 1500",
+        method: Method::Compare(ETHERNET),
+        goal: None,
+    },
+    Row {
+        name: "n3-d64-mtu",
+        what: "3 nodes, depth 64, WAIT 2, MTU 1500",
+        method: Method::Compare(Comparison { nodes: 3, ..ETHERNET }),
+        goal: None,
+    },
+    Row {
+        name: "n15-d64-mtu",
+        what: "15 nodes, depth 64, WAIT 2, MTU 1500",
+        method: Method::Compare(Comparison { nodes: 15, ..ETHERNET }),
+        goal: None,
+    },
+];
+
+/// The named rows, or all of them.
+pub fn select(names: &[String]) -> Result<Vec<Row>, String> {
+    let find = |name: &String| {
+        ROWS.iter().copied().find(|row| row.name == name).ok_or_else(|| {
+            let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
+            format!("unknown row \"{name}\"; choose from {}", known.join(", "))
+        })
+    };
+    if names.is_empty() { Ok(ROWS.to_vec()) } else { names.iter().map(find).collect() }
+}

@@ -1,0 +1,308 @@
+//! Starts the servers of a row, loads them and collects the samples.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use violet_cli_support::child;
+use violet_client::Format;
+use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
+use violet_measure::bench::{
+    BenchArguments, OVERLOAD_FACTOR, Pace, Peer, Pinning, Processors, Stream, pin_this_thread, window,
+    with_bursts, with_loopback_mtu,
+};
+use violet_results::result_file;
+
+use super::outcome::{Outcome, Summary, Verdict};
+use super::rows::{CLIENTS, Comparison, Method, Row};
+use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
+use crate::cluster_bench::PORTS;
+use crate::cluster_bench::subjects::{self, REPLICAS, Running};
+use crate::load::IdKind;
+use crate::machine::processor_nanos;
+use crate::values::Random;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// IPv4 and UDP headers.
+const HEADER_BYTES: u16 = 28;
+const MEMORY_KEYS: u32 = 500_000;
+/// RSS hardly varies, and each round needs new servers.
+const MEMORY_ROUNDS_MAX: u32 = 3;
+const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
+
+/// What all rows share.
+pub struct Runner<'a> {
+    arguments: &'a BenchArguments,
+    violet: PathBuf,
+    directory: PathBuf,
+    processors: Processors,
+    peers: Vec<Peer>,
+    sustained_seconds: u32,
+    pub seed: u64,
+    pub rounds: u32,
+    pub sample: Duration,
+}
+
+struct Subject {
+    name: &'static str,
+    protocol: Protocol,
+    cluster: Running,
+}
+
+impl<'a> Runner<'a> {
+    pub fn new(arguments: &'a BenchArguments) -> Result<Self, String> {
+        arguments.check_ports(3 * PORTS)?;
+        let (rounds, sample) = arguments.effort((7, SECOND), (3, Duration::from_millis(400)));
+        Ok(Self {
+            arguments,
+            violet: arguments.program()?,
+            directory: arguments.directory()?,
+            processors: Processors::choose(&arguments.server_cpus, &arguments.client_cpus)?,
+            peers: Peer::ALL.into_iter().filter(|peer| peer.find().is_ok()).collect(),
+            sustained_seconds: arguments.sustained_seconds.unwrap_or(if arguments.quick { 3 } else { 30 }),
+            seed: arguments.seed.unwrap_or_else(Random::fresh_seed),
+            rounds,
+            sample,
+        })
+    }
+
+    /// An error fails only this row.
+    pub fn measure(&self, row: Row) -> Outcome {
+        let samples = match row.method {
+            Method::LoadCommand => self.load_command(),
+            Method::SustainedOpen(rate) => self.sustained_open(rate),
+            Method::SustainedBatches(ids) => self.sustained_batches(ids),
+            Method::Compare(comparison @ Comparison { mtu: Some(mtu), .. }) => {
+                match with_loopback_mtu(mtu, || self.compare(comparison)) {
+                    Ok(samples) => samples,
+                    Err(reason) => return Outcome::unmeasured(row, Verdict::Skipped, reason),
+                }
+            }
+            Method::Compare(comparison) => self.compare(comparison),
+            Method::Overload(format) => self.overload(format),
+            Method::Memory => self.memory(),
+        };
+        match samples {
+            Ok(samples) => Outcome::of(row, samples),
+            Err(error) => Outcome::unmeasured(row, Verdict::Failed, error.to_string()),
+        }
+    }
+
+    fn workload(&self, get_percent: u32) -> Workload {
+        Workload {
+            seed: self.seed,
+            keys: 100_000,
+            value_bytes: 100,
+            get_percent,
+            clients: CLIENTS,
+            depth: 64,
+        }
+    }
+
+    /// Starts servers, which inherit this thread's affinity, then moves this thread to the generator's CPUs.
+    fn pinned(
+        &self,
+        pinning: Pinning,
+        start: impl FnOnce() -> Result<Running, String>,
+    ) -> io::Result<Running> {
+        let cluster = pin_this_thread(self.processors.of_server(pinning)).and_then(|()| start());
+        pin_this_thread(self.processors.of_client(pinning)).and(cluster).map_err(io::Error::other)
+    }
+
+    fn start_violet(&self, nodes: usize, protocol: Protocol, pinning: Pinning) -> io::Result<Subject> {
+        let mut settings = self.arguments.settings.clone();
+        let is_set = settings.iter().any(|setting| setting.starts_with("cut-frames="));
+        if matches!(protocol, Protocol::VioletSplit(_)) && !is_set {
+            // The default does the same for every address except loopback.
+            settings.push("cut-frames=always".to_owned());
+        }
+        let start = || subjects::violet(&self.violet, &settings, &self.directory, self.arguments.port, nodes);
+        Ok(Subject { name: VIOLET, protocol, cluster: self.pinned(pinning, start)? })
+    }
+
+    fn start_all(&self, nodes: usize, protocol: Protocol) -> io::Result<Vec<Subject>> {
+        let pinning = if nodes == 1 { Pinning::Apart } else { Pinning::Free };
+        let mut all = vec![self.start_violet(nodes, protocol, pinning)?];
+        for (&peer, index) in self.peers.iter().zip(1..) {
+            let port = self.arguments.port + index * PORTS;
+            let cluster = self.pinned(pinning, || subjects::peer(peer, &self.directory, port, nodes))?;
+            all.push(Subject {
+                name: peer.name(),
+                protocol: Protocol::Resp(REPLICAS.min(nodes - 1)),
+                cluster,
+            });
+        }
+        Ok(all)
+    }
+
+    fn preloaded_node(&self) -> io::Result<Subject> {
+        let mut node = self.start_violet(1, SESSIONS, Pinning::Apart)?;
+        node.preload(self.workload(0))?;
+        Ok(node)
+    }
+
+    fn take_round(
+        &self,
+        series: &'static str,
+        load: &mut dyn Stream,
+        cluster: &Running,
+    ) -> io::Result<Vec<Sample>> {
+        sample::take(series, load, &cluster.pids, self.sample / 6, self.sample, 1)
+    }
+
+    fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> io::Result<Vec<Sample>> {
+        sample::take(VIOLET, load, &cluster.pids, Duration::ZERO, SECOND, self.sustained_seconds)
+    }
+
+    fn compare(&self, Comparison { nodes, clients, depth, mtu }: Comparison) -> io::Result<Vec<Sample>> {
+        let mut all =
+            self.start_all(nodes, mtu.map_or(SESSIONS, |mtu| Protocol::VioletSplit(mtu - HEADER_BYTES)))?;
+        all.iter_mut().try_for_each(|subject| subject.preload(self.workload(0)))?;
+        if depth == 1 {
+            all[0].protocol = Protocol::Violet(Format::Raw, IdKind::Course);
+        }
+        let (workload, mut samples) = (Workload { clients, depth, ..self.workload(50) }, Vec::new());
+        for round in 0..=self.rounds {
+            for subject in &mut all {
+                let Subject { name, protocol, .. } = *subject;
+                let taken = subject.run(|cluster| {
+                    self.take_round(
+                        name,
+                        &mut Pipelined::new(protocol, &cluster.servers, workload, round)?,
+                        cluster,
+                    )
+                })?;
+                samples.extend(unless_warm_up(round, taken)?);
+            }
+            all.rotate_left(1);
+        }
+        Ok(samples)
+    }
+
+    fn sustained_open(&self, rate: f64) -> io::Result<Vec<Sample>> {
+        self.preloaded_node()?.run(|node| {
+            let pace = Pace::Open { rate };
+            with_bursts(node.servers[0], Format::Raw, self.workload(0), pace, 0, |load| {
+                self.take_seconds(load, node)
+            })
+        })
+    }
+
+    fn sustained_batches(&self, ids: IdKind) -> io::Result<Vec<Sample>> {
+        self.preloaded_node()?.run(|node| {
+            let protocol = Protocol::Violet(Format::Raw, ids);
+            self.take_seconds(&mut Pipelined::new(protocol, &node.servers, self.workload(0), 0)?, node)
+        })
+    }
+
+    /// Alternates a saturating closed loop with an open loop at a multiple of its median rate so far.
+    fn overload(&self, format: Format) -> io::Result<Vec<Sample>> {
+        self.preloaded_node()?.run(|node| {
+            let workload = self.workload(50);
+            let take = |series, pace, run| {
+                with_bursts(node.servers[0], format, workload, pace, run, |load| {
+                    self.take_round(series, load, node)
+                })
+            };
+            let (mut samples, mut peaks) = (Vec::new(), Vec::new());
+            for round in 0..=self.rounds {
+                let mut taken =
+                    take(PEAK, Pace::Closed { window: window(workload.value_bytes, false) }, 2 * round)?;
+                peaks.push(taken[0].answered_per_second);
+                let rate =
+                    OVERLOAD_FACTOR * Summary::of(peaks.iter().copied()).map_or(0.0, |peak| peak.median);
+                taken.extend(take(VIOLET, Pace::Open { rate }, 2 * round + 1)?);
+                samples.extend(unless_warm_up(round, taken)?);
+            }
+            Ok(samples)
+        })
+    }
+
+    fn memory(&self) -> io::Result<Vec<Sample>> {
+        let mut samples = Vec::new();
+        for _ in 0..self.rounds.min(MEMORY_ROUNDS_MAX) {
+            for mut subject in self.start_all(1, SESSIONS)? {
+                let empty = rss_bytes(subject.cluster.pids[0])?;
+                subject.preload(Workload { keys: MEMORY_KEYS, ..self.workload(0) })?;
+                // Redis finishes rehashing and frees client buffers in the background.
+                std::thread::sleep(self.sample);
+                let full = rss_bytes(subject.cluster.pids[0])?;
+                samples.push(Sample {
+                    series: subject.name,
+                    rss_bytes_per_key: Some(full / f64::from(MEMORY_KEYS)),
+                    rss_growth_bytes_per_key: Some((full - empty) / f64::from(MEMORY_KEYS)),
+                    ..Sample::default()
+                });
+            }
+        }
+        Ok(samples)
+    }
+
+    /// Runs `load` as a user would, without pinning. CPU use is averaged over the whole command.
+    fn load_command(&self) -> io::Result<Vec<Sample>> {
+        self.start_violet(1, SESSIONS, Pinning::Free)?.run(|node| {
+            let (path, seconds) = (self.directory.join("load.json"), self.sustained_seconds);
+            let mut command = child::command(std::env::current_exe()?);
+            command.args("load --clients 64 --mix put:100 --keys 10000 --value-bytes 100".split(' '));
+            command.args(["--seconds", &seconds.to_string(), "--servers", &node.servers[0].to_string()]);
+            // Ctrl-C must reach it.
+            command.process_group(rustix::process::getpgrp().as_raw_nonzero().get());
+            let cpu_nanos = || processor_nanos(&node.pids).unwrap_or(0) as f64;
+            let (started, nanos_before) = (Instant::now(), cpu_nanos());
+            let output = command.arg("--json").arg(&path).output()?;
+            let server_cores = (cpu_nanos() - nanos_before) / started.elapsed().as_nanos() as f64;
+            if !output.status.success() {
+                let log = self.directory.join("load.log");
+                std::fs::write(&log, [output.stdout, output.stderr].concat())?;
+                return Err(io::Error::other(format!("load failed; see {}", log.display())));
+            }
+            let result = result_file::read(&path).map_err(io::Error::other)?;
+            let phase = result.phases.last().ok_or_else(|| io::Error::other("load recorded no phase"))?;
+            let cpu_us = |cores: f64| cores * 1e6 * phase.window_seconds / phase.counts.good as f64;
+            let empty = Sample {
+                series: VIOLET,
+                server_cpu_us_per_request: Some(cpu_us(server_cores)),
+                generator_cpu_us_per_request: phase.generator.processor_share.map(cpu_us),
+                ..Sample::default()
+            };
+            let mut samples = vec![empty; seconds as usize];
+            for second in &phase.seconds {
+                // Requests that end after the last second count toward it.
+                let sample = &mut samples[(second.at as usize).min(seconds as usize - 1)];
+                sample.sent_per_second += second.offered as f64;
+                sample.answered_per_second += second.good as f64;
+                sample.refused += second.answered - second.good;
+                sample.lost += second.timed_out;
+            }
+            Ok(samples)
+        })
+    }
+}
+
+impl Subject {
+    /// Runs `work`, checks that no process exited meanwhile, and names the subject in errors.
+    fn run<T>(&mut self, work: impl FnOnce(&Running) -> io::Result<T>) -> io::Result<T> {
+        let result = work(&self.cluster).map_err(|error| error.to_string());
+        self.cluster
+            .loss()
+            .map_or(result, Err)
+            .map_err(|error| io::Error::other(format!("{}: {error}", self.name)))
+    }
+
+    fn preload(&mut self, workload: Workload) -> io::Result<()> {
+        let protocol = self.protocol;
+        self.run(|cluster| Pipelined::new(protocol, &cluster.servers, workload, 0)?.preload())
+    }
+}
+
+/// Discards round 0, but not its wrong replies.
+fn unless_warm_up(round: u32, samples: Vec<Sample>) -> io::Result<Vec<Sample>> {
+    match samples.iter().find(|sample| 0 < sample.wrong) {
+        _ if 0 < round => Ok(samples),
+        Some(Sample { series, wrong, .. }) => {
+            Err(io::Error::other(format!("{series}: {wrong} wrong replies")))
+        }
+        None => Ok(Vec::new()),
+    }
+}

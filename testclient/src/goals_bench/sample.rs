@@ -1,0 +1,86 @@
+//! Rates, errors and costs of one server over one interval.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use violet_measure::bench::Stream;
+
+use crate::cluster_bench::counters::Counters;
+use crate::machine::processor_nanos;
+
+/// The series that every row judges.
+pub const VIOLET: &str = "violet";
+/// The closed-loop series of an overload row.
+pub const PEAK: &str = "violet peak";
+
+/// One round of one series, or one second of a sustained run. Costs are per correct reply.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Sample {
+    pub series: &'static str,
+    pub sent_per_second: f64,
+    pub answered_per_second: f64,
+    pub refused: u64,
+    /// Timed out, or omitted from a batch reply.
+    pub lost: u64,
+    pub wrong: u64,
+    pub fragments: u64,
+    pub server_cpu_us_per_request: Option<f64>,
+    pub generator_cpu_us_per_request: Option<f64>,
+    pub packets_per_request: Option<f64>,
+    pub rss_bytes_per_key: Option<f64>,
+    pub rss_growth_bytes_per_key: Option<f64>,
+}
+
+/// Warms up, then samples `count` consecutive intervals.
+pub fn take(
+    series: &'static str,
+    stream: &mut dyn Stream,
+    pids: &[u32],
+    warm_up: Duration,
+    interval: Duration,
+    count: u32,
+) -> io::Result<Vec<Sample>> {
+    let own_nanos = || processor_nanos(&[std::process::id()]).unwrap_or(0);
+    let read = || (Instant::now(), own_nanos(), Counters::look(pids));
+    stream.run(warm_up)?;
+    let wrong_in_warm_up = stream.tally().wrong;
+    let mut samples = Vec::new();
+    stream.tally().begin_measuring();
+    for _ in 0..count {
+        let (started, own_before, before) = read();
+        stream.run(interval)?;
+        let (ended, own_after, after) = read();
+        let (seconds, used, tally) = ((ended - started).as_secs_f64(), after.since(&before), stream.tally());
+        let each = |total: u64| (0 < tally.answered).then(|| total as f64 / tally.answered as f64);
+        samples.push(Sample {
+            series,
+            sent_per_second: tally.sent as f64 / seconds,
+            answered_per_second: tally.answered as f64 / seconds,
+            refused: tally.refused,
+            lost: tally.lost,
+            wrong: tally.wrong,
+            fragments: used.fragments,
+            server_cpu_us_per_request: each(used.processor_nanos / 1_000),
+            generator_cpu_us_per_request: each(own_after.saturating_sub(own_before) / 1_000),
+            packets_per_request: each(used.packets),
+            ..Sample::default()
+        });
+        tally.begin_measuring();
+    }
+    stream.drain()?;
+    if let Some(last) = samples.last_mut() {
+        last.refused += stream.tally().refused;
+        last.lost += stream.tally().lost;
+        last.wrong += stream.tally().wrong + wrong_in_warm_up;
+    }
+    Ok(samples)
+}
+
+/// A process's resident set size.
+pub fn rss_bytes(pid: u32) -> io::Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
+    kib.map(|kib: f64| kib * 1_024.0).ok_or_else(|| io::Error::other(format!("process {pid} has no RSS")))
+}
