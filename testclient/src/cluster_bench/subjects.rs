@@ -213,7 +213,10 @@ fn form_cluster(
     for (master, &node) in nodes[..masters].iter().enumerate() {
         let (from, to) = slots_of(master, masters);
         tell(node, &format!("CLUSTER ADDSLOTSRANGE {from} {}", to - 1))?;
-        for port in nodes[master + 1..].iter().map(SocketAddr::port) {
+    }
+    // Gossip alone takes over ten seconds to introduce all pairs.
+    for (index, &node) in nodes.iter().enumerate() {
+        for port in nodes[index + 1..].iter().map(SocketAddr::port) {
             tell(node, &format!("CLUSTER MEET 127.0.0.1 {port} {}", port + nodes.len() as u16))?;
         }
     }

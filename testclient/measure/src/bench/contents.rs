@@ -1,6 +1,6 @@
 //! Keys and values of a measurement, made from numbers instead of being kept.
 //!
-//! A key is 32 hexadecimal digits that follow from its index, so every protocol can carry it and no table
+//! A key is 32 octal digits that follow from its index, so every protocol can carry it and no table
 //! of keys competes with the server for the cache. A value starts with its key's index and a running number
 //! of the PUT; behind these eight bytes all values are alike, which makes them cheap to write and to check:
 //! a value of another key, another length or with damaged bytes is seen. Deliberately not here: whether a
@@ -36,13 +36,14 @@ impl Contents {
     }
 
     /// The key of an index.
+    #[inline]
     pub fn key(&self, index: u32) -> KeyText {
         let mut words = Random::new(self.seed.wrapping_add(u64::from(index) << 20));
         let mut key = [0; KEY_BYTES];
-        for (half, word) in key.chunks_exact_mut(16).zip([words.next(), words.next()]) {
-            for (pair, byte) in half.chunks_exact_mut(2).zip(word.to_le_bytes()) {
-                pair.copy_from_slice(&HEX[usize::from(byte)]);
-            }
+        for part in key.chunks_exact_mut(8) {
+            part.copy_from_slice(
+                &(words.next() & 0x0707_0707_0707_0707 | 0x3030_3030_3030_3030).to_le_bytes(),
+            );
         }
         key
     }
@@ -76,17 +77,6 @@ impl Contents {
         key_right && bytes[head_left..] == expected[head_left..]
     }
 }
-
-const HEX: [[u8; 2]; 256] = {
-    let digits = b"0123456789abcdef";
-    let mut table = [[0; 2]; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        table[byte] = [digits[byte >> 4], digits[byte & 15]];
-        byte += 1;
-    }
-    table
-};
 
 #[cfg(test)]
 mod tests {

@@ -153,7 +153,7 @@ impl Pipelined {
             let Tally { answered, wrong, refused, lost, .. } = self.tally;
             if 0 < wrong || PRELOAD_TIME_MAX < started.elapsed() {
                 return Err(io::Error::other(format!(
-                    "preload stored {answered} of {} keys: {wrong} PUTs failed, {refused} were refused, {lost} were lost",
+                    "preload stored {answered} of {} keys: {wrong} failed (out of space?), {refused} refused, {lost} lost",
                     self.workload.keys
                 )));
             }
@@ -221,7 +221,10 @@ impl Pipelined {
             client.operations.extend((0..self.workload.depth).map(|_| {
                 let is_get = self.random.below(100) < self.workload.get_percent as usize;
                 let kind = if is_get { Kind::Get } else { Kind::Put };
-                Operation { kind, key: keys[self.random.below(keys.len())], answer: None }
+                let drawn = self.random.below(keys.len());
+                // Skipping the table saves a cache miss.
+                let key = if keys.len() == self.workload.keys as usize { drawn as u32 } else { keys[drawn] };
+                Operation { kind, key, answer: None }
             }));
         }
         self.tally.sent += client.operations.len() as u64;
