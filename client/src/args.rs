@@ -17,7 +17,8 @@ const AFTER_HELP: &str = "\
 Server selection:
   put, get, remove,        a random listed server, with failover to the others;
   *-many, siblings,        with --zero-hop, the key's replicas first (for a
-  list, where              write, starting with the coordinator)
+  list, where              write, starting with the coordinator); *-many with
+                           many keys switches to the coordinators by itself
   alive, pid, members,     all listed servers concurrently, one output line each
   stats, wipeout
   shutdown                 the only listed server, or all of them with --all

@@ -12,21 +12,23 @@
 //! servers that deduplicate only locally, failover can execute a request twice: a REMOVE may report "no such
 //! key", and a PUT may overwrite a later write. [`Client::without_second_server`] disables failover.
 //!
-//! After a timeout, the operation may or may not have been executed. A retry after an overload reply uses a
-//! new ID, as the protocol requires.
+//! After a timeout, the operation may or may not have been executed. Writes carry
+//! [session IDs](crate::wire::session), which they keep after an overload reply.
 //!
-//! The client has no value cache, pipelining or background threads. It is cheap to create; use one per
-//! thread.
+//! The client has no value cache or background threads. It is cheap to create; use one per thread. After a
+//! `fork`, the child's copy switches to its own session and sockets.
 
-mod calls;
+pub(crate) mod calls;
 
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
-use crate::ids::{MessageIds, random_number};
+use crate::ids::{MessageIds, Session, random_number};
+use crate::pipeline::{Options, Pipeline};
 use crate::wire::siblings::{CONTEXT_BYTES_MAX, PUT_WITH_CONTEXT_BYTES_MAX};
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, Key, MessageId, Operation, Request, Status, Value};
 use crate::zero_hop::ZeroHop;
@@ -134,7 +136,7 @@ pub struct Stored {
 
 impl Stored {
     /// What the reply to a GET says.
-    pub(crate) fn found(server: SocketAddr, reply: Reply) -> Result<Option<Self>, Error> {
+    fn found(server: SocketAddr, reply: Reply) -> Result<Option<Self>, Error> {
         if !was_there(server, &reply)? {
             return Ok(None);
         }
@@ -147,10 +149,10 @@ impl Stored {
 #[derive(Debug)]
 pub struct Client {
     servers: Vec<SocketAddr>,
-    format: Format,
-    policy: RetryPolicy,
-    is_patient: bool,
-    tries_second_server: bool,
+    pub(crate) options: Options,
+    /// The process that owns the IDs and sockets.
+    process: u32,
+    session: Session,
     ids: MessageIds,
     random: u64,
     sockets: Sockets,
@@ -158,8 +160,8 @@ pub struct Client {
     pub(crate) asked: Vec<SocketAddr>,
     /// Which members hold which key, for a client that wants to know.
     pub(crate) zero_hop: Option<ZeroHop>,
-    /// No server has said that it does not know them.
-    pub(crate) takes_batches: bool,
+    /// Runs the multi-key calls. Each takes it out and returns it idle, so a panic leaves nothing half done.
+    pub(crate) pipeline: Option<AssertUnwindSafe<Box<Pipeline>>>,
 }
 
 /// What came of asking several servers, one after the other.
@@ -187,23 +189,22 @@ impl Client {
         }
         Ok(Self {
             servers,
-            format: Format::Protobuf,
-            policy: RetryPolicy::default(),
-            is_patient: true,
-            tries_second_server: true,
+            options: Options::default(),
+            process: std::process::id(),
+            session: Session::new(random_number()),
             ids: MessageIds::new(),
             random: random_number(),
             sockets: Sockets::new(),
             asked: Vec::new(),
             zero_hop: None,
-            takes_batches: true,
+            pipeline: None,
         })
     }
 
     /// Sets the wire format.
     #[must_use]
     pub fn with_format(mut self, format: Format) -> Self {
-        self.format = format;
+        self.reconfigure().format = format;
         self
     }
 
@@ -211,7 +212,8 @@ impl Client {
     /// afterwards to turn it back on.
     #[must_use]
     pub fn with_policy(mut self, policy: RetryPolicy) -> Self {
-        (self.policy, self.is_patient) = (policy, false);
+        let options = self.reconfigure();
+        (options.policy, options.patient) = (policy, false);
         self
     }
 
@@ -219,15 +221,29 @@ impl Client {
     /// [`Exchange::patient`].
     #[must_use]
     pub fn patient(mut self) -> Self {
-        self.is_patient = true;
+        self.reconfigure().patient = true;
         self
     }
 
     /// Disables failover: all retries go to the same server.
     #[must_use]
     pub fn without_second_server(mut self) -> Self {
-        self.tries_second_server = false;
+        self.reconfigure().failover = false;
         self
+    }
+
+    /// Retries a write under a new ID after an overload reply, for servers other than Violet that cache that
+    /// reply. A delayed copy of the refused request may then execute as well.
+    #[must_use]
+    pub fn with_new_id_after_overload(mut self) -> Self {
+        self.reconfigure().new_id_after_overload = true;
+        self
+    }
+
+    /// The options, for a change that also applies to later multi-key calls.
+    pub(crate) fn reconfigure(&mut self) -> &mut Options {
+        self.pipeline = None;
+        &mut self.options
     }
 
     /// The servers, as given.
@@ -248,7 +264,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub fn put(&mut self, key: &[u8], value: &[u8], version: i32) -> Result<(), Error> {
-        let operation = parse_put(self.format, key, value, version)?;
+        let operation = parse_put(self.options.format, key, value, version)?;
         let (server, reply) = self.ask_any(operation)?;
         succeed(server, &reply)
     }
@@ -347,7 +363,7 @@ impl Client {
         // One lost datagram is no reason to trouble another.
         let again = (!others.is_empty()).then_some(first);
         let turns = std::iter::once(first).chain(again).chain(others.iter().copied()).collect();
-        let id = self.draw_id();
+        let id = self.draw_id(&operation);
         let mut told = self.ask_in_turn(turns, id, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
@@ -380,7 +396,8 @@ impl Client {
     /// # Errors
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
-        let mut call = self.call(server, operation);
+        let id = self.draw_id(&operation);
+        let mut call = self.call(vec![server], id, operation);
         self.sockets.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
@@ -392,7 +409,7 @@ impl Client {
         operation: Operation<'_>,
         policy: &RetryPolicy,
     ) -> Result<Reply, Error> {
-        let mut call = Call::new(vec![server], self.format, self.ids.draw(), operation, policy);
+        let mut call = Call::new(vec![server], self.options.format, self.draw_plain_id(), operation, policy);
         self.sockets.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
@@ -405,7 +422,8 @@ impl Client {
         operation: Operation<'_>,
         policy: &RetryPolicy,
     ) -> Vec<Option<(Reply, Duration)>> {
-        let call = |&server| Call::new(vec![server], self.format, self.ids.draw(), operation, policy);
+        let call =
+            |&server| Call::new(vec![server], self.options.format, self.draw_plain_id(), operation, policy);
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
         self.sockets.run(&mut calls);
         let told = |call: Call| {
@@ -415,62 +433,48 @@ impl Client {
         calls.into_iter().map(told).collect()
     }
 
-    /// Runs exchanges side by side. The servers of each take turns, and all get the same datagram. Those of another
-    /// address family than the first are left out.
-    ///
-    /// # Panics
-    /// When one has no server.
-    pub(crate) fn run_in_turn(&mut self, exchanges: Vec<(Vec<SocketAddr>, Exchange)>) -> Vec<Told> {
-        let call = |(mut servers, exchange): (Vec<SocketAddr>, Exchange)| {
-            let is_ipv4 = servers.first().expect("somebody to ask").is_ipv4();
-            servers.retain(|server| server.is_ipv4() == is_ipv4);
-            Call::of(servers, exchange)
-        };
-        let mut calls: Vec<Call> = exchanges.into_iter().map(call).collect();
-        self.sockets.run(&mut calls);
-        let told = |call: Call| {
-            let asked = call.servers.iter().copied().cycle().take(call.sent).collect();
-            let (answered_by, id) = (call.answered_by, call.exchange.id());
-            Told { asked, answered_by, id, result: call.into_result() }
-        };
-        calls.into_iter().map(told).collect()
-    }
-
-    /// Asks servers in turn one thing.
+    /// Sends one request, rotating through the servers that have the address family of the first.
     pub(crate) fn ask_in_turn(
         &mut self,
-        servers: Vec<SocketAddr>,
+        mut servers: Vec<SocketAddr>,
         id: MessageId,
         operation: Operation<'_>,
     ) -> Told {
-        let request = Request { format: self.format, id, operation };
-        let exchange = self.patience()(Exchange::new(&request, &self.policy));
-        self.run_in_turn(vec![(servers, exchange)]).remove(0)
+        let is_ipv4 = servers[0].is_ipv4();
+        servers.retain(|server| server.is_ipv4() == is_ipv4);
+        let mut call = self.call(servers, id, operation);
+        self.sockets.run(std::slice::from_mut(&mut call));
+        let asked = call.servers.iter().copied().cycle().take(call.sent).collect();
+        Told { asked, answered_by: call.answered_by, id: call.exchange.id(), result: call.into_result() }
     }
 
-    /// An id that no request has had.
-    pub(crate) fn draw_id(&mut self) -> MessageId {
+    /// The ID for the only request in flight. That of a write acknowledges all earlier writes.
+    pub(crate) fn draw_id(&mut self, operation: &Operation<'_>) -> MessageId {
+        if operation.is_write() && !self.options.new_id_after_overload {
+            self.detect_fork();
+            return self.session.draw(0);
+        }
+        self.draw_plain_id()
+    }
+
+    fn draw_plain_id(&mut self) -> MessageId {
+        self.detect_fork();
         self.ids.draw()
+    }
+
+    /// Keeps a forked child from reusing its parent's IDs and reading its replies.
+    pub(crate) fn detect_fork(&mut self) {
+        let process = std::process::id();
+        if std::mem::replace(&mut self.process, process) != process {
+            (self.ids, self.session) = (MessageIds::new(), Session::new(random_number()));
+            self.pipeline = None;
+            self.sockets.close();
+        }
     }
 
     /// Time since this client was made.
     pub(crate) fn now(&self) -> Duration {
         self.sockets.started.elapsed()
-    }
-
-    /// The format that it speaks.
-    pub(crate) fn format(&self) -> Format {
-        self.format
-    }
-
-    /// How patient it is.
-    pub(crate) fn policy(&self) -> &RetryPolicy {
-        &self.policy
-    }
-
-    /// Whether other servers are asked when the first does not reply.
-    pub(crate) fn tries_second_server(&self) -> bool {
-        self.tries_second_server
     }
 
     /// Sends a request to several servers concurrently. Results are in the order of `servers`.
@@ -479,7 +483,11 @@ impl Client {
         servers: &[SocketAddr],
         operation: Operation<'_>,
     ) -> Vec<Result<Reply, Error>> {
-        let mut calls: Vec<Call> = servers.iter().map(|&server| self.call(server, operation)).collect();
+        let call = |&server| {
+            let id = self.draw_plain_id();
+            self.call(vec![server], id, operation)
+        };
+        let mut calls: Vec<Call> = servers.iter().map(call).collect();
         self.sockets.run(&mut calls);
         calls.into_iter().map(Call::into_result).collect()
     }
@@ -490,14 +498,10 @@ impl Client {
         Ok(reply)
     }
 
-    fn call(&mut self, server: SocketAddr, operation: Operation<'_>) -> Call {
-        let request = Request { format: self.format, id: self.ids.draw(), operation };
-        Call::of(vec![server], self.patience()(Exchange::new(&request, &self.policy)))
-    }
-
-    /// Makes an exchange as patient as this client.
-    pub(crate) fn patience(&self) -> fn(Exchange) -> Exchange {
-        if self.is_patient { Exchange::patient } else { std::convert::identity }
+    fn call(&self, servers: Vec<SocketAddr>, id: MessageId, operation: Operation<'_>) -> Call {
+        let request = Request { format: self.options.format, id, operation };
+        let exchange = Exchange::new(&request, &self.options.policy);
+        Call::of(servers, if self.options.patient { exchange.patient() } else { exchange })
     }
 
     /// Picks a random server from the list.
@@ -509,7 +513,7 @@ impl Client {
     /// The servers of the list in a random order, in which they are asked until one replies; a single one for a client that
     /// asks no second.
     pub(crate) fn turns(&mut self) -> Vec<SocketAddr> {
-        if !self.tries_second_server {
+        if !self.options.failover {
             return vec![self.random_server()];
         }
         let mut servers = self.servers.clone();
@@ -525,11 +529,13 @@ impl Client {
     }
 }
 
+#[inline]
 pub(crate) fn parse_key(key: &[u8]) -> Result<Key, Error> {
     Key::parse(key).map_err(|_| Error::KeyLength(key.len()))
 }
 
 /// A PUT that servers of this format take.
+#[inline]
 pub(crate) fn parse_put<'a>(
     format: Format,
     key: &[u8],
@@ -551,10 +557,28 @@ pub(crate) fn succeed(server: SocketAddr, reply: &Reply) -> Result<(), Error> {
 }
 
 /// Whether the key of a request was there, as the reply says.
-pub(crate) fn was_there(server: SocketAddr, reply: &Reply) -> Result<bool, Error> {
+fn was_there(server: SocketAddr, reply: &Reply) -> Result<bool, Error> {
     if reply.status == Status::NoSuchKey {
         return Ok(false);
     }
     succeed(server, reply)?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::session::SessionId;
+
+    #[test]
+    fn writes_share_a_session_until_the_process_changes() {
+        let mut client = Client::new(vec![([127, 0, 0, 1], 1).into()]).unwrap();
+        let write = Operation::Remove { key: Key::parse(b"key").unwrap() };
+        let draw = |client: &mut Client| SessionId::of(client.draw_id(&write)).unwrap();
+        let first = draw(&mut client);
+        assert_eq!(draw(&mut client), SessionId { sequence: 1, lag: 0, ..first });
+        client.process += 1;
+        assert_ne!(draw(&mut client).session, first.session);
+        let _: &(dyn Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwindSafe) = &client;
+    }
 }

@@ -6,13 +6,15 @@
 //!
 //! An overloaded server may specify a backoff. The exchange waits and then restarts with a *new* ID, as the
 //! 2019 course client does, because the reply cache may hold the overload reply under the old one.
-//! [`successor`] derives the new ID.
+//! [`successor`] derives the new ID. A [session ID](crate::wire::session) is kept instead: Violet never caches
+//! an overload reply, and under a new ID a delayed copy of the request could execute as well.
 //!
 //! For server selection and sockets, see [`crate::blocking`].
 
 use std::time::Duration;
 
 use crate::wire::batch::{self, Batch};
+use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Request, Response, Status};
 
 /// Timeouts and retry limits for a request.
@@ -198,9 +200,7 @@ pub struct Exchange {
     datagram: Vec<u8>,
     policy: RetryPolicy,
     attempts: u32,
-    overload_rounds: u32,
-    /// When the first server said so.
-    overloaded_since: Option<Duration>,
+    backoff: Backoff,
     is_patient: bool,
     state: State,
 }
@@ -247,8 +247,7 @@ impl Exchange {
             datagram,
             policy: policy.clone(),
             attempts: 0,
-            overload_rounds: 0,
-            overloaded_since: None,
+            backoff: Backoff::default(),
             is_patient: false,
             state: State::Sending { attempt: 0 },
         }
@@ -261,8 +260,10 @@ impl Exchange {
             State::Waiting { attempt, deadline } if deadline <= now => self.send_attempt(attempt + 1, now),
             State::Waiting { deadline, .. } => Step::WaitUntil(deadline),
             State::Pausing { until } if until <= now => {
-                self.id = successor(self.id);
-                wire::replace_id(self.format, &mut self.datagram, self.id);
+                if SessionId::of(self.id).is_none() {
+                    self.id = successor(self.id);
+                    wire::replace_id(self.format, &mut self.datagram, self.id);
+                }
                 self.send_attempt(0, now)
             }
             State::Pausing { until } => Step::WaitUntil(until),
@@ -280,7 +281,7 @@ impl Exchange {
         Step::Send
     }
 
-    /// The datagram to send. It changes only when the exchange restarts after overload.
+    /// The datagram to send. It changes only when the exchange restarts with a new ID.
     #[must_use]
     pub fn datagram(&self) -> &[u8] {
         &self.datagram
@@ -320,7 +321,7 @@ impl Exchange {
     /// The time to wait of a reply that says "overloaded, come back": only the envelope can say it.
     fn overload_wait_ms(&self, response: &Response<'_>) -> Option<i32> {
         match response.status {
-            Status::Overload => response.overload_wait_ms.or(self.is_patient.then_some(UNNAMED_WAIT_MS)),
+            Status::Overload => Backoff::wait_ms(response.overload_wait_ms, self.is_patient),
             Status::Success
             | Status::NoSuchKey
             | Status::OutOfSpace
@@ -334,17 +335,8 @@ impl Exchange {
     }
 
     fn pause(&mut self, now: Duration, wait_ms: i32) -> State {
-        let Ok(wait_ms) = u64::try_from(wait_ms) else {
-            return State::Done(Outcome::Overloaded);
-        };
-        let since = *self.overloaded_since.get_or_insert(now);
-        let is_patient = self.is_patient && now.saturating_sub(since) < OVERLOAD_PATIENCE;
-        if self.policy.overload_rounds_max <= self.overload_rounds && !is_patient {
-            return State::Done(Outcome::Overloaded);
-        }
-        self.overload_rounds += 1;
-        let wait = Duration::from_millis(wait_ms).min(self.policy.overload_wait_max);
-        State::Pausing { until: now.saturating_add(wait) }
+        let until = self.backoff.next(now, wait_ms, &self.policy, self.is_patient);
+        until.map_or(State::Done(Outcome::Overloaded), |until| State::Pausing { until })
     }
 
     /// The number of datagrams sent, across all restarts.
@@ -360,6 +352,39 @@ impl Exchange {
             State::Done(outcome) => Some(outcome.clone()),
             State::Sending { .. } | State::Waiting { .. } | State::Pausing { .. } => None,
         }
+    }
+}
+
+/// The overload retry budget of one request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Backoff {
+    rounds: u32,
+    /// When the first overload reply arrived.
+    since: Option<Duration>,
+}
+
+impl Backoff {
+    /// The backoff for an overload reply; `None` if the reply is final.
+    pub(crate) fn wait_ms(requested: Option<i32>, is_patient: bool) -> Option<i32> {
+        requested.or(is_patient.then_some(UNNAMED_WAIT_MS))
+    }
+
+    /// Counts an overload reply. Returns when to retry, or `None` to give up.
+    pub(crate) fn next(
+        &mut self,
+        now: Duration,
+        wait_ms: i32,
+        policy: &RetryPolicy,
+        is_patient: bool,
+    ) -> Option<Duration> {
+        let wait = Duration::from_millis(u64::try_from(wait_ms).ok()?);
+        let since = *self.since.get_or_insert(now);
+        let is_patient = is_patient && now.saturating_sub(since) < OVERLOAD_PATIENCE;
+        if policy.overload_rounds_max <= self.rounds && !is_patient {
+            return None;
+        }
+        self.rounds += 1;
+        Some(now.saturating_add(wait.min(policy.overload_wait_max)))
     }
 }
 
@@ -580,6 +605,23 @@ mod tests {
                 7663 reply 0: Accepted
                 7663 poll: done
                 4 attempts, answered Success
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_session_id_is_kept_after_overload() {
+        let id = SessionId { session: 1, sequence: 2, lag: 0 }.encode();
+        play(
+            Format::Protobuf,
+            Exchange::new(&Request { id, ..put(Format::Protobuf) }, &RetryPolicy::default()),
+            "0 poll; 10 overload 100; 110 poll; 111 reply 0",
+            expect![[r#"
+                0 poll: send a
+                10 overload 100: Accepted
+                110 poll: send a
+                111 reply 0: Accepted
+                2 attempts, answered Success
             "#]],
         );
     }

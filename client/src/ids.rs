@@ -6,6 +6,9 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::SystemTime;
 
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::wire::session::{NOT_PROTOBUF, SessionId};
 use crate::wire::{MESSAGE_ID_BYTES, MessageId};
 
 /// The first byte of every protobuf request. A raw id that starts so could, with bad luck further on,
@@ -43,6 +46,32 @@ impl MessageIds {
 impl Default for MessageIds {
     fn default() -> Self {
         Self::new()
+    }
+}
+
+/// A sequence of [session IDs](crate::wire::session). It is not `Clone`, because one copy would acknowledge
+/// the other's requests.
+#[derive(Debug)]
+pub(crate) struct Session {
+    random: u64,
+    /// The next sequence number.
+    pub(crate) sequence: u32,
+}
+
+impl Session {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { random: xxh3_64(&seed.to_le_bytes()), sequence: 0 }
+    }
+
+    /// Returns the next ID. The `lag` requests before it may still be retried.
+    pub(crate) fn draw(&mut self, lag: u16) -> MessageId {
+        let lag = self.sequence.min(lag.into()) as u16;
+        let id = SessionId { session: self.random | NOT_PROTOBUF, sequence: self.sequence, lag };
+        match self.sequence.checked_add(1) {
+            Some(next) => self.sequence = next,
+            None => *self = Self::new(self.random),
+        }
+        id.encode()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! There are three layers, each usable without the next. [`wire`] encodes and decodes datagrams. [`exchange`]
 //! is a sans-I/O state machine for one request and its retries. [`blocking`] is a synchronous UDP client.
+//! [`pipeline`] keeps many operations in flight, and the `async` feature adds `AsyncClient` on top of it.
 //! Violet-specific features are in [`extensions`], [`zero_hop`], [`overview`] and [`members`]. The package
 //! also builds the `violet-client` command.
 //!
@@ -16,6 +17,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+// Unit tests always include it, so they need no second build with the feature.
+#[cfg(any(feature = "async", test))]
+pub mod asynchronous;
 pub mod blocking;
 pub mod exchange;
 pub mod extensions;
@@ -23,15 +27,19 @@ pub mod ids;
 mod many;
 pub mod members;
 pub mod overview;
+pub mod pipeline;
 pub mod placement;
 pub mod servers;
 pub mod wire;
 pub mod zero_hop;
 
+#[cfg(any(feature = "async", test))]
+pub use asynchronous::AsyncClient;
 pub use blocking::{Client, Error, Stored};
 pub use exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 pub use extensions::SiblingValues;
 pub use ids::MessageIds;
+pub use pipeline::Pipeline;
 pub use placement::Placement;
 pub use servers::{Server, ServersError};
 pub use wire::{Context, Format, Key, MessageId, Operation, Request, Response, Siblings, Status, Value};

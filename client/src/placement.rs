@@ -12,18 +12,14 @@ use std::net::SocketAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::wire::placement::{Page, Table, TableMember};
-use crate::wire::{Format, KEY_BYTES_MAX, Key, Status};
+use crate::wire::{Format, Key, Status};
 
 /// Returns a key as the server stores it. Raw keys are zero-padded to 32 bytes.
 #[must_use]
 pub fn stored_key(format: Format, key: &Key) -> Key {
     match format {
         Format::Protobuf => *key,
-        Format::Raw => {
-            let mut bytes = [0; KEY_BYTES_MAX];
-            bytes[..key.as_bytes().len()].copy_from_slice(key.as_bytes());
-            Key::parse(&bytes).expect("a key may have so many bytes")
-        }
+        Format::Raw => key.padded(),
     }
 }
 
@@ -95,8 +91,12 @@ impl Placement {
     /// The partition of a key, which must be in its stored form ([`stored_key`]).
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> usize {
-        // By no bits at all: one partition. A shift by all 64 would be none.
-        xxh3_64(key).checked_shr(64 - u32::from(self.table.shape.partitions_log2)).unwrap_or(0) as usize
+        self.partition_of_hash(xxh3_64(key))
+    }
+
+    pub(crate) fn partition_of_hash(&self, hash: u64) -> usize {
+        // With one partition, the shift by 64 overflows.
+        hash.checked_shr(64 - u32::from(self.table.shape.partitions_log2)).unwrap_or(0) as usize
     }
 
     /// A partition's replicas as indices into [`Self::members`], with the write coordinator first.
@@ -136,6 +136,7 @@ impl fmt::Debug for Placement {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::wire::KEY_BYTES_MAX;
     use crate::wire::placement::{TableShape, encode_page};
 
     /// Members on ports from 1, each of two partitions held by so many; the last members are down.

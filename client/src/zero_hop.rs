@@ -36,6 +36,11 @@ const PAGE_WAITS: [Duration; 3] =
 /// Pages that are asked of one server: more than twice those of the largest table.
 const PAGES_MAX: usize = 768;
 
+/// The retry policy for one page of the placement.
+pub(crate) fn page_policy() -> RetryPolicy {
+    RetryPolicy { waits: PAGE_WAITS.to_vec(), ..RetryPolicy::once(Duration::ZERO) }
+}
+
 /// Routing state: the cached placement, its refresh schedule and recent timeouts.
 #[derive(Clone, Debug)]
 pub struct ZeroHop {
@@ -85,6 +90,11 @@ impl ZeroHop {
     /// Records a failed fetch. The cached placement stays in use.
     pub fn on_untold(&mut self, now: Duration) {
         self.note_asked(now, false);
+    }
+
+    /// Schedules an early refresh.
+    pub(crate) fn mark_stale(&mut self) {
+        self.is_doubted = true;
     }
 
     fn note_asked(&mut self, now: Duration, is_news: bool) {
@@ -137,6 +147,7 @@ impl Client {
     #[must_use]
     pub fn with_zero_hop(mut self) -> Self {
         self.zero_hop = Some(ZeroHop::default());
+        self.pipeline = None;
         self
     }
 
@@ -151,7 +162,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`]; [`Error::Incomplete`] if the table is invalid or keeps changing between pages.
     pub fn fetch_placement(&mut self, server: SocketAddr) -> Result<Placement, Error> {
-        let policy = RetryPolicy { waits: PAGE_WAITS.to_vec(), ..RetryPolicy::once(Duration::ZERO) };
+        let policy = page_policy();
         let mut pages = Pages::default();
         for _ in 0..PAGES_MAX {
             let operation = Operation::GetPlacement { offset: pages.wanted() };
@@ -176,14 +187,14 @@ impl Client {
         listed.retain(|server| !targets.contains(server));
         targets.extend(listed);
         let first = targets[0];
-        if !self.tries_second_server() {
+        if !self.options.failover {
             targets.truncate(1);
         }
-        let id = self.draw_id();
+        let id = self.draw_id(&operation);
         let mut told = self.ask_in_turn(targets.clone(), id, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
-        if matches!(told.result, Err(Error::TimedOut { .. })) && self.tries_second_server() {
+        if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
             // As every client it tries once more, with the same id, elsewhere first.
             self.note_told(&told);
             targets.sort_by_key(|server| self.asked.contains(server));
@@ -195,21 +206,12 @@ impl Client {
         Ok((server, told.result?))
     }
 
-    /// The member to ask first for the key of this, if that is known. `draw` is a random number: reads are spread by it.
-    pub(crate) fn holder(&self, operation: &Operation<'_>, draw: usize) -> Option<SocketAddr> {
-        self.holders(operation, draw).first().copied()
-    }
-
     fn holders(&self, operation: &Operation<'_>, draw: usize) -> Vec<SocketAddr> {
         let (Some(known), Some(key)) = (&self.zero_hop, operation.key()) else { return Vec::new() };
-        let is_write = matches!(
-            operation,
-            Operation::Put { .. } | Operation::Remove { .. } | Operation::PutWithContext { .. }
-        );
-        known.targets(self.now(), stored_key(self.format(), key).as_bytes(), is_write, draw)
+        known.targets(self.now(), stored_key(self.options.format, key).as_bytes(), operation.is_write(), draw)
     }
 
-    pub(crate) fn note_told(&mut self, told: &Told) {
+    fn note_told(&mut self, told: &Told) {
         let now = self.now();
         if let Some(known) = &mut self.zero_hop {
             known.on_end(now, &told.asked, told.answered_by);

@@ -213,9 +213,19 @@ fn a_server_out_of_reach_is_passed_over() {
 }
 
 #[test]
+fn overload_is_waited_out_with_the_same_id() {
+    check_overload(true);
+}
+
+#[test]
 fn overload_is_waited_out_with_a_new_id() {
+    check_overload(false);
+}
+
+fn check_overload(keeps_id: bool) {
     let server = Server::open();
-    let mut client = client(&[server.address()], once());
+    let client = client(&[server.address()], once());
+    let mut client = if keeps_id { client } else { client.with_new_id_after_overload() };
     let script = Script::play(move || {
         let refused = server.receive();
         let overload = |wait_ms| {
@@ -226,7 +236,7 @@ fn overload_is_waited_out_with_a_new_id() {
         };
         server.send(&refused, &overload(1));
         let again = server.receive();
-        assert_ne!(refused.id(), again.id());
+        assert_eq!(refused.id() == again.id(), keeps_id);
         assert_eq!(refused.operation(), again.operation());
         server.answer(&again, Status::Success);
 

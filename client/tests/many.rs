@@ -116,3 +116,16 @@ fn who_does_not_wait_at_all_is_told_so_for_each_key() {
     let found = client.get_many(&[b"a", b"b"]);
     assert!(found.len() == 2 && found.iter().all(|found| matches!(found, Err(Error::TimedOut { .. }))));
 }
+
+#[test]
+fn an_outage_fails_the_keys_beyond_the_window_without_sending_them() {
+    let server = Server::open();
+    let policy = RetryPolicy::once(std::time::Duration::from_millis(1));
+    let mut client = Client::new(vec![server.address()]).unwrap().with_policy(policy);
+    let mut keys = vec![&b"key"[..]; 5_000];
+    keys.push(b"");
+    let found = client.get_many(&keys);
+    assert!(found[..5_000].iter().all(|found| matches!(found, Err(Error::TimedOut { .. }))));
+    assert!(matches!(found[4_999..], [Err(Error::TimedOut { attempts: 0, .. }), Err(Error::KeyLength(0))]));
+    assert!(matches!(client.get_many(&[b"key"])[0], Err(Error::TimedOut { attempts: 1, .. })));
+}

@@ -136,6 +136,11 @@ impl Sockets {
         Self { started: Instant::now(), ipv4: None, ipv6: None, buffer: vec![0; DATAGRAM_BYTES_MAX] }
     }
 
+    /// Closes the sockets; the next call opens new ones.
+    pub(super) fn close(&mut self) {
+        (self.ipv4, self.ipv6) = (None, None);
+    }
+
     /// Runs calls to their ends: those to IPv4 servers all at once, then those to IPv6 servers.
     pub(super) fn run(&mut self, calls: &mut [Call]) {
         let (mut ipv4, mut ipv6): (Vec<&mut Call>, Vec<&mut Call>) =
@@ -174,7 +179,7 @@ impl Sockets {
 }
 
 /// A socket that can reach a server and hear any member: bound to all addresses, connected to none.
-fn open(server: SocketAddr) -> io::Result<UdpSocket> {
+pub(crate) fn open(server: SocketAddr) -> io::Result<UdpSocket> {
     match server {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
@@ -183,7 +188,7 @@ fn open(server: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Errors that say nothing about the next datagram: a time-out, a signal, a full buffer, or a network's message that a
 /// server was not there.
-fn is_passing(error: &io::Error) -> bool {
+pub(crate) fn is_passing(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock

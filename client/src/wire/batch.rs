@@ -22,7 +22,13 @@ pub const REQUESTS_MAX: usize = 64;
 /// The maximum length of the value field in a batch request or reply.
 pub const BYTES_MAX: usize = 59_000;
 /// Before each datagram of a request.
-const LENGTH_BYTES: usize = 2;
+pub(crate) const LENGTH_BYTES: usize = 2;
+/// The most that a batch datagram adds to its value field (the raw header), plus the shortest [`pad`].
+pub(crate) const OVERHEAD_BYTES_MAX: usize = 51 + PAD_HEAD_BYTES;
+/// The tag and length of the padding field.
+const PAD_HEAD_BYTES: usize = 3;
+/// More padding than this wastes too much bandwidth.
+pub(crate) const PAD_BYTES_MAX: usize = 256;
 /// The length of a reply entry's header: index and length.
 pub const REPLY_HEAD_BYTES: usize = 1 + LENGTH_BYTES;
 
@@ -92,12 +98,46 @@ impl Batch {
 
     /// Appends the batch as a datagram of this format.
     pub fn encode(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
-        let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
-        match format {
-            Format::Raw => raw::encode_with_value(&request, &self.value, out),
-            Format::Protobuf => protobuf::encode_with_value(&request, &self.value, out),
-        }
+        encode_with(format, id, self.value.len(), out, |out| out.extend_from_slice(&self.value));
     }
+}
+
+/// Appends a batch without an intermediate copy. `bytes` is the length of its value field.
+pub(crate) fn encode<'a>(
+    format: Format,
+    id: MessageId,
+    requests: impl Iterator<Item = &'a [u8]>,
+    bytes: usize,
+    out: &mut Vec<u8>,
+) {
+    encode_with(format, id, bytes, out, |out| {
+        for request in requests {
+            out.extend_from_slice(&(request.len() as u16).to_le_bytes());
+            out.extend_from_slice(request);
+        }
+    });
+}
+
+fn encode_with(
+    format: Format,
+    id: MessageId,
+    bytes: usize,
+    out: &mut Vec<u8>,
+    value: impl FnOnce(&mut Vec<u8>),
+) {
+    let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
+    match format {
+        Format::Raw => raw::encode_with_value(&request, bytes, out, value),
+        Format::Protobuf => protobuf::encode_with_value(&request, bytes, out, value),
+    }
+}
+
+/// Extends a request by 3 to [`PAD_BYTES_MAX`] bytes that servers ignore: the unknown field 15 of an envelope,
+/// or trailing bytes in the raw format.
+pub(crate) fn pad(bytes: usize, out: &mut Vec<u8>) {
+    let zeros = bytes - PAD_HEAD_BYTES;
+    out.extend_from_slice(&[15 << 3 | 2, zeros as u8 | 0x80, (zeros >> 7) as u8]);
+    out.resize(out.len() + zeros, 0);
 }
 
 /// Iterates over the requests in a batch datagram.
@@ -129,6 +169,7 @@ struct Datagrams<'a> {
 impl<'a> Iterator for Datagrams<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let (length, rest) = self.rest.split_first_chunk()?;
         let (datagram, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;

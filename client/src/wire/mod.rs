@@ -99,7 +99,12 @@ impl Key {
     ///
     /// # Errors
     /// [`Status::InvalidKey`] when it is empty or longer than [`KEY_BYTES_MAX`].
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<Self, Status> {
+        // A copy of fixed length needs no call to `memcpy`.
+        if let Ok(bytes) = bytes.try_into() {
+            return Ok(Self::of_full_length(bytes));
+        }
         if bytes.is_empty() || KEY_BYTES_MAX < bytes.len() {
             return Err(Status::InvalidKey);
         }
@@ -108,8 +113,19 @@ impl Key {
         Ok(key)
     }
 
+    /// The key, zero-padded as in the raw format.
+    pub(crate) fn padded(self) -> Self {
+        Self::of_full_length(self.bytes)
+    }
+
+    #[inline]
+    fn of_full_length(bytes: [u8; KEY_BYTES_MAX]) -> Self {
+        Self { bytes, len: KEY_BYTES_MAX as u8 }
+    }
+
     /// The key's bytes, 1 to [`KEY_BYTES_MAX`] of them.
     #[must_use]
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
@@ -213,6 +229,11 @@ impl<'a> Operation<'a> {
             Self::Remove { key } => Some((key, None)),
             _ => None,
         }
+    }
+
+    /// Whether it changes a key.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self, Self::Put { .. } | Self::Remove { .. } | Self::PutWithContext { .. })
     }
 
     /// The command number, which is the same in both formats.
@@ -325,6 +346,7 @@ impl Status {
     /// The wire code. Both formats share 0 to 5 and the private code 0x21 (malformed). In raw, 6 is an
     /// invalid value; in protobuf, 6 is an invalid key and 7 an invalid value.
     #[must_use]
+    #[inline]
     pub fn code(self, format: Format) -> u32 {
         match (self, format) {
             (Self::Success, _) => 0,
@@ -396,6 +418,7 @@ pub struct Response<'a> {
 impl Response<'_> {
     /// Creates a response with only a status.
     #[must_use]
+    #[inline]
     pub fn of_status(id: MessageId, status: Status) -> Self {
         Self { id, status, value: None, pid: None, overload_wait_ms: None, membership_count: None }
     }
@@ -433,13 +456,14 @@ pub enum Rejected {
 /// # Errors
 /// [`Rejected`] specifies whether and how to reply. An otherwise valid request longer than
 /// [`REQUEST_BYTES_MAX`] is [`Status::Malformed`]; other errors take precedence.
+#[inline]
 pub fn decode_request(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Rejected> {
-    let request = decode_of_any_length(datagram, accept)?;
-    if REQUEST_BYTES_MAX < datagram.len() {
-        let Request { format, id, .. } = request;
-        return Err(Rejected::Answer { format, id, status: Status::Malformed });
+    // Each branch builds its result in place, because moving a `Request` costs as much as decoding it.
+    if datagram.len() <= REQUEST_BYTES_MAX {
+        return decode_of_any_length(datagram, accept);
     }
-    Ok(request)
+    let Request { format, id, .. } = decode_of_any_length(datagram, accept)?;
+    Err(Rejected::Answer { format, id, status: Status::Malformed })
 }
 
 fn decode_of_any_length(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Rejected> {
@@ -482,6 +506,7 @@ pub(crate) fn replace_id(format: Format, datagram: &mut [u8], id: MessageId) {
 }
 
 /// Appends a response in the given format.
+#[inline]
 pub fn encode_response(format: Format, response: &Response<'_>, out: &mut Vec<u8>) {
     match format {
         Format::Raw => raw::encode_response(response, out),

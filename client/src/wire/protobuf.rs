@@ -16,6 +16,8 @@
 //! without a payload decodes as success. A missing checksum is accepted only if the correct checksum is 0;
 //! otherwise many raw datagrams would parse as envelopes.
 
+use std::sync::LazyLock;
+
 use super::{
     DropReason, Format, GET_PLACEMENT_COMMAND, GET_SIBLINGS_COMMAND, Key, LOCATE_COMMAND, MESSAGE_ID_BYTES,
     MessageId, Operation, PROTOBUF_VALUE_BYTES_MAX, PUT_WITH_CONTEXT_COMMAND, Rejected, Request, Response,
@@ -34,20 +36,14 @@ const GROUPS_DEEP_MAX: usize = 100;
 /// Tags are a field number from 1 to 2^29 - 1 and three bits of wire type. Anything else is no message.
 const FIELD_TAGS: std::ops::RangeInclusive<u64> = 1 << 3..=u32::MAX as u64;
 
-/// Up to this length id and payload are put together before they are hashed: that is quicker than to hash twice.
-const JOINED_BYTES_MAX: usize = 256;
+/// Cloning a hasher skips its CPU feature detection.
+static HASHER: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
 
 /// CRC-32 over id and payload, widened to the 64 bits of the field.
+#[inline]
 #[must_use]
 pub fn checksum(id: &[u8], payload: &[u8]) -> u64 {
-    let length = id.len() + payload.len();
-    if length <= JOINED_BYTES_MAX {
-        let mut joined = [0; JOINED_BYTES_MAX];
-        joined[..id.len()].copy_from_slice(id);
-        joined[id.len()..length].copy_from_slice(payload);
-        return u64::from(crc32fast::hash(&joined[..length]));
-    }
-    let mut hasher = crc32fast::Hasher::new();
+    let mut hasher = HASHER.clone();
     hasher.update(id);
     hasher.update(payload);
     u64::from(hasher.finalize())
@@ -68,12 +64,14 @@ pub struct Envelope<'a> {
 impl<'a> Envelope<'a> {
     /// Parses the outer message; `None` if the datagram is not an envelope.
     #[must_use]
+    #[inline]
     pub fn parse(datagram: &'a [u8]) -> Option<Self> {
         let (envelope, has_payload) = Self::parse_loosely(datagram)?;
         has_payload.then_some(envelope)
     }
 
     /// As every protobuf library writes it: the three fields in their order and nothing else.
+    #[inline(always)]
     fn parse_usual(datagram: &'a [u8]) -> Option<Self> {
         let rest = datagram.strip_prefix(&[(1 << 3 | WIRE_BYTES) as u8, MESSAGE_ID_BYTES as u8])?;
         let (id, rest) = rest.split_first_chunk::<MESSAGE_ID_BYTES>()?;
@@ -85,10 +83,20 @@ impl<'a> Envelope<'a> {
     }
 
     /// As [`Self::parse`], but the payload may be absent; says whether it was there.
+    #[inline(always)]
     fn parse_loosely(datagram: &'a [u8]) -> Option<(Self, bool)> {
         if let Some(envelope) = Self::parse_usual(datagram) {
             return Some((envelope, true));
         }
+        // A session ID starts like an unknown fixed32 field. Wire types 6 and 7 in the next tag are invalid.
+        if matches!(datagram, [0xf5, 0x56, _, _, _, _, tag, ..] if tag & 6 == 6) {
+            return None;
+        }
+        Self::parse_any_order(datagram)
+    }
+
+    #[inline(never)]
+    fn parse_any_order(datagram: &'a [u8]) -> Option<(Self, bool)> {
         let mut id = None;
         let mut payload = None;
         let mut sum = None;
@@ -122,11 +130,27 @@ impl<'a> Envelope<'a> {
             return Err(Rejected::Drop(DropReason::Checksum));
         }
         let reject = |status| Rejected::Answer { format: Format::Protobuf, id: self.id, status };
-        let operation = decode_operation(self.payload).map_err(reject)?;
-        Ok(Request { format: Format::Protobuf, id: self.id, operation })
+        let accept = |operation| Ok(Request { format: Format::Protobuf, id: self.id, operation });
+        // GET and PUT as protobuf libraries write them.
+        let mut fields = Fields(self.payload);
+        match (fields.number(1), fields.bytes(2)) {
+            (Some(2), Some(key)) if fields.0.is_empty() => {
+                return accept(Operation::Get { key: Key::parse(key).map_err(reject)? });
+            }
+            (Some(1), Some(key)) => {
+                if let Some(value) = fields.last_value(3)
+                    && value.bytes.len() <= PROTOBUF_VALUE_BYTES_MAX
+                {
+                    return accept(Operation::Put { key: Key::parse(key).map_err(reject)?, value });
+                }
+            }
+            _ => {}
+        }
+        accept(decode_operation(self.payload).map_err(reject)?)
     }
 }
 
+#[inline(never)]
 fn decode_operation(payload: &[u8]) -> Result<Operation<'_>, Status> {
     let mut command = 0u32;
     let mut key: &[u8] = &[];
@@ -167,17 +191,22 @@ fn decode_operation(payload: &[u8]) -> Result<Operation<'_>, Status> {
 /// Appends a protobuf request. PUT and PutWithContext always include the version, as the 2019 course client
 /// does for PUT.
 pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
-    let mut payload = Vec::with_capacity(64);
-    push_operation(&request.operation, &mut payload);
-    encode_envelope(&request.id, payload.len(), out, |out| out.extend_from_slice(&payload));
+    let operation = &request.operation;
+    encode_envelope(&request.id, operation_bytes(operation), out, |out| push_operation(operation, out));
 }
 
-/// Appends a request whose command has a value and no key.
-pub(super) fn encode_with_value(request: &Request<'_>, value: &[u8], out: &mut Vec<u8>) {
-    let mut payload = Vec::with_capacity(value.len() + 16);
-    push_operation(&request.operation, &mut payload);
-    push_bytes(&mut payload, 3, value);
-    encode_envelope(&request.id, payload.len(), out, |out| out.extend_from_slice(&payload));
+/// Appends a request whose command has a value of this length and no key.
+pub(super) fn encode_with_value(
+    request: &Request<'_>,
+    bytes: usize,
+    out: &mut Vec<u8>,
+    value: impl FnOnce(&mut Vec<u8>),
+) {
+    encode_envelope(&request.id, operation_bytes(&request.operation) + bytes_bytes(bytes), out, |out| {
+        push_operation(&request.operation, out);
+        push_tagged(out, 3 << 3 | WIRE_BYTES, bytes as u64);
+        value(out);
+    });
 }
 
 /// The value of such a request.
@@ -192,6 +221,22 @@ pub(super) fn value_of_request(datagram: &[u8]) -> Option<&[u8]> {
     value
 }
 
+/// The length of what [`push_operation`] appends.
+#[inline]
+fn operation_bytes(operation: &Operation<'_>) -> usize {
+    let arguments = match operation {
+        Operation::GetPlacement { offset } => bytes_bytes(size_of_val(offset)),
+        Operation::Put { value, .. } => bytes_bytes(value.bytes.len()) + i32_bytes(value.version),
+        Operation::PutWithContext { context, value, .. } => {
+            bytes_bytes(siblings::put_with_context_bytes(context, value.bytes)) + i32_bytes(value.version)
+        }
+        _ => 0,
+    };
+    let key = operation.key().map_or(0, |key| bytes_bytes(key.as_bytes().len()));
+    number_bytes(operation.command().into()) + key + arguments
+}
+
+#[inline]
 fn push_operation(operation: &Operation<'_>, out: &mut Vec<u8>) {
     push_number(out, 1, u64::from(operation.command()));
     if let Some(key) = operation.key() {
@@ -253,13 +298,12 @@ fn encode_envelope(
 ) {
     out.reserve(bytes_bytes(MESSAGE_ID_BYTES) + bytes_bytes(payload_bytes) + 1 + size_of::<u64>());
     push_bytes(out, 1, &id.0);
-    push_varint(out, 2 << 3 | WIRE_BYTES);
-    push_varint(out, payload_bytes as u64);
+    push_tagged(out, 2 << 3 | WIRE_BYTES, payload_bytes as u64);
     let payload_at = out.len();
     payload(out);
     debug_assert_eq!(out.len() - payload_at, payload_bytes, "the length was told before");
     let sum = checksum(&id.0, &out[payload_at..]);
-    push_varint(out, 3 << 3 | WIRE_FIXED64);
+    out.push((3 << 3 | WIRE_FIXED64) as u8);
     out.extend_from_slice(&sum.to_le_bytes());
 }
 
@@ -280,6 +324,17 @@ pub fn decode_response(datagram: &[u8]) -> Result<Response<'_>, ResponseError> {
     let (envelope, _) = Envelope::parse_loosely(datagram).ok_or(ResponseError::Malformed)?;
     if !envelope.is_intact() {
         return Err(ResponseError::Checksum);
+    }
+    // A success as Violet writes it.
+    let mut fields = Fields(envelope.payload);
+    if fields.number(1) == Some(0) {
+        let success = Response::of_status(envelope.id, Status::Success);
+        if fields.0.is_empty() {
+            return Ok(success);
+        }
+        if let Some(value) = fields.last_value(2) {
+            return Ok(Response { value: Some(value), ..success });
+        }
     }
     let mut code = 0u32;
     let mut value = None;
@@ -320,6 +375,7 @@ struct Fields<'a>(&'a [u8]);
 impl<'a> Fields<'a> {
     /// The next field; `Some(None)` at the end, `None` when the bytes are no message.
     #[allow(clippy::option_option)]
+    #[inline(always)]
     fn next(&mut self) -> Option<Option<(u64, Field<'a>)>> {
         if self.0.is_empty() {
             return Some(None);
@@ -328,13 +384,36 @@ impl<'a> Fields<'a> {
         Some(Some((tag >> 3, self.field(tag, 0)?)))
     }
 
+    /// Reads the next field if it is this varint field. After `None`, the position is unspecified.
+    #[inline(always)]
+    fn number(&mut self, field: u64) -> Option<u64> {
+        self.0 = self.0.strip_prefix(&[(field << 3 | WIRE_VARINT) as u8])?;
+        self.varint()
+    }
+
+    /// Like [`Self::number`], for a length-delimited field.
+    #[inline(always)]
+    fn bytes(&mut self, field: u64) -> Option<&'a [u8]> {
+        self.0 = self.0.strip_prefix(&[(field << 3 | WIRE_BYTES) as u8])?;
+        let length = usize::try_from(self.varint()?).ok()?;
+        self.0.split_off(..length)
+    }
+
+    /// Reads a value in this field and its optional version, if they end the message.
+    #[inline(always)]
+    fn last_value(&mut self, field: u64) -> Option<Value<'a>> {
+        let bytes = self.bytes(field)?;
+        let version = if self.0.is_empty() { 0 } else { self.number(4)? as i32 };
+        self.0.is_empty().then_some(Value { bytes, version })
+    }
+
     #[inline]
     fn tag(&mut self) -> Option<u64> {
         self.varint().filter(|tag| FIELD_TAGS.contains(tag))
     }
 
     /// What stands behind a tag, inside so many groups.
-    #[inline]
+    #[inline(always)]
     fn field(&mut self, tag: u64, groups: usize) -> Option<Field<'a>> {
         Some(match tag & 7 {
             WIRE_VARINT => Field::Varint(self.varint()?),
@@ -375,26 +454,40 @@ impl<'a> Fields<'a> {
         Some(chunk)
     }
 
-    #[inline]
+    #[inline(always)]
     fn varint(&mut self) -> Option<u64> {
         let (&first, rest) = self.0.split_first()?;
         if first < 0x80 {
             self.0 = rest;
             return Some(u64::from(first));
         }
-        self.long_varint()
+        let (number, length) = long_varint(self.0)?;
+        self.0 = &self.0[length..];
+        Some(number)
     }
+}
 
-    fn long_varint(&mut self) -> Option<u64> {
-        let mut number = 0u64;
-        for (index, &byte) in self.0.iter().enumerate().take(VARINT_BYTES_MAX) {
-            number |= u64::from(byte & 0x7f) << (7 * index);
-            if byte < 0x80 {
-                self.0 = &self.0[index + 1..];
-                return Some(number);
-            }
+/// Returns a varint and its length.
+#[inline]
+fn long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
+    let mut number = 0u64;
+    for (index, &byte) in bytes.iter().enumerate().take(VARINT_BYTES_MAX) {
+        number |= u64::from(byte & 0x7f) << (7 * index);
+        if byte < 0x80 {
+            return Some((number, index + 1));
         }
-        None
+    }
+    None
+}
+
+/// Appends a one-byte tag and a varint.
+#[inline(always)]
+fn push_tagged(out: &mut Vec<u8>, tag: u64, number: u64) {
+    if number < 0x80 {
+        out.extend_from_slice(&[tag as u8, number as u8]);
+    } else {
+        out.extend_from_slice(&[tag as u8, number as u8 | 0x80]);
+        push_varint(out, number >> 7);
     }
 }
 
@@ -408,7 +501,7 @@ fn push_varint(out: &mut Vec<u8>, mut number: u64) {
 
 /// Bytes of a number as a varint: seven bits each.
 fn varint_bytes(number: u64) -> usize {
-    (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
+    if number < 0x80 { 1 } else { number.ilog2() as usize / 7 + 1 }
 }
 
 /// Bytes of a number and its tag, which takes one for all fields of the course.
@@ -425,18 +518,19 @@ fn bytes_bytes(length: usize) -> usize {
     1 + varint_bytes(length as u64) + length
 }
 
+#[inline(always)]
 fn push_number(out: &mut Vec<u8>, field: u64, number: u64) {
-    push_varint(out, field << 3 | WIRE_VARINT);
-    push_varint(out, number);
+    push_tagged(out, field << 3 | WIRE_VARINT, number);
 }
 
 /// Negative numbers take ten bytes, as every protobuf library writes them.
+#[inline(always)]
 fn push_i32(out: &mut Vec<u8>, field: u64, number: i32) {
     push_number(out, field, i64::from(number) as u64);
 }
 
+#[inline(always)]
 fn push_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
-    push_varint(out, field << 3 | WIRE_BYTES);
-    push_varint(out, bytes.len() as u64);
+    push_tagged(out, field << 3 | WIRE_BYTES, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }

@@ -27,6 +27,7 @@ const VALUED_COMMANDS: [u32; 5] =
 /// A datagram too short for an ID and a command is dropped. A value length of 0 or above the limit is
 /// [`Status::InvalidValue`]; this is checked first, as the 2016 graders expect. A truncated request is
 /// [`Status::Malformed`].
+#[inline]
 pub fn decode_request(datagram: &[u8]) -> Result<Request<'_>, Rejected> {
     let Some((id, rest)) = datagram.split_first_chunk::<MESSAGE_ID_BYTES>() else {
         return Err(Rejected::Drop(DropReason::TooShort));
@@ -36,14 +37,24 @@ pub fn decode_request(datagram: &[u8]) -> Result<Request<'_>, Rejected> {
     };
     let id = MessageId(*id);
     let reject = |status| Rejected::Answer { format: Format::Raw, id, status };
-    let operation = match Operation::without_key(u32::from(command)) {
-        Some(operation) => operation,
-        None => decode_keyed(command, rest).map_err(reject)?,
-    };
-    Ok(Request { format: Format::Raw, id, operation })
+    let accept = |operation| Ok(Request { format: Format::Raw, id, operation });
+    // The common commands return separately, so that each is written straight into the result.
+    match (command, rest.split_first_chunk::<KEY_BYTES_MAX>()) {
+        (1, Some((key, rest))) => {
+            let bytes = decode_value(rest, RAW_VALUE_BYTES_MAX).map_err(reject)?;
+            accept(Operation::Put { key: Key::of_full_length(*key), value: Value { bytes, version: 0 } })
+        }
+        (2, Some((key, _))) => accept(Operation::Get { key: Key::of_full_length(*key) }),
+        (3, Some((key, _))) => accept(Operation::Remove { key: Key::of_full_length(*key) }),
+        _ => accept(decode_other(command, rest).map_err(reject)?),
+    }
 }
 
-fn decode_keyed(command: u8, rest: &[u8]) -> Result<Operation<'_>, Status> {
+#[inline(never)]
+fn decode_other(command: u8, rest: &[u8]) -> Result<Operation<'_>, Status> {
+    if let Some(operation) = Operation::without_key(u32::from(command)) {
+        return Ok(operation);
+    }
     let Some((key, rest)) = rest.split_first_chunk::<KEY_BYTES_MAX>() else {
         return Err(Status::Malformed);
     };
@@ -52,22 +63,17 @@ fn decode_keyed(command: u8, rest: &[u8]) -> Result<Operation<'_>, Status> {
     }
     let key = Key::parse(key)?;
     match u32::from(command) {
-        1 => {
-            let bytes = decode_value(rest, RAW_VALUE_BYTES_MAX)?;
-            Ok(Operation::Put { key, value: Value { bytes, version: 0 } })
-        }
-        2 => Ok(Operation::Get { key }),
         PUT_WITH_CONTEXT_COMMAND => {
             let (context, bytes) = siblings::split_context(decode_value(rest, PUT_WITH_CONTEXT_BYTES_MAX)?)?;
             Ok(Operation::PutWithContext { key, context, value: Value { bytes, version: 0 } })
         }
         GET_SIBLINGS_COMMAND => Ok(Operation::GetSiblings { key }),
         LOCATE_COMMAND => Ok(Operation::Locate { key }),
-        3 => Ok(Operation::Remove { key }),
         _ => Err(Status::UnknownCommand),
     }
 }
 
+#[inline]
 fn decode_value(rest: &[u8], bytes_max: usize) -> Result<&[u8], Status> {
     let Some((length, rest)) = rest.split_first_chunk::<2>() else {
         return Err(Status::Malformed);
@@ -100,13 +106,11 @@ pub fn is_doubtful_destruction(datagram: &[u8]) -> bool {
 pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&request.id.0);
     out.push(u8::try_from(request.operation.command()).unwrap_or(u8::MAX));
-    let offset = match request.operation {
-        Operation::GetPlacement { offset } => offset.to_le_bytes(),
-        _ => [0; 4],
-    };
-    let key = request.operation.key().map_or(&offset[..], Key::as_bytes);
-    out.extend_from_slice(key);
-    out.resize(out.len() + KEY_BYTES_MAX - key.len(), 0);
+    let mut key = request.operation.key().map_or([0; KEY_BYTES_MAX], |key| key.bytes);
+    if let Operation::GetPlacement { offset } = request.operation {
+        key[..4].copy_from_slice(&offset.to_le_bytes());
+    }
+    out.extend_from_slice(&key);
     if let Operation::Put { value, .. } = request.operation {
         push_value(value.bytes, out);
     } else if let Operation::PutWithContext { context, value, .. } = request.operation {
@@ -116,9 +120,15 @@ pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
 }
 
 /// Appends a request whose command has a value and no key.
-pub(super) fn encode_with_value(request: &Request<'_>, value: &[u8], out: &mut Vec<u8>) {
+pub(super) fn encode_with_value(
+    request: &Request<'_>,
+    bytes: usize,
+    out: &mut Vec<u8>,
+    value: impl FnOnce(&mut Vec<u8>),
+) {
     encode_request(request, out);
-    push_value(value, out);
+    push_length(bytes, out);
+    value(out);
 }
 
 /// The value of such a request.
@@ -132,6 +142,7 @@ pub(super) fn value_behind_key(datagram: &[u8]) -> Option<&[u8]> {
 ///
 /// # Panics
 /// If the value exceeds 65,535 bytes.
+#[inline]
 pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&response.id.0);
     out.push(u8::try_from(response.status.code(Format::Raw)).unwrap_or(u8::MAX));
@@ -145,11 +156,13 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     }
 }
 
+#[inline]
 fn push_value(bytes: &[u8], out: &mut Vec<u8>) {
     push_length(bytes.len(), out);
     out.extend_from_slice(bytes);
 }
 
+#[inline]
 fn push_length(length: usize, out: &mut Vec<u8>) {
     let length = u16::try_from(length).expect("a value fits a datagram, so its length fits 16 bits");
     out.extend_from_slice(&length.to_le_bytes());
@@ -160,6 +173,7 @@ fn push_length(length: usize, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// [`ResponseError::Malformed`] when bytes are missing, or a number is not four bytes long.
+#[inline]
 pub fn decode_response(command: u32, datagram: &[u8]) -> Result<Response<'_>, ResponseError> {
     let (id, rest) = datagram.split_first_chunk::<MESSAGE_ID_BYTES>().ok_or(ResponseError::Malformed)?;
     let (&code, rest) = rest.split_first().ok_or(ResponseError::Malformed)?;

@@ -13,6 +13,9 @@ use super::MessageId;
 /// As the start of an IPv4 address, which course IDs begin with, this is in a reserved range.
 const MAGIC: u128 = 0xf5_5653;
 const SESSION_MASK: u64 = (1 << 56) - 1;
+/// Clients should set these bits in [`SessionId::session`]. They form an invalid protobuf wire type, so a raw
+/// request can never parse as an envelope, and format detection ends at once.
+pub const NOT_PROTOBUF: u64 = 6 << 24;
 
 /// The fields of a session request's ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,156 @@
+//! A pipelined client: submit many operations, then poll for their completions.
+//!
+//! [`Pipeline`] drives the sans-I/O [`Engine`] over UDP sockets. It has no thread, so requests are sent and
+//! retried only inside its methods.
+//!
+//! ```no_run
+//! use violet_client::pipeline::{Command, Options, Pipeline};
+//!
+//! let mut pipeline = Pipeline::new(&["127.0.0.1:4410".parse()?], Options::default())?;
+//! for number in 0..1_000_000_u32 {
+//!     while pipeline.is_full() {
+//!         pipeline.wait().expect("a full pipeline has operations").result?;
+//!     }
+//!     pipeline.submit(Command::Put { key: &number.to_be_bytes(), value: b"value", version: 0 })?;
+//! }
+//! while let Some(completion) = pipeline.wait() {
+//!     completion.result?;
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Ordering
+//!
+//! A write starts after all earlier operations on its key have completed, and a read after all earlier
+//! writes to its key. Everything else runs concurrently and completes in any order. A write that failed with
+//! [`Error::TimedOut`] or [`Error::Overloaded`] may still take effect.
+
+mod engine;
+mod key_order;
+mod router;
+mod sockets;
+#[cfg(test)]
+pub(crate) mod tests;
+mod types;
+mod window;
+
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
+use std::time::{Duration, Instant};
+
+use crate::blocking::Error;
+use crate::ids::random_number;
+pub use engine::{Engine, Flush};
+use sockets::Sockets;
+pub use types::*;
+
+/// Receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
+const RECEIVES_MAX: usize = WINDOW_MAX;
+
+/// A pipelined client for one thread. Do not use it in both processes after a `fork`.
+#[derive(Debug)]
+pub struct Pipeline {
+    pub(crate) engine: Engine,
+    sockets: Sockets,
+    datagrams: Datagrams,
+    started: Instant,
+}
+
+impl Pipeline {
+    /// Creates a pipeline. Sockets are opened on first use.
+    ///
+    /// # Errors
+    /// [`OptionsError`] if the list is empty or an option is out of range.
+    pub fn new(servers: &[SocketAddr], options: Options) -> Result<Self, OptionsError> {
+        Ok(Self {
+            engine: Engine::new(servers, options, random_number())?,
+            sockets: Sockets::new(),
+            datagrams: Datagrams::default(),
+            started: Instant::now(),
+        })
+    }
+
+    /// Queues an operation without blocking. Full batches may be sent at once; the rest leave on
+    /// [`Self::poll`], [`Self::wait`] or [`Self::flush`].
+    ///
+    /// # Errors
+    /// [`SubmitError`] if the window is full or the command is invalid. Nothing was queued.
+    #[inline]
+    pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
+        let ticket = self.engine.submit(command)?;
+        if self.engine.has_burst() {
+            self.send(Flush::Full);
+        }
+        Ok(ticket)
+    }
+
+    /// Whether [`Self::submit`] would return [`SubmitError::Full`].
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.engine.is_full()
+    }
+
+    /// The number of submitted operations whose completions have not been returned.
+    #[must_use]
+    pub fn pending(&self) -> usize {
+        self.engine.pending()
+    }
+
+    /// Sends queued operations now, as far as flow control allows.
+    pub fn flush(&mut self) {
+        self.send(Flush::All);
+    }
+
+    /// Returns the next completion, or `None` after `timeout` or if nothing is pending. A zero timeout does
+    /// I/O without blocking.
+    #[inline]
+    pub fn poll(&mut self, timeout: Duration) -> Option<Completion> {
+        self.engine.next_completion().or_else(|| {
+            let until = self.now().saturating_add(timeout);
+            while 0 < self.pending() {
+                self.run_once(until, None);
+                if self.engine.has_completion() || until <= self.now() {
+                    break;
+                }
+            }
+            self.engine.next_completion()
+        })
+    }
+
+    /// Blocks for the next completion; `None` if nothing is pending.
+    #[inline]
+    pub fn wait(&mut self) -> Option<Completion> {
+        self.poll(Duration::MAX)
+    }
+
+    /// Sends, then waits for a datagram, a timer, `until` or a readable `interrupt`, and handles what arrived.
+    pub(crate) fn run_once(&mut self, until: Duration, interrupt: Option<BorrowedFd<'_>>) {
+        self.send(Flush::Due);
+        if !self.receive() && !self.engine.has_completion() {
+            let until = self.engine.deadline().map_or(until, |deadline| deadline.min(until));
+            self.sockets.wait(until.saturating_sub(self.now()), interrupt);
+            self.receive();
+        }
+        // Replies come first: after a long gap between polls they are in the socket, not lost.
+        self.engine.on_timeout(self.now());
+    }
+
+    fn receive(&mut self) -> bool {
+        let now = self.now();
+        let mut handle = |from, bytes: &[u8]| self.engine.on_datagram(now, from, bytes);
+        0 < (0..RECEIVES_MAX).take_while(|_| self.sockets.receive(&mut handle)).count()
+    }
+
+    fn send(&mut self, flush: Flush) {
+        let now = self.now();
+        while let Some(to) = self.engine.transmit(now, flush, &mut self.datagrams) {
+            if let Err(error) = self.sockets.send(to, &self.datagrams) {
+                self.engine.on_send_error(now, to, &error);
+            }
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+}

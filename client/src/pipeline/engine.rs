@@ -1,0 +1,332 @@
+//! The sans-I/O core of the pipeline.
+//!
+//! An operation is encoded once, so every retry has the same bytes. It waits for its key, joins a server's
+//! queue and leaves in a *flight*: one datagram with one timer. A timeout dissolves the flight and routes its
+//! operations again. Replies are matched by the operation's own ID, so a late one still counts. Queues and
+//! flights hold sequence numbers, which stop resolving once the operation is complete.
+
+mod receive;
+mod retry;
+mod transmit;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::key_order::KeyOrder;
+use super::router::Router;
+use super::window::Window;
+use super::{Command, Completion, Error, Options, OptionsError, Output, SubmitError, Ticket};
+use crate::exchange::{Backoff, scramble};
+use crate::ids::Session;
+use crate::placement::{Placement, stored_key};
+use crate::wire::batch::REQUESTS_MAX;
+use crate::wire::{self, MessageId, Request};
+pub(crate) use retry::Outage;
+pub use transmit::Flush;
+
+/// Timeouts in batches before an operation is sent alone. Other servers may ignore batches.
+const BATCH_ATTEMPTS: usize = 2;
+/// Operations worth a system call while their server is busy anyway.
+const BURST_OPERATIONS: usize = 3 * REQUESTS_MAX;
+/// The most that a reply adds to its value.
+const REPLY_OVERHEAD_BYTES: usize = 46;
+/// The assumed size of a GET reply until one arrives.
+const FIRST_REPLY_BYTES: usize = 512;
+
+/// The state machine behind [`super::Pipeline`], for use in your own event loop.
+///
+/// After [`Self::submit`], [`Self::on_datagram`] or [`Self::on_timeout`], call [`Self::transmit`] and
+/// [`Self::next_completion`] until they return `None`, then sleep until [`Self::deadline`]. `now` is measured
+/// from any fixed origin.
+#[derive(Debug)]
+pub struct Engine {
+    options: Options,
+    router: Router,
+    window: Window,
+    order: KeyOrder,
+    slots: Vec<Slot>,
+    free_slots: Vec<usize>,
+    flights: Vec<Flight>,
+    free_flights: Vec<usize>,
+    /// Indexed like the router's servers.
+    links: Vec<Link>,
+    /// The link that transmits first, for fairness.
+    next_link: usize,
+    /// The end of each overload backoff, with its sequence number.
+    backoffs: BTreeSet<(Duration, u32)>,
+    completions: VecDeque<Completion>,
+    submitted: u64,
+    answered: u64,
+    consecutive_failures: usize,
+    /// Set when queued operations were failed because no server answers.
+    pub(crate) outage: Option<Outage>,
+    batching: Batching,
+    next_batch: u64,
+    has_burst: bool,
+    /// No flight times out before this.
+    timeout_at: Duration,
+    /// When a partial batch that was held back is due.
+    linger_until: Duration,
+    in_flight_bytes: usize,
+    /// The congestion window: halved on timeouts, regrown by replies.
+    in_flight_bytes_max: usize,
+    /// A decaying maximum of the size of GET replies.
+    reply_bytes: usize,
+}
+
+/// What is known about the servers' support for batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Batching {
+    /// No batch has been answered. Try them from this time on.
+    Unknown(Duration),
+    Supported,
+    Unsupported,
+}
+
+/// The discriminants are the command numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Put = 1,
+    Get = 2,
+    Remove = 3,
+}
+
+/// An incomplete operation.
+#[derive(Debug)]
+struct Slot {
+    ticket: Ticket,
+    kind: Kind,
+    hash: u64,
+    sequence: u32,
+    id: MessageId,
+    datagram: Vec<u8>,
+    server: usize,
+    flight: Option<usize>,
+    attempts: Attempts,
+}
+
+#[derive(Debug, Default)]
+struct Attempts {
+    sent: u32,
+    /// Timeouts and backoffs, which select the server.
+    retries: u32,
+    batch_timeouts: u32,
+    single_timeouts: u32,
+    /// When the current run of the retry schedule began.
+    started_at: Option<Duration>,
+    /// [`Engine::answered`] at the first attempt.
+    answered_before: u64,
+    backoff: Backoff,
+}
+
+/// A datagram that awaits replies.
+#[derive(Debug, Default)]
+struct Flight {
+    /// `None` for a single request.
+    batch_id: Option<MessageId>,
+    server: usize,
+    sequences: Vec<u32>,
+    /// Operations still in this flight; 0 if the entry is free.
+    open: usize,
+    /// A bit for each request whose reply the server omitted.
+    omitted: u64,
+    bytes: usize,
+    sent_at: Duration,
+    deadline: Duration,
+}
+
+/// The sending state for one server.
+#[derive(Debug, Default)]
+struct Link {
+    queue: VecDeque<u32>,
+    flights: usize,
+    sent_at: Duration,
+    /// It does not split replies, so GET batches must be small enough for one reply datagram.
+    ignores_reply_limit: bool,
+    /// Why the last datagram could not be sent.
+    send_error: Option<io::Error>,
+}
+
+impl Engine {
+    /// Creates an engine. `seed` must be random outside tests, because it determines the session ID.
+    ///
+    /// # Errors
+    /// [`OptionsError`] if the list is empty or an option is out of range.
+    pub fn new(servers: &[SocketAddr], options: Options, seed: u64) -> Result<Self, OptionsError> {
+        if servers.is_empty() {
+            return Err(OptionsError(Error::NoServers.to_string()));
+        }
+        options.check()?;
+        Ok(Self {
+            router: Router::new(servers, &options, scramble(!seed)),
+            window: Window::new(Session::new(seed)),
+            order: KeyOrder::default(),
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            flights: Vec::new(),
+            free_flights: Vec::new(),
+            links: Vec::new(),
+            next_link: 0,
+            backoffs: BTreeSet::new(),
+            completions: VecDeque::new(),
+            submitted: 0,
+            answered: 0,
+            consecutive_failures: 0,
+            outage: None,
+            batching: Batching::Unknown(Duration::ZERO),
+            next_batch: scramble(seed),
+            has_burst: false,
+            timeout_at: Duration::MAX,
+            linger_until: Duration::MAX,
+            in_flight_bytes: 0,
+            in_flight_bytes_max: options.in_flight_bytes,
+            reply_bytes: FIRST_REPLY_BYTES,
+            options,
+        })
+    }
+
+    /// Queues an operation.
+    ///
+    /// # Errors
+    /// [`SubmitError`] if the window is full or the command is invalid. Nothing was queued.
+    pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
+        let format = self.options.format;
+        let operation = command.parse(format).map_err(SubmitError::Invalid)?;
+        if self.is_full() {
+            return Err(SubmitError::Full);
+        }
+        let kind = match command {
+            Command::Get(_) => Kind::Get,
+            Command::Put { .. } => Kind::Put,
+            Command::Remove(_) => Kind::Remove,
+        };
+        let hash = xxh3_64(stored_key(format, operation.key().expect("commands have keys")).as_bytes());
+        let index = self.free_slots.pop().unwrap_or(self.slots.len());
+        let (sequence, id) = self.window.open(index);
+        let ticket = self.next_ticket();
+        self.submitted += 1;
+        let slot = |datagram| {
+            let attempts = Attempts::default();
+            Slot { ticket, kind, hash, sequence, id, datagram, server: 0, flight: None, attempts }
+        };
+        match self.slots.get_mut(index) {
+            Some(old) => *old = slot(std::mem::take(&mut old.datagram)),
+            None => self.slots.push(slot(Vec::new())),
+        }
+        let datagram = &mut self.slots[index].datagram;
+        datagram.clear();
+        wire::encode_request(&Request { format, id, operation }, datagram);
+        if self.order.acquire(hash, index, kind != Kind::Get) {
+            self.enqueue(index);
+        }
+        Ok(ticket)
+    }
+
+    /// Whether [`Options::window`] operations are pending, or the oldest is 65,536 submissions behind.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.options.window <= self.pending() || self.window.is_full()
+    }
+
+    /// The number of submitted operations whose completions have not been taken.
+    #[must_use]
+    pub fn pending(&self) -> usize {
+        self.slots.len() - self.free_slots.len() + self.completions.len()
+    }
+
+    /// Takes a finished operation, which frees its place in the window.
+    #[inline]
+    pub fn next_completion(&mut self) -> Option<Completion> {
+        self.completions.pop_front()
+    }
+
+    /// When to call [`Self::on_timeout`] and [`Self::transmit`] next; `None` if no timer is set.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        let backoff = self.backoffs.first().map_or(Duration::MAX, |&(until, _)| until);
+        Some(self.timeout_at.min(self.linger_until).min(backoff)).filter(|&time| time < Duration::MAX)
+    }
+
+    pub(super) fn has_completion(&self) -> bool {
+        !self.completions.is_empty()
+    }
+
+    /// Whether enough is queued to send before the caller has finished submitting.
+    pub(super) fn has_burst(&self) -> bool {
+        self.has_burst
+    }
+
+    pub(crate) fn next_ticket(&self) -> Ticket {
+        Ticket(self.submitted)
+    }
+
+    pub(crate) fn seed_placement(&mut self, now: Duration, placement: &Placement) {
+        self.router.seed_placement(now, placement);
+    }
+
+    /// Routes an operation and queues it. Retries go first.
+    fn enqueue(&mut self, index: usize) {
+        let slot = &mut self.slots[index];
+        let is_new = slot.attempts.sent == 0;
+        if is_new || self.options.failover {
+            let spread = slot.sequence as usize / REQUESTS_MAX;
+            slot.server = self.router.route(slot.hash, spread, slot.attempts.retries as usize);
+        }
+        if self.links.len() <= slot.server {
+            self.links.resize_with(slot.server + 1, Link::default);
+        }
+        let link = &mut self.links[slot.server];
+        if is_new {
+            link.queue.push_back(slot.sequence);
+        } else {
+            link.queue.push_front(slot.sequence);
+        }
+        self.has_burst |= link.queue.len() == if link.flights == 0 { REQUESTS_MAX } else { BURST_OPERATIONS };
+    }
+
+    /// Takes an operation out of its flight, if it is in one. The last one frees the flight.
+    #[inline]
+    fn detach(&mut self, index: usize) {
+        let Some(number) = self.slots[index].flight.take() else { return };
+        let flight = &mut self.flights[number];
+        flight.open -= 1;
+        if flight.open == 0 {
+            self.in_flight_bytes -= flight.bytes;
+            self.links[flight.server].flights -= 1;
+            self.free_flights.push(number);
+        }
+    }
+
+    /// The operations still in a flight whose positions are in `mask`. Last first, so that requeuing them at
+    /// the front keeps their order.
+    fn slots_in(&self, number: usize, mask: u64) -> Vec<usize> {
+        let sequences = self.flights[number].sequences.iter().enumerate().rev();
+        sequences
+            .filter(|(position, _)| mask >> position & 1 == 1)
+            .filter_map(|(_, &sequence)| self.window.slot(sequence))
+            .filter(|&index| self.slots[index].flight == Some(number))
+            .collect()
+    }
+
+    #[inline]
+    fn complete(&mut self, index: usize, result: Result<Output, Error>) {
+        let Slot { ticket, hash, sequence, .. } = self.slots[index];
+        self.completions.push_back(Completion { ticket, result });
+        self.detach(index);
+        self.window.close(sequence);
+        self.free_slots.push(index);
+        let mut unblocked = Vec::new();
+        self.order.release(hash, |next| unblocked.push(next));
+        for next in unblocked {
+            self.enqueue(next);
+        }
+    }
+
+    fn batch_attempts(&self) -> u32 {
+        BATCH_ATTEMPTS.min(self.options.policy.waits.len()) as u32
+    }
+}

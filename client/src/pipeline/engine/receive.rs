@@ -1,0 +1,151 @@
+//! Matches replies to operations, and learns what the servers support.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{Batching, Engine, Kind};
+use crate::blocking::{Error, Stored};
+use crate::pipeline::Output;
+use crate::wire::session::SessionId;
+use crate::wire::{self, Format, MessageId, Response, Status, batch};
+
+/// How long to avoid batches when only single requests were answered. The server may just have been starting.
+const BATCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The congestion window grows by one byte for this many bytes of completed operations.
+const GROWTH_DIVISOR: usize = 4;
+/// Each GET reply lowers the estimated reply size by at most this fraction.
+const DECAY_DIVISOR: usize = 16;
+
+impl Engine {
+    /// Handles a received datagram. Duplicate, corrupt and unrelated ones are ignored.
+    pub fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
+        let Some((response, index)) = self.decode(datagram) else { return };
+        if let Some(server) = self.router.index(from) {
+            self.router.on_heard(now, server);
+        }
+        if let Some(index) = index {
+            return self.on_single_reply(now, from, index, &response);
+        }
+        let Some(limit) = batch::reply_datagram_bytes(response.id) else { return };
+        let [.., high, low] = response.id.0;
+        let number = usize::from(u16::from_be_bytes([high, low]));
+        let entries = response.value.unwrap_or_default().bytes;
+        match self.flights.get(number) {
+            Some(flight) if 0 < flight.open && flight.batch_id == Some(response.id) => {
+                self.router.on_heard(now, flight.server);
+                let mut replies = batch::replies(entries).filter_map(|(_, reply)| reply);
+                self.links[flight.server].ignores_reply_limit |=
+                    limit < datagram.len() && replies.nth(1).is_some();
+                self.on_batch_reply(now, from, number, &response);
+            }
+            _ if self.router.on_reply(now, response.id, datagram) => {}
+            // The flight has timed out, but its results are still valid.
+            _ => _ = self.on_entries(now, from, entries),
+        }
+    }
+
+    /// Decodes a reply and finds its operation, if it has one.
+    #[inline]
+    fn decode<'a>(&self, datagram: &'a [u8]) -> Option<(Response<'a>, Option<usize>)> {
+        match self.options.format {
+            Format::Protobuf => {
+                let response = wire::protobuf::decode_response(datagram).ok()?;
+                Some((response, self.find(response.id)))
+            }
+            Format::Raw => {
+                let index = self.find(MessageId(*datagram.first_chunk()?));
+                let command = index.map_or(batch::COMMAND, |index| self.slots[index].kind as u32);
+                Some((wire::raw::decode_response(command, datagram).ok()?, index))
+            }
+        }
+    }
+
+    #[inline]
+    fn find(&self, id: MessageId) -> Option<usize> {
+        let index = self.window.slot(SessionId::of(id)?.sequence)?;
+        (self.slots[index].id == id && 0 < self.slots[index].attempts.sent).then_some(index)
+    }
+
+    fn on_single_reply(&mut self, now: Duration, from: SocketAddr, index: usize, response: &Response<'_>) {
+        let slot = &self.slots[index];
+        if from != self.router.address(slot.server) {
+            self.router.mark_stale();
+        }
+        if response.status == Status::Overload {
+            return self.on_overload(now, from, index, response.overload_wait_ms);
+        }
+        if matches!(self.batching, Batching::Unknown(_))
+            && slot.attempts.batch_timeouts == self.batch_attempts()
+        {
+            self.batching = Batching::Unknown(now + BATCH_RETRY_INTERVAL);
+        }
+        self.on_result(from, index, response);
+    }
+
+    fn on_batch_reply(&mut self, now: Duration, from: SocketAddr, number: usize, response: &Response<'_>) {
+        if let (Status::Success, Some(entries)) = (response.status, response.value) {
+            let omitted = self.on_entries(now, from, entries.bytes);
+            let flight = &mut self.flights[number];
+            flight.omitted |= omitted;
+            // Without progress, an immediate retry could loop forever; the timer handles that case.
+            if flight.omitted != 0 && flight.open < flight.sequences.len() {
+                let omitted = std::mem::take(&mut flight.omitted);
+                for index in self.slots_in(number, omitted) {
+                    self.requeue(index);
+                }
+            }
+            return;
+        }
+        if response.status == Status::UnknownCommand {
+            self.batching = Batching::Unsupported;
+        }
+        for index in self.slots_in(number, u64::MAX) {
+            if response.status == Status::Overload {
+                self.on_overload(now, from, index, response.overload_wait_ms);
+            } else {
+                self.requeue_alone(index);
+            }
+        }
+    }
+
+    /// Handles the entries of a batch reply. Returns a bit for each position without a usable reply.
+    fn on_entries(&mut self, now: Duration, from: SocketAddr, entries: &[u8]) -> u64 {
+        let mut omitted = 0;
+        for (position, datagram) in batch::replies(entries) {
+            let Some((response, Some(index))) = &datagram.and_then(|datagram| self.decode(datagram)) else {
+                omitted |= 1_u64.checked_shl(position as u32).unwrap_or(0);
+                continue;
+            };
+            self.batching = Batching::Supported;
+            if response.status == Status::Overload {
+                self.on_overload(now, from, *index, response.overload_wait_ms);
+            } else {
+                self.on_result(from, *index, response);
+            }
+        }
+        omitted
+    }
+
+    #[inline]
+    fn on_result(&mut self, server: SocketAddr, index: usize, response: &Response<'_>) {
+        let slot = &self.slots[index];
+        // Some servers omit an empty value.
+        let value = response.value.unwrap_or_default();
+        if slot.kind == Kind::Get {
+            let decayed = self.reply_bytes - self.reply_bytes / DECAY_DIVISOR;
+            self.reply_bytes = decayed.max(super::REPLY_OVERHEAD_BYTES + value.bytes.len());
+        }
+        let growth = (slot.datagram.len() + value.bytes.len()) / GROWTH_DIVISOR;
+        self.in_flight_bytes_max = (self.in_flight_bytes_max + growth).min(self.options.in_flight_bytes);
+        (self.answered, self.consecutive_failures) = (self.answered + 1, 0);
+        let result = match (response.status, slot.kind) {
+            (Status::Success, Kind::Get) => {
+                Ok(Output::Value(Stored { bytes: value.bytes.to_vec(), version: value.version }))
+            }
+            (Status::Success, Kind::Put | Kind::Remove) => Ok(Output::Done),
+            (Status::NoSuchKey, Kind::Get | Kind::Remove) => Ok(Output::NoSuchKey),
+            (status, _) => Err(Error::Refused { server, status }),
+        };
+        self.complete(index, result);
+    }
+}

@@ -1,0 +1,212 @@
+//! Timeouts, overload backoff and send errors.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{BATCH_ATTEMPTS, Batching, Engine, Flight, Kind};
+use crate::blocking::Error;
+use crate::exchange::Backoff;
+use crate::pipeline::IN_FLIGHT_BYTES_MIN;
+use crate::wire::{self, Status};
+
+/// A write whose retry was delayed beyond this, by flow control or a caller that did not poll, times out
+/// instead: nodes may have forgotten its first execution. A longer retry policy overrides it.
+const RETRY_AGE_MAX: Duration = Duration::from_millis(7_600);
+/// Consecutive failures that indicate an outage while other operations are still being retried.
+/// The smallest congestion window holds this many of the largest requests.
+const OUTAGE_FAILURES: usize = IN_FLIGHT_BYTES_MIN / wire::MESSAGE_BYTES_MAX;
+
+/// No operation was answered during a whole retry schedule.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outage {
+    server: SocketAddr,
+    is_overload: bool,
+}
+
+impl Outage {
+    /// The error for an operation that is abandoned because of the outage.
+    pub(crate) fn error(self, attempts: u32) -> Error {
+        let Self { server, is_overload } = self;
+        if is_overload { Error::Overloaded(server) } else { Error::TimedOut { server, attempts } }
+    }
+}
+
+impl Engine {
+    /// Runs the timers that are due. It is cheap to call early.
+    pub fn on_timeout(&mut self, now: Duration) {
+        while let Some(&(until, sequence)) = self.backoffs.first()
+            && until <= now
+        {
+            self.backoffs.pop_first();
+            if let Some(index) = self.window.slot(sequence) {
+                self.on_backoff_end(until, index);
+            }
+        }
+        if now < self.timeout_at {
+            return;
+        }
+        let expired = self.open_flights(|flight| flight.deadline <= now);
+        if !expired.is_empty() {
+            self.in_flight_bytes_max = (self.in_flight_bytes_max / 2).max(IN_FLIGHT_BYTES_MIN);
+        }
+        for number in expired {
+            self.on_flight_timeout(now, number);
+        }
+        let deadlines = self.flights.iter().filter(|flight| 0 < flight.open).map(|flight| flight.deadline);
+        self.timeout_at = deadlines.min().unwrap_or(Duration::MAX);
+    }
+
+    /// Reports that the system cannot send to a server. Treat a full send buffer as packet loss instead.
+    pub fn on_send_error(&mut self, now: Duration, to: SocketAddr, error: &io::Error) {
+        let Some(server) = self.router.index(to) else { return };
+        self.router.suspect(now, server);
+        let Some(link) = self.links.get_mut(server) else { return };
+        link.send_error = Some(copy_error(error));
+        let is_final = !self.options.failover || !self.router.has_several();
+        for number in self.open_flights(|flight| flight.server == server) {
+            for index in self.slots_in(number, u64::MAX) {
+                if is_final {
+                    self.time_out(index);
+                } else if self.router.has_healthy_listed() {
+                    self.requeue(index);
+                }
+            }
+        }
+    }
+
+    fn open_flights(&self, matches: impl Fn(&Flight) -> bool) -> Vec<usize> {
+        let flights = self.flights.iter().enumerate();
+        flights.filter(|(_, flight)| 0 < flight.open && matches(flight)).map(|(number, _)| number).collect()
+    }
+
+    fn on_flight_timeout(&mut self, now: Duration, number: usize) {
+        let Flight { server, sent_at, batch_id, .. } = self.flights[number];
+        if self.router.on_timeout(now, server, sent_at) {
+            for sequence in std::mem::take(&mut self.links[server].queue) {
+                if let Some(index) = self.window.slot(sequence) {
+                    self.enqueue(index);
+                }
+            }
+        }
+        for index in self.slots_in(number, u64::MAX) {
+            let attempts = &mut self.slots[index].attempts;
+            attempts.retries += 1;
+            match batch_id {
+                Some(_) => attempts.batch_timeouts += 1,
+                None => attempts.single_timeouts += 1,
+            }
+            if self.is_expired(now, index) {
+                self.time_out(index);
+            } else {
+                self.requeue(index);
+            }
+        }
+    }
+
+    /// Whether an operation must not be sent again.
+    #[inline]
+    pub(super) fn is_expired(&self, now: Duration, index: usize) -> bool {
+        let (slot, waits) = (&self.slots[index], &self.options.policy.waits);
+        let is_too_old = |started_at| {
+            let schedule = waits.iter().take(BATCH_ATTEMPTS).chain(waits).copied();
+            schedule.fold(Duration::ZERO, Duration::saturating_add).max(RETRY_AGE_MAX)
+                < now.saturating_sub(started_at)
+        };
+        waits.len() <= slot.attempts.single_timeouts as usize
+            || (slot.kind != Kind::Get && slot.attempts.started_at.is_some_and(is_too_old))
+    }
+
+    pub(super) fn requeue(&mut self, index: usize) {
+        self.detach(index);
+        self.enqueue(index);
+    }
+
+    pub(super) fn requeue_alone(&mut self, index: usize) {
+        self.slots[index].attempts.batch_timeouts = self.batch_attempts();
+        self.requeue(index);
+    }
+
+    pub(super) fn on_overload(
+        &mut self,
+        now: Duration,
+        server: SocketAddr,
+        index: usize,
+        wait_ms: Option<i32>,
+    ) {
+        let slot = &mut self.slots[index];
+        // Otherwise a retry is already scheduled.
+        let Some(number) = slot.flight else { return };
+        let (policy, is_patient) = (&self.options.policy, self.options.patient);
+        let wait_ms = Backoff::wait_ms(wait_ms, is_patient);
+        if let Some(until) =
+            wait_ms.and_then(|wait| slot.attempts.backoff.next(now, wait, policy, is_patient))
+        {
+            self.backoffs.insert((until, slot.sequence));
+            self.detach(index);
+        } else if self.flights[number].batch_id.is_some() {
+            // The server may have shed the batch rather than the request.
+            self.requeue_alone(index);
+        } else if wait_ms.is_some() {
+            self.give_up(index, Error::Overloaded(server));
+        } else {
+            self.complete(index, Err(Error::Refused { server, status: Status::Overload }));
+        }
+    }
+
+    fn on_backoff_end(&mut self, ended_at: Duration, index: usize) {
+        let slot = &mut self.slots[index];
+        let attempts = &mut slot.attempts;
+        (attempts.batch_timeouts, attempts.single_timeouts) = (0, 0);
+        (attempts.started_at, attempts.retries) = (Some(ended_at), attempts.retries + 1);
+        // Servers other than Violet may have cached the overload reply under the old ID.
+        let needs_new_id = self.options.new_id_after_overload
+            || match self.batching {
+                Batching::Unknown(_) => slot.kind == Kind::Get,
+                Batching::Supported => false,
+                Batching::Unsupported => true,
+            };
+        if needs_new_id && !self.window.is_full() {
+            self.window.close(slot.sequence);
+            (slot.sequence, slot.id) = self.window.open(index);
+            wire::replace_id(self.options.format, &mut slot.datagram, slot.id);
+        }
+        self.enqueue(index);
+    }
+
+    pub(super) fn time_out(&mut self, index: usize) {
+        let slot = &self.slots[index];
+        let server = self.router.address(slot.server);
+        match &self.links[slot.server].send_error {
+            Some(error) => self.give_up(index, Error::Io { server, source: copy_error(error) }),
+            None => self.give_up(index, Error::TimedOut { server, attempts: slot.attempts.sent }),
+        }
+    }
+
+    /// Fails an operation. In an outage the queued ones fail too, rather than each waiting as long again.
+    fn give_up(&mut self, index: usize, error: Error) {
+        let slot = &self.slots[index];
+        let is_overload = matches!(error, Error::Overloaded(_));
+        let outage = Outage { server: self.router.address(slot.server), is_overload };
+        // An operation that expired early proves nothing about the servers.
+        let is_exhausted = !matches!(error, Error::TimedOut { .. })
+            || self.options.policy.waits.len() <= slot.attempts.single_timeouts as usize;
+        let is_stalled = is_exhausted && slot.attempts.answered_before == self.answered;
+        self.complete(index, Err(error));
+        self.consecutive_failures += 1;
+        let was_last = self.in_flight_bytes == 0 && self.backoffs.is_empty();
+        if is_stalled && (was_last || OUTAGE_FAILURES <= self.consecutive_failures) {
+            self.outage = Some(outage);
+            while let Some(sequence) = self.links.iter_mut().find_map(|link| link.queue.pop_front()) {
+                if let Some(index) = self.window.slot(sequence) {
+                    self.complete(index, Err(outage.error(self.slots[index].attempts.sent)));
+                }
+            }
+        }
+    }
+}
+
+fn copy_error(error: &io::Error) -> io::Error {
+    let from_text = || io::Error::new(error.kind(), error.to_string());
+    error.raw_os_error().map_or_else(from_text, io::Error::from_raw_os_error)
+}

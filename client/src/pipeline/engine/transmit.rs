@@ -1,0 +1,193 @@
+//! Packs queued operations into datagrams, within the flow control limits.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{Batching, Engine, Flight, Kind, REPLY_OVERHEAD_BYTES};
+use crate::pipeline::Datagrams;
+use crate::wire::MessageId;
+use crate::wire::batch::{self, LENGTH_BYTES, OVERHEAD_BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
+
+/// The longest that a partial batch waits for more operations. Without this, each reply would admit a few
+/// operations per server, and batches would shrink to single requests.
+const LINGER: Duration = Duration::from_millis(1);
+/// A partial batch lingers only behind this many flights, which keep its server busy.
+const LINGER_FLIGHTS: usize = 2;
+/// About what the kernel charges a socket buffer per datagram, beyond the payload.
+const DATAGRAM_OVERHEAD_BYTES: usize = 1_024;
+/// Requests in flight to servers without batches, which tend to have small queues.
+const SINGLES_MAX: usize = 64;
+/// The placement is not worth fetching for this many operations or fewer.
+const UNROUTED_OPERATIONS: u64 = REQUESTS_MAX as u64;
+
+/// Which batches [`Engine::transmit`] sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flush {
+    /// Only full ones, because more operations are about to be submitted.
+    Full,
+    /// Partial ones too, but those for a busy server wait up to 1 ms to fill.
+    Due,
+    /// All of them.
+    All,
+}
+
+/// The operations at the front of a queue that fit one datagram.
+struct Selection {
+    slots: [usize; REQUESTS_MAX],
+    count: usize,
+    /// Queue entries covered, including those of completed operations.
+    entries: usize,
+    request_bytes: usize,
+    reply_bytes: usize,
+    is_full: bool,
+}
+
+impl Engine {
+    /// Replaces the contents of `out` with datagrams for one server and returns its address; `None` if there
+    /// is nothing to send.
+    pub fn transmit(&mut self, now: Duration, flush: Flush, out: &mut Datagrams) -> Option<SocketAddr> {
+        out.bytes.clear();
+        out.lengths.clear();
+        (self.has_burst, self.linger_until) = (false, Duration::MAX);
+        if self.options.routing
+            && UNROUTED_OPERATIONS < self.submitted
+            && self.batching != Batching::Unsupported
+        {
+            self.router.refresh(now);
+        }
+        if let Some(server) = self.router.transmit(now, out) {
+            return Some(self.router.address(server));
+        }
+        for step in 0..self.links.len() {
+            let server = (self.next_link + step) % self.links.len();
+            self.drain_queue(now, server, flush, out);
+            if !out.lengths.is_empty() {
+                self.next_link = server + 1;
+                return Some(self.router.address(server));
+            }
+        }
+        None
+    }
+
+    fn drain_queue(&mut self, now: Duration, server: usize, flush: Flush, out: &mut Datagrams) {
+        let may_batch = match self.batching {
+            Batching::Unknown(from) => from <= now,
+            Batching::Supported => true,
+            Batching::Unsupported => false,
+        };
+        let link = &self.links[server];
+        let due_at = if link.flights < LINGER_FLIGHTS { now } else { link.sent_at + LINGER };
+        while let Some(&sequence) = self.links[server].queue.front() {
+            let first = self.window.slot(sequence);
+            if first.is_none_or(|index| self.is_expired(now, index)) {
+                self.links[server].queue.pop_front();
+                if let Some(index) = first {
+                    self.time_out(index);
+                    // Its successor may be in a queue that this pass has already visited.
+                    self.linger_until = now;
+                }
+                continue;
+            }
+            let flights = self.flights.len() - self.free_flights.len();
+            if self.in_flight_bytes_max <= self.in_flight_bytes || (!may_batch && SINGLES_MAX <= flights) {
+                return;
+            }
+            let selection = self.select(now, server, may_batch);
+            if !selection.is_full && (flush == Flush::Full || (flush == Flush::Due && now < due_at)) {
+                self.linger_until = self.linger_until.min(due_at);
+                return;
+            }
+            self.links[server].queue.drain(..selection.entries);
+            let batch_id = self.launch(now, server, &selection);
+            out.push(|out| match batch_id {
+                Some(id) => self.encode_batch(server, id, &selection, out),
+                None => out.extend_from_slice(&self.slots[selection.slots[0]].datagram),
+            });
+        }
+    }
+
+    fn select(&self, now: Duration, server: usize, may_batch: bool) -> Selection {
+        let link = &self.links[server];
+        let request_bytes_max = self.router.datagram_bytes(server) - OVERHEAD_BYTES_MAX;
+        let reply_bytes_max = if link.ignores_reply_limit { request_bytes_max } else { batch::BYTES_MAX };
+        let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
+        let mut slots = [0; REQUESTS_MAX];
+        let (mut count, mut entries, mut request_bytes, mut reply_bytes) = (0, 0, 0, 0);
+        let (mut is_full, mut attempt) = (false, 0);
+        for (entry, &sequence) in link.queue.iter().enumerate() {
+            let Some(index) = self.window.slot(sequence) else { continue };
+            let slot = &self.slots[index];
+            let is_single =
+                batch_attempts <= slot.attempts.batch_timeouts || 0 < slot.attempts.single_timeouts;
+            let request = request_bytes + LENGTH_BYTES + slot.datagram.len();
+            let expected = if slot.kind == Kind::Get { self.reply_bytes } else { REPLY_OVERHEAD_BYTES };
+            let reply = reply_bytes + REPLY_HEAD_BYTES + expected;
+            is_full = is_single || request_bytes_max < request || reply_bytes_max < reply;
+            // A batch has one timer, so its operations must be on the same attempt.
+            if 0 < count
+                && (is_full || attempt != slot.attempts.batch_timeouts || self.is_expired(now, index))
+            {
+                is_full = true;
+                break;
+            }
+            (slots[count], attempt) = (index, slot.attempts.batch_timeouts);
+            (count, entries, request_bytes, reply_bytes) = (count + 1, entry + 1, request, reply);
+            is_full |= count == REQUESTS_MAX;
+            if is_full {
+                break;
+            }
+        }
+        Selection { slots, count, entries, request_bytes, reply_bytes, is_full }
+    }
+
+    /// Records a flight and returns its ID if it is a batch.
+    fn launch(&mut self, now: Duration, server: usize, selection: &Selection) -> Option<MessageId> {
+        let number = self.free_flights.pop().unwrap_or_else(|| {
+            self.flights.push(Flight::default());
+            self.flights.len() - 1
+        });
+        let mut sequences = std::mem::take(&mut self.flights[number].sequences);
+        sequences.clear();
+        for &index in &selection.slots[..selection.count] {
+            let slot = &mut self.slots[index];
+            if slot.attempts.sent == 0 {
+                slot.attempts.answered_before = self.answered;
+            }
+            slot.attempts.sent += 1;
+            slot.attempts.started_at.get_or_insert(now);
+            slot.flight = Some(number);
+            sequences.push(slot.sequence);
+        }
+        // The last two bytes of a batch ID are the flight's number.
+        self.next_batch = self.next_batch.wrapping_add(1);
+        let limit = self.router.datagram_bytes(server) as u16;
+        let open = selection.count;
+        let batch_id =
+            (1 < open).then(|| batch::split_reply_id(limit, self.next_batch << 16 | number as u64));
+        let attempts = &self.slots[selection.slots[0]].attempts;
+        let attempt = if 1 < open { attempts.batch_timeouts } else { attempts.single_timeouts };
+        let deadline = now.saturating_add(self.options.policy.waits[attempt as usize]);
+        let bytes = selection.request_bytes.max(selection.reply_bytes) + DATAGRAM_OVERHEAD_BYTES;
+        self.flights[number] =
+            Flight { batch_id, server, sequences, open, omitted: 0, bytes, sent_at: now, deadline };
+        self.in_flight_bytes += bytes;
+        self.timeout_at = self.timeout_at.min(deadline);
+        let link = &mut self.links[server];
+        (link.flights, link.sent_at, link.send_error) = (link.flights + 1, now, None);
+        batch_id
+    }
+
+    fn encode_batch(&self, server: usize, id: MessageId, selection: &Selection, out: &mut Vec<u8>) {
+        let requests =
+            selection.slots[..selection.count].iter().map(|&index| &self.slots[index].datagram[..]);
+        let start = out.len();
+        batch::encode(self.options.format, id, requests.clone(), selection.request_bytes, out);
+        // GSO needs datagrams of equal length. Batches of equal requests have that without padding.
+        let gap = self.router.datagram_bytes(server) - (out.len() - start);
+        let mut lengths = requests.map(<[u8]>::len);
+        let first = lengths.next();
+        if gap <= batch::PAD_BYTES_MAX && lengths.any(|length| Some(length) != first) {
+            batch::pad(gap, out);
+        }
+    }
+}

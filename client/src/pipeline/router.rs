@@ -1,0 +1,243 @@
+//! Server selection for the pipeline: the placement, its background refresh, and failure detection.
+//!
+//! A server that stays silent for a whole timeout becomes a suspect. It gets health probes instead of
+//! operations until it replies, so a dead or firewalled node costs one timeout.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{LOOPBACK_DATAGRAM_BYTES, NETWORK_DATAGRAM_BYTES};
+use crate::exchange::{Exchange, Outcome, Step, Verdict};
+use crate::placement::{Pages, Placement};
+use crate::wire::placement::Page;
+use crate::wire::{self, Format, MessageId, Operation, Request, batch};
+use crate::zero_hop::{ZeroHop, page_policy};
+
+/// The interval between health probes to a suspect.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A listed server or cluster member.
+#[derive(Debug)]
+struct Server {
+    address: SocketAddr,
+    heard_at: Option<Duration>,
+    /// When to send the next probe; set while it is a suspect.
+    probe_at: Option<Duration>,
+    probe_id: Option<MessageId>,
+}
+
+/// A placement download.
+#[derive(Debug)]
+struct Fetch {
+    server: usize,
+    pages: Pages,
+    exchange: Exchange,
+}
+
+/// Servers are identified by indices, which never change.
+#[derive(Debug)]
+pub(super) struct Router {
+    format: Format,
+    datagram_bytes: Option<usize>,
+    servers: Vec<Server>,
+    indices: BTreeMap<SocketAddr, usize>,
+    /// The first so many servers are the caller's list.
+    listed: usize,
+    table: ZeroHop,
+    /// The server of each member in the placement, or `None` if it is down. Empty without routing.
+    members: Vec<Option<usize>>,
+    /// The caller supplied a placement, which vouches for the members' addresses.
+    trusts_addresses: bool,
+    fetch: Option<Fetch>,
+    fetches: usize,
+    next_id: u64,
+}
+
+impl Router {
+    pub(super) fn new(list: &[SocketAddr], options: &super::Options, seed: u64) -> Self {
+        let mut router = Self {
+            format: options.format,
+            datagram_bytes: options.datagram_bytes,
+            servers: Vec::new(),
+            indices: BTreeMap::new(),
+            listed: 0,
+            table: ZeroHop::default(),
+            members: Vec::new(),
+            trusts_addresses: false,
+            fetch: None,
+            fetches: 0,
+            next_id: seed,
+        };
+        // Each client starts at another place in the list.
+        let (tail, head) = list.split_at(seed as usize % list.len());
+        for &address in head.iter().chain(tail) {
+            router.add(address);
+        }
+        router.listed = router.servers.len();
+        router
+    }
+
+    fn add(&mut self, address: SocketAddr) -> usize {
+        *self.indices.entry(address).or_insert_with(|| {
+            self.servers.push(Server { address, heard_at: None, probe_at: None, probe_id: None });
+            self.servers.len() - 1
+        })
+    }
+
+    pub(super) fn address(&self, server: usize) -> SocketAddr {
+        self.servers[server].address
+    }
+
+    pub(super) fn index(&self, address: SocketAddr) -> Option<usize> {
+        self.indices.get(&address).copied()
+    }
+
+    pub(super) fn datagram_bytes(&self, server: usize) -> usize {
+        let is_loopback = self.address(server).ip().to_canonical().is_loopback();
+        self.datagram_bytes.unwrap_or(if is_loopback {
+            LOOPBACK_DATAGRAM_BYTES
+        } else {
+            NETWORK_DATAGRAM_BYTES
+        })
+    }
+
+    pub(super) fn has_several(&self) -> bool {
+        1 < self.servers.len()
+    }
+
+    /// Whether [`Self::route`] can avoid suspects for every key.
+    pub(super) fn has_healthy_listed(&self) -> bool {
+        (0..self.listed).any(|server| self.is_healthy(server))
+    }
+
+    fn is_healthy(&self, server: usize) -> bool {
+        self.servers[server].probe_at.is_none()
+    }
+
+    /// Picks a server for a key: its replicas in order, then the list from position `spread`. The first retry
+    /// stays with a healthy first choice, and later ones rotate.
+    #[inline]
+    pub(super) fn route(&self, hash: u64, spread: usize, retries: usize) -> usize {
+        let replicas = match self.table.placement() {
+            Some(table) if !self.members.is_empty() => table.replicas_of(table.partition_of_hash(hash)),
+            _ => &[],
+        };
+        let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
+        let all = replicas.chain((0..self.listed).map(|step| (spread + step) % self.listed));
+        let mut healthy = all.clone().filter(|&server| self.is_healthy(server));
+        let choice = if retries < 2 { healthy.next() } else { healthy.cycle().nth(retries - 1) };
+        choice.or_else(|| all.cycle().nth(retries)).expect("the list is not empty")
+    }
+
+    pub(super) fn on_heard(&mut self, now: Duration, server: usize) {
+        let server = &mut self.servers[server];
+        (server.heard_at, server.probe_at) = (Some(now), None);
+    }
+
+    /// Records a timeout. Returns whether the server became a suspect.
+    pub(super) fn on_timeout(&mut self, now: Duration, server: usize, sent_at: Duration) -> bool {
+        self.servers[server].heard_at <= Some(sent_at) && self.suspect(now, server)
+    }
+
+    /// Returns whether the server became a suspect. An only server never does.
+    pub(super) fn suspect(&mut self, now: Duration, server: usize) -> bool {
+        let is_new = self.has_several() && self.is_healthy(server);
+        if is_new {
+            self.servers[server].probe_at = Some(now + PROBE_INTERVAL);
+            self.table.mark_stale();
+        }
+        is_new
+    }
+
+    pub(super) fn mark_stale(&mut self) {
+        self.table.mark_stale();
+    }
+
+    /// Routes by a placement that the caller fetched, unless it already has one.
+    pub(super) fn seed_placement(&mut self, now: Duration, placement: &Placement) {
+        if !std::mem::replace(&mut self.trusts_addresses, true) {
+            self.install(now, placement.clone());
+        }
+    }
+
+    fn install(&mut self, now: Duration, placement: Placement) {
+        // Behind a proxy or NAT no member has a known address, and theirs could belong to another cluster.
+        let members = placement.members();
+        let is_direct = members.iter().any(|member| self.indices.contains_key(&member.address));
+        let members = if is_direct || self.trusts_addresses { members } else { &[] };
+        self.members =
+            members.iter().map(|member| member.is_alive.then(|| self.add(member.address))).collect();
+        self.table.on_learned(now, placement);
+    }
+
+    /// Starts a placement download if one is due.
+    pub(super) fn refresh(&mut self, now: Duration) {
+        if self.fetch.is_some() || !self.table.is_due(now) {
+            return;
+        }
+        let all = (0..self.listed).chain(self.members.iter().flatten().copied());
+        let healthy: Vec<usize> = all.filter(|&server| self.is_healthy(server)).collect();
+        if let Some(&server) = healthy.get(self.fetches % healthy.len().max(1)) {
+            self.fetches += 1;
+            self.request_page(server, Pages::default());
+        }
+    }
+
+    fn request_page(&mut self, server: usize, pages: Pages) {
+        let request = self.request(server, Operation::GetPlacement { offset: pages.wanted() });
+        self.fetch = Some(Fetch { server, pages, exchange: Exchange::new(&request, &page_policy()) });
+    }
+
+    fn request(&mut self, server: usize, operation: Operation<'static>) -> Request<'static> {
+        self.next_id = self.next_id.wrapping_add(1);
+        let id = batch::split_reply_id(self.datagram_bytes(server) as u16, self.next_id);
+        Request { format: self.format, id, operation }
+    }
+
+    /// Writes a page request or probe that is due. These have no timer: they only matter while there is traffic.
+    pub(super) fn transmit(&mut self, now: Duration, out: &mut super::Datagrams) -> Option<usize> {
+        if let Some(fetch) = &mut self.fetch {
+            match fetch.exchange.poll(now) {
+                Step::Send => {
+                    out.push(|out| out.extend_from_slice(fetch.exchange.datagram()));
+                    return Some(fetch.server);
+                }
+                Step::WaitUntil(_) => {}
+                Step::Done => self.end_page(now),
+            }
+        }
+        let server = (0..self.servers.len()).find(|&server| {
+            self.servers[server].probe_at.is_some_and(|time| time <= now)
+                && (server < self.listed || self.members.contains(&Some(server)))
+        })?;
+        let request = self.request(server, Operation::IsAlive);
+        self.servers[server].probe_at = Some(now + PROBE_INTERVAL);
+        self.servers[server].probe_id = Some(request.id);
+        out.push(|out| wire::encode_request(&request, out));
+        Some(server)
+    }
+
+    /// Handles a reply to a page request or probe. Returns whether it was one.
+    pub(super) fn on_reply(&mut self, now: Duration, id: MessageId, datagram: &[u8]) -> bool {
+        if let Some(fetch) = &mut self.fetch
+            && fetch.exchange.on_datagram(now, datagram) == Verdict::Accepted
+        {
+            self.end_page(now);
+            return true;
+        }
+        let probed = self.servers.iter().position(|server| server.probe_id == Some(id));
+        probed.inspect(|&server| self.on_heard(now, server)).is_some()
+    }
+
+    fn end_page(&mut self, now: Duration) {
+        let Some(Fetch { server, mut pages, exchange }) = self.fetch.take() else { return };
+        let Some(Outcome::Answered(reply)) = exchange.outcome() else { return self.table.on_untold(now) };
+        let offset = pages.wanted();
+        match Page::decode(&reply.value.unwrap_or_default()).and_then(|page| pages.take(&page)) {
+            Ok(Some(placement)) => self.install(now, placement),
+            Ok(None) if offset < pages.wanted() => self.request_page(server, pages),
+            Ok(None) | Err(_) => self.table.on_untold(now),
+        }
+    }
+}

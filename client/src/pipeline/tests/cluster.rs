@@ -1,0 +1,134 @@
+//! A model of a cluster: one store, completion records that sessions free, batches and a placement.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::exchange::scramble;
+use crate::wire::placement::{TableMember, TableShape, encode_page};
+use crate::wire::session::SessionId;
+use crate::wire::{self, Accept, Key, MessageId, Operation, Request, Response, Status, Value, batch};
+
+/// Enough partitions for a table of two pages.
+const PARTITIONS_LOG2: u8 = 11;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Dialect {
+    #[default]
+    Current,
+    /// Violet without sessions and split replies.
+    Old,
+    /// It answers extensions with this status, or not at all.
+    Course(Option<Status>),
+}
+
+#[derive(Default)]
+pub(crate) struct Cluster {
+    pub(crate) members: Vec<SocketAddr>,
+    pub(crate) dialect: Dialect,
+    pub(crate) overload_percent: u64,
+    pub(crate) caches_overload: bool,
+    pub(crate) ignored_key: Option<Key>,
+    pub(crate) writes_executed: usize,
+    /// Operations that arrived at another node than their coordinator.
+    pub(crate) forwarded: usize,
+    pub(crate) random: u64,
+    store: BTreeMap<Key, (Vec<u8>, i32)>,
+    records: BTreeMap<u64, Status>,
+    acknowledged: BTreeMap<u64, u32>,
+    refused: BTreeSet<MessageId>,
+}
+
+impl Cluster {
+    pub(crate) fn new(members: Vec<SocketAddr>) -> Self {
+        Self { members, ..Self::default() }
+    }
+
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+        self.random = scramble(self.random);
+        self.random % bound
+    }
+
+    /// The replies of a node to a datagram.
+    pub(crate) fn handle(&mut self, node: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
+        let request = wire::decode_request(datagram, Accept::Auto).unwrap();
+        let success = |bytes: &[u8]| reply(&request, Status::Success, Some(Value { bytes, version: 0 }));
+        match (request.operation, self.dialect) {
+            (operation, _) if operation.key().is_some() => Vec::from_iter(self.execute(node, datagram)),
+            (Operation::IsAlive, _) => vec![reply(&request, Status::Success, None)],
+            (_, Dialect::Course(status)) => {
+                Vec::from_iter(status.map(|status| reply(&request, status, None)))
+            }
+            (Operation::GetPlacement { offset }, _) => vec![success(&self.page(offset))],
+            _ => self.batch(node, &request, datagram).iter().map(|value| success(value)).collect(),
+        }
+    }
+
+    fn page(&self, offset: u32) -> Vec<u8> {
+        let members = self.members.len() as u16;
+        let shape = TableShape { members, replicas: members.min(3) as u8, partitions_log2: PARTITIONS_LOG2 };
+        let member = |index| TableMember { address: self.members[usize::from(index)], is_alive: true };
+        let replica = |partition, position| (partition + position as u16) % members;
+        let mut page = Vec::new();
+        encode_page(1, shape, offset, member, replica, &mut page).unwrap();
+        page
+    }
+
+    /// Executes a batch backwards, because the protocol promises no order.
+    fn batch(&mut self, node: SocketAddr, request: &Request<'_>, datagram: &[u8]) -> Vec<Vec<u8>> {
+        let limit = batch::reply_datagram_bytes(request.id).filter(|_| self.dialect == Dialect::Current);
+        let limit = limit.map_or(usize::MAX, |limit| limit - batch::OVERHEAD_BYTES_MAX);
+        let requests: Vec<_> = batch::requests(request.format, datagram).unwrap().collect();
+        let (mut values, mut total) = (Vec::<Vec<u8>>::new(), 0);
+        for (position, datagram) in requests.into_iter().enumerate().rev() {
+            let reply = self.execute(node, datagram).filter(|reply| total + reply.len() <= batch::BYTES_MAX);
+            let reply = reply.unwrap_or_default();
+            let entry = [&[position as u8][..], &(reply.len() as u16).to_le_bytes(), &reply].concat();
+            total += entry.len();
+            match values.last_mut() {
+                Some(value) if value.len() + entry.len() <= limit => value.extend(entry),
+                _ => values.push(entry),
+            }
+        }
+        for value in values.iter_mut().rev().skip(1) {
+            value.resize(value.len().max(limit), batch::PADDING);
+        }
+        values
+    }
+
+    fn execute(&mut self, node: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
+        let request = wire::decode_request(datagram, Accept::Auto).unwrap();
+        let key = request.operation.key().filter(|&&key| Some(key) != self.ignored_key)?;
+        let partition = (xxh3_64(key.as_bytes()) >> (64 - PARTITIONS_LOG2)) as usize;
+        self.forwarded += usize::from(node != self.members[partition % self.members.len()]);
+        if self.below(100) < self.overload_percent || self.refused.contains(&request.id) {
+            self.refused.extend(self.caches_overload.then_some(request.id));
+            return Some(reply(&request, Status::Overload, None));
+        }
+        let Some((key, value)) = request.operation.as_mutation() else {
+            let value = self.store.get(key).map(|(bytes, version)| Value { bytes, version: *version });
+            return Some(reply(&request, value.map_or(Status::NoSuchKey, |_| Status::Success), value));
+        };
+        let id = SessionId::of(request.id).unwrap();
+        let acknowledged = self.acknowledged.entry(id.session).or_default();
+        *acknowledged = id.first_incomplete().max(*acknowledged);
+        if self.dialect == Dialect::Current && id.sequence < *acknowledged {
+            return None;
+        }
+        let status = self.records.entry(xxh3_64(datagram)).or_insert_with(|| {
+            self.writes_executed += 1;
+            let existed = self.store.remove(&key).is_some();
+            self.store.extend(value.map(|value| (key, (value.bytes.to_vec(), value.version))));
+            if existed || value.is_some() { Status::Success } else { Status::NoSuchKey }
+        });
+        Some(reply(&request, *status, None))
+    }
+}
+
+fn reply(request: &Request<'_>, status: Status, value: Option<Value<'_>>) -> Vec<u8> {
+    let (overload_wait_ms, mut bytes) = ((status == Status::Overload).then_some(100), Vec::new());
+    let response = Response { value, overload_wait_ms, ..Response::of_status(request.id, status) };
+    wire::encode_response(request.format, &response, &mut bytes);
+    bytes
+}

@@ -1,0 +1,164 @@
+//! An engine and a model cluster on a simulated network, in virtual time.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::cluster::Cluster;
+use crate::pipeline::{Command, Datagrams, Engine, Flush, Options, Output, Ticket};
+use crate::{Error, Stored};
+
+/// An address in the documentation range, so that it is not loopback. No socket is involved.
+pub(super) fn node(number: u8) -> SocketAddr {
+    ([192, 0, 2, number], 4410).into()
+}
+
+pub(super) struct World {
+    pub(super) engine: Engine,
+    pub(super) cluster: Cluster,
+    pub(super) now: Duration,
+    pub(super) delay: Duration,
+    /// The chance of loss, of duplication and of a delay of up to 400 ms, each.
+    pub(super) fault_percent: u64,
+    pub(super) dead: Vec<SocketAddr>,
+    pub(super) unroutable: Vec<SocketAddr>,
+    /// The destination and length of each request datagram.
+    pub(super) sent: Vec<(SocketAddr, usize)>,
+    pub(super) longest_reply: usize,
+    pub(super) errors: Vec<Error>,
+    /// By arrival time: the node, whether it is the receiver, and the datagram.
+    network: BTreeMap<(Duration, u64), (SocketAddr, bool, Vec<u8>)>,
+    /// What sequential execution would store and return.
+    model: BTreeMap<Vec<u8>, Stored>,
+    expected: BTreeMap<Ticket, Output>,
+    writes: usize,
+}
+
+impl World {
+    /// The client knows the first two nodes.
+    pub(super) fn new(nodes: u8, options: Options) -> Self {
+        let members: Vec<_> = (1..=nodes).map(node).collect();
+        Self {
+            engine: Engine::new(&members[..members.len().min(2)], options, 1).unwrap(),
+            cluster: Cluster::new(members),
+            now: Duration::ZERO,
+            delay: Duration::from_micros(100),
+            fault_percent: 0,
+            dead: Vec::new(),
+            unroutable: Vec::new(),
+            sent: Vec::new(),
+            longest_reply: 0,
+            errors: Vec::new(),
+            network: BTreeMap::new(),
+            model: BTreeMap::new(),
+            expected: BTreeMap::new(),
+            writes: 0,
+        }
+    }
+
+    /// Runs random operations, checks them and returns how long they took.
+    pub(super) fn run(&mut self, operations: usize, keys: u64, value_bytes_max: u64) -> Duration {
+        let started = self.now;
+        for number in 0..operations {
+            let key = &self.cluster.below(keys).to_be_bytes();
+            let value = &vec![number as u8; 1 + self.cluster.below(value_bytes_max) as usize];
+            match self.cluster.below(5) {
+                0 => self.submit(Command::Remove(key)),
+                1 | 2 => self.submit(Command::Get(key)),
+                _ => self.submit(Command::Put { key, value, version: 0 }),
+            }
+        }
+        self.check();
+        self.now - started
+    }
+
+    /// Checks that all operations succeed, and that each write executes once.
+    pub(super) fn check(&mut self) {
+        self.drain();
+        assert!(self.errors.is_empty(), "{:?}", self.errors[0]);
+        assert_eq!(self.cluster.writes_executed, self.writes);
+    }
+
+    pub(super) fn submit(&mut self, command: Command<'_>) {
+        while self.engine.is_full() {
+            self.step();
+        }
+        let expected = match command {
+            Command::Get(key) => self.model.get(key).cloned().map(Output::Value),
+            Command::Remove(key) => self.model.remove(key).map(|_| Output::Done),
+            Command::Put { key, value, version } => {
+                self.model.insert(key.into(), Stored { bytes: value.into(), version });
+                Some(Output::Done)
+            }
+        };
+        self.writes += usize::from(!matches!(command, Command::Get(_)));
+        self.expected.insert(self.engine.submit(command).unwrap(), expected.unwrap_or(Output::NoSuchKey));
+    }
+
+    pub(super) fn drain(&mut self) {
+        while !self.expected.is_empty() || !self.network.is_empty() {
+            self.step();
+        }
+        assert_eq!(self.engine.pending(), 0);
+    }
+
+    pub(super) fn step(&mut self) {
+        self.transmit();
+        if !self.engine.has_completion() {
+            self.advance();
+        }
+        while let Some(completion) = self.engine.next_completion() {
+            let expected = self.expected.remove(&completion.ticket).expect("it completes once");
+            match completion.result {
+                Ok(output) => assert_eq!(output, expected, "{:?}", completion.ticket),
+                Err(error) => self.errors.push(error),
+            }
+        }
+    }
+
+    pub(super) fn transmit(&mut self) {
+        let mut datagrams = Datagrams::default();
+        while let Some(to) = self.engine.transmit(self.now, Flush::Due, &mut datagrams) {
+            if self.unroutable.contains(&to) {
+                self.engine.on_send_error(self.now, to, &std::io::ErrorKind::NetworkUnreachable.into());
+                continue;
+            }
+            for datagram in datagrams.iter() {
+                self.sent.push((to, datagram.len()));
+                self.carry(to, true, datagram);
+            }
+        }
+    }
+
+    fn advance(&mut self) {
+        let arrival = self.network.keys().next().map(|&(time, _)| time);
+        let next = arrival.into_iter().chain(self.engine.deadline()).min().expect("the engine is not stuck");
+        self.now = self.now.max(next);
+        if arrival != Some(next) {
+            return self.engine.on_timeout(self.now);
+        }
+        let (_, (node, is_request, datagram)) = self.network.pop_first().unwrap();
+        if !is_request {
+            self.longest_reply = self.longest_reply.max(datagram.len());
+            return self.engine.on_datagram(self.now, node, &datagram);
+        }
+        for reply in self.cluster.handle(node, &datagram) {
+            self.carry(node, false, &reply);
+        }
+    }
+
+    fn carry(&mut self, node: SocketAddr, is_request: bool, datagram: &[u8]) {
+        if self.dead.contains(&node) || self.is_faulty() {
+            return;
+        }
+        for _ in 0..1 + usize::from(self.is_faulty()) {
+            let jitter = if self.is_faulty() { 400_000 } else { 50 };
+            let time = self.now + self.delay + Duration::from_micros(self.cluster.below(jitter));
+            self.network.insert((time, self.cluster.random), (node, is_request, datagram.into()));
+        }
+    }
+
+    fn is_faulty(&mut self) -> bool {
+        self.cluster.below(100) < self.fault_percent
+    }
+}

@@ -1,0 +1,69 @@
+//! The sliding window of a session: issues IDs and maps their sequence numbers to operation slots.
+
+use std::collections::VecDeque;
+
+use crate::ids::Session;
+use crate::wire::MessageId;
+
+#[derive(Debug)]
+pub(super) struct Window {
+    session: Session,
+    /// The slot of each sequence number, from the oldest incomplete one to the newest.
+    slots: VecDeque<Option<u16>>,
+}
+
+const _: () = assert!(super::WINDOW_MAX <= u16::MAX as usize);
+
+impl Window {
+    pub(super) fn new(session: Session) -> Self {
+        Self { session, slots: VecDeque::new() }
+    }
+
+    /// Whether the next ID's lag would overflow, which would acknowledge an incomplete request.
+    pub(super) fn is_full(&self) -> bool {
+        usize::from(u16::MAX) < self.slots.len()
+    }
+
+    /// Issues a sequence number and its ID.
+    pub(super) fn open(&mut self, slot: usize) -> (u32, MessageId) {
+        let lag = u16::try_from(self.slots.len()).expect("the caller checked `is_full`");
+        self.slots.push_back(Some(slot as u16));
+        (self.session.sequence, self.session.draw(lag))
+    }
+
+    /// The slot of an incomplete request.
+    pub(super) fn slot(&self, sequence: u32) -> Option<usize> {
+        self.slots.get(self.index(sequence))?.map(usize::from)
+    }
+
+    /// Marks a request as complete, so that later IDs can acknowledge it.
+    pub(super) fn close(&mut self, sequence: u32) {
+        let index = self.index(sequence);
+        self.slots[index] = None;
+        while self.slots.front() == Some(&None) {
+            self.slots.pop_front();
+        }
+    }
+
+    fn index(&self, sequence: u32) -> usize {
+        sequence.wrapping_sub(self.session.sequence).wrapping_add(self.slots.len() as u32) as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::session::SessionId;
+
+    #[test]
+    fn a_sequence_wrap_starts_a_new_session() {
+        let mut session = Session::new(1);
+        session.sequence = u32::MAX - 1;
+        let mut window = Window::new(session);
+        let ids = [0, 1, 2, 3].map(|slot| SessionId::of(window.open(slot).1).unwrap());
+        assert_eq!(ids.map(|id| (id.sequence, id.lag)), [(u32::MAX - 1, 0), (u32::MAX, 1), (0, 0), (1, 1)]);
+        assert_eq!(ids.map(|id| id.session == ids[0].session), [true, true, false, false]);
+        window.close(u32::MAX - 1);
+        assert_eq!(ids.map(|id| window.slot(id.sequence)), [None, Some(1), Some(2), Some(3)]);
+    }
+}
