@@ -32,6 +32,7 @@ import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import java.util.zip.CRC32;
 
@@ -88,6 +89,8 @@ public final class Violet implements AutoCloseable {
     private static final int BATCHES_MAX = 3;
     /** Single requests under way at once. */
     private static final int SINGLES_MAX = 64;
+    /** Requests that complete before the next ones start. This bounds the 16-bit lag in their session IDs. */
+    private static final int WINDOW = 4096;
 
     private static final SecureRandom RANDOM = new SecureRandom();
     private static final long START = System.nanoTime();
@@ -98,6 +101,9 @@ public final class Violet implements AutoCloseable {
     private final Map<SocketAddress, Long> silent = new ConcurrentHashMap<>();
     /** Each call takes a socket for itself and puts it back, so threads do not wait for each other. */
     private final ConcurrentLinkedDeque<Line> idle = new ConcurrentLinkedDeque<>();
+    /** Sessions that no call is using. */
+    private final ConcurrentLinkedDeque<Session> sessions = new ConcurrentLinkedDeque<>();
+    private volatile boolean newIdAfterOverload;
     private volatile boolean takesBatches = true;
     private volatile boolean isClosed;
 
@@ -120,6 +126,15 @@ public final class Violet implements AutoCloseable {
     private Violet(List<Server> servers, Duration[] waits) {
         this.servers = servers;
         this.waitsMs = waits.length == 0 ? WAITS_MS : Arrays.stream(waits).mapToLong(Duration::toMillis).toArray();
+    }
+
+    /**
+     * Makes this client retry a write under a new ID after an overload reply, for servers other than Violet that cache
+     * that reply. A delayed copy of the refused write may then execute too.
+     */
+    public Violet withNewIdAfterOverload() {
+        newIdAfterOverload = true;
+        return this;
     }
 
     /** The servers that have an address, as HOST:PORT. */
@@ -369,12 +384,33 @@ public final class Violet implements AutoCloseable {
     }
 
     private Reply ask(Request request) {
-        Call call = new Call(turns(), request.id, request.payload, waitsMs);
-        send(List.of(call));
-        return call.result();
+        return inSession(List.of(request), () -> {
+            Call call = new Call(turns(), request.id, request.payload, waitsMs);
+            send(List.of(call));
+            return call.result();
+        });
     }
 
-    private <T> List<T> askMany(List<Request> requests, Function<Reply, T> conclude) {
+    /** Gives writes the IDs of a session that no other thread uses until the action ends. */
+    private <T> T inSession(List<Request> requests, Supplier<T> action) {
+        // A server without batches is not Violet, and may cache overload replies.
+        if (!requests.get(0).isWrite || newIdAfterOverload || !takesBatches) {
+            requests.forEach(request -> request.id = newId());
+            return action.get();
+        }
+        Session session = Objects.requireNonNullElseGet(sessions.poll(), Session::new);
+        for (int lag = 0; lag < requests.size(); lag++) {
+            requests.get(lag).id = session.nextId(lag);
+        }
+        try {
+            return action.get();
+        } finally {
+            sessions.push(session);
+        }
+    }
+
+    /** Completes requests. Returns false if no server replied to any of them. */
+    private boolean askWindow(List<Request> requests) {
         while (takesBatches) {
             List<Request> some = nextOfEachKey(requests);
             if (some.size() < 2 || !askInBatches(some)) {
@@ -383,11 +419,22 @@ public final class Violet implements AutoCloseable {
         }
         for (List<Request> some = nextOfEachKey(requests); !some.isEmpty(); some = nextOfEachKey(requests)) {
             if (!askOneByOne(some)) {
-                // The others need not wait as long again, each for itself.
-                requests.stream().filter(Request::isOpen)
-                    .forEach(request -> request.error = new TimedOutException("no server replied", null));
+                return requests.stream().anyMatch(request -> request.reply != null);
             }
         }
+        return true;
+    }
+
+    private <T> List<T> askMany(List<Request> requests, Function<Reply, T> conclude) {
+        for (int start = 0; start < requests.size(); start += WINDOW) {
+            List<Request> window = requests.subList(start, Math.min(start + WINDOW, requests.size()));
+            if (!inSession(window, () -> askWindow(window))) {
+                // In an outage, each further window would wait as long again.
+                break;
+            }
+        }
+        requests.stream().filter(Request::isOpen)
+            .forEach(request -> request.error = new TimedOutException("no server replied", null));
         List<T> results = new ArrayList<>();
         TreeMap<Integer, VioletException> errors = new TreeMap<>();
         for (Request request : requests) {
@@ -571,11 +618,33 @@ public final class Violet implements AutoCloseable {
         Line() throws IOException {}
     }
 
+    /** Numbers writes, so that each ID acknowledges earlier replies and nodes can free their completion records. */
+    static final class Session {
+        private static final byte[] MAGIC = {(byte) 0xf5, 'V', 'S'};
+        private final byte[] random = new byte[7];
+        /** Unsigned. A new session starts whenever it is 0. */
+        int sequence;
+
+        /** The next ID. The {@code lag} requests before it may still be retried. */
+        byte[] nextId(int lag) {
+            if (sequence == 0) {
+                RANDOM.nextBytes(random);
+            }
+            short ownLag = (short) Math.min(lag, Integer.toUnsignedLong(sequence));
+            return ByteBuffer.allocate(ID_BYTES).put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
+        }
+
+        static boolean isSessionId(byte[] id) {
+            return Arrays.equals(id, 0, MAGIC.length, MAGIC, 0, MAGIC.length);
+        }
+    }
+
     /** A request for one key, and what came of it. It keeps its id however it travels, so it is executed once. */
     private static final class Request {
         final byte[] key;
-        final byte[] id = newId();
         final byte[] payload;
+        final boolean isWrite;
+        byte[] id;
         Reply reply;
         VioletException error;
 
@@ -587,6 +656,7 @@ public final class Violet implements AutoCloseable {
                 throw new LengthException("the value has " + value.length + " bytes; at most 10000 are allowed");
             }
             this.key = key;
+            isWrite = command != GET;
             payload = Wire.payload(command, key, value);
         }
 
@@ -642,10 +712,12 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             if (isPausing) {
-                // The old id has its answer: "overloaded".
                 isPausing = false;
-                id = newId();
-                datagram = Wire.envelope(id, payload);
+                // A session ID is kept, so that a delayed copy of the write cannot execute as well.
+                if (!Session.isSessionId(id)) {
+                    id = newId();
+                    datagram = Wire.envelope(id, payload);
+                }
                 attempt = 0;
             } else if (0 < sent) {
                 silent.put(server().address, now + SILENT_FOR_MS);

@@ -15,6 +15,7 @@ As a program:  python3 violet.py --servers LIST get KEY
 
 import argparse
 import binascii
+import contextlib
 import enum
 import os
 import random
@@ -82,6 +83,10 @@ _BATCH_ATTEMPTS = 2
 _BATCHES_MAX = 3
 # Single requests under way at once.
 _SINGLES_MAX = 64
+# Requests that complete before the next ones start. This bounds the 16-bit lag in their session IDs.
+_WINDOW = 4096
+
+_SESSION_MAGIC = b"\xf5VS"
 
 Text = Union[str, bytes, bytearray, memoryview]
 Address = Tuple[str, int]
@@ -162,7 +167,8 @@ class Client:
 
     `servers` is the path of a file with a HOST:PORT a line, as `violet cluster` writes it, or the text
     "HOST:PORT,HOST:PORT", or a list of "HOST:PORT" or (host, port). A host without an address is left out, with a
-    warning. `waits` are the seconds for which a reply is awaited after each attempt.
+    warning. `waits` are the seconds for which a reply is awaited after each attempt. `new_id_after_overload` is for
+    servers other than Violet that cache overload replies; a delayed copy of a refused write may then execute too.
 
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 32 bytes, a value 0 to 10,000.
 
@@ -173,6 +179,7 @@ class Client:
         self,
         servers: Union[str, "os.PathLike[str]", Iterable[Union[str, Address]]],
         waits: Sequence[float] = WAITS,
+        new_id_after_overload: bool = False,
     ) -> None:
         self._servers = _find_servers(servers)
         self._waits = tuple(waits)
@@ -182,6 +189,9 @@ class Client:
         # Each call takes a socket for itself and puts it back, so threads do not wait for each other.
         self._idle: List[_Socket] = []
         self._is_closed = False
+        self._new_id_after_overload = new_id_after_overload
+        # Sessions that no call is using.
+        self._sessions: List[_Session] = []
 
     @property
     def servers(self) -> List[str]:
@@ -235,10 +245,33 @@ class Client:
         self.close()
 
     def _ask(self, request: "_Request") -> "_Reply":
-        [call] = self._send([(request.id, request.payload())], self._waits)
+        with self._in_session([request]):
+            [call] = self._send([(request.id, request.payload())], self._waits)
         return call.result()
 
-    def _ask_many(self, requests: List["_Request"], conclude: Callable[["_Reply"], Answer]) -> List[Answer]:
+    @contextlib.contextmanager
+    def _in_session(self, requests: List["_Request"]) -> Iterator[None]:
+        """Gives writes the IDs of a session that no other thread uses until the block ends."""
+        # A server without batches is not Violet, and may cache overload replies.
+        if requests[0].command == _GET or self._new_id_after_overload or not self._takes_batches:
+            yield
+            return
+        try:
+            session = self._sessions.pop()
+        except IndexError:
+            session = _Session()
+        if session.process != os.getpid() or 1 << 32 < session.sequence + len(requests):
+            session = _Session()
+        for lag, request in enumerate(requests):
+            request.id = session.prefix + struct.pack(">IH", session.sequence + lag, lag)
+        session.sequence += len(requests)
+        try:
+            yield
+        finally:
+            self._sessions.append(session)
+
+    def _ask_window(self, requests: List["_Request"]) -> bool:
+        """Completes requests. Returns False early if no server replies."""
         while self._takes_batches:
             some = _next_of_each_key(requests)
             if len(some) < 2 or not self._ask_in_batches(some):
@@ -246,11 +279,19 @@ class Client:
         while True:
             some = _next_of_each_key(requests)
             if not some:
-                break
+                return True
             if not self._ask_one_by_one(some):
-                # The others need not wait as long again, each for itself.
-                for request in requests:
-                    request.answer = request.answer or TimedOut("no server replied")
+                return False
+
+    def _ask_many(self, requests: List["_Request"], conclude: Callable[["_Reply"], Answer]) -> List[Answer]:
+        for start in range(0, len(requests), _WINDOW):
+            window = requests[start : start + _WINDOW]
+            with self._in_session(window):
+                if not self._ask_window(window) and not any(isinstance(one.answer, _Reply) for one in window):
+                    # In an outage, each further window would wait as long again.
+                    break
+        for request in requests:
+            request.answer = request.answer or TimedOut("no server replied")
         results: List[Any] = []
         errors: Dict[int, VioletError] = {}
         for place, request in enumerate(requests):
@@ -381,6 +422,15 @@ class _Socket:
         self.socket.bind(("", 0))
 
 
+class _Session:
+    """Numbers writes, so that each ID acknowledges earlier replies and nodes can free their completion records."""
+
+    def __init__(self) -> None:
+        self.process = os.getpid()
+        self.prefix = _SESSION_MAGIC + os.urandom(7)
+        self.sequence = 0
+
+
 class _Reply(NamedTuple):
     """A reply, and the server that sent it."""
 
@@ -442,10 +492,11 @@ class _Call:
         if self.is_done or now < self.due:
             return
         if self._is_pausing:
-            # The old id has its answer: "overloaded".
             self._is_pausing = False
-            self.id = os.urandom(_ID_BYTES)
-            self._datagram = _envelope(self.id, self._payload)
+            # A session ID is kept, so that a delayed copy of the write cannot execute as well.
+            if not self.id.startswith(_SESSION_MAGIC):
+                self.id = os.urandom(_ID_BYTES)
+                self._datagram = _envelope(self.id, self._payload)
             self._attempt = 0
         elif 0 < self._sent:
             self._silent[self._server().address] = now + _SILENT_FOR

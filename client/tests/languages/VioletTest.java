@@ -52,6 +52,7 @@ final class VioletTest {
         tests.put("a repeat has the same bytes and goes to another server", VioletTest::repeats);
         tests.put("silence is a time-out, and a silent server is asked last", VioletTest::silence);
         tests.put("an overloaded server is left alone as long as it wants", VioletTest::overload);
+        tests.put("writes have session IDs and keep them after overload", VioletTest::sessions);
         tests.put("a refusal has its code", VioletTest::refusals);
         tests.put("what a batch leaves out is asked for again", VioletTest::batches);
         tests.put("a server that knows no batches is asked one by one", VioletTest::noBatches);
@@ -364,6 +365,37 @@ final class VioletTest {
                 equal(server.received.size(), wait < 0 ? 1 : 11);
             }
         }
+    }
+
+    private static void sessions() throws Exception {
+        try (Server server = new Server(request -> List.of(reply(request, 3, null, 1)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            fails(Violet.OverloadedException.class, () -> violet.remove("key"));
+            equal(server.received.stream().map(VioletTest::id).distinct().count(), 1L);
+            fails(Violet.OverloadedException.class, () -> violet.withNewIdAfterOverload().remove("key"));
+            equal(server.received.stream().map(VioletTest::id).distinct().count(), 1L + 11);
+        }
+        Function<byte[], List<byte[]>> script = request -> {
+            ByteArrayOutputStream value = new ByteArrayOutputStream();
+            List<byte[]> requests = batched(request);
+            for (int place = 0; place < requests.size(); place++) {
+                add(value, place, reply(requests.get(place), 0, null, null));
+            }
+            return List.of(reply(request, 0, value.toByteArray(), null));
+        };
+        try (Server server = new Server(script); Violet violet = new Violet(server.address(), PATIENT)) {
+            String[] keys = new String[4098];
+            Arrays.setAll(keys, Integer::toString);
+            violet.removeMany(keys);
+            ByteBuffer last = ByteBuffer.wrap(batched(server.received.get(64)).get(1));
+            equal(List.of(last.getInt(2) >>> 8, last.getInt(12), (int) last.getShort(16)), List.of(0xf55653, 4097, 1));
+        }
+        Violet.Session session = new Violet.Session();
+        session.sequence = -1;
+        byte[] last = session.nextId(0);
+        byte[] wrapped = session.nextId(1);
+        equal(Arrays.equals(last, 0, 10, wrapped, 0, 10), false);
+        equal(Arrays.equals(wrapped, 10, 16, new byte[6], 0, 6), true);
     }
 
     private static void refusals() throws Exception {

@@ -309,6 +309,40 @@ class Scripted(unittest.TestCase):
         with Server(script) as server:
             self.assertEqual(self.client(server).get("key"), b"now")
 
+    def test_a_write_keeps_its_id_after_overload(self) -> None:
+        for new_id, distinct in [(False, 1), (True, 11)]:
+            with Server(lambda request: [reply(request, 3, wait=0)]) as server:
+                with violet.Client([server.address], PATIENT, new_id_after_overload=new_id) as client:
+                    self.assertRaises(violet.Overloaded, client.put, "key", "value")
+                self.assertEqual(len(set(server.received)), distinct)
+
+    def test_session_ids_acknowledge_earlier_windows(self) -> None:
+        ids = []
+
+        def script(request: bytes) -> list:
+            requests = batched(request)
+            ids.extend(struct.unpack(">10sIH", id_of(one)) for one in requests or [request])
+            return [batch_reply(request, enumerate(map(reply, requests))) if requests else reply(request)]
+
+        with Server(script) as server:
+            self.client(server).remove_many(str(number) for number in range(4098))
+        session = b"\xf5VS" + ids[0][0][3:]
+        self.assertEqual(sorted(ids), [(session, number, number % 4096) for number in range(4098)])
+
+    def test_a_wrap_a_concurrent_call_and_a_fork_get_new_sessions(self) -> None:
+        with Server(lambda request: [reply(request)]) as server:
+            client = self.client(server)
+            client.remove("first")
+            client._sessions[0].sequence = (1 << 32) - 1
+            client.remove("last")
+            client.remove("wrapped")
+            with client._in_session([violet._Request(violet._REMOVE, b"slow")]):
+                client.remove("concurrent")
+            client._sessions[-1].process += 1
+            client.remove("forked")
+            sessions = [id_of(request)[:10] for request in server.received]
+            self.assertEqual([sessions.index(session) for session in sessions], [0, 0, 2, 3, 4])
+
     def test_overload_has_an_end(self):
         with Server(lambda request: [reply(request, 3, wait=0)]) as server:
             with self.assertRaises(violet.Overloaded):
