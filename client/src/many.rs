@@ -69,7 +69,7 @@ impl Client {
                 record(&mut results, &positions, completion);
             }
             if let Some(outage) = pipeline.engine.outage {
-                results.push(Some(command.parse(self.options.format).and(Err(outage.error(0)))));
+                results.push(Some(command.check(self.options.format).and(Err(outage.error(0)))));
                 continue;
             }
             match pipeline.submit(command) {

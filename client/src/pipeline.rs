@@ -126,19 +126,23 @@ impl Pipeline {
     /// Sends, then waits for a datagram, a timer, `until` or a readable `interrupt`, and handles what arrived.
     pub(crate) fn run_once(&mut self, until: Duration, interrupt: Option<BorrowedFd<'_>>) {
         self.send(Flush::Due);
-        if !self.receive() && !self.engine.has_completion() {
+        if !self.engine.has_completion() {
             let until = self.engine.deadline().map_or(until, |deadline| deadline.min(until));
             self.sockets.wait(until.saturating_sub(self.now()), interrupt);
-            self.receive();
         }
+        self.receive();
         // Replies come first: after a long gap between polls they are in the socket, not lost.
         self.engine.on_timeout(self.now());
     }
 
-    fn receive(&mut self) -> bool {
+    fn receive(&mut self) {
         let now = self.now();
         let mut handle = |from, bytes: &[u8]| self.engine.on_datagram(now, from, bytes);
-        0 < (0..RECEIVES_MAX).take_while(|_| self.sockets.receive(&mut handle)).count()
+        for _ in 0..RECEIVES_MAX {
+            if !self.sockets.receive(&mut handle) {
+                break;
+            }
+        }
     }
 
     fn send(&mut self, flush: Flush) {

@@ -22,9 +22,9 @@ use super::window::Window;
 use super::{Command, Completion, Error, Options, OptionsError, Output, SubmitError, Ticket};
 use crate::exchange::{Backoff, scramble};
 use crate::ids::Session;
-use crate::placement::{Placement, stored_key};
+use crate::placement::Placement;
 use crate::wire::batch::REQUESTS_MAX;
-use crate::wire::{self, MessageId, Request};
+use crate::wire::{self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Value};
 pub(crate) use retry::Outage;
 pub use transmit::Flush;
 
@@ -164,7 +164,7 @@ impl Engine {
         Ok(Self {
             router: Router::new(servers, &options, scramble(!seed)),
             window: Window::new(Session::new(seed)),
-            order: KeyOrder::default(),
+            order: KeyOrder::new(options.window),
             slots: Vec::new(),
             free_slots: Vec::new(),
             flights: Vec::new(),
@@ -195,16 +195,20 @@ impl Engine {
     /// [`SubmitError`] if the window is full or the command is invalid. Nothing was queued.
     pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
         let format = self.options.format;
-        let operation = command.parse(format).map_err(SubmitError::Invalid)?;
+        command.check(format).map_err(SubmitError::Invalid)?;
         if self.is_full() {
             return Err(SubmitError::Full);
         }
-        let kind = match command {
-            Command::Get(_) => Kind::Get,
-            Command::Put { .. } => Kind::Put,
-            Command::Remove(_) => Kind::Remove,
+        let key = Key::parse(command.key()).expect("it was just checked");
+        let (kind, operation) = match command {
+            Command::Get(_) => (Kind::Get, Operation::Get { key }),
+            Command::Put { value, version, .. } => {
+                (Kind::Put, Operation::Put { key, value: Value { bytes: value, version } })
+            }
+            Command::Remove(_) => (Kind::Remove, Operation::Remove { key }),
         };
-        let hash = xxh3_64(stored_key(format, operation.key().expect("commands have keys")).as_bytes());
+        let is_padded = format == Format::Raw && command.key().len() < KEY_BYTES_MAX;
+        let hash = if is_padded { xxh3_64(key.padded().as_bytes()) } else { xxh3_64(command.key()) };
         let index = self.free_slots.pop().unwrap_or(self.slots.len());
         let (sequence, id) = self.window.open(index);
         let ticket = self.next_ticket();
@@ -312,10 +316,15 @@ impl Engine {
             .collect()
     }
 
-    #[inline]
+    #[inline(always)]
     fn complete(&mut self, index: usize, result: Result<Output, Error>) {
-        let Slot { ticket, hash, sequence, .. } = self.slots[index];
-        self.completions.push_back(Completion { ticket, result });
+        self.completions.push_back(Completion { ticket: self.slots[index].ticket, result });
+        self.release(index);
+    }
+
+    /// Frees a slot and starts the operations that waited for its key.
+    fn release(&mut self, index: usize) {
+        let Slot { hash, sequence, .. } = self.slots[index];
         self.detach(index);
         self.window.close(sequence);
         self.free_slots.push(index);

@@ -123,6 +123,14 @@ impl Router {
             Some(table) if !self.members.is_empty() => table.replicas_of(table.partition_of_hash(hash)),
             _ => &[],
         };
+        let coordinator = replicas.first().and_then(|&member| self.members[usize::from(member)]);
+        match coordinator {
+            Some(server) if retries == 0 && self.is_healthy(server) => server,
+            _ => self.route_among(replicas, spread, retries),
+        }
+    }
+
+    fn route_among(&self, replicas: &[u16], spread: usize, retries: usize) -> usize {
         let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
         let all = replicas.chain((0..self.listed).map(|step| (spread + step) % self.listed));
         let mut healthy = all.clone().filter(|&server| self.is_healthy(server));

@@ -5,7 +5,7 @@ use std::fmt;
 use super::Error;
 use crate::blocking::{Stored, parse_key, parse_put};
 use crate::exchange::RetryPolicy;
-use crate::wire::{Format, Operation, batch};
+use crate::wire::{Format, batch};
 
 /// The largest [`Options::window`]; a node's default `pending-max`.
 pub const WINDOW_MAX: usize = 16_384;
@@ -108,11 +108,16 @@ pub enum Command<'a> {
 
 impl<'a> Command<'a> {
     #[inline]
-    pub(crate) fn parse(self, format: Format) -> Result<Operation<'a>, Error> {
+    pub(super) fn key(self) -> &'a [u8] {
+        let (Self::Get(key) | Self::Put { key, .. } | Self::Remove(key)) = self;
+        key
+    }
+
+    #[inline]
+    pub(crate) fn check(self, format: Format) -> Result<(), Error> {
         match self {
-            Self::Get(key) => Ok(Operation::Get { key: parse_key(key)? }),
-            Self::Put { key, value, version } => parse_put(format, key, value, version),
-            Self::Remove(key) => Ok(Operation::Remove { key: parse_key(key)? }),
+            Self::Get(key) | Self::Remove(key) => parse_key(key).map(drop),
+            Self::Put { key, value, version } => parse_put(format, key, value, version).map(drop),
         }
     }
 }

@@ -25,6 +25,7 @@ impl Window {
     }
 
     /// Issues a sequence number and its ID.
+    #[inline(always)]
     pub(super) fn open(&mut self, slot: usize) -> (u32, MessageId) {
         let lag = u16::try_from(self.slots.len()).expect("the caller checked `is_full`");
         self.slots.push_back(Some(slot as u16));

@@ -320,6 +320,7 @@ pub(super) fn replace_id(datagram: &mut [u8], id: MessageId) {
 ///
 /// # Errors
 /// [`ResponseError`] if the envelope, checksum or payload is invalid.
+#[inline]
 pub fn decode_response(datagram: &[u8]) -> Result<Response<'_>, ResponseError> {
     let (envelope, _) = Envelope::parse_loosely(datagram).ok_or(ResponseError::Malformed)?;
     if !envelope.is_intact() {

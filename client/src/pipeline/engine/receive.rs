@@ -45,7 +45,7 @@ impl Engine {
     }
 
     /// Decodes a reply and finds its operation, if it has one.
-    #[inline]
+    #[inline(always)]
     fn decode<'a>(&self, datagram: &'a [u8]) -> Option<(Response<'a>, Option<usize>)> {
         match self.options.format {
             Format::Protobuf => {
@@ -112,7 +112,7 @@ impl Engine {
     fn on_entries(&mut self, now: Duration, from: SocketAddr, entries: &[u8]) -> u64 {
         let mut omitted = 0;
         for (position, datagram) in batch::replies(entries) {
-            let Some((response, Some(index))) = &datagram.and_then(|datagram| self.decode(datagram)) else {
+            let Some((response, Some(index))) = &self.decode(datagram.unwrap_or_default()) else {
                 omitted |= 1_u64.checked_shl(position as u32).unwrap_or(0);
                 continue;
             };
