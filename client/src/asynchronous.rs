@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::blocking::{Error, Stored};
 use crate::pipeline::{Command, Options, Output, Pipeline, SubmitError, Ticket};
+use crate::results::{Error, Stored};
 
 /// An async client. Clones share one pipeline, whose thread exits when the last clone and future are dropped.
 /// The thread does not survive a `fork`.

@@ -18,10 +18,8 @@
 //! The client has no value cache or background threads. It is cheap to create; use one per thread. After a
 //! `fork`, the child's copy switches to its own session and sockets.
 
-pub(crate) mod calls;
+mod calls;
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -29,8 +27,9 @@ use std::time::Duration;
 use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
 use crate::ids::{MessageIds, Session, random_number};
 use crate::pipeline::{Options, Pipeline};
-use crate::wire::siblings::{CONTEXT_BYTES_MAX, PUT_WITH_CONTEXT_BYTES_MAX};
-use crate::wire::{DATAGRAM_BYTES_MAX, Format, Key, MessageId, Operation, Request, Status, Value};
+pub use crate::results::{Error, Stored};
+pub(crate) use crate::results::{parse_key, parse_put};
+use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status};
 use crate::zero_hop::ZeroHop;
 use calls::{Call, Sockets};
 
@@ -38,101 +37,6 @@ use calls::{Call, Sockets};
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
 /// The longest value that fits in a datagram. The servers' limit is lower: [`Format::value_bytes_max`].
 pub const SENDABLE_VALUE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - REQUEST_OVERHEAD_BYTES_MAX;
-
-/// Why an operation failed.
-#[derive(Debug)]
-pub enum Error {
-    /// The client was given no servers.
-    NoServers,
-    /// The key is empty or longer than 32 bytes.
-    KeyLength(usize),
-    /// The value is longer than the protocol allows.
-    ValueLength(usize),
-    /// The causal context exceeds [`CONTEXT_BYTES_MAX`].
-    ContextLength(usize),
-    /// The value, context and two-byte length prefix together exceed [`PUT_WITH_CONTEXT_BYTES_MAX`].
-    ValueWithContextLength(usize),
-    /// No reply to any attempt. The operation may have been executed.
-    TimedOut {
-        /// The last server contacted.
-        server: SocketAddr,
-        /// The number of datagrams sent.
-        attempts: u32,
-    },
-    /// The server stayed overloaded through all retries, or its reply ruled out a retry.
-    Overloaded(SocketAddr),
-    /// The server returned an error status.
-    Refused {
-        /// The server contacted.
-        server: SocketAddr,
-        /// The status it returned.
-        status: Status,
-    },
-    /// The server reported success, but the requested data is missing or malformed.
-    Incomplete(SocketAddr),
-    /// A socket operation failed.
-    Io {
-        /// The destination server.
-        server: SocketAddr,
-        /// The underlying error.
-        source: io::Error,
-    },
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoServers => f.write_str("the server list is empty"),
-            Self::KeyLength(bytes) => write!(f, "the key has {bytes} bytes; 1 to 32 are allowed"),
-            Self::ValueLength(bytes) => {
-                let [most, raw] = [Format::Protobuf, Format::Raw].map(Format::value_bytes_max);
-                write!(f, "the value has {bytes} bytes; at most {most} are allowed")?;
-                if raw < *bytes { write!(f, ", {raw} in the raw format") } else { Ok(()) }
-            }
-            Self::ContextLength(bytes) => {
-                write!(f, "the context has {bytes} bytes; at most {CONTEXT_BYTES_MAX} are allowed")
-            }
-            Self::ValueWithContextLength(bytes) => {
-                let max = PUT_WITH_CONTEXT_BYTES_MAX;
-                write!(f, "the value and its context take {bytes} bytes; at most {max} are allowed")
-            }
-            Self::TimedOut { server, attempts: 1 } => write!(f, "no reply from {server}"),
-            Self::TimedOut { server, attempts } => {
-                write!(f, "no reply from {server} after {attempts} attempts")
-            }
-            Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
-            Self::Refused { server, status } => write!(f, "{server} answered: {status}"),
-            Self::Incomplete(server) => write!(f, "{server} sent an incomplete or malformed reply"),
-            Self::Io { server, source } => write!(f, "cannot reach {server}: {source}"),
-        }
-    }
-}
-
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io { source, .. } => Some(source),
-            Self::NoServers
-            | Self::KeyLength(_)
-            | Self::ValueLength(_)
-            | Self::ContextLength(_)
-            | Self::ValueWithContextLength(_)
-            | Self::TimedOut { .. }
-            | Self::Overloaded(_)
-            | Self::Refused { .. }
-            | Self::Incomplete(_) => None,
-        }
-    }
-}
-
-/// A value returned by GET.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
-    /// The bytes.
-    pub bytes: Vec<u8>,
-    /// The application-defined version; 0 in the raw format.
-    pub version: i32,
-}
 
 impl Stored {
     /// What the reply to a GET says.
@@ -529,26 +433,6 @@ impl Client {
     }
 }
 
-#[inline]
-pub(crate) fn parse_key(key: &[u8]) -> Result<Key, Error> {
-    Key::parse(key).map_err(|_| Error::KeyLength(key.len()))
-}
-
-/// A PUT that servers of this format take.
-#[inline]
-pub(crate) fn parse_put<'a>(
-    format: Format,
-    key: &[u8],
-    bytes: &'a [u8],
-    version: i32,
-) -> Result<Operation<'a>, Error> {
-    let key = parse_key(key)?;
-    if format.value_bytes_max() < bytes.len() {
-        return Err(Error::ValueLength(bytes.len()));
-    }
-    Ok(Operation::Put { key, value: Value { bytes, version } })
-}
-
 pub(crate) fn succeed(server: SocketAddr, reply: &Reply) -> Result<(), Error> {
     match reply.status {
         Status::Success => Ok(()),
@@ -573,7 +457,7 @@ mod tests {
     #[test]
     fn writes_share_a_session_until_the_process_changes() {
         let mut client = Client::new(vec![([127, 0, 0, 1], 1).into()]).unwrap();
-        let write = Operation::Remove { key: Key::parse(b"key").unwrap() };
+        let write = Operation::Remove { key: parse_key(b"key").unwrap() };
         let draw = |client: &mut Client| SessionId::of(client.draw_id(&write)).unwrap();
         let first = draw(&mut client);
         assert_eq!(draw(&mut client), SessionId { sequence: 1, lag: 0, ..first });

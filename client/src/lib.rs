@@ -29,7 +29,10 @@ pub mod members;
 pub mod overview;
 pub mod pipeline;
 pub mod placement;
+mod results;
+mod routing;
 pub mod servers;
+mod udp;
 pub mod wire;
 pub mod zero_hop;
 

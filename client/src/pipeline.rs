@@ -38,8 +38,8 @@ use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-use crate::blocking::Error;
 use crate::ids::random_number;
+use crate::results::Error;
 pub use engine::{Engine, Flush};
 use sockets::Sockets;
 pub use types::*;

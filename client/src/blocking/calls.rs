@@ -5,11 +5,12 @@
 //! by the message id alone, because any member may answer.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::Error;
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
+use crate::udp::{is_passing, open};
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
 
 /// The shortest time-out that a socket is given: zero would mean "for ever".
@@ -176,25 +177,4 @@ impl Sockets {
             let _ = calls.iter_mut().any(|call| call.on_datagram(now, from, bytes));
         }
     }
-}
-
-/// A socket that can reach a server and hear any member: bound to all addresses, connected to none.
-pub(crate) fn open(server: SocketAddr) -> io::Result<UdpSocket> {
-    match server {
-        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
-        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
-    }
-}
-
-/// Errors that say nothing about the next datagram: a time-out, a signal, a full buffer, or a network's message that a
-/// server was not there.
-pub(crate) fn is_passing(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock
-            | io::ErrorKind::TimedOut
-            | io::ErrorKind::Interrupted
-            | io::ErrorKind::ConnectionRefused
-            | io::ErrorKind::ConnectionReset
-    )
 }

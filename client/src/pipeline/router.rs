@@ -10,9 +10,9 @@ use std::time::Duration;
 use super::{LOOPBACK_DATAGRAM_BYTES, NETWORK_DATAGRAM_BYTES};
 use crate::exchange::{Exchange, Outcome, Step, Verdict};
 use crate::placement::{Pages, Placement};
+use crate::routing::{ZeroHop, page_policy};
 use crate::wire::placement::Page;
 use crate::wire::{self, Format, MessageId, Operation, Request, batch};
-use crate::zero_hop::{ZeroHop, page_policy};
 
 /// The interval between health probes to a suspect.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);

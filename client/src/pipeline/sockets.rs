@@ -12,7 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::{Datagrams, IN_FLIGHT_BYTES_MAX};
-use crate::blocking::calls::{is_passing, open};
+use crate::udp::{is_passing, open};
 use crate::wire::DATAGRAM_BYTES_MAX;
 
 /// The limit of older kernels on the segments in one send.

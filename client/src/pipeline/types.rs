@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::Error;
-use crate::blocking::{Stored, parse_key, parse_put};
 use crate::exchange::RetryPolicy;
+use crate::results::{Stored, parse_key, parse_put};
 use crate::wire::{Format, batch};
 
 /// The largest [`Options::window`]; a node's default `pending-max`.

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Batching, Engine, Kind};
-use crate::blocking::{Error, Stored};
 use crate::pipeline::Output;
+use crate::results::{Error, Stored};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MessageId, Response, Status, batch};
 

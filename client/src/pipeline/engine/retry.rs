@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{BATCH_ATTEMPTS, Batching, Engine, Flight, Kind};
-use crate::blocking::Error;
 use crate::exchange::Backoff;
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
+use crate::results::Error;
 use crate::wire::{self, Status};
 
 /// A write whose retry was delayed beyond this, by flow control or a caller that did not poll, times out
@@ -188,8 +188,8 @@ impl Engine {
         let slot = &self.slots[index];
         let is_overload = matches!(error, Error::Overloaded(_));
         let outage = Outage { server: self.router.address(slot.server), is_overload };
-        // An operation that expired early proves nothing about the servers.
-        let is_exhausted = !matches!(error, Error::TimedOut { .. })
+        // A write that expired with hardly a retry shows only that the caller stopped polling.
+        let is_exhausted = !matches!(error, Error::TimedOut { attempts: ..=2, .. })
             || self.options.policy.waits.len() <= slot.attempts.single_timeouts as usize;
         let is_stalled = is_exhausted && slot.attempts.answered_before == self.answered;
         self.complete(index, Err(error));

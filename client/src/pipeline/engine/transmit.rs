@@ -58,9 +58,10 @@ impl Engine {
         if let Some(server) = self.router.transmit(now, out) {
             return Some(self.router.address(server));
         }
-        for step in 0..self.links.len() {
+        // The first pass sends only retries, which would otherwise expire behind new operations for other servers.
+        for step in 0..2 * self.links.len() {
             let server = (self.next_link + step) % self.links.len();
-            self.drain_queue(now, server, flush, out);
+            self.drain_queue(now, server, flush, step < self.links.len(), out);
             if !out.lengths.is_empty() {
                 self.next_link = server + 1;
                 return Some(self.router.address(server));
@@ -69,7 +70,14 @@ impl Engine {
         None
     }
 
-    fn drain_queue(&mut self, now: Duration, server: usize, flush: Flush, out: &mut Datagrams) {
+    fn drain_queue(
+        &mut self,
+        now: Duration,
+        server: usize,
+        flush: Flush,
+        only_retries: bool,
+        out: &mut Datagrams,
+    ) {
         let may_batch = match self.batching {
             Batching::Unknown(from) => from <= now,
             Batching::Supported => true,
@@ -87,6 +95,9 @@ impl Engine {
                     self.linger_until = now;
                 }
                 continue;
+            }
+            if only_retries && first.is_some_and(|index| self.slots[index].attempts.sent == 0) {
+                return;
             }
             let flights = self.flights.len() - self.free_flights.len();
             if self.in_flight_bytes_max <= self.in_flight_bytes || (!may_batch && SINGLES_MAX <= flights) {

@@ -1,0 +1,123 @@
+//! The results and errors that all clients share, and the argument checks that produce errors.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+
+use crate::wire::siblings::{CONTEXT_BYTES_MAX, PUT_WITH_CONTEXT_BYTES_MAX};
+use crate::wire::{Format, Key, Operation, Status, Value};
+
+/// Why an operation failed.
+#[derive(Debug)]
+pub enum Error {
+    /// The client was given no servers.
+    NoServers,
+    /// The key is empty or longer than 32 bytes.
+    KeyLength(usize),
+    /// The value is longer than the protocol allows.
+    ValueLength(usize),
+    /// The causal context exceeds [`CONTEXT_BYTES_MAX`].
+    ContextLength(usize),
+    /// The value, context and two-byte length prefix together exceed [`PUT_WITH_CONTEXT_BYTES_MAX`].
+    ValueWithContextLength(usize),
+    /// No reply to any attempt. The operation may have been executed.
+    TimedOut {
+        /// The last server contacted.
+        server: SocketAddr,
+        /// The number of datagrams sent.
+        attempts: u32,
+    },
+    /// The server stayed overloaded through all retries, or its reply ruled out a retry.
+    Overloaded(SocketAddr),
+    /// The server returned an error status.
+    Refused {
+        /// The server contacted.
+        server: SocketAddr,
+        /// The status it returned.
+        status: Status,
+    },
+    /// The server reported success, but the requested data is missing or malformed.
+    Incomplete(SocketAddr),
+    /// A socket operation failed.
+    Io {
+        /// The destination server.
+        server: SocketAddr,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoServers => f.write_str("the server list is empty"),
+            Self::KeyLength(bytes) => write!(f, "the key has {bytes} bytes; 1 to 32 are allowed"),
+            Self::ValueLength(bytes) => {
+                let [most, raw] = [Format::Protobuf, Format::Raw].map(Format::value_bytes_max);
+                write!(f, "the value has {bytes} bytes; at most {most} are allowed")?;
+                if raw < *bytes { write!(f, ", {raw} in the raw format") } else { Ok(()) }
+            }
+            Self::ContextLength(bytes) => {
+                write!(f, "the context has {bytes} bytes; at most {CONTEXT_BYTES_MAX} are allowed")
+            }
+            Self::ValueWithContextLength(bytes) => {
+                let max = PUT_WITH_CONTEXT_BYTES_MAX;
+                write!(f, "the value and its context take {bytes} bytes; at most {max} are allowed")
+            }
+            Self::TimedOut { server, attempts: 1 } => write!(f, "no reply from {server}"),
+            Self::TimedOut { server, attempts } => {
+                write!(f, "no reply from {server} after {attempts} attempts")
+            }
+            Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
+            Self::Refused { server, status } => write!(f, "{server} answered: {status}"),
+            Self::Incomplete(server) => write!(f, "{server} sent an incomplete or malformed reply"),
+            Self::Io { server, source } => write!(f, "cannot reach {server}: {source}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Io { source, .. } => Some(source),
+            Self::NoServers
+            | Self::KeyLength(_)
+            | Self::ValueLength(_)
+            | Self::ContextLength(_)
+            | Self::ValueWithContextLength(_)
+            | Self::TimedOut { .. }
+            | Self::Overloaded(_)
+            | Self::Refused { .. }
+            | Self::Incomplete(_) => None,
+        }
+    }
+}
+
+/// A value returned by GET.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// The bytes.
+    pub bytes: Vec<u8>,
+    /// The application-defined version; 0 in the raw format.
+    pub version: i32,
+}
+
+#[inline]
+pub(crate) fn parse_key(key: &[u8]) -> Result<Key, Error> {
+    Key::parse(key).map_err(|_| Error::KeyLength(key.len()))
+}
+
+/// A PUT that servers of this format take.
+#[inline]
+pub(crate) fn parse_put<'a>(
+    format: Format,
+    key: &[u8],
+    bytes: &'a [u8],
+    version: i32,
+) -> Result<Operation<'a>, Error> {
+    let key = parse_key(key)?;
+    if format.value_bytes_max() < bytes.len() {
+        return Err(Error::ValueLength(bytes.len()));
+    }
+    Ok(Operation::Put { key, value: Value { bytes, version } })
+}
