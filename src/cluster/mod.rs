@@ -296,6 +296,7 @@ impl ClusterView {
 
     /// Whether this node became a replica recently, and so may lack completion records that others have.
     #[must_use]
+    #[inline]
     pub fn is_new_replica(&self, partition: u16) -> bool {
         let others = self.retired.iter().chain(&self.previous).chain(&self.recent);
         others.into_iter().any(|table| !table.replicas_of(partition).contains(&self.me))

@@ -36,6 +36,7 @@ pub(super) trait ReadWrite<'a> {
 }
 
 impl<'a> ReadWrite<'a> for Reader<'a> {
+    #[inline(always)]
     fn write(&mut self) -> Option<Write<'a>> {
         let version = self.version()?;
         let request = self.request()?;

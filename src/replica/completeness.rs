@@ -57,6 +57,7 @@ impl Completeness {
 
     /// Whether this copy is lacking.
     #[must_use]
+    #[inline]
     pub fn is_lacking(&self, partition: u16) -> bool {
         self.lacks_from(partition, |_| true)
     }

@@ -100,6 +100,7 @@ impl Witnesses {
 
     /// Whether a write of this key is still to come from its coordinator.
     #[must_use]
+    #[inline]
     pub fn awaits(&self, key: &Key) -> bool {
         !self.is_empty() && self.by_key.lock().contains_key(key)
     }

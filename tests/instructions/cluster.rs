@@ -22,7 +22,7 @@ use violet::sim::world::World;
 use violet::time::{Duration, Instant};
 use violet_client::wire;
 use violet_client::wire::batch::{Batch, REQUESTS_MAX};
-use violet_client::wire::session::SessionId;
+use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, Key, Operation, Request, Value};
 
 use crate::Wanted;
@@ -368,7 +368,7 @@ impl Stage {
         let (mut batch, mut bytes) = (Batch::default(), Vec::new());
         for (lag, operation) in (0..).zip(operations) {
             self.requests += 1;
-            let id = SessionId { session: 1, sequence: self.requests as u32, lag }.encode();
+            let id = SessionId { session: NOT_PROTOBUF, sequence: self.requests as u32, lag }.encode();
             wire::encode_request(&Request { format, id, operation }, &mut bytes);
             assert!(batch.push(&bytes));
             bytes.clear();

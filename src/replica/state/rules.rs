@@ -148,7 +148,7 @@ impl Rules {
     }
 
     /// The state of this node's copy of a partition under a view.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn state(&self, view: &ClusterView, partition: u16) -> ReplicaState {
         let condition = self.states.condition();

@@ -22,6 +22,7 @@ impl FrontEnd {
             Ok(()) => Status::Success,
             Err(status) => status,
         };
+        page.truncate(arrival.client.value_bytes_max().unwrap_or(usize::MAX));
         let value = (status == Status::Success).then_some(Value { bytes: &page, version: 0 });
         self.shared.answer(
             turn,

@@ -2,7 +2,7 @@
 //!
 //! Records live at a key's holders and are created before execution. They store only the status; GET is never cached.
 //! A record takes 8 bytes and is keyed by a digest of the whole datagram ([`RequestKey`]). In a full shard, one new
-//! request in 10^12 is a false match.
+//! request in 3 * 10^11 is a false match.
 //!
 //! A client session frees its records early. All others stay for the reply window, so their number is proportional to
 //! the write rate. Each shard paces them with a leaky bucket (GCRA) at the rate that its memory sustains. Expiry runs on
@@ -28,10 +28,11 @@ use table::{EPOCHS_PER_WINDOW, SLOT_BYTES, Table};
 use violet_client::wire::session::SessionId;
 use violet_client::{MessageId, Status};
 
-/// Purging or resizing a shard of this size takes less than a millisecond.
-const SHARD_BYTES: usize = 512 * 1024;
+/// Purging or resizing a shard of this size takes about 2 ms. More shards would cost cache misses while they are small.
+const SHARD_BYTES: usize = 2 * 1024 * 1024;
 const SHARDS_MIN: usize = 16;
-const SLOTS_MIN: usize = 32;
+/// Keeps the few records of sessions sparse.
+const SLOTS_MIN: usize = 64;
 /// How far records may exceed the node's budget: a full node still needs them for removes and overwrites. The process
 /// limit leaves this much headroom.
 const OVERDRAFT_BYTES: usize = 1024 * 1024;
@@ -358,16 +359,21 @@ impl ReplyCache {
         (request.0 >> 64) as usize & (self.shards.len() - 1)
     }
 
-    #[inline]
+    #[inline(always)]
     fn lock(&self, now: Instant, number: usize) -> MutexGuard<'_, Shard> {
         let mut shard = self.shards[number].lock();
         if shard.epoch_ends <= now {
-            let epoch_nanos = (self.window.as_nanos() as u64).div_ceil(EPOCHS_PER_WINDOW);
-            let epoch = now.as_nanos() / epoch_nanos;
-            shard.table.advance(epoch);
-            shard.epoch_ends = Instant::from_nanos((epoch + 1) * epoch_nanos);
+            self.start_epoch(now, &mut shard);
         }
         shard
+    }
+
+    #[cold]
+    fn start_epoch(&self, now: Instant, shard: &mut Shard) {
+        let epoch_nanos = (self.window.as_nanos() as u64).div_ceil(EPOCHS_PER_WINDOW);
+        let epoch = now.as_nanos() / epoch_nanos;
+        shard.table.advance(epoch);
+        shard.epoch_ends = Instant::from_nanos((epoch + 1) * epoch_nanos);
     }
 }
 

@@ -154,8 +154,9 @@ impl Group {
             let is_large = send.ignores_mtu && 0 < limits.joined_bytes_max;
             return self.bytes + bytes <= if is_large { LOOPBACK_BYTES_MAX } else { limits.joined_bytes_max };
         }
-        // An empty datagram cannot be a segment.
-        let may_follow = !self.is_closed && 0 < bytes && bytes <= self.segment_bytes;
+        // An empty datagram cannot be a segment. A short frame would close the group, and can be coalesced instead.
+        let bytes_min = if self.has_frames { self.segment_bytes } else { 1 };
+        let may_follow = !self.is_closed && bytes_min <= bytes && bytes <= self.segment_bytes;
         let fits =
             self.segment_bytes <= limits.segment_bytes_max && self.bytes + bytes <= limits.group_bytes_max;
         may_follow && fits && self.from == send.from

@@ -112,6 +112,16 @@ fn requests_for_one_key_run_in_batch_order() {
 }
 
 #[test]
+fn a_placement_page_respects_the_limit() {
+    let mut cluster = Cluster::new(1, &[("partitions-log2", "11")]);
+    let sent = cluster.ask(
+        0,
+        request(u128::from_be_bytes(split_reply_id(1_232, 1).0), Operation::GetPlacement { offset: 0 }),
+    );
+    assert!((1_200..=1_232).contains(&sent[0].1.len()));
+}
+
+#[test]
 fn split_replies_respect_the_limit() {
     let mut cluster = Cluster::new(1, &[]);
     let keys = cluster.keys_coordinated_by(0, 64);

@@ -1,4 +1,4 @@
-//! Executes a batch as a unit: decode all, prefetch, then serve local reads and [group](Grouping) the writes.
+//! Executes a batch as a unit: decode, prefetch, then serve local reads and [group](Grouping) the writes.
 //!
 //! Invariant: requests for one key start in batch order. Once one is left to the single-request path, so are the rest.
 
@@ -10,6 +10,9 @@ use crate::requests::coordinator::grouping::Grouping;
 use crate::requests::{FrontEnd, PerRequest, Shared, Turn};
 use crate::time::Instant;
 use violet_client::{Format, Key, MessageId, Operation, Request, Response, Status, Value, wire};
+
+/// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
+const STAGE_REQUESTS: usize = 16;
 
 /// A decoded GET, PUT or REMOVE of a batch.
 #[derive(Clone, Copy, Debug)]
@@ -43,25 +46,26 @@ impl FrontEnd {
             return 0;
         }
         shared.reply_cache.expire(turn.now);
-        let mut requests = PerRequest::new();
-        requests.extend(
-            (0..).zip(datagrams).filter_map(|(place, datagram)| self.decode_local(turn, place, datagram)),
-        );
-        let mut keys = PerRequest::new();
-        keys.extend(requests.iter().map(|request| (request.partition, &request.key)));
-        shared.replica.prefetch(&keys);
         let (mut executed, mut skipped, mut value) = (0_u64, PerRequest::new(), turn.outbox.lend());
-        for (request, key) in requests.iter().zip(&keys) {
-            let is_executed = (!skipped.contains(key) || inject!(shared.replica, batches_reorder_a_key))
-                && match request.command {
-                    Metric::RequestsGet => self.try_read(turn, request, &mut value, batch),
-                    _ => grouping.try_add(turn, request, batch),
-                };
-            if is_executed {
-                executed |= 1 << request.place;
-                turn.outbox.take_up(received_at).count(request.command);
-            } else {
-                skipped.push(*key);
+        let (mut undecoded, mut stage) = ((0..).zip(datagrams), [None; STAGE_REQUESTS]);
+        while let count @ 1.. = self.decode_stage(turn, &mut undecoded, &mut stage) {
+            let requests = || stage[..count].iter().flatten();
+            let mut keys = PerRequest::new();
+            keys.extend(requests().map(|request| (request.partition, &request.key)));
+            shared.replica.prefetch(&keys);
+            for request in requests() {
+                let is_next = skipped.is_empty() || !skipped.contains(&(request.partition, request.key));
+                let is_executed = (is_next || inject!(shared.replica, batches_reorder_a_key))
+                    && match request.command {
+                        Metric::RequestsGet => self.try_read(turn, request, &mut value, batch),
+                        _ => grouping.try_add(turn, request, batch),
+                    };
+                if is_executed {
+                    executed |= 1 << request.place;
+                    turn.outbox.take_up(received_at).count(request.command);
+                } else {
+                    skipped.push((request.partition, request.key));
+                }
             }
         }
         turn.outbox.give_back(value);
@@ -69,20 +73,44 @@ impl FrontEnd {
         executed
     }
 
-    /// Decodes a request if this node is a replica of its key.
-    #[inline]
-    fn decode_local<'a>(&self, turn: &Turn<'_>, place: u8, datagram: &'a [u8]) -> Option<BatchedRequest<'a>> {
-        let Request { format, id, operation } =
-            wire::decode_request(datagram, self.shared.settings.accept).ok()?;
-        let (key, value, command) = match operation {
-            Operation::Get { key } => (key, None, Metric::RequestsGet),
-            Operation::Put { key, value } => (key, Some(value), Metric::RequestsPut),
-            Operation::Remove { key } => (key, None, Metric::RequestsRemove),
-            _ => return None,
-        };
-        let partition = Shared::partition_of(turn, &key);
-        let is_replica = turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me());
-        is_replica.then_some(BatchedRequest { place, format, id, key, partition, value, datagram, command })
+    /// Fills the stage with the next requests for keys that this node is a replica of. Returns their number.
+    fn decode_stage<'a>(
+        &self,
+        turn: &Turn<'_>,
+        undecoded: &mut impl Iterator<Item = (u8, &'a &'a [u8])>,
+        stage: &mut [Option<BatchedRequest<'a>>],
+    ) -> usize {
+        let mut count = 0;
+        while count < stage.len()
+            && let Some((place, datagram)) = undecoded.next()
+        {
+            let Ok(Request { format, id, operation }) =
+                &wire::decode_request(datagram, self.shared.settings.accept)
+            else {
+                continue;
+            };
+            let (key, value, command) = match operation {
+                Operation::Get { key } => (key, None, Metric::RequestsGet),
+                Operation::Put { key, value } => (key, Some(*value), Metric::RequestsPut),
+                Operation::Remove { key } => (key, None, Metric::RequestsRemove),
+                _ => continue,
+            };
+            let partition = Shared::partition_of(turn, key);
+            if turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me()) {
+                stage[count] = Some(BatchedRequest {
+                    place,
+                    format: *format,
+                    id: *id,
+                    key: *key,
+                    partition,
+                    value,
+                    datagram,
+                    command,
+                });
+                count += 1;
+            }
+        }
+        count
     }
 
     /// Answers a GET if no other member has to be asked.

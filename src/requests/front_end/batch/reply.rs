@@ -4,7 +4,7 @@
 
 use super::Batch;
 use crate::metrics::Metric;
-use crate::requests::{PerRequest, Shared, Turn};
+use crate::requests::{Client, PerRequest, Shared, Turn};
 use violet_client::wire::batch::{self, PADDING, REPLY_HEAD_BYTES};
 use violet_client::{Format, Response, Status, Value};
 
@@ -15,9 +15,9 @@ impl Shared {
             self.reply(turn, client, &Response { value, ..Response::of_status(client.id, Status::Success) });
         };
         turn.outbox.count(Metric::Answered);
-        let room =
-            batch::reply_datagram_bytes(client.id).map(|limit| limit - envelope_bytes_max(client.format));
-        let Some(room) = room.filter(|room| *room < replies.len()) else { return send(turn, replies) };
+        let Some(room) = client.value_bytes_max().filter(|room| *room < replies.len()) else {
+            return send(turn, replies);
+        };
         let mut padded = turn.outbox.lend();
         for part in split(replies, room) {
             // Datagrams of equal length leave together, with GSO.
@@ -34,11 +34,14 @@ impl Shared {
     }
 }
 
-/// The bytes of a successful reply besides its value.
-fn envelope_bytes_max(format: Format) -> usize {
-    match format {
-        Format::Raw => 19,
-        Format::Protobuf => 48,
+impl Client {
+    /// The longest value of a reply datagram, if the request's ID sets a limit.
+    pub(crate) fn value_bytes_max(&self) -> Option<usize> {
+        let envelope_bytes_max = match self.format {
+            Format::Raw => 19,
+            Format::Protobuf => 48,
+        };
+        Some(batch::reply_datagram_bytes(self.id)? - envelope_bytes_max)
     }
 }
 

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use violet_client::wire::session::SessionId;
 
-const SHARDS: usize = 64;
+const SHARDS: usize = 16;
 /// A map entry at the lowest load factor.
 pub(super) const SESSION_BYTES: usize = 128;
 const TRACKED_MIN: usize = 2;
@@ -60,7 +60,7 @@ impl Sessions {
     }
 
     /// Locks a session and renews it. A new one is created if there is memory.
-    #[inline]
+    #[inline(always)]
     pub(super) fn open(&self, now: Instant, id: SessionId) -> Option<MappedMutexGuard<'_, Session>> {
         let session = MutexGuard::try_map(self.shard(id), |shard| match shard.entry(id.session) {
             Entry::Occupied(entry) => Some(entry.into_mut()),
@@ -72,7 +72,7 @@ impl Sessions {
     }
 
     /// Makes room for one more [`Session::track`].
-    #[inline]
+    #[inline(always)]
     pub(super) fn reserve(&self, session: &mut Session) -> bool {
         let tracked = &mut session.tracked;
         let more = tracked.capacity().max(TRACKED_MIN);
@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// Applies the acknowledgement in an ID. If `free` declines a record, the next call offers it again.
-    #[inline]
+    #[inline(always)]
     pub(super) fn acknowledge(&mut self, id: SessionId, free: impl Fn(Tracked) -> bool) {
         self.first_incomplete = self.first_incomplete.max(id.first_incomplete());
         while self

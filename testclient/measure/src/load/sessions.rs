@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use violet_client::MessageId;
-use violet_client::wire::session::SessionId;
+use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 
 /// The low bits of a request number are its sequence number; the rest select the session.
 const SEQUENCE_BITS: u32 = u16::BITS;
@@ -47,7 +47,7 @@ impl Sessions {
     /// `nonce` must be random.
     pub fn new(nonce: u64) -> Self {
         // 55 of the 56 bits, which leaves room to count up.
-        Self { first_session: nonce >> 9, oldest: 0, slots: VecDeque::new() }
+        Self { first_session: nonce >> 9 | NOT_PROTOBUF, oldest: 0, slots: VecDeque::new() }
     }
 
     /// The ID of the next request. `is_open` takes an earlier request's slot and number.

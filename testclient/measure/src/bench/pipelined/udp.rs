@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt};
 use violet_client::wire::batch::{self, Batch};
 use violet_client::wire::decode_response;
-use violet_client::wire::session::SessionId;
+use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, MessageId, Status};
 
 use super::super::codec::{Answer, Asked, Codec};
@@ -53,7 +53,9 @@ impl Udp {
             setsockopt(&socket, sockopt::UdpGroSegment, &true)?;
         }
         Ok(Self {
-            session: Random::new(Random::fresh_seed()).next() << 16 | u64::from(socket.local_addr()?.port()),
+            session: Random::new(Random::fresh_seed()).next() << 16
+                | NOT_PROTOBUF
+                | u64::from(socket.local_addr()?.port()),
             socket,
             servers: servers.to_vec(),
             codec: Codec::new(format.into(), contents.clone(), 0),
