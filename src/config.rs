@@ -156,9 +156,9 @@ settings! {
          inline-batch is 0.";
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
         "Most datagrams of one receive call that the listener processes itself while the workers are idle; \
-         16 batched operations count as one datagram. auto is 16, or any number with only one core to work \
-         on. 0 disables this: client traffic is then shed when the job channel is half full, and peer traffic \
-         when it is full.";
+         16 batched operations count as one datagram. auto is 16; with one worker, any number unless more are \
+         waiting; on one core, any number. 0 disables this: client traffic is then shed when the job channel is \
+         half full, and peer traffic when it is full.";
     receive_buffer_kib "receive-buffer-kib": usize, "KiB", "4096", range(16, 1_048_576),
         "Requested receive buffer (SO_RCVBUF) per socket. The granted size is printed at startup.";
     send_buffer_kib "send-buffer-kib": usize, "KiB", "1024", range(16, 1_048_576),

@@ -1,7 +1,7 @@
 //! Run-to-completion processing of a batch of datagrams, on a worker or, for small batches, on the listener.
 //!
 //! Invariant: a job never blocks, and a panic loses only the datagram that caused it. The outbox is flushed after
-//! every batch, or earlier when it is large.
+//! every job or round of the listener, or earlier when it is large.
 
 use super::batch::{Batch, BatchPool, PooledBatch};
 use super::clock::Clock;
@@ -200,6 +200,12 @@ pub(super) struct Runner {
 impl Runner {
     /// Handles every datagram of a batch and sends what came of it.
     pub(super) fn run_batch(&mut self, plane: &impl DataPlane, batch: &Batch) {
+        self.handle_batch(plane, batch);
+        self.flush();
+    }
+
+    /// The same without the final flush.
+    pub(super) fn handle_batch(&mut self, plane: &impl DataPlane, batch: &Batch) {
         let (mut sends_seen, mut bytes) = (0, 0);
         self.outbox.set_serves_flooders(batch.is_of_flooders);
         for datagram in batch.datagrams() {
@@ -214,7 +220,6 @@ impl Runner {
                 (sends_seen, bytes) = (0, 0);
             }
         }
-        self.flush();
     }
 
     fn run_one(&mut self, plane: &impl DataPlane, datagram: &Datagram<'_>) {

@@ -88,6 +88,8 @@ pub(super) struct Listener<P> {
     /// What clients have sent, while what members had sent before is worked off; else empty.
     pub(super) clients: PooledBatch,
     pub(super) inline_batch: usize,
+    /// Larger jobs stay here too, unless the socket has more. Waking the only worker is pointless if the listener then sleeps.
+    pub(super) hands_off_only_backlog: bool,
     pub(super) shared: Arc<Shared>,
     pub(super) runner: Runner,
     pub(super) ticked_at: Instant,
@@ -162,6 +164,8 @@ impl<P: DataPlane> Listener<P> {
             std::mem::swap(&mut self.batch, &mut self.clients);
         }
         self.work_off(self.lanes[clients].intended);
+        // One flush for both lanes lets responses to a member share a datagram with new writes.
+        self.runner.flush();
         self.tick_if_due();
         self.lanes.iter().any(|lane| lane.is_ready)
     }
@@ -183,6 +187,7 @@ impl<P: DataPlane> Listener<P> {
         let until = if self.lanes[0].is_ready { self.runner.clock.now() } else { Instant::ZERO };
         self.work_off(Intended::Peers);
         while self.lanes[0].is_ready {
+            self.runner.flush();
             self.tick_if_due();
             let newest = self.receive(0);
             self.work_off(Intended::Peers);
@@ -265,16 +270,17 @@ impl<P: DataPlane> Listener<P> {
         if self.is_full_for(intended) {
             return Share::One;
         }
-        if self.shared.no_job_is_open() && job_size::is_at_most(&self.batch, self.inline_batch) {
-            Share::This
-        } else {
-            Share::None
-        }
+        let has_backlog = || self.lanes.iter().any(|lane| lane.intended == intended && lane.is_ready);
+        let stays = || {
+            (self.hands_off_only_backlog && !has_backlog())
+                || job_size::is_at_most(&self.batch, self.inline_batch)
+        };
+        if self.shared.no_job_is_open() && stays() { Share::This } else { Share::None }
     }
 
     fn run_this(&mut self) {
         self.runner.outbox.count(Metric::BatchesInline);
-        self.runner.run_batch(&*self.plane, &self.batch);
+        self.runner.handle_batch(&*self.plane, &self.batch);
         self.batch.clear();
     }
 

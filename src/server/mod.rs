@@ -359,6 +359,7 @@ fn start_data_plane<P: DataPlane>(
         clients: inlet.pool.take().expect("all but one are idle"),
         inlet: inlet.clone(),
         inline_batch: inline_batch(config.inline_batch),
+        hands_off_only_backlog: matches!(config.inline_batch, OrAuto::Auto) && parts.senders.len() == 1,
         shared: Arc::clone(&shared),
         runner: runner(config, clock, metrics, listener_senders),
         ticked_at: Instant::ZERO,
