@@ -103,7 +103,6 @@ public final class Violet implements AutoCloseable {
     private final ConcurrentLinkedDeque<Line> idle = new ConcurrentLinkedDeque<>();
     /** Sessions that no call is using. */
     private final ConcurrentLinkedDeque<Session> sessions = new ConcurrentLinkedDeque<>();
-    private volatile boolean newIdAfterOverload;
     private volatile boolean takesBatches = true;
     private volatile boolean isClosed;
 
@@ -126,15 +125,6 @@ public final class Violet implements AutoCloseable {
     private Violet(List<Server> servers, Duration[] waits) {
         this.servers = servers;
         this.waitsMs = waits.length == 0 ? WAITS_MS : Arrays.stream(waits).mapToLong(Duration::toMillis).toArray();
-    }
-
-    /**
-     * Makes this client retry a write under a new ID after an overload reply, for servers other than Violet that cache
-     * that reply. A delayed copy of the refused write may then execute too.
-     */
-    public Violet withNewIdAfterOverload() {
-        newIdAfterOverload = true;
-        return this;
     }
 
     /** The servers that have an address, as HOST:PORT. */
@@ -393,8 +383,7 @@ public final class Violet implements AutoCloseable {
 
     /** Gives writes the IDs of a session that no other thread uses until the action ends. */
     private <T> T inSession(List<Request> requests, Supplier<T> action) {
-        // A server without batches is not Violet, and may cache overload replies.
-        if (!requests.get(0).isWrite || newIdAfterOverload || !takesBatches) {
+        if (!requests.get(0).isWrite) {
             requests.forEach(request -> request.id = newId());
             return action.get();
         }
@@ -633,10 +622,6 @@ public final class Violet implements AutoCloseable {
             short ownLag = (short) Math.min(lag, Integer.toUnsignedLong(sequence));
             return ByteBuffer.allocate(ID_BYTES).put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
         }
-
-        static boolean isSessionId(byte[] id) {
-            return Arrays.equals(id, 0, MAGIC.length, MAGIC, 0, MAGIC.length);
-        }
     }
 
     /** A request for one key, and what came of it. It keeps its id however it travels, so it is executed once. */
@@ -713,11 +698,9 @@ public final class Violet implements AutoCloseable {
             }
             if (isPausing) {
                 isPausing = false;
-                // A session ID is kept, so that a delayed copy of the write cannot execute as well.
-                if (!Session.isSessionId(id)) {
-                    id = newId();
-                    datagram = Wire.envelope(id, payload);
-                }
+                // The server may have cached "overloaded" under the old ID.
+                id = newId();
+                datagram = Wire.envelope(id, payload);
                 attempt = 0;
             } else if (0 < sent) {
                 silent.put(server().address, now + SILENT_FOR_MS);

@@ -167,8 +167,7 @@ class Client:
 
     `servers` is the path of a file with a HOST:PORT a line, as `violet cluster` writes it, or the text
     "HOST:PORT,HOST:PORT", or a list of "HOST:PORT" or (host, port). A host without an address is left out, with a
-    warning. `waits` are the seconds for which a reply is awaited after each attempt. `new_id_after_overload` is for
-    servers other than Violet that cache overload replies; a delayed copy of a refused write may then execute too.
+    warning. `waits` are the seconds for which a reply is awaited after each attempt.
 
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 32 bytes, a value 0 to 10,000.
 
@@ -179,7 +178,6 @@ class Client:
         self,
         servers: Union[str, "os.PathLike[str]", Iterable[Union[str, Address]]],
         waits: Sequence[float] = WAITS,
-        new_id_after_overload: bool = False,
     ) -> None:
         self._servers = _find_servers(servers)
         self._waits = tuple(waits)
@@ -189,7 +187,6 @@ class Client:
         # Each call takes a socket for itself and puts it back, so threads do not wait for each other.
         self._idle: List[_Socket] = []
         self._is_closed = False
-        self._new_id_after_overload = new_id_after_overload
         # Sessions that no call is using.
         self._sessions: List[_Session] = []
 
@@ -252,8 +249,7 @@ class Client:
     @contextlib.contextmanager
     def _in_session(self, requests: List["_Request"]) -> Iterator[None]:
         """Gives writes the IDs of a session that no other thread uses until the block ends."""
-        # A server without batches is not Violet, and may cache overload replies.
-        if requests[0].command == _GET or self._new_id_after_overload or not self._takes_batches:
+        if requests[0].command == _GET:
             yield
             return
         try:
@@ -492,11 +488,10 @@ class _Call:
         if self.is_done or now < self.due:
             return
         if self._is_pausing:
+            # The old id has its answer: "overloaded".
             self._is_pausing = False
-            # A session ID is kept, so that a delayed copy of the write cannot execute as well.
-            if not self.id.startswith(_SESSION_MAGIC):
-                self.id = os.urandom(_ID_BYTES)
-                self._datagram = _envelope(self.id, self._payload)
+            self.id = os.urandom(_ID_BYTES)
+            self._datagram = _envelope(self.id, self._payload)
             self._attempt = 0
         elif 0 < self._sent:
             self._silent[self._server().address] = now + _SILENT_FOR

@@ -13,7 +13,8 @@
 //! key", and a PUT may overwrite a later write. [`Client::without_second_server`] disables failover.
 //!
 //! After a timeout, the operation may or may not have been executed. Writes carry
-//! [session IDs](crate::wire::session), which they keep after an overload reply.
+//! [session IDs](crate::wire::session). A retry after an overload reply uses a new ID, as the protocol requires;
+//! see [`Client::with_same_id_after_overload`].
 //!
 //! The client has no value cache or background threads. It is cheap to create; use one per thread. After a
 //! `fork`, the child's copy switches to its own session and sockets.
@@ -57,6 +58,7 @@ pub struct Client {
     /// The process that owns the IDs and sockets.
     process: u32,
     session: Session,
+    keeps_id: bool,
     ids: MessageIds,
     random: u64,
     sockets: Sockets,
@@ -96,6 +98,7 @@ impl Client {
             options: Options::default(),
             process: std::process::id(),
             session: Session::new(random_number()),
+            keeps_id: false,
             ids: MessageIds::new(),
             random: random_number(),
             sockets: Sockets::new(),
@@ -136,11 +139,10 @@ impl Client {
         self
     }
 
-    /// Retries a write under a new ID after an overload reply, for servers other than Violet that cache that
-    /// reply. A delayed copy of the refused request may then execute as well.
+    /// Keeps the ID of a single request after an overload reply; see [`Exchange::keeping_id`].
     #[must_use]
-    pub fn with_new_id_after_overload(mut self) -> Self {
-        self.reconfigure().new_id_after_overload = true;
+    pub fn with_same_id_after_overload(mut self) -> Self {
+        self.keeps_id = true;
         self
     }
 
@@ -354,7 +356,7 @@ impl Client {
 
     /// The ID for the only request in flight. That of a write acknowledges all earlier writes.
     pub(crate) fn draw_id(&mut self, operation: &Operation<'_>) -> MessageId {
-        if operation.is_write() && !self.options.new_id_after_overload {
+        if operation.is_write() {
             self.detect_fork();
             return self.session.draw(0);
         }
@@ -405,6 +407,7 @@ impl Client {
     fn call(&self, servers: Vec<SocketAddr>, id: MessageId, operation: Operation<'_>) -> Call {
         let request = Request { format: self.options.format, id, operation };
         let exchange = Exchange::new(&request, &self.options.policy);
+        let exchange = if self.keeps_id { exchange.keeping_id() } else { exchange };
         Call::of(servers, if self.options.patient { exchange.patient() } else { exchange })
     }
 

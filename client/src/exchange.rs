@@ -6,15 +6,14 @@
 //!
 //! An overloaded server may specify a backoff. The exchange waits and then restarts with a *new* ID, as the
 //! 2019 course client does, because the reply cache may hold the overload reply under the old one.
-//! [`successor`] derives the new ID. A [session ID](crate::wire::session) is kept instead: Violet never caches
-//! an overload reply, and under a new ID a delayed copy of the request could execute as well.
+//! [`successor`] derives the new ID. [`Exchange::keeping_id`] turns this off.
 //!
 //! For server selection and sockets, see [`crate::blocking`].
 
 use std::time::Duration;
 
 use crate::wire::batch::{self, Batch};
-use crate::wire::session::SessionId;
+
 use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Request, Response, Status};
 
 /// Timeouts and retry limits for a request.
@@ -201,6 +200,7 @@ pub struct Exchange {
     policy: RetryPolicy,
     attempts: u32,
     backoff: Backoff,
+    keeps_id: bool,
     is_patient: bool,
     state: State,
 }
@@ -233,6 +233,14 @@ impl Exchange {
         self
     }
 
+    /// Keeps the ID after an overload reply, so that a delayed copy of the request cannot execute as well. The server
+    /// must not cache overload replies; Violet does not.
+    #[must_use]
+    pub fn keeping_id(mut self) -> Self {
+        self.keeps_id = true;
+        self
+    }
+
     fn of_datagram(
         format: Format,
         command: u32,
@@ -249,6 +257,7 @@ impl Exchange {
             attempts: 0,
             backoff: Backoff::default(),
             is_patient: false,
+            keeps_id: false,
             state: State::Sending { attempt: 0 },
         }
     }
@@ -260,7 +269,7 @@ impl Exchange {
             State::Waiting { attempt, deadline } if deadline <= now => self.send_attempt(attempt + 1, now),
             State::Waiting { deadline, .. } => Step::WaitUntil(deadline),
             State::Pausing { until } if until <= now => {
-                if SessionId::of(self.id).is_none() {
+                if !self.keeps_id {
                     self.id = successor(self.id);
                     wire::replace_id(self.format, &mut self.datagram, self.id);
                 }
@@ -610,11 +619,10 @@ mod tests {
     }
 
     #[test]
-    fn a_session_id_is_kept_after_overload() {
-        let id = SessionId { session: 1, sequence: 2, lag: 0 }.encode();
+    fn the_id_can_be_kept_after_overload() {
         play(
             Format::Protobuf,
-            Exchange::new(&Request { id, ..put(Format::Protobuf) }, &RetryPolicy::default()),
+            Exchange::new(&put(Format::Protobuf), &RetryPolicy::default()).keeping_id(),
             "0 poll; 10 overload 100; 110 poll; 111 reply 0",
             expect![[r#"
                 0 poll: send a

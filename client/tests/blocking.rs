@@ -225,7 +225,7 @@ fn overload_is_waited_out_with_a_new_id() {
 fn check_overload(keeps_id: bool) {
     let server = Server::open();
     let client = client(&[server.address()], once());
-    let mut client = if keeps_id { client } else { client.with_new_id_after_overload() };
+    let mut client = if keeps_id { client.with_same_id_after_overload() } else { client };
     let script = Script::play(move || {
         let refused = server.receive();
         let overload = |wait_ms| {

@@ -203,6 +203,7 @@ impl Client {
         };
         let request = Request { format: self.profile.format, id, operation };
         let exchange = Exchange::new(&request, &self.profile.policy);
+        let exchange = if self.session.is_some() { exchange.keeping_id() } else { exchange };
         if *action != Action::Get {
             self.answers.insert(id, (op, None));
         }

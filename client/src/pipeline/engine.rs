@@ -116,7 +116,9 @@ struct Attempts {
     retries: u32,
     batch_timeouts: u32,
     single_timeouts: u32,
-    /// When the current run of the retry schedule began.
+    /// An attempt got no reply, so it may have executed.
+    has_timed_out: bool,
+    /// When the oldest attempt that may have executed was due.
     started_at: Option<Duration>,
     /// [`Engine::answered`] at the first attempt.
     answered_before: u64,

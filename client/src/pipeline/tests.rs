@@ -225,6 +225,23 @@ fn a_write_is_not_retried_after_nodes_may_have_forgotten_it() {
 }
 
 #[test]
+fn overload_does_not_renew_the_age_of_a_write_that_may_have_executed() {
+    let mut world = World::new(1, Options::default());
+    world.dead.push(node(1));
+    world.submit(put(b"key", b"value"));
+    world.transmit();
+    world.dead.clear();
+    world.cluster.overload_percent = 100;
+    while world.now < Duration::from_secs(4) {
+        world.step();
+    }
+    world.cluster.overload_percent = 0;
+    world.now += Duration::from_secs(4);
+    world.drain();
+    assert!(matches!(world.errors[..], [Error::TimedOut { .. }]), "{:?}", world.errors);
+}
+
+#[test]
 fn a_stuck_write_stops_the_window_before_the_lag_overflows() {
     let mut world = routed(1);
     world.cluster.ignored_key = Key::parse(b"stuck").ok();

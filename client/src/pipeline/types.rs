@@ -32,7 +32,8 @@ pub struct Options {
     pub failover: bool,
     /// Fetch the placement and send to each key's coordinator. Default: on.
     pub routing: bool,
-    /// See [`crate::Client::with_new_id_after_overload`]. Default: off.
+    /// Always retry under a new ID after an overload reply, for servers that cache it. Default: only if the server
+    /// rejects batches. A delayed copy of the refused write may then execute as well.
     pub new_id_after_overload: bool,
     /// The limit on pending operations, 1 to [`WINDOW_MAX`]. Default: 1,024.
     pub window: usize,

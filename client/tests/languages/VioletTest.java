@@ -371,9 +371,7 @@ final class VioletTest {
         try (Server server = new Server(request -> List.of(reply(request, 3, null, 1)));
                 Violet violet = new Violet(server.address(), PATIENT)) {
             fails(Violet.OverloadedException.class, () -> violet.remove("key"));
-            equal(server.received.stream().map(VioletTest::id).distinct().count(), 1L);
-            fails(Violet.OverloadedException.class, () -> violet.withNewIdAfterOverload().remove("key"));
-            equal(server.received.stream().map(VioletTest::id).distinct().count(), 1L + 11);
+            equal(server.received.stream().map(VioletTest::id).distinct().count(), 11L);
         }
         Function<byte[], List<byte[]>> script = request -> {
             ByteArrayOutputStream value = new ByteArrayOutputStream();

@@ -309,12 +309,10 @@ class Scripted(unittest.TestCase):
         with Server(script) as server:
             self.assertEqual(self.client(server).get("key"), b"now")
 
-    def test_a_write_keeps_its_id_after_overload(self) -> None:
-        for new_id, distinct in [(False, 1), (True, 11)]:
-            with Server(lambda request: [reply(request, 3, wait=0)]) as server:
-                with violet.Client([server.address], PATIENT, new_id_after_overload=new_id) as client:
-                    self.assertRaises(violet.Overloaded, client.put, "key", "value")
-                self.assertEqual(len(set(server.received)), distinct)
+    def test_a_write_gets_a_new_id_after_overload(self) -> None:
+        with Server(lambda request: [reply(request, 3, wait=0)]) as server:
+            self.assertRaises(violet.Overloaded, self.client(server).put, "key", "value")
+            self.assertEqual(len(set(server.received)), 11)
 
     def test_session_ids_acknowledge_earlier_windows(self) -> None:
         ids = []

@@ -92,6 +92,7 @@ impl Engine {
         for index in self.slots_in(number, u64::MAX) {
             let attempts = &mut self.slots[index].attempts;
             attempts.retries += 1;
+            attempts.has_timed_out = true;
             match batch_id {
                 Some(_) => attempts.batch_timeouts += 1,
                 None => attempts.single_timeouts += 1,
@@ -158,7 +159,10 @@ impl Engine {
         let slot = &mut self.slots[index];
         let attempts = &mut slot.attempts;
         (attempts.batch_timeouts, attempts.single_timeouts) = (0, 0);
-        (attempts.started_at, attempts.retries) = (Some(ended_at), attempts.retries + 1);
+        attempts.retries += 1;
+        if !attempts.has_timed_out {
+            attempts.started_at = Some(ended_at);
+        }
         // Servers other than Violet may have cached the overload reply under the old ID.
         let needs_new_id = self.options.new_id_after_overload
             || match self.batching {
