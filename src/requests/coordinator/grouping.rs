@@ -85,6 +85,12 @@ impl<'a> Grouping<'a> {
         let BatchedRequest { place, format, id, key, partition, value, .. } = *request;
         let shared = &*self.coordinator.shared;
         let Some(others) = self.other_replicas(turn, request) else { return false };
+        // Pacing would charge a write that `store` declines twice, so look first where that is likely or costly.
+        if (value.is_none() || shared.reply_cache.is_nearly_full())
+            && !is_plain(value.is_some(), shared.replica.meta(partition, &key))
+        {
+            return false;
+        }
         let identity = RequestId::new(RequestKey::of(request.datagram), id);
         if shared.reply_cache.begin(turn.now, identity, Shared::cost(turn, 1 + others.len()))
             != Admission::New
@@ -192,19 +198,19 @@ impl<'a> Grouping<'a> {
     }
 }
 
-/// Versions and stores a write, and returns the record that it replaced. Declines a PUT over siblings, a REMOVE that
-/// finds no value, and what does not fit.
+/// Whether a write is neither a PUT over siblings nor a REMOVE that finds no value.
+fn is_plain(is_put: bool, held: Option<Meta>) -> bool {
+    if is_put { held.is_none_or(|meta| !meta.is_set()) } else { held.is_some_and(|meta| !meta.removed) }
+}
+
+/// Versions and stores a plain write if it fits, and returns the record that it replaced.
 #[inline]
 fn store(shared: &Shared, now: Instant, partition: u16, write: &mut Write<'_>) -> Option<Option<Meta>> {
     let (mut replaced, mut version) = (None, write.version);
     let outcome = shared.replica.apply_if(partition, write, |meta| {
-        let is_plain = match write.value {
-            Some(_) => meta.is_none_or(|meta| !meta.is_set()),
-            None => meta.is_some_and(|meta| !meta.removed),
-        };
         shared.clock.observe(meta.map_or(0, |meta| meta.version.time));
         (replaced, version) = (meta, shared.clock.next(now));
-        is_plain.then_some(version)
+        is_plain(write.value.is_some(), meta).then_some(version)
     });
     write.version = version;
     (outcome == Some(WriteOutcome::Applied)).then_some(replaced)

@@ -277,9 +277,25 @@ impl Coordinator {
         holders.iter().any(refused)
     }
 
+    /// Rejects a write that does not fit and has reached no other node. It is only shed while the reply cache holds memory
+    /// that it will return.
+    pub(super) fn refuse_space(
+        &self,
+        turn: &mut Turn<'_>,
+        partition: u16,
+        client: &Client,
+        request: RequestKey,
+    ) {
+        if client.fast_path == 0 && self.shared.reply_cache.is_borrowing() {
+            self.shared.reply_cache.forget(request);
+            return self.shared.shed(turn, client, Metric::ShedPending);
+        }
+        self.reply_out_of_space(turn, partition, client, request);
+    }
+
     /// Replies "out of space" to a write that is stored nowhere. The refusal is cached: a delayed retry could otherwise
     /// overwrite what the client writes next.
-    pub(crate) fn refuse_space(
+    pub(super) fn reply_out_of_space(
         &self,
         turn: &mut Turn<'_>,
         partition: u16,
@@ -296,11 +312,7 @@ impl Coordinator {
                 }
             }
         }
-        if self.shared.reply_cache.is_borrowing() {
-            // The shortage may end when the reply cache returns its memory.
-            self.shared.reply_cache.forget(request);
-            return self.shared.shed(turn, client, Metric::ShedPending);
-        }
+
         turn.outbox.count(Metric::RefusedSpace);
         self.shared.record(turn, request, Progress::Done(Status::OutOfSpace));
         self.shared.answer(turn, client, &Response::of_status(client.id, Status::OutOfSpace));

@@ -59,7 +59,8 @@ impl Coordinator {
 
     pub(super) fn end_rollback(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         turn.outbox.count(Metric::WritesUndone);
-        self.refuse_space(turn, op.partition, &op.client, op.request);
+        // The refusal must be final: a replica that missed the undo would resume a retry.
+        self.reply_out_of_space(turn, op.partition, &op.client, op.request);
     }
 
     /// Supersedes a refused write with a tombstone that precedes all later writes. Holders that did not confirm the

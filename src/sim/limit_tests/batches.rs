@@ -161,6 +161,17 @@ fn a_delayed_duplicate_stays_rejected_after_its_coordinator_restarts() {
 }
 
 #[test]
+fn a_write_that_leaves_its_group_is_charged_once() {
+    let mut cluster = Cluster::new(1, &[("reply-cache-mib", "1")]);
+    for number in 0..6_000 {
+        assert_eq!(
+            cluster.run_batch(batch([request(number, Operation::Remove { key: key_of("k") })])),
+            [Status::NoSuchKey]
+        );
+    }
+}
+
+#[test]
 fn course_ids_are_paced_and_sessions_are_not() {
     let mut cluster = Cluster::new(3, &[("reply-cache-mib", "1")]);
     let key = cluster.key_coordinated_by(0);
