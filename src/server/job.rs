@@ -198,14 +198,8 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    /// Handles every datagram of a batch and sends what came of it.
+    /// Handles every datagram of a batch. The caller flushes.
     pub(super) fn run_batch(&mut self, plane: &impl DataPlane, batch: &Batch) {
-        self.handle_batch(plane, batch);
-        self.flush();
-    }
-
-    /// The same without the final flush.
-    pub(super) fn handle_batch(&mut self, plane: &impl DataPlane, batch: &Batch) {
         let (mut sends_seen, mut bytes) = (0, 0);
         self.outbox.set_serves_flooders(batch.is_of_flooders);
         for datagram in batch.datagrams() {

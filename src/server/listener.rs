@@ -280,7 +280,7 @@ impl<P: DataPlane> Listener<P> {
 
     fn run_this(&mut self) {
         self.runner.outbox.count(Metric::BatchesInline);
-        self.runner.handle_batch(&*self.plane, &self.batch);
+        self.runner.run_batch(&*self.plane, &self.batch);
         self.batch.clear();
     }
 

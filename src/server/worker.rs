@@ -17,6 +17,7 @@ impl<P: DataPlane> Worker<P> {
     pub(super) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
             self.runner.run_batch(&*self.plane, &job.batch);
+            self.runner.flush();
             // The batch goes home before the job counts as closed, so that a closed job always means
             // an idle batch.
             drop(job);

@@ -190,6 +190,7 @@ impl Client {
         self.count += 1;
         let id = self.draw_id();
         let op = history.begin(self.number, key, action, node, now);
+        history.ops[op].is_in_session = self.session.is_some();
         let key = history.keys.get(key).copied();
         let key = key.unwrap_or_else(|| Key::parse(b"none").expect("it is short enough"));
         let action = &history.ops[op].action;

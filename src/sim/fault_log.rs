@@ -106,6 +106,8 @@ pub struct FaultLog {
     pub partitions: Vec<Partition>,
     /// Times after a fault when serving nodes had never been in contact, until they had merged.
     pub separate_clusters: Vec<Window>,
+    /// When nodes started a release without sessions.
+    pub old_release_starts: Vec<Instant>,
 }
 
 impl FaultLog {

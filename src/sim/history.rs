@@ -96,6 +96,8 @@ pub struct Op {
     pub copies: usize,
     /// Earlier IDs that were shed and had several copies, one of which may have executed.
     pub abandoned_ids: usize,
+    /// It has a session ID.
+    pub is_in_session: bool,
     /// The moment since which no process holds this acknowledged write or anything newer of its key.
     pub lost_at: Option<Instant>,
     /// The newest version of its key on an available node, if an unavailable node had a newer one while it ran.
@@ -205,6 +207,7 @@ impl History {
             front_ends: BTreeSet::from([asked]),
             copies: 0,
             abandoned_ids: 0,
+            is_in_session: false,
             given: Vec::new(),
         });
         id

@@ -110,6 +110,14 @@ impl World {
         if self.hosts[node].state == State::Up {
             self.history.faults.end_outage(node, self.now);
         }
+        let is_old = |host: &Host| {
+            host.process
+                .as_ref()
+                .is_some_and(|it| it.node.link().key().newest() < crate::peer::SESSIONS_SINCE)
+        };
+        if is_old(&self.hosts[node]) {
+            self.history.faults.old_release_starts.push(self.now);
+        }
         for plane in [Plane::Data, Plane::Control, Plane::Disk] {
             self.wake(node, plane, self.now);
         }

@@ -36,6 +36,8 @@ pub enum Exemption {
     SloppyQuorum,
     /// One copy of the request was shed, and the client sent it again under a new ID.
     ShedRetry,
+    /// A session had freed the record when a node was rolled back to a release without sessions.
+    Rollback,
     /// A REMOVE found nothing, and its coordinator failed.
     UnreplicatedMiss,
     /// A node was wiped since the write.
@@ -57,6 +59,7 @@ impl Exemption {
             Self::VmPause => "vm-pause",
             Self::SloppyQuorum => "sloppy-quorum",
             Self::ShedRetry => "shed-retry",
+            Self::Rollback => "rollback",
             Self::UnreplicatedMiss => "unreplicated-miss",
             Self::Wipeout => "wipeout",
         }
@@ -131,6 +134,10 @@ impl Exemptions<'_> {
             None
         } else if self.is_partitioned(window) {
             Some(Exemption::OtherSide)
+        } else if op.is_in_session
+            && self.faults.old_release_starts.iter().any(|at| (op.window().until..window.until).contains(at))
+        {
+            Some(Exemption::Rollback)
         } else if informed.all(is_out) {
             Some(Exemption::CopiesUnavailable)
         } else if op.seen == Seen::Missing

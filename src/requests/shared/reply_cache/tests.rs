@@ -1,3 +1,5 @@
+//! The reply cache against a model, under overload and at its limits.
+
 use super::*;
 use std::collections::BTreeMap;
 use violet_link::Rng;
