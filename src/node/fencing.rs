@@ -56,6 +56,15 @@ impl Node {
         is_lost
     }
 
+    /// Fences this node if a ping has waited so long that its sender may have declared this node deaf, which takes twice
+    /// `suspect-after-ms` from the first ping. Busy workers leave no gap in their heartbeat.
+    pub(super) fn detect_backlog(&self, now: Instant, ping_received_at: Instant, outbox: &mut Outbox) {
+        if self.states.fence_after() * 2 < now.since(ping_received_at) {
+            self.states.fence(now, SyncReason::Pause, ping_received_at);
+            self.on_pause(now, outbox);
+        }
+    }
+
     fn on_pause(&self, now: Instant, outbox: &mut Outbox) {
         // Set before anything is sent, so that peers do not mistake the pause for a network partition.
         self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });

@@ -213,7 +213,10 @@ impl Node {
                 let queued_there = Duration::from_micros(queued_us.unwrap_or(0).into());
                 coordinator.on_echo(turn, from, stamp, queued_there + turn.now.since(delay.received_at));
             }
-            Message::Ping => self.answer_peer(turn, from, &Message::Pong),
+            Message::Ping => {
+                self.detect_backlog(turn.now, delay.received_at, turn.outbox);
+                self.answer_peer(turn, from, &Message::Pong);
+            }
             // A pong only proves liveness, and `on_body` handles fragments.
             Message::Pong | Message::Fragment(_) => {}
         }

@@ -165,6 +165,14 @@ fn seeds_that_found_rare_faults_pass() {
         (947, FaultProfile::Disks),
         // A fallback replica with an old tombstone coordinates a REMOVE.
         (758, FaultProfile::Disks),
+        // The coordinator of a REMOVE that found nothing restarts from its log before it replies.
+        (715, FaultProfile::Disks),
+        // The only replica that had the value answers the retransmission of a REMOVE.
+        (947, FaultProfile::Crashes),
+        // An overloaded replica is declared deaf while its controller keeps sending.
+        (960, FaultProfile::Busy),
+        // A write that has been overwritten reaches a replica after a wipeout.
+        (189, FaultProfile::Rough),
     ];
     for (seed, profile) in seeds {
         let options = Options { trouble: Duration::from_secs(10), ..options(seed, Some(profile)) };

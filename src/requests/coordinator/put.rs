@@ -133,6 +133,10 @@ impl Coordinator {
         }
         let mut write =
             Write { key, version: op.version, value: change.value(), is_set: false, request: op.request };
+        if change.is_removal() && self.shared.replica.meta(partition, &key).is_none_or(|meta| meta.removed) {
+            // After a restart, a request in the log counts as a success. `finish` logs the actual outcome.
+            write.request = RequestKey(0);
+        }
         let mut plan = Plan::Refuse;
         let may_be_stale = change.is_removal() && self.may_have_stale_tombstone(turn, mutation);
         let outcome = self.shared.replica.apply_if(partition, &write, |mut meta| {
@@ -323,7 +327,7 @@ impl Coordinator {
         let status = committed.status();
         self.shared.record(turn, op.request, Progress::Done(status));
         self.trace_reply(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
-        if status == Status::NoSuchKey {
+        if status == Status::NoSuchKey || op.kind.polls_holders() {
             // No logged write carries this request, so log its outcome separately.
             self.shared.replica.note_done(
                 self.shared.clock.latest(turn.now),

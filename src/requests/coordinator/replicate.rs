@@ -297,7 +297,11 @@ impl Coordinator {
     fn may_precede_wipe(&self, op: &WriteOp, target: &Target) -> bool {
         // A witness knows the order itself, and would have answered `Applied`.
         let is_witness = op.client.fast_path != 0 && target.hint_for.is_none();
-        self.holds_nothing(op)
+        // A restart would give the newer write's value a version above the wipeout, even if it was acknowledged before.
+        let is_superseded =
+            self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);
+        is_superseded
+            || self.holds_nothing(op)
             || (op.ack != Ack::Pending
                 && !is_witness
                 && !inject!(self.shared.replica, wiped_writes_start_over))

@@ -74,6 +74,10 @@ impl Coordinator {
                     self.send_write(turn, token, &op, &target, &held);
                 }
                 Err(Wait::Fence) => {
+                    if op.kind.polls_holders() {
+                        // The status depends on this replica's answer, and a tombstone is as small as the notice.
+                        self.send_write(turn, token, &op, &target, &held);
+                    }
                     let Some(to) = turn.view.index_of(target.member) else { continue };
                     let (key, version) = (op.key.as_bytes().to_vec(), (op.version.time, op.version.writer));
                     let fence = Notice::Fence { token, key, version, is_set: held.is_set };

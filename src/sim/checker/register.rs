@@ -18,16 +18,24 @@ impl KeyChecker<'_> {
             findings.staleness.push(read.invoked.since(self.op(first).window().until));
             missed = self.missed_by(read, |write| self.last_end(write, read));
             exemption = match missed.last() {
-                Some(write) => self.exemptions.of_read(read, self.op(*write)),
+                Some(write) => self.may_miss(read, *write),
                 None => self.sources_of(read).rev().find_map(|write| self.retries[write]),
             };
         }
-        let required = missed.iter().find(|write| self.exemptions.of_read(read, self.op(**write)).is_none());
+        let required = missed.iter().find(|write| self.may_miss(read, **write).is_none());
         if let Some(&write) = required {
             self.report_stale(id, write, findings);
         }
         let is_wiped = || read.seen == Seen::Missing && self.is_wiped_between(latest, read);
         findings.reads.count(exemption.or_else(|| is_wiped().then_some(Exemption::Wipeout)));
+    }
+
+    /// Under `quorum`, wiping one of a write's holders can leave it on a minority.
+    fn may_miss(&self, read: &Op, write: OpId) -> Option<Exemption> {
+        let has_lost_majority = || self.model.is_quorum && self.is_wiped_between(Some(write), read);
+        self.exemptions
+            .of_read(read, self.op(write))
+            .or_else(|| has_lost_majority().then_some(Exemption::Wipeout))
     }
 
     /// The mutations that can have written what a read returned.

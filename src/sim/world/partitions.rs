@@ -102,10 +102,16 @@ impl World {
         let running = || {
             joined().filter(|(host, node)| host.state == State::Up && node.states().condition().is_serving())
         };
+        let sources = || {
+            nodes().filter(|(host, node)| {
+                host.state == State::Up
+                    && (node.states().condition().is_serving() || 0 < node.replica().usage().keys)
+            })
+        };
         let are_separate = !(faults.outages.is_empty() && faults.partitions.is_empty())
             && running().any(|(_, node)| {
                 !node.replica().keeps_data()
-                    && running().any(|(_, peer)| peer.me() != node.me() && is_unknown(node, peer))
+                    && sources().any(|(_, peer)| peer.me() != node.me() && is_unknown(node, peer))
             });
         let has_merged = is_open && !are_separate && nodes().all(|(_, node)| node.view().is_settled());
         let windows = &mut self.history.faults.separate_clusters;

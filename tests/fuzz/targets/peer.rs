@@ -8,7 +8,7 @@ use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, R
 use violet::peer::greeting::{Accord, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::notice::Notice;
-use violet::peer::{self, Answered, Envelope, FrameKey, MemberStatus, Message};
+use violet::peer::{self, Answered, Envelope, FrameKey, GroupEntry, MemberStatus, Message};
 use violet::time::{Duration, Instant};
 use violet_client::members::fields::Reader;
 use violet_client::wire::DATAGRAM_BYTES_MAX;
@@ -96,6 +96,10 @@ fn check_body(body: &[u8]) -> Option<()> {
         Message::Notice(body) => {
             let notice = Notice::decode(body)?;
             assert_eq!(Notice::decode(&notice.encode()), Some(notice));
+        }
+        Message::Writes { entries, .. } => {
+            let again = encoded(|out| GroupEntry::decode_all(entries).for_each(|entry| entry.encode(out)));
+            assert!(GroupEntry::decode_all(&again).eq(GroupEntry::decode_all(entries)));
         }
         Message::HintsLeft { layouts, .. } => {
             assert!(layouts.to_vecs().iter().skip(1).all(|list| list.is_sorted()))
