@@ -8,6 +8,7 @@ pub mod completeness;
 pub mod hint;
 pub mod import;
 pub mod listing;
+mod removals;
 pub mod restore;
 pub mod state;
 pub mod transfer;
@@ -45,6 +46,7 @@ pub struct Replica {
     /// What is known about gaps in this data.
     pub completeness: Completeness,
     claims: Claims,
+    removals: removals::Removals,
     limits: std::sync::OnceLock<Limits>,
     /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
     wipe_floor: AtomicU64,
@@ -63,6 +65,7 @@ impl Replica {
         Self {
             engine,
             claims: Claims::new(log.clone()),
+            removals: removals::Removals::default(),
             log,
             hints,
             witnesses,
@@ -103,9 +106,12 @@ impl Replica {
             self.engine.write(partition, &write.key, &record, may_use_reserve)
         };
         match written {
-            Written::Stored { existed } => (WriteOutcome::Applied, existed),
+            Written::Stored { existed } | Written::Older { existed } if value.is_some() => {
+                (WriteOutcome::Applied, existed)
+            }
+            Written::Stored { existed } => (WriteOutcome::Applied, self.removals.note(version, existed)),
             // A value newer than a delete did not exist at the time of that delete.
-            Written::Older { existed } => (WriteOutcome::Applied, existed && write.value.is_some()),
+            Written::Older { .. } => (WriteOutcome::Applied, self.removals.note(version, false)),
             Written::NoSpace => (WriteOutcome::NoSpace, false),
         }
     }

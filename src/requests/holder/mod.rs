@@ -50,20 +50,7 @@ impl Holder {
             return;
         }
         let (outcome, existed) = self.take_write(turn, &write, session, hint_for, replaces, only_if_present);
-        let decides_status = only_if_present || (write.value.is_none() && write.request == RequestKey(0));
-        let existed =
-            if decides_status { self.has_removed_value(turn, write.version, existed) } else { existed };
         self.shared.send(turn, from, &Message::Stored { token, outcome, existed });
-    }
-
-    /// Whether a tombstone has replaced a value here, now or earlier. A coordinator without the key takes a REMOVE's status
-    /// from this, so a retransmission must get the same answer as the first copy or the hint.
-    fn has_removed_value(&self, turn: &Turn<'_>, tombstone: Version, removes_now: bool) -> bool {
-        let key = RequestKey::of([tombstone.time, tombstone.writer].map(u64::to_le_bytes).as_flattened());
-        if removes_now {
-            self.shared.record(turn, key, Progress::Replicated);
-        }
-        removes_now || self.shared.reply_cache.look_up(turn.now, key.into()).is_some()
     }
 
     /// Stores a write, with a hint if this node is a fallback replica. Also returns whether the key had a value.
@@ -150,14 +137,6 @@ impl Holder {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let write = &Write { version: self.version_of(turn, write), ..*write };
-        if write.value.is_none() && write.request == RequestKey(0) {
-            let held = self.shared.replica.meta(partition, &write.key);
-            self.has_removed_value(
-                turn,
-                write.version,
-                held.is_some_and(|held| !held.removed && held.version < write.version),
-            );
-        }
         if self.shared.replica.replace(partition, write) == WriteOutcome::NoSpace {
             turn.outbox.count(Metric::RefusedSpace);
             // The hint must end either way, or a full node would never finish its catch-up.
