@@ -213,21 +213,21 @@ impl Forbidden {
     }
 }
 
-/// The function below which requests are worked on and answered.
-const REQUEST_PATH: &str = "server::Runner::run_batch";
+/// The functions that execute requests and that send their output.
+const REQUEST_PATH: [&str; 2] = ["server::Runner::run_batch", "server::Runner::flush"];
 
 /// Beginnings of names of library functions. What they do is the work of their caller.
 const LIBRARIES: [&str; 6] = ["alloc::", "allocator_api2::", "core::", "std::", "hashbrown::", "__rust"];
 
 /// Whether a sample was taken where requests are worked on.
 pub fn is_on_request_path(frames: &[&str]) -> bool {
-    frames.contains(&REQUEST_PATH)
+    frames.iter().any(|frame| REQUEST_PATH.contains(frame))
 }
 
 /// The function whose work led to a forbidden frame where requests are worked on: the one of ours that stands closest
 /// before it; `None` when there is no such frame.
 pub fn culprit<'a>(frames: &[&'a str], what: Forbidden) -> Option<&'a str> {
-    let start = frames.iter().position(|frame| *frame == REQUEST_PATH)?;
+    let start = frames.iter().position(|frame| REQUEST_PATH.contains(frame))?;
     let path = &frames[start..];
     let found = path.iter().position(|frame| what.is(frame))?;
     let is_ours = |frame: &&&str| !LIBRARIES.iter().any(|library| frame.starts_with(library));
@@ -276,11 +276,12 @@ mod tests {
         assert!(has("v-worker-1;server::Runner::run_batch;a;mi_malloc;x", Forbidden::Allocation));
         assert!(has("v-worker-1;server::Runner::run_batch;core::fmt::write", Forbidden::Formatting));
         assert!(has("v-worker-1;server::Runner::run_batch;sys_bind_[k]", Forbidden::SocketSetUp));
+        assert!(has("v-listener;server::Runner::flush;sys_bind_[k]", Forbidden::SocketSetUp));
         assert!(!has("v-control;control::Control::tick;mi_malloc", Forbidden::Allocation));
         assert!(!has("v-worker-1;server::Runner::run_batch;node::Node::handle", Forbidden::Allocation));
         let stack = [
             "v-worker-1",
-            REQUEST_PATH,
+            REQUEST_PATH[0],
             "storage::Blocks::read",
             "alloc::raw_vec::RawVec::grow",
             "mi_malloc",
