@@ -14,15 +14,15 @@
 //! Peer-lane [`frames`] for one member are coalesced into datagrams of up to [`JOINED_BYTES_MAX`]. Each has its own total
 //! length and tag.
 //!
-//! The tag is SipHash-2-4-128 over the receiver's id, which is not sent, the version and everything after the tag. Each
-//! lane's key is derived from the cluster key with BLAKE3. A process may accept a second key, for online key rotation. At
-//! these sizes SipHash takes a third to half the time of keyed BLAKE3, which cost 5% of a busy node's CPU.
+//! The tag ([`mac`]) covers the receiver's id, which is not sent, the version and everything after the tag. Each lane's key is
+//! derived from the cluster key with BLAKE3. A process may accept a second key, for online key rotation.
 //!
 //! Sequence numbers are per sender, receiver and lane. [`crate::cluster::Peer::accept`] rejects replayed and stale frames.
 
 mod fields;
 pub mod fragments;
 pub mod greeting;
+mod mac;
 pub mod message;
 pub mod notice;
 mod partition_set;
@@ -31,13 +31,12 @@ use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
 use fields::Reader;
 use greeting::{Accord, FoundingCount};
+use mac::{Mac, TAG_BYTES};
 pub use message::{
     Answered, ClientAddress, CompletionRecord, FastPath, GroupEntry, GroupOutcome, MemberLists, Message,
     ReadRole, Room, Roots, Write, WriteOutcome,
 };
 pub use partition_set::PartitionSet;
-use siphasher::sip128::{Hasher128, SipHasher24};
-use std::hash::Hasher;
 pub use violet_client::members::{conversation as bulk, questions as transfer};
 
 /// First bytes of a frame of the peer lane; the kernel steers by them.
@@ -96,7 +95,6 @@ impl std::fmt::Display for FrameVersions {
 const NEWEST_SHIFT: u32 = 9;
 const NEWEST_MAX: u8 = 63;
 const AWAITS_DATA_BIT: u32 = 15;
-const TAG_BYTES: usize = 16;
 const VERSION_AT: usize = PEER_MAGIC.len();
 const LENGTH_FROM: usize = VERSION_AT + 1;
 const TAG_FROM: usize = LENGTH_FROM + size_of::<u16>();
@@ -223,7 +221,7 @@ pub struct FrameKey {
     versions: FrameVersions,
     founding: FoundingCount,
     /// By founding count: the key that signs and verifies, and an optional one that only verifies.
-    keys: [([u8; 16], Option<[u8; 16]>); FoundingCount::VALUES],
+    keys: Box<[(Mac, Option<Mac>); FoundingCount::VALUES]>,
 }
 
 impl std::fmt::Debug for FrameKey {
@@ -263,17 +261,15 @@ impl FrameKey {
     }
 
     fn derive(magic: [u8; 4], context: &str, accord: &Accord) -> Self {
-        let key = |member_key: [u8; 32]| {
-            *blake3::derive_key(context, &member_key).first_chunk().expect("it has 32 bytes")
-        };
+        let key = |member_key: [u8; 32]| Mac::new(&blake3::derive_key(context, &member_key));
         Self {
             magic,
             versions: accord.frame_versions(),
             founding: accord.founding().clone(),
-            keys: std::array::from_fn(|count| {
+            keys: Box::new(std::array::from_fn(|count| {
                 let (own, accepted) = accord.member_keys(count);
                 (key(own), accepted.map(key))
-            }),
+            })),
         }
     }
 
@@ -310,7 +306,7 @@ impl FrameKey {
         body(out);
         // A frame too long for a datagram gets length 0, which fails verification.
         let length = u16::try_from(out.len() - start).unwrap_or(0);
-        let tag = tag(&self.keys[self.founding.get()].0, receiver, version, &out[start + SEALED_FROM..]);
+        let tag = self.keys[self.founding.get()].0.tag(receiver, version, &out[start + SEALED_FROM..]);
         let frame = &mut out[start..];
         frame[LENGTH_FROM..TAG_FROM].copy_from_slice(&length.to_le_bytes());
         frame[TAG_FROM..SEALED_FROM].copy_from_slice(&tag);
@@ -325,8 +321,8 @@ impl FrameKey {
             return None;
         }
         let claimed = bytes[TAG_FROM..].first_chunk::<TAG_BYTES>()?;
-        let is_of = |key: &[u8; 16]| {
-            let tag = tag(key, receiver, bytes[VERSION_AT], &bytes[SEALED_FROM..]);
+        let is_of = |key: &Mac| {
+            let tag = key.tag(receiver, bytes[VERSION_AT], &bytes[SEALED_FROM..]);
             constant_time_eq::constant_time_eq_16(claimed, &tag)
         };
         let (own, accepted) = &self.keys[self.founding.get()];
@@ -341,14 +337,6 @@ impl FrameKey {
         let envelope = Envelope { sender, generation, sequence, sent_at, member_status, newest };
         Some((envelope, reader.0))
     }
-}
-
-/// The tag covers the version, so a frame cannot be relabelled.
-fn tag(key: &[u8; 16], receiver: MemberId, version: u8, sealed: &[u8]) -> [u8; TAG_BYTES] {
-    let mut hasher = SipHasher24::new_with_key(key);
-    hasher.write(&receiver.0.wrapping_add(version.into()).to_le_bytes());
-    hasher.write(sealed);
-    hasher.finish128().as_bytes()
 }
 
 #[cfg(test)]
