@@ -6,16 +6,18 @@
 
 mod choices;
 mod load;
+mod networks;
 mod setting;
 #[cfg(test)]
 mod tests;
 mod value;
 
 pub use choices::{
-    BatchExecution, CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes, LogFormat, Protocol, ReadRule,
-    ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
+    AdminCommands, BatchExecution, CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes, LogFormat,
+    Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
 };
 pub use load::ConfigError;
+pub use networks::Networks;
 pub use setting::{Setting, UnknownSetting};
 pub use value::{Limits, OrAuto, SettingValue};
 
@@ -72,6 +74,19 @@ settings! {
          text key is ignored. Required on non-loopback addresses.";
     accepted_key_file "accepted-key-file": Option<PathBuf>, "file", "", ANY,
         "File with a second cluster key to accept from peers, for rolling key rotation.";
+    admin_commands "admin-commands": AdminCommands, "mode", "open", ANY,
+        "Who may send WIPEOUT, SHUTDOWN and Leave: any admitted client (open), only holders of the cluster key (key) \
+         or no client (off).";
+    allow_clients "allow-clients": Networks, "networks", "", ANY,
+        "Source networks that may send requests; empty allows all. Members and holders of the cluster key are exempt.";
+    client_key_file "client-key-file": Option<PathBuf>, "file", "", ANY,
+        "File with the key (16 to 4,096 bytes) with which clients must authenticate each request. Course clients \
+         cannot do that.";
+    accepted_client_key_file "accepted-client-key-file": Option<PathBuf>, "file", "", ANY,
+        "File with a second client key to accept, for key rotation.";
+    verify_source "verify-source": Switch, "switch", "off", ANY,
+        "Limit a reply to three times the size of its request, unless the source is in allow-clients or has returned a \
+         cookie. Prevents UDP amplification; course clients cannot return cookies.";
     protocol "protocol": Protocol, "layout", "auto", ANY,
         "Client wire formats to accept: raw (2015 and 2016), protobuf (since 2017) or auto (both).";
     replicas "replicas": usize, "members", "3", range(1, 7),

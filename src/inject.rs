@@ -13,6 +13,16 @@ macro_rules! inject {
 /// The bugs that tests can inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
+    /// An authentic request is executed although its counter or cookie is not fresh.
+    pub replayed_requests_execute: bool,
+    /// An authentic request is executed however long it was delayed.
+    pub withheld_requests_execute: bool,
+    /// The node's own error reply is executed as a command when it is echoed back.
+    pub echoed_replies_execute: bool,
+    /// Replies to unverified sources may have any size.
+    pub replies_are_not_limited: bool,
+    /// Other members answer unverified sources directly.
+    pub unverified_replies_bypass_the_front_end: bool,
     /// A write group is acknowledged after one replica's response.
     pub groups_commit_on_first_response: bool,
     /// A grouped write that a replica refused counts as stored.

@@ -32,7 +32,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use violet_client::wire::{self, Format, MessageId, Operation, Request};
+use violet_client::members::key;
+use violet_client::{Client, Format, RetryPolicy};
 
 /// Most nodes of a local cluster.
 pub const NODES_MAX: usize = 256;
@@ -94,7 +95,13 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
         cluster.nodes.push(files.start_node(plan, index, *address)?);
     }
     files.write_pids(&cluster)?;
-    match cluster.wait_for_members(format, interrupted)? {
+    let mut client = Client::new(addresses.clone()).expect("a cluster has at least one node");
+    // A node that cannot read its key reports that itself.
+    if let Ok(cluster_key) = key::read(&files.key) {
+        client = client.with_cluster_key(&cluster_key);
+    }
+    let client = client.with_format(format).with_policy(RetryPolicy::once(ANSWER_TIME_MAX));
+    match cluster.wait_for_members(client, interrupted)? {
         Joined::All => {}
         Joined::Interrupted => return Ok(INTERRUPTED_STATUS),
     }
@@ -363,14 +370,11 @@ struct Cluster {
 
 impl Cluster {
     /// Waits until every node counts all members and has compared what it holds with the others.
-    fn wait_for_members(&mut self, format: Format, interrupted: &AtomicBool) -> Result<Joined, ClusterError> {
-        let any: IpAddr = match self.nodes[0].address {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let socket = UdpSocket::bind((any, 0))
-            .and_then(|socket| socket.set_read_timeout(Some(ANSWER_TIME_MAX)).map(|()| socket))
-            .map_err(ClusterError::Socket)?;
+    fn wait_for_members(
+        &mut self,
+        mut client: Client,
+        interrupted: &AtomicBool,
+    ) -> Result<Joined, ClusterError> {
         let deadline = Instant::now() + JOIN_TIME_MAX;
         let mut waiting: VecDeque<usize> = (0..self.nodes.len()).collect();
         while let Some(index) = waiting.front().copied() {
@@ -383,7 +387,7 @@ impl Cluster {
                     return Err(node.died(status).into());
                 }
             }
-            let counted = count_of(&socket, format, self.nodes[index].address);
+            let counted = count_of(&mut client, self.nodes[index].address);
             if counted.is_some_and(|count| count.members == self.nodes.len() && count.settled) {
                 waiting.pop_front();
                 continue;
@@ -531,29 +535,15 @@ struct Count {
 }
 
 /// Asks a node how many members it counts; `None` when it does not answer in time.
-fn count_of(socket: &UdpSocket, format: Format, node: SocketAddr) -> Option<Count> {
-    let id = random_bytes().ok()?;
-    let operation = Operation::GetStats;
-    let mut datagram = Vec::new();
-    wire::encode_request(&Request { format, id: MessageId(id), operation }, &mut datagram);
-    if socket.send_to(&datagram, node).is_err() {
-        // A firewall refuses at once, and would be asked without a pause.
-        std::thread::sleep(ANSWER_TIME_MAX);
-        return None;
-    }
-    let deadline = Instant::now() + ANSWER_TIME_MAX;
-    let mut buffer = [0; wire::MESSAGE_BYTES_MAX];
-    while Instant::now() < deadline {
-        // A refused connection only says that the node is not there yet.
-        let bytes = socket.recv(&mut buffer).ok()?;
-        let response = wire::decode_response(format, operation.command(), &buffer[..bytes]);
-        // Late answers to earlier questions are passed over.
-        if let Some(response) = response.ok().filter(|response| response.id == MessageId(id)) {
-            let stats: serde_json::Value = serde_json::from_slice(response.value?.bytes).ok()?;
-            let members = usize::try_from(stats["members_alive"].as_u64()?).ok()?;
-            let settled = stats["catching_up"] == false && stats["repair"]["unsettled"] == 0;
-            return Some(Count { members, settled });
+fn count_of(client: &mut Client, node: SocketAddr) -> Option<Count> {
+    let stats = client.stats(node).inspect_err(|error| {
+        // A firewall or a refusal fails at once, which would make the caller spin.
+        if !matches!(error, violet_client::Error::TimedOut { .. }) {
+            std::thread::sleep(ANSWER_TIME_MAX);
         }
-    }
-    None
+    });
+    let stats: serde_json::Value = serde_json::from_str(&stats.ok()?).ok()?;
+    let members = usize::try_from(stats["members_alive"].as_u64()?).ok()?;
+    let settled = stats["catching_up"] == false && stats["repair"]["unsettled"] == 0;
+    Some(Count { members, settled })
 }

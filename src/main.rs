@@ -277,6 +277,9 @@ fn warn(config: &Config, members: &[SocketAddr]) {
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
+    if let Some(notice) = startup::open_access_warning(config) {
+        eprintln!("violet: {notice}");
+    }
     if let Some(notice) = startup::unlisted(config, members) {
         eprintln!("violet: {notice}");
     }

@@ -40,6 +40,7 @@ use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
 use crate::replica::{Replica, listing};
+use crate::requests::access::{Access, AccessKeys};
 use crate::requests::shared::reply_cache::ReplyCache;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
 use crate::storage::Budget;
@@ -56,8 +57,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::Status;
 use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS};
+use violet_client::{AccessKey, Status};
 
 /// Fixed memory overhead: code, stacks, tables and receive batches.
 /// Measured; see "Memory budget" in docs/internals/storage.md.
@@ -81,6 +82,8 @@ pub struct Boot {
     pub seed: u64,
     /// The key and settings that all members must share.
     pub accord: Accord,
+    /// The keys that clients must authenticate with; empty if they need none.
+    pub client_keys: Vec<AccessKey>,
     /// The seed addresses, which may include this node's.
     pub members: Vec<SocketAddr>,
     /// The sites given in the seed list.
@@ -208,8 +211,15 @@ impl Node {
             stale_after,
         );
         anti_entropy.adopt(&view, &view);
+        let settings = Settings::new(config);
+        let keys = AccessKeys {
+            client: boot.client_keys.clone(),
+            cluster: boot.accord.request_keys(),
+            cookie_secret: boot.accord.cookie_secret(boot.seed),
+        };
         let roles = Roles::new(Parts {
-            settings: Settings::new(config),
+            access: Access::new(config, settings.accept, keys, boot.seed),
+            settings,
             pid: boot.pid,
             link: link.clone(),
             clock,
@@ -484,6 +494,12 @@ impl Node {
         &self.replica
     }
 
+    /// The key with which this node queries other members as a client.
+    #[must_use]
+    pub fn request_key(&self) -> AccessKey {
+        self.roles.shared.access.cluster_key().clone()
+    }
+
     /// Recently logged events.
     #[must_use]
     pub fn events(&self) -> &Recent {
@@ -504,6 +520,7 @@ impl Node {
         }
         self.reassembly.get_mut().takes_spares_for_parts = bugs.parity_is_used_as_data;
         self.replica.hints.keeps_older.store(bugs.hint_keeps_older, Ordering::Relaxed);
+        self.roles.shared.access.bugs.get_or_init(|| bugs);
         self.replica.bugs.get_or_init(|| bugs);
     }
 }

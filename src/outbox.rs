@@ -144,6 +144,13 @@ impl Outbox {
         self.push(Lane::Client, asked, to, write);
     }
 
+    /// Removes the last datagram.
+    pub fn withdraw_last(&mut self) {
+        if let Some(send) = self.sends.pop() {
+            self.buffer.truncate(send.range.start);
+        }
+    }
+
     fn push(&mut self, lane: Lane, from: OwnAddress, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.buffer.len();
         write(&mut self.buffer);
@@ -202,9 +209,15 @@ impl Outbox {
         std::mem::take(&mut self.asks)
     }
 
-    /// Tells this node's user of an event. Only the control plane does, and seldom.
+    /// Emits an event for the log. Callers on the request path must limit their rate.
     pub fn say(&mut self, level: Level, name: &'static str, text: String) {
         self.news.push(Event { level, name, text });
+    }
+
+    /// Whether there are events to log.
+    #[must_use]
+    pub fn has_news(&self) -> bool {
+        !self.news.is_empty()
     }
 
     /// Takes out the events for this node's user; [`Outbox::clear`] leaves them alone.

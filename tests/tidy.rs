@@ -58,6 +58,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "wire",
             "ids",
+            "cookies",
             "exchange",
             "placement",
             "members",

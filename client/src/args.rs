@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use super::dump::{DumpArguments, LoadArguments};
+use super::dump::{DumpArguments, KeyFile, LoadArguments};
 use super::replicas::ReplicasArguments;
 use super::top::TopArguments;
 use super::watch::{FollowArguments, HotArguments, SlowArguments};
@@ -59,6 +59,17 @@ pub struct Arguments {
     /// Total timeout for a request and its retries, in milliseconds; failover and overload backoff add to it
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub timeout_ms: Option<u64>,
+
+    /// Hard time limit of each call, in milliseconds, including failover, overload backoff and all keys of a *-many command
+    #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400_000))]
+    pub deadline_ms: Option<u64>,
+
+    /// The key for nodes that have a client-key-file
+    #[arg(long, env = "VIOLET_CLIENT_KEY_FILE", global = true, value_name = "FILE")]
+    pub client_key_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub cluster_key: KeyFile,
 
     /// Do not fail over when the first server does not reply
     #[arg(long, global = true)]
@@ -185,6 +196,22 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it is an operator's command, which presents the cluster key to nodes that ask for a key.
+    pub fn is_administrative(&self) -> bool {
+        matches!(
+            self,
+            Self::Wipeout(_)
+                | Self::Shutdown { .. }
+                | Self::Leave(_)
+                | Self::Hot(_)
+                | Self::Slow(_)
+                | Self::Follow { .. }
+                | Self::Replicas(_)
+                | Self::Dump(_)
+                | Self::Load(_)
+        )
+    }
+
     /// Whether it asks every server of the list.
     pub fn asks_each(&self) -> bool {
         match self {

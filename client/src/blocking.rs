@@ -12,6 +12,7 @@
 //! servers that deduplicate only locally, failover can execute a request twice: a REMOVE may report "no such
 //! key", and a PUT may overwrite a later write. [`Client::without_second_server`] disables failover.
 //!
+//! A mutation is never resent later than [`RESEND_AGE_MAX`](crate::exchange::RESEND_AGE_MAX) after its first attempt.
 //! After a timeout, the operation may or may not have been executed. Writes carry
 //! [session IDs](crate::wire::session). A retry after an overload reply uses a new ID, as the protocol requires;
 //! see [`Client::with_same_id_after_overload`].
@@ -25,11 +26,14 @@ use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use crate::cookies::{Cookies, Keys};
 use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
 use crate::ids::{MessageIds, Session, random_number};
-use crate::pipeline::{Options, Pipeline};
+use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
 pub use crate::results::{Error, Stored};
 pub(crate) use crate::results::{parse_key, parse_put};
+use crate::wire::access::AccessKey;
+use crate::wire::batch::split_reply_id;
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status};
 use crate::zero_hop::ZeroHop;
 use calls::{Call, Sockets};
@@ -59,6 +63,8 @@ pub struct Client {
     process: u32,
     session: Session,
     keeps_id: bool,
+    /// The time limit of each call.
+    call_limit: Option<Duration>,
     ids: MessageIds,
     random: u64,
     sockets: Sockets,
@@ -79,6 +85,8 @@ pub(crate) struct Told {
     pub(crate) answered_by: Option<SocketAddr>,
     /// The id that was asked with last: overload may have changed it on the way.
     pub(crate) id: MessageId,
+    /// See [`Exchange::first_sent_at`].
+    first_sent_at: Option<Duration>,
     /// The reply.
     pub(crate) result: Result<Reply, Error>,
 }
@@ -99,6 +107,7 @@ impl Client {
             process: std::process::id(),
             session: Session::new(random_number()),
             keeps_id: false,
+            call_limit: None,
             ids: MessageIds::new(),
             random: random_number(),
             sockets: Sockets::new(),
@@ -144,6 +153,61 @@ impl Client {
     pub fn with_same_id_after_overload(mut self) -> Self {
         self.keeps_id = true;
         self
+    }
+
+    /// Ends every call after this time, including failover, overload backoff and all keys of a multi-key call. Unfinished
+    /// operations fail with [`Error::TimedOut`].
+    #[must_use]
+    pub fn with_deadline(mut self, limit: Duration) -> Self {
+        self.call_limit = Some(limit);
+        self
+    }
+
+    /// Sets the key for nodes that have a `client-key-file`.
+    #[must_use]
+    pub fn with_client_key(self, key: AccessKey) -> Self {
+        let keys = Keys { client: Some(key), ..self.keys().clone() };
+        self.with_keys(keys)
+    }
+
+    /// Sets the [cluster key](crate::members::key), which nodes with `admin-commands=key` require for WIPEOUT, SHUTDOWN and
+    /// Leave.
+    #[must_use]
+    pub fn with_cluster_key(self, cluster_key: &[u8; 32]) -> Self {
+        let keys = Keys { cluster: Some(AccessKey::cluster(cluster_key)), ..self.keys().clone() };
+        self.with_keys(keys)
+    }
+
+    /// Replaces both keys.
+    #[must_use]
+    pub fn with_keys(mut self, keys: Keys) -> Self {
+        self.sockets.cookies = Cookies::new(keys.clone());
+        self.reconfigure().keys = keys;
+        self
+    }
+
+    /// The keys that this client has.
+    #[must_use]
+    pub fn keys(&self) -> &Keys {
+        &self.options.keys
+    }
+
+    /// Runs a public call under the [deadline](Self::with_deadline). Nested calls share it.
+    pub(crate) fn within_deadline<T>(&mut self, call: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = self.sockets.deadline;
+        self.sockets.deadline = outer.or_else(|| Some(self.now().saturating_add(self.call_limit?)));
+        let result = call(self);
+        self.sockets.deadline = outer;
+        result
+    }
+
+    /// The time until the deadline of the current call.
+    pub(crate) fn time_left(&self) -> Duration {
+        self.sockets.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(self.now()))
+    }
+
+    fn run(&mut self, calls: &mut [Call]) {
+        self.within_deadline(|client| client.sockets.run(calls));
     }
 
     /// The options, for a change that also applies to later multi-key calls.
@@ -261,16 +325,19 @@ impl Client {
     /// # Errors
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask_any(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
-        if self.zero_hop.is_some() && operation.key().is_some() {
-            return self.ask_holders(operation);
-        }
+        self.within_deadline(|client| match client.zero_hop.is_some() && operation.key().is_some() {
+            true => client.ask_holders(operation),
+            false => client.ask_listed(operation),
+        })
+    }
+
+    fn ask_listed(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
         let mut others = self.turns();
         let first = others.remove(0);
         // One lost datagram is no reason to trouble another.
         let again = (!others.is_empty()).then_some(first);
         let turns = std::iter::once(first).chain(again).chain(others.iter().copied()).collect();
-        let id = self.draw_id(&operation);
-        let mut told = self.ask_in_turn(turns, id, operation);
+        let mut told = self.ask_in_turn(turns, None, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
         match told.result {
@@ -280,8 +347,7 @@ impl Client {
             _ => others.clear(),
         }
         if !others.is_empty() {
-            // Overload may have changed the id on the way, so the others get the last one.
-            told = self.ask_in_turn(others, told.id, operation);
+            told = self.ask_in_turn(others, Some(told), operation);
             self.note_asked(&told.asked);
         }
         let server = told.asked.last().copied().unwrap_or(first);
@@ -303,8 +369,8 @@ impl Client {
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
         let id = self.draw_id(&operation);
-        let mut call = self.call(vec![server], id, operation);
-        self.sockets.run(std::slice::from_mut(&mut call));
+        let mut call = Call::of(vec![server], self.exchange(id, operation));
+        self.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
 
@@ -315,8 +381,9 @@ impl Client {
         operation: Operation<'_>,
         policy: &RetryPolicy,
     ) -> Result<Reply, Error> {
-        let mut call = Call::new(vec![server], self.options.format, self.draw_plain_id(), operation, policy);
-        self.sockets.run(std::slice::from_mut(&mut call));
+        let mut call =
+            Call::new(vec![server], self.options.format, self.draw_plain_id(&operation), operation, policy);
+        self.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
 
@@ -328,10 +395,11 @@ impl Client {
         operation: Operation<'_>,
         policy: &RetryPolicy,
     ) -> Vec<Option<(Reply, Duration)>> {
-        let call =
-            |&server| Call::new(vec![server], self.options.format, self.draw_plain_id(), operation, policy);
+        let call = |&server| {
+            Call::new(vec![server], self.options.format, self.draw_plain_id(&operation), operation, policy)
+        };
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
-        self.sockets.run(&mut calls);
+        self.run(&mut calls);
         let told = |call: Call| {
             let took = call.took?;
             Some((call.into_result().ok()?, took))
@@ -339,19 +407,30 @@ impl Client {
         calls.into_iter().map(told).collect()
     }
 
-    /// Sends one request, rotating through the servers that have the address family of the first.
+    /// Sends one request, rotating through the servers that have the address family of the first. After an `earlier`
+    /// round it keeps that round's last ID, and returns its result if it is too late to send again.
     pub(crate) fn ask_in_turn(
         &mut self,
         mut servers: Vec<SocketAddr>,
-        id: MessageId,
+        earlier: Option<Told>,
         operation: Operation<'_>,
     ) -> Told {
         let is_ipv4 = servers[0].is_ipv4();
         servers.retain(|server| server.is_ipv4() == is_ipv4);
-        let mut call = self.call(servers, id, operation);
-        self.sockets.run(std::slice::from_mut(&mut call));
-        let asked = call.servers.iter().copied().cycle().take(call.sent).collect();
-        Told { asked, answered_by: call.answered_by, id: call.exchange.id(), result: call.into_result() }
+        let id = earlier.as_ref().map_or_else(|| self.draw_id(&operation), |earlier| earlier.id);
+        let first_sent_at = earlier.as_ref().and_then(|earlier| earlier.first_sent_at);
+        let mut call = Call::of(servers, self.exchange(id, operation).continuing(first_sent_at));
+        self.run(std::slice::from_mut(&mut call));
+        if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
+            return earlier;
+        }
+        Told {
+            asked: call.servers.iter().copied().cycle().take(call.sent).collect(),
+            answered_by: call.answered_by,
+            id: call.exchange.id(),
+            first_sent_at: call.exchange.first_sent_at(),
+            result: call.into_result(),
+        }
     }
 
     /// The ID for the only request in flight. That of a write acknowledges all earlier writes.
@@ -360,12 +439,17 @@ impl Client {
             self.detect_fork();
             return self.session.draw(0);
         }
-        self.draw_plain_id()
+        self.draw_plain_id(operation)
     }
 
-    fn draw_plain_id(&mut self) -> MessageId {
+    /// An ID outside the session. For texts and placement pages it asks for replies that need no IP fragments.
+    fn draw_plain_id(&mut self, operation: &Operation<'_>) -> MessageId {
         self.detect_fork();
-        self.ids.draw()
+        if !operation.returns_text() && !matches!(operation, Operation::GetPlacement { .. }) {
+            return self.ids.draw();
+        }
+        let bytes = self.options.datagram_bytes.unwrap_or(NETWORK_DATAGRAM_BYTES);
+        split_reply_id(bytes as u16, random_number())
     }
 
     /// Keeps a forked child from reusing its parent's IDs and reading its replies.
@@ -375,6 +459,7 @@ impl Client {
             (self.ids, self.session) = (MessageIds::new(), Session::new(random_number()));
             self.pipeline = None;
             self.sockets.close();
+            self.sockets.cookies = Cookies::new(self.options.keys.clone());
         }
     }
 
@@ -390,11 +475,11 @@ impl Client {
         operation: Operation<'_>,
     ) -> Vec<Result<Reply, Error>> {
         let call = |&server| {
-            let id = self.draw_plain_id();
-            self.call(vec![server], id, operation)
+            let id = self.draw_plain_id(&operation);
+            Call::of(vec![server], self.exchange(id, operation))
         };
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
-        self.sockets.run(&mut calls);
+        self.run(&mut calls);
         calls.into_iter().map(Call::into_result).collect()
     }
 
@@ -404,11 +489,11 @@ impl Client {
         Ok(reply)
     }
 
-    fn call(&self, servers: Vec<SocketAddr>, id: MessageId, operation: Operation<'_>) -> Call {
+    fn exchange(&self, id: MessageId, operation: Operation<'_>) -> Exchange {
         let request = Request { format: self.options.format, id, operation };
         let exchange = Exchange::new(&request, &self.options.policy);
         let exchange = if self.keeps_id { exchange.keeping_id() } else { exchange };
-        Call::of(servers, if self.options.patient { exchange.patient() } else { exchange })
+        if self.options.patient { exchange.patient() } else { exchange }
     }
 
     /// Picks a random server from the list.

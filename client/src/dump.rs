@@ -65,13 +65,18 @@ struct Options {
 /// Where the cluster's key is.
 #[derive(Debug, clap::Args)]
 pub struct KeyFile {
-    /// The cluster key file that the nodes use. Defaults to 'cluster.key' in the directory of the server
+    /// The nodes' cluster key, for administrative commands. Defaults to 'cluster.key' in the directory of the server
     /// list, if it exists
-    #[arg(long, env = "VIOLET_CLUSTER_KEY_FILE", value_name = "FILE")]
+    #[arg(long, env = "VIOLET_CLUSTER_KEY_FILE", global = true, value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
 }
 
 impl KeyFile {
+    /// Whether a file was named.
+    pub fn is_given(&self) -> bool {
+        self.cluster_key_file.is_some()
+    }
+
     /// Reads it; `list` is how the servers were given.
     pub fn read(&self, list: &str) -> Result<[u8; 32], Failure> {
         let beside = || Some(Path::new(list).with_file_name("cluster.key")).filter(|path| path.is_file());

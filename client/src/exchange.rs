@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use crate::wire::batch::{self, Batch};
 
-use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Request, Response, Status};
+use crate::wire::text_parts::{self, Reassembly};
+use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Operation, Request, Response, Status};
 
 /// Timeouts and retry limits for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +98,9 @@ impl Default for RetryPolicy {
 /// The minimum time for which a [patient](Exchange::patient) exchange retries on overload. It usually covers
 /// the time that restarted nodes need to find their peers.
 pub const OVERLOAD_PATIENCE: Duration = Duration::from_secs(5);
+/// A mutation is not resent later than this after an attempt that may have executed, whatever the retry policy says. Nodes
+/// deduplicate for 10 s, and a request can spend 2 s in their queues.
+pub const RESEND_AGE_MAX: Duration = Duration::from_millis(7_600);
 /// How long to wait for a server that is overloaded and does not say for how long.
 const UNNAMED_WAIT_MS: i32 = 250;
 
@@ -116,7 +120,7 @@ pub enum Step {
 pub enum Verdict {
     /// A reply to this request. Poll for the next step.
     Accepted,
-    /// Ignored: it has another ID or a bad checksum, or is malformed.
+    /// Not an answer: it has another ID or a bad checksum, is malformed, or is a part of an incomplete text.
     Foreign,
     /// Ignored: a duplicate, or a reply that arrived after the exchange ended.
     Late,
@@ -202,6 +206,13 @@ pub struct Exchange {
     backoff: Backoff,
     keeps_id: bool,
     is_patient: bool,
+    mutates: bool,
+    /// When the oldest attempt that may have executed was sent.
+    first_sent_at: Option<Duration>,
+    /// An attempt got no reply, so a later overload reply does not prove that the request was not executed.
+    has_timed_out: bool,
+    /// Set if the reply may arrive in parts.
+    parts: Option<Reassembly>,
     state: State,
 }
 
@@ -214,7 +225,13 @@ impl Exchange {
     pub fn new(request: &Request<'_>, policy: &RetryPolicy) -> Self {
         let mut datagram = Vec::new();
         wire::encode_request(request, &mut datagram);
-        Self::of_datagram(request.format, request.operation.command(), request.id, datagram, policy)
+        let Request { format, id, operation } = *request;
+        let may_split = operation.returns_text() && batch::reply_datagram_bytes(id).is_some();
+        Self {
+            mutates: operation.is_write() || operation == Operation::Wipeout,
+            parts: may_split.then(Reassembly::default),
+            ..Self::of_datagram(format, operation.command(), id, datagram, policy)
+        }
     }
 
     /// Prepares a batch as a single request. Decode the reply's value with [`batch::replies`].
@@ -222,7 +239,29 @@ impl Exchange {
     pub fn of_batch(batch: &Batch, format: Format, id: MessageId, policy: &RetryPolicy) -> Self {
         let mut datagram = Vec::new();
         batch.encode(format, id, &mut datagram);
-        Self::of_datagram(format, batch::COMMAND, id, datagram, policy)
+        let is_write = |request| {
+            wire::decode_request(request, wire::Accept::Auto).is_ok_and(|it| it.operation.is_write())
+        };
+        let mutates = batch::requests(format, &datagram).is_ok_and(|mut requests| requests.any(is_write));
+        Self { mutates, ..Self::of_datagram(format, batch::COMMAND, id, datagram, policy) }
+    }
+
+    /// Continues an exchange that timed out. Its [`Self::first_sent_at`] still limits the resending of a mutation.
+    pub(crate) fn continuing(self, first_sent_at: Option<Duration>) -> Self {
+        Self { first_sent_at, has_timed_out: first_sent_at.is_some(), ..self }
+    }
+
+    pub(crate) fn first_sent_at(&self) -> Option<Duration> {
+        self.first_sent_at
+    }
+
+    /// Whether the datagram may still be sent; see [`RESEND_AGE_MAX`].
+    pub(crate) fn may_send(&self, now: Duration) -> bool {
+        !self.mutates || self.first_sent_at.is_none_or(|first| now.saturating_sub(first) <= RESEND_AGE_MAX)
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
     }
 
     /// Retries on overload for at least [`OVERLOAD_PATIENCE`], even beyond the policy's limit. A reply
@@ -258,6 +297,10 @@ impl Exchange {
             backoff: Backoff::default(),
             is_patient: false,
             keeps_id: false,
+            mutates: false,
+            first_sent_at: None,
+            has_timed_out: false,
+            parts: None,
             state: State::Sending { attempt: 0 },
         }
     }
@@ -266,9 +309,15 @@ impl Exchange {
     pub fn poll(&mut self, now: Duration) -> Step {
         match self.state {
             State::Sending { attempt } => self.send_attempt(attempt, now),
-            State::Waiting { attempt, deadline } if deadline <= now => self.send_attempt(attempt + 1, now),
+            State::Waiting { attempt, deadline } if deadline <= now => {
+                self.has_timed_out = true;
+                self.send_attempt(attempt + 1, now)
+            }
             State::Waiting { deadline, .. } => Step::WaitUntil(deadline),
             State::Pausing { until } if until <= now => {
+                if !self.has_timed_out {
+                    self.first_sent_at = None;
+                }
                 if !self.keeps_id {
                     self.id = successor(self.id);
                     wire::replace_id(self.format, &mut self.datagram, self.id);
@@ -281,12 +330,13 @@ impl Exchange {
     }
 
     fn send_attempt(&mut self, attempt: usize, now: Duration) -> Step {
-        let Some(&wait) = self.policy.waits.get(attempt) else {
+        let Some(&wait) = self.policy.waits.get(attempt).filter(|_| self.may_send(now)) else {
             self.state = State::Done(Outcome::TimedOut);
             return Step::Done;
         };
         self.state = State::Waiting { attempt, deadline: now.saturating_add(wait) };
         self.attempts += 1;
+        self.first_sent_at.get_or_insert(now);
         Step::Send
     }
 
@@ -321,7 +371,14 @@ impl Exchange {
             }
             // A retry may have been executed although an earlier attempt was refused.
             (State::Waiting { .. } | State::Pausing { .. }, None) => {
-                self.state = State::Done(Outcome::Answered(Reply::from(&response)));
+                let mut reply = Reply::from(&response);
+                if let (Some(parts), Some(value)) = (&mut self.parts, &mut reply.value)
+                    && text_parts::is_part(value)
+                {
+                    let Some(text) = parts.add(value) else { return Verdict::Foreign };
+                    *value = text;
+                }
+                self.state = State::Done(Outcome::Answered(reply));
                 Verdict::Accepted
             }
         }

@@ -21,6 +21,7 @@
 #[cfg(any(feature = "async", test))]
 pub mod asynchronous;
 pub mod blocking;
+mod cookies;
 pub mod exchange;
 pub mod extensions;
 pub mod ids;
@@ -39,11 +40,13 @@ pub mod zero_hop;
 #[cfg(any(feature = "async", test))]
 pub use asynchronous::AsyncClient;
 pub use blocking::{Client, Error, Stored};
+pub use cookies::Keys;
 pub use exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 pub use extensions::SiblingValues;
 pub use ids::MessageIds;
 pub use pipeline::Pipeline;
 pub use placement::Placement;
 pub use servers::{Server, ServersError};
+pub use wire::access::{AccessKey, Refusal};
 pub use wire::{Context, Format, Key, MessageId, Operation, Request, Response, Siblings, Status, Value};
 pub use zero_hop::ZeroHop;

@@ -15,7 +15,7 @@ use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach};
 use clap::{CommandFactory, Parser};
@@ -25,7 +25,7 @@ use violet_cli_support::{text, usage};
 use violet_client::overview::Watcher;
 use violet_client::servers::{self, Found};
 use violet_client::wire::KEY_BYTES_MAX;
-use violet_client::{Client, Error, Format, Operation, Server, ServersError};
+use violet_client::{AccessKey, Client, Error, Format, Operation, Server, ServersError};
 
 /// A longer file is the wrong one. Other values that are too long are refused with their length.
 const VALUE_FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -65,6 +65,20 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     }
     if arguments.zero_hop {
         client = client.with_zero_hop();
+    }
+    if let Some(millis) = arguments.deadline_ms {
+        client = client.with_deadline(Duration::from_millis(millis));
+    }
+    if let Some(path) = &arguments.client_key_file {
+        let key = AccessKey::read_client(path).map_err(|why| Failure::Usage(format!("client key: {why}")))?;
+        client = client.with_client_key(key);
+    }
+    if arguments.command.is_administrative() || arguments.cluster_key.is_given() {
+        match arguments.cluster_key.read(list) {
+            Ok(key) => client = client.with_cluster_key(&key),
+            // Open nodes need no key, and the commands that always do report this themselves.
+            Err(failure) => report.hint(&format!("ignoring the cluster key: {}", failure.message())),
+        }
     }
     if !arguments.command.asks_each() {
         unknown.iter().for_each(|error| report.hint(&format!("{error}; skipping this server")));
@@ -181,7 +195,7 @@ impl Session<'_> {
         };
         let servers = self.client.servers().to_vec();
         let found = Client::new(servers)
-            .map(|client| client.with_format(format))
+            .map(|client| client.with_format(format).with_keys(self.client.keys().clone()))
             .and_then(|mut client| client.get(other));
         if matches!(found, Ok(Some(_))) {
             let name = if is_raw { "raw" } else { "protobuf" };

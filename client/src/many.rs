@@ -54,7 +54,16 @@ impl Client {
         commands: impl ExactSizeIterator<Item = Command<'a>>,
         convert: impl Fn(Output) -> T,
     ) -> Vec<Result<T, Error>> {
+        self.within_deadline(|client| client.run_pipeline(commands, convert))
+    }
+
+    fn run_pipeline<'a, T>(
+        &mut self,
+        commands: impl ExactSizeIterator<Item = Command<'a>>,
+        convert: impl Fn(Output) -> T,
+    ) -> Vec<Result<T, Error>> {
         let mut pipeline = self.take_pipeline();
+        let deadline = pipeline.now().saturating_add(self.time_left());
         let first = pipeline.engine.next_ticket();
         let mut results = Vec::with_capacity(commands.len());
         // The position in `results` of each ticket from `first` on.
@@ -64,7 +73,7 @@ impl Client {
         };
         for command in commands {
             while pipeline.is_full()
-                && let Some(completion) = pipeline.wait()
+                && let Some(completion) = pipeline.wait_until(deadline)
             {
                 record(&mut results, &positions, completion);
             }
@@ -78,16 +87,19 @@ impl Client {
                     results.push(None);
                 }
                 Err(SubmitError::Invalid(error)) => results.push(Some(Err(error))),
-                Err(SubmitError::Full) => unreachable!("the loop above made room"),
+                // The deadline has passed.
+                Err(SubmitError::Full) => results.push(None),
             }
         }
         pipeline.flush();
-        while let Some(completion) = pipeline.wait() {
+        while let Some(completion) = pipeline.wait_until(deadline) {
             record(&mut results, &positions, completion);
         }
         pipeline.engine.outage = None;
-        self.pipeline = Some(AssertUnwindSafe(pipeline));
-        results.into_iter().map(|result| result.expect("the pipeline is drained")).collect()
+        // Operations that missed the deadline must not be resent during the next call.
+        self.pipeline = (pipeline.pending() == 0).then_some(AssertUnwindSafe(pipeline));
+        let timed_out = || Err(Error::TimedOut { server: self.servers()[0], attempts: 1 });
+        results.into_iter().map(|result| result.unwrap_or_else(timed_out)).collect()
     }
 
     fn take_pipeline(&mut self) -> Box<Pipeline> {

@@ -123,6 +123,12 @@ impl Pipeline {
         self.poll(Duration::MAX)
     }
 
+    /// Like [`Self::wait`], but does no I/O after `deadline`.
+    #[inline]
+    pub(crate) fn wait_until(&mut self, deadline: Duration) -> Option<Completion> {
+        self.engine.next_completion().or_else(|| self.poll(deadline.checked_sub(self.now())?))
+    }
+
     /// Sends, then waits for a datagram, a timer, `until` or a readable `interrupt`, and handles what arrived.
     pub(crate) fn run_once(&mut self, until: Duration, interrupt: Option<BorrowedFd<'_>>) {
         self.send(Flush::Due);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::dump_line;
 use serde_json::{Map, Value, json};
 use violet_cli_support::text::{lines_shown, shown as in_one_line};
-use violet_client::{Error, Operation, Reply, ServersError, SiblingValues, Status, Stored};
+use violet_client::{Error, Operation, Refusal, Reply, ServersError, SiblingValues, Status, Stored};
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
 const EXIT_USAGE: u8 = 2;
@@ -77,7 +77,8 @@ impl Failure {
         }
     }
 
-    fn message(&self) -> String {
+    /// The text for the user.
+    pub fn message(&self) -> String {
         match self {
             Self::Usage(message)
             | Self::NotReached(message)
@@ -85,7 +86,7 @@ impl Failure {
             | Self::Refused(message) => message.clone(),
             Self::NoSuchKey(_) => "no such key".into(),
             Self::Server(error @ Error::TimedOut { .. }) => format!("{error}; is it running?"),
-            Self::Server(error) => error.to_string(),
+            Self::Server(error) => explain(error),
             Self::NoReply(servers) => {
                 format!("no reply from {}; check that the servers are running", servers.join(", "))
             }
@@ -99,6 +100,20 @@ impl Failure {
                 )
             }
         }
+    }
+}
+
+/// An error, with the option that resolves a refusal.
+fn explain(error: &Error) -> String {
+    let refusal = if let Error::Refused { status, .. } = error { Refusal::of(*status) } else { None };
+    match refusal {
+        Some(Refusal::ClientKeyRequired | Refusal::WrongClientKey) => {
+            format!("{error}; pass the nodes' client key with --client-key-file")
+        }
+        Some(Refusal::ClusterKeyRequired | Refusal::WrongClusterKey) => {
+            format!("{error}; pass the nodes' cluster key with --cluster-key-file")
+        }
+        _ => error.to_string(),
     }
 }
 

@@ -47,6 +47,10 @@ impl Client {
     /// # Errors
     /// Any [`Error`]; [`Error::Incomplete`] if the table is invalid or keeps changing between pages.
     pub fn fetch_placement(&mut self, server: SocketAddr) -> Result<Placement, Error> {
+        self.within_deadline(|client| client.fetch_pages(server))
+    }
+
+    fn fetch_pages(&mut self, server: SocketAddr) -> Result<Placement, Error> {
         let policy = page_policy();
         let mut pages = Pages::default();
         for _ in 0..PAGES_MAX {
@@ -75,15 +79,14 @@ impl Client {
         if !self.options.failover {
             targets.truncate(1);
         }
-        let id = self.draw_id(&operation);
-        let mut told = self.ask_in_turn(targets.clone(), id, operation);
+        let mut told = self.ask_in_turn(targets.clone(), None, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
         if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
             // As every client it tries once more, with the same id, elsewhere first.
             self.note_told(&told);
             targets.sort_by_key(|server| self.asked.contains(server));
-            told = self.ask_in_turn(targets, told.id, operation);
+            told = self.ask_in_turn(targets, Some(told), operation);
             self.note_asked(&told.asked);
         }
         self.note_told(&told);

@@ -371,6 +371,7 @@ mod tests {
 
     fn node(log: Option<Arc<Log>>) -> Arc<Node> {
         let boot = Boot {
+            client_keys: Vec::new(),
             now: crate::time::Instant::ZERO,
             pid: 1,
             seed: 1,

@@ -10,8 +10,8 @@ use crate::node::Node;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use violet_client::Client;
 use violet_client::overview::{self, Answer, Listed, Sheet};
+use violet_client::{Client, Keys};
 
 /// The page. After a change to its script or style a test below says how its policy has to name them.
 pub const HTML: &str = include_str!("page/cluster.html");
@@ -90,8 +90,10 @@ fn look(node: &Node, sheet: &mut Sheet, now: Duration) -> serde_json::Value {
     let (alive, down): (Vec<Listed>, Vec<Listed>) = others.into_iter().partition(|member| member.is_alive);
     let addresses: Vec<SocketAddr> = alive.iter().map(|member| member.address).collect();
     // Without other members there is nobody to ask, and a client wants somebody.
+    let mut keys = Keys::default();
+    keys.cluster = Some(node.request_key());
     let answers = Client::new(addresses.clone())
-        .map(|mut client| overview::ask(&mut client, &addresses))
+        .map(|client| overview::ask(&mut client.with_keys(keys), &addresses))
         .unwrap_or_default();
     let own_answer = Answer { stats: node.stats_json(), after: None };
     let told = own.into_iter().map(|member| (member, Some(own_answer.clone())));
@@ -155,6 +157,7 @@ mod tests {
         let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
         let address = silent.local_addr().expect("its address");
         let boot = Boot {
+            client_keys: Vec::new(),
             now: crate::time::Instant::ZERO,
             pid: 1,
             seed: 1,

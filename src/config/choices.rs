@@ -55,6 +55,15 @@ choices! {
         /// Directly, until a client shows that it cannot take replies from another address.
         Auto "auto"
     }
+    /// Who may send WIPEOUT, SHUTDOWN and Leave.
+    AdminCommands {
+        /// Any client that may send requests.
+        Open "open"
+        /// Only holders of the cluster key.
+        Key "key"
+        /// No client.
+        Off "off"
+    }
     /// Which client wire formats the node accepts.
     Protocol {
         /// Both.

@@ -77,6 +77,10 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "Access control",
+        &["admin-commands", "allow-clients", "client-key-file", "accepted-client-key-file", "verify-source"],
+    ),
+    (
         "Storage and replication",
         &[
             "data",

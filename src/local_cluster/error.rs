@@ -30,8 +30,6 @@ pub enum ClusterError {
     PortInUse(SocketAddr),
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, #[source] io::Error),
-    #[error("cannot open a socket: {0}")]
-    Socket(#[source] io::Error),
     #[error("{0} is in use by a running cluster; stop that one or choose another --dir")]
     DirectoryInUse(PathBuf),
     #[error("cannot {action} {path}: {source}")]

@@ -234,6 +234,7 @@ mod tests {
     fn start_with(config: &Config, disk: &mut Disk, now: Instant) -> Result<(Arc<Node>, DiskPlane), Damage> {
         let log = Arc::new(Log::new(1 << 20, config.partitions_log2));
         let boot = Boot {
+            client_keys: Vec::new(),
             now,
             pid: 1,
             seed: 1,

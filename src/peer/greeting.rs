@@ -21,6 +21,7 @@ use std::hash::Hasher;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use violet_client::AccessKey;
 use violet_client::members::conversation::BulkKey;
 use violet_client::members::key;
 use xxhash_rust::xxh3::xxh3_64;
@@ -116,6 +117,20 @@ impl Accord {
     pub fn member_keys(&self, founding: usize) -> ([u8; 32], Option<[u8; 32]>) {
         let derive = |key| self.member_key_by(key, founding);
         (derive(&self.cluster_key), self.accepted_key.as_ref().map(derive))
+    }
+
+    /// The keys that authenticate operators' requests: this node's own first.
+    #[must_use]
+    pub fn request_keys(&self) -> Vec<AccessKey> {
+        [Some(self.cluster_key), self.accepted_key].iter().flatten().map(AccessKey::cluster).collect()
+    }
+
+    /// The secret for the client cookies of the process with this seed.
+    #[must_use]
+    pub fn cookie_secret(&self, seed: u64) -> [u8; 16] {
+        let secret =
+            blake3::derive_key("violet cookies", &[&self.cluster_key[..], &seed.to_le_bytes()].concat());
+        *secret.first_chunk().expect("a key has 32 bytes")
     }
 
     fn settings(&self, founding: usize) -> impl Iterator<Item = (&'static str, String)> {

@@ -8,7 +8,7 @@
 
 use super::coordinator::group::GroupTarget;
 use super::coordinator::write_op::{Phase, TargetState, WriteOp};
-use super::front_end::batch::{self, Batch};
+use super::front_end::batch::Batch;
 use super::{Client, Shared, Turn};
 use crate::config::WriteRule;
 use crate::ids::{MemberId, OwnAddress};
@@ -129,7 +129,7 @@ impl Shared {
             let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
             if client.front_end.is_none() {
                 self.send_reply(turn, asked, client.address, write);
-            } else if batch::place_of(client.address).is_none() {
+            } else if !client.needs_proxy {
                 turn.outbox.reply(asked, client.address, write);
             }
         }

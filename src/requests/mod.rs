@@ -11,6 +11,7 @@
 //!
 //! Invariant: the loss ledger counts each request exactly once, as answered, forwarded, or dropped for one reason.
 
+pub mod access;
 mod commit;
 pub mod coordinator;
 pub mod front_end;

@@ -8,7 +8,6 @@ use super::batch::PooledBatch;
 use super::bulk::BulkLine;
 use super::is_gossip;
 use super::job::{JobInlet, Runner, Shared};
-use super::logging::log_format;
 use super::transport::Receiver;
 use crate::control::Control;
 use crate::ids::OwnAddress;
@@ -233,10 +232,7 @@ impl Controller {
             self.ticked_at = now;
             self.control.tick(now, &mut self.runner.outbox);
         }
-        for event in self.runner.outbox.take_news() {
-            let unix_ms = log_format::tell(&event);
-            self.node.events().keep(unix_ms, event);
-        }
+        self.runner.log_events(&*self.node);
         self.runner.exit_if_asked(&*self.node);
         self.runner.flush();
         self.shared.wake_for(|| self.node.next_deadline());

@@ -5,9 +5,9 @@
 
 use super::batch::{Batch, BatchPool, PooledBatch};
 use super::clock::Clock;
-use super::logging::request_log;
-use super::logging::stderr;
+use super::logging::{log_format, request_log, stderr};
 use super::transport::Sender;
+use crate::events::Event;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
@@ -43,6 +43,8 @@ pub(super) trait DataPlane: Send + Sync + 'static {
     fn log_offsets(&self) -> (u64, u64) {
         (0, 0)
     }
+    /// Keeps a logged event for the statistics.
+    fn keep_event(&self, _unix_ms: u64, _event: Event) {}
 }
 
 impl DataPlane for Node {
@@ -60,6 +62,9 @@ impl DataPlane for Node {
     }
     fn log_offsets(&self) -> (u64, u64) {
         self.replica().log_offsets()
+    }
+    fn keep_event(&self, unix_ms: u64, event: Event) {
+        self.events().keep(unix_ms, event);
     }
 }
 
@@ -214,6 +219,16 @@ impl Runner {
                 (sends_seen, bytes) = (0, 0);
             }
         }
+        if self.outbox.has_news() {
+            self.log_events(plane);
+        }
+    }
+
+    /// Logs the events in the outbox.
+    pub(super) fn log_events(&mut self, plane: &impl DataPlane) {
+        for event in self.outbox.take_news() {
+            plane.keep_event(log_format::tell(&event), event);
+        }
     }
 
     fn run_one(&mut self, plane: &impl DataPlane, datagram: &Datagram<'_>) {
@@ -258,6 +273,7 @@ impl Runner {
     /// handing anything over. What it keeps in a directory is written there before.
     pub(super) fn exit_if_asked(&mut self, plane: &impl DataPlane) {
         if self.outbox.wants_exit() {
+            self.log_events(plane);
             let until = self.clock.now() + LAST_WRITES_MAX;
             let (changes, _) = plane.log_offsets();
             while plane.log_offsets().1 < changes && self.clock.now() < until {

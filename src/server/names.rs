@@ -87,6 +87,7 @@ mod tests {
         let config = Config { listen, servers: Some(list.clone()), ..Config::default() };
         let start = |members: &[u16]| {
             let boot = Boot {
+                client_keys: Vec::new(),
                 now: Instant::from_nanos(1),
                 pid: 1,
                 seed: 1,

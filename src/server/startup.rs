@@ -2,7 +2,7 @@
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
-use crate::config::Config;
+use crate::config::{AdminCommands, Config, Switch};
 use crate::ids::Site;
 use crate::log::Log;
 use crate::node::Boot;
@@ -14,6 +14,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use violet_client::AccessKey;
 use violet_client::members::key;
 use violet_client::servers::{self, ServersError};
 
@@ -43,6 +44,12 @@ pub enum BootError {
     TwoIdentities { advertise: SocketAddr, listen: SocketAddr },
     #[error("{setting}: {reason}")]
     Key { setting: &'static str, reason: String },
+    #[error("accepted-client-key-file needs client-key-file")]
+    SecondClientKeyAlone,
+    #[error(
+        "{0}: this is the cluster key, with which a client could join the cluster; create a separate key"
+    )]
+    SharedKey(&'static str),
     #[error("servers: {0}")]
     Servers(#[from] ServersError),
     #[error("servers: {path}: {source}")]
@@ -86,6 +93,7 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     if let Some(path) = &config.accepted_key_file {
         accord = accord.accepting(read_key("accepted-key-file", path)?);
     }
+    let client_keys = client_keys(config, &accord)?;
     let Listed { members: list, unknown } = members(config)?;
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
     let sites = list.into_iter().filter(|(_, site)| !site.is_none()).collect();
@@ -93,7 +101,7 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     check_advertised(config, &members)?;
     let (pid, seed) = (std::process::id(), random_seed()?);
     let log = config.data.as_ref().map(|_| Arc::new(Log::new(log_bytes(config), config.partitions_log2)));
-    Ok((Boot { now, pid, seed, accord, members, sites, log, huge_pages: true }, unknown))
+    Ok((Boot { now, pid, seed, accord, client_keys, members, sites, log, huge_pages: true }, unknown))
 }
 
 /// Size of the log buffer.
@@ -136,8 +144,7 @@ fn check_addresses(config: &Config) -> Result<(), BootError> {
     if address.is_ipv4() != config.listen.is_ipv4() {
         return Err(BootError::AdvertiseFamily { advertise: address, listen: config.listen });
     }
-    let is_open = [config.listen, address].iter().any(|address| !address.ip().is_loopback());
-    if is_open && config.cluster_key_file.is_none() {
+    if is_exposed(config) && config.cluster_key_file.is_none() {
         return Err(BootError::KeyRequired(config.listen));
     }
     Ok(())
@@ -185,6 +192,48 @@ fn cluster_key(config: &Config) -> Result<[u8; 32], BootError> {
         return Ok(key::development());
     };
     read_key("cluster-key-file", path)
+}
+
+fn client_keys(config: &Config, accord: &Accord) -> Result<Vec<AccessKey>, BootError> {
+    if config.client_key_file.is_none() && config.accepted_client_key_file.is_some() {
+        return Err(BootError::SecondClientKeyAlone);
+    }
+    let read = |setting, path: &Path| {
+        let key = AccessKey::read_client(path).map_err(|reason| BootError::Key { setting, reason })?;
+        let is_shared =
+            key::read(path).is_ok_and(|key| accord.request_keys().contains(&AccessKey::cluster(&key)));
+        if is_shared { Err(BootError::SharedKey(setting)) } else { Ok(key) }
+    };
+    [
+        ("client-key-file", &config.client_key_file),
+        ("accepted-client-key-file", &config.accepted_client_key_file),
+    ]
+    .into_iter()
+    .filter_map(|(setting, path)| Some(read(setting, path.as_ref()?)))
+    .collect()
+}
+
+/// A warning if any host that can reach a non-loopback address can abuse the node.
+#[must_use]
+pub fn open_access_warning(config: &Config) -> Option<String> {
+    let admits_anyone = config.allow_clients.is_empty() && config.client_key_file.is_none();
+    let risks = [
+        (config.admin_commands == AdminCommands::Open, "erase its data or stop it (set admin-commands=key)"),
+        (config.verify_source == Switch::Off, "use it for UDP amplification (set verify-source=on)"),
+    ];
+    let risks: Vec<_> = risks.into_iter().filter(|(applies, _)| *applies).map(|(_, risk)| risk).collect();
+    (admits_anyone && is_exposed(config) && !risks.is_empty()).then(|| {
+        format!(
+            "warning: this node is open on {}: any host that reaches it can {}; allow-clients or client-key-file \
+             also protects the keys",
+            config.listen,
+            risks.join(" and ")
+        )
+    })
+}
+
+fn is_exposed(config: &Config) -> bool {
+    [config.listen, config.address()].iter().any(|address| !address.ip().is_loopback())
 }
 
 fn read_key(setting: &'static str, path: &Path) -> Result<[u8; 32], BootError> {

@@ -227,6 +227,7 @@ impl Host {
         self.boots += 1;
         self.started_at = now;
         let boot = Boot {
+            client_keys: Vec::new(),
             now: self.local(now),
             pid: self.boots,
             seed: self.rng.roll(),

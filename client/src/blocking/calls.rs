@@ -1,4 +1,4 @@
-//! Exchanges under way: any number at once, over one socket for each address family.
+//! Runs any number of exchanges at once, over one socket for each address family.
 //!
 //! A [`Call`] is one exchange with one server, or with several that take turns. [`Sockets::run`] sends what is
 //! due, waits for the next datagram or the next deadline, and ends when all calls have. Replies find their call
@@ -9,11 +9,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::Error;
+use crate::cookies::{CHALLENGES_MAX, Cookies};
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 use crate::udp::{is_passing, open};
+use crate::wire::access::{self, RefusalReply};
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
 
-/// The shortest time-out that a socket is given: zero would mean "for ever".
+/// The shortest socket timeout; zero would disable it.
 const RECEIVE_WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// One exchange, with one server or with several that take turns.
@@ -23,6 +25,8 @@ pub(super) struct Call {
     /// Datagrams so far.
     pub(super) sent: usize,
     pub(super) exchange: Exchange,
+    /// Refusals that were answered by resending with a cookie.
+    challenges: u32,
     pub(super) answered_by: Option<SocketAddr>,
     /// When the first datagram went out.
     begun: Option<Instant>,
@@ -50,6 +54,7 @@ impl Call {
             servers,
             sent: 0,
             exchange,
+            challenges: 0,
             answered_by: None,
             begun: None,
             took: None,
@@ -64,23 +69,23 @@ impl Call {
     }
 
     /// Sends what is due and returns when something is due next; `None` when this call is over.
-    fn advance(&mut self, now: Duration, socket: &UdpSocket) -> Option<Duration> {
+    fn advance(&mut self, now: Duration, sender: &mut Sender<'_>) -> Option<Duration> {
         while self.failure.is_none() {
             match self.exchange.poll(now) {
                 Step::WaitUntil(time) => return Some(time),
                 Step::Done => return None,
-                Step::Send => self.send(socket),
+                Step::Send => self.send(now, sender),
             }
         }
         None
     }
 
     /// Sends to the server whose turn it is. Those that the system cannot reach lose theirs.
-    fn send(&mut self, socket: &UdpSocket) {
+    fn send(&mut self, now: Duration, sender: &mut Sender<'_>) {
         self.begun.get_or_insert_with(Instant::now);
         for _ in 0..self.servers.len() {
             self.sent += 1;
-            match socket.send_to(self.exchange.datagram(), self.server()) {
+            match sender.send(now, self.server(), self.exchange.datagram()) {
                 Ok(_) => return self.unsent = None,
                 // A datagram that the system could not take now is as good as lost; the retries see to it.
                 Err(error) if is_passing(&error) => return self.unsent = None,
@@ -88,6 +93,32 @@ impl Call {
                 Err(error) => self.unsent = Some(error),
             }
         }
+    }
+
+    /// Resends at once if a datagram asks for a proof that this client can give. Returns whether it did.
+    fn on_challenge(
+        &mut self,
+        now: Duration,
+        from: SocketAddr,
+        bytes: &[u8],
+        sender: &mut Sender<'_>,
+    ) -> bool {
+        let reply = RefusalReply::decode(self.exchange.format(), bytes);
+        let Some(reply) = reply.filter(|reply| reply.id == self.exchange.id()) else { return false };
+        // A host with several addresses may reply from another one.
+        let server = if self.servers.contains(&from) { from } else { self.server() };
+        if self.exchange.outcome().is_some()
+            || CHALLENGES_MAX * self.exchange.attempts() <= self.challenges
+            || !sender.cookies.accept(now, server, &reply)
+        {
+            return false;
+        }
+        self.challenges += 1;
+        if self.exchange.may_send(now) {
+            // The next attempt reports a lasting error.
+            let _ = sender.send(now, server, self.exchange.datagram());
+        }
+        true
     }
 
     /// Takes a datagram; whether it is the answer.
@@ -123,10 +154,30 @@ impl Call {
     }
 }
 
+/// A socket that seals requests for the servers that ask for it.
+struct Sender<'a> {
+    socket: &'a UdpSocket,
+    cookies: &'a mut Cookies,
+}
+
+impl Sender<'_> {
+    fn send(&mut self, now: Duration, to: SocketAddr, request: &[u8]) -> io::Result<usize> {
+        if !self.cookies.seals(now, to) {
+            return self.socket.send_to(request, to);
+        }
+        let mut sealed = Vec::with_capacity(access::HEADER_BYTES + request.len());
+        self.cookies.seal(now, to, request, &mut sealed);
+        self.socket.send_to(&sealed, to)
+    }
+}
+
 /// The sockets of a client, one per address family, opened when needed and kept.
 #[derive(Debug)]
 pub(super) struct Sockets {
     pub(super) started: Instant,
+    pub(super) cookies: Cookies,
+    /// When the current call of the client must end, measured from `started`.
+    pub(super) deadline: Option<Duration>,
     ipv4: Option<UdpSocket>,
     ipv6: Option<UdpSocket>,
     buffer: Vec<u8>,
@@ -134,7 +185,14 @@ pub(super) struct Sockets {
 
 impl Sockets {
     pub(super) fn new() -> Self {
-        Self { started: Instant::now(), ipv4: None, ipv6: None, buffer: vec![0; DATAGRAM_BYTES_MAX] }
+        Self {
+            started: Instant::now(),
+            cookies: Cookies::default(),
+            deadline: None,
+            ipv4: None,
+            ipv6: None,
+            buffer: vec![0; DATAGRAM_BYTES_MAX],
+        }
     }
 
     /// Closes the sockets; the next call opens new ones.
@@ -160,12 +218,17 @@ impl Sockets {
             Some(socket) => socket,
             None => open(first.server())?,
         };
-        let socket = slot.insert(socket);
+        let socket = &*slot.insert(socket);
+        let mut sender = Sender { socket, cookies: &mut self.cookies };
+        let deadline = self.deadline.unwrap_or(Duration::MAX);
         loop {
             let now = self.started.elapsed();
-            let next = calls.iter_mut().filter_map(|call| call.advance(now, socket)).min();
+            if deadline <= now {
+                return Ok(());
+            }
+            let next = calls.iter_mut().filter_map(|call| call.advance(now, &mut sender)).min();
             let Some(next) = next else { return Ok(()) };
-            let wait = next.saturating_sub(self.started.elapsed()).max(RECEIVE_WAIT_MIN);
+            let wait = next.min(deadline).saturating_sub(self.started.elapsed()).max(RECEIVE_WAIT_MIN);
             socket.set_read_timeout(Some(wait))?;
             let (bytes, from) = match socket.recv_from(&mut self.buffer) {
                 Ok((length, from)) => (&self.buffer[..length], from),
@@ -174,7 +237,12 @@ impl Sockets {
             };
             let now = self.started.elapsed();
             // The id tells which call a reply belongs to. A reply that fits no call is late or foreign.
-            let _ = calls.iter_mut().any(|call| call.on_datagram(now, from, bytes));
+            let _ = calls.iter_mut().any(|call| {
+                call.on_challenge(now, from, bytes, &mut sender) || call.on_datagram(now, from, bytes)
+            });
+            if access::is_seal_unsupported(bytes) {
+                sender.cookies.forget(from);
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 //! operations again. Replies are matched by the operation's own ID, so a late one still counts. Queues and
 //! flights hold sequence numbers, which stop resolving once the operation is complete.
 
+mod access;
 mod receive;
 mod retry;
 mod transmit;
@@ -19,7 +20,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::key_order::KeyOrder;
 use super::router::Router;
 use super::window::Window;
-use super::{Command, Completion, Error, Options, OptionsError, Output, SubmitError, Ticket};
+use super::{Command, Completion, Datagrams, Error, Options, OptionsError, Output, SubmitError, Ticket};
+use crate::cookies::Cookies;
 use crate::exchange::{Backoff, scramble};
 use crate::ids::Session;
 use crate::placement::Placement;
@@ -46,6 +48,9 @@ const FIRST_REPLY_BYTES: usize = 512;
 pub struct Engine {
     options: Options,
     router: Router,
+    cookies: Cookies,
+    /// Swapped with the caller's buffer when datagrams are sealed.
+    sealed: Datagrams,
     window: Window,
     order: KeyOrder,
     slots: Vec<Slot>,
@@ -116,6 +121,8 @@ struct Attempts {
     retries: u32,
     batch_timeouts: u32,
     single_timeouts: u32,
+    /// Refusals that were answered by resending with a cookie.
+    challenges: u32,
     /// An attempt got no reply, so it may have executed.
     has_timed_out: bool,
     /// When the oldest attempt that may have executed was due.
@@ -165,6 +172,8 @@ impl Engine {
         options.check()?;
         Ok(Self {
             router: Router::new(servers, &options, scramble(!seed)),
+            cookies: Cookies::new(options.keys.clone()),
+            sealed: Datagrams::default(),
             window: Window::new(Session::new(seed)),
             order: KeyOrder::new(options.window),
             slots: Vec::new(),

@@ -8,9 +8,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{LOOPBACK_DATAGRAM_BYTES, NETWORK_DATAGRAM_BYTES};
+use crate::cookies::{CHALLENGES_MAX, Cookies};
 use crate::exchange::{Exchange, Outcome, Step, Verdict};
 use crate::placement::{Pages, Placement};
 use crate::routing::{ZeroHop, page_policy};
+use crate::wire::access::RefusalReply;
 use crate::wire::placement::Page;
 use crate::wire::{self, Format, MessageId, Operation, Request, batch};
 
@@ -33,6 +35,8 @@ struct Fetch {
     server: usize,
     pages: Pages,
     exchange: Exchange,
+    /// Refusals of this page that were answered by asking again with a cookie.
+    challenges: u32,
 }
 
 /// Servers are identified by indices, which never change.
@@ -188,13 +192,14 @@ impl Router {
         let healthy: Vec<usize> = all.filter(|&server| self.is_healthy(server)).collect();
         if let Some(&server) = healthy.get(self.fetches % healthy.len().max(1)) {
             self.fetches += 1;
-            self.request_page(server, Pages::default());
+            self.request_page(server, Pages::default(), 0);
         }
     }
 
-    fn request_page(&mut self, server: usize, pages: Pages) {
+    fn request_page(&mut self, server: usize, pages: Pages, challenges: u32) {
         let request = self.request(server, Operation::GetPlacement { offset: pages.wanted() });
-        self.fetch = Some(Fetch { server, pages, exchange: Exchange::new(&request, &page_policy()) });
+        self.fetch =
+            Some(Fetch { server, pages, exchange: Exchange::new(&request, &page_policy()), challenges });
     }
 
     fn request(&mut self, server: usize, operation: Operation<'static>) -> Request<'static> {
@@ -226,6 +231,21 @@ impl Router {
         Some(server)
     }
 
+    /// Asks for a refused page again if the cookie can help. Returns whether it did.
+    pub(super) fn on_challenge(
+        &mut self,
+        now: Duration,
+        reply: &RefusalReply,
+        cookies: &mut Cookies,
+    ) -> bool {
+        let fetch = self.fetch.take_if(|fetch| {
+            fetch.exchange.id() == reply.id
+                && fetch.challenges < CHALLENGES_MAX
+                && cookies.accept(now, self.servers[fetch.server].address, reply)
+        });
+        fetch.map(|fetch| self.request_page(fetch.server, fetch.pages, fetch.challenges + 1)).is_some()
+    }
+
     /// Handles a reply to a page request or probe. Returns whether it was one.
     pub(super) fn on_reply(&mut self, now: Duration, id: MessageId, datagram: &[u8]) -> bool {
         if let Some(fetch) = &mut self.fetch
@@ -239,12 +259,12 @@ impl Router {
     }
 
     fn end_page(&mut self, now: Duration) {
-        let Some(Fetch { server, mut pages, exchange }) = self.fetch.take() else { return };
+        let Some(Fetch { server, mut pages, exchange, .. }) = self.fetch.take() else { return };
         let Some(Outcome::Answered(reply)) = exchange.outcome() else { return self.table.on_untold(now) };
         let offset = pages.wanted();
         match Page::decode(&reply.value.unwrap_or_default()).and_then(|page| pages.take(&page)) {
             Ok(Some(placement)) => self.install(now, placement),
-            Ok(None) if offset < pages.wanted() => self.request_page(server, pages),
+            Ok(None) if offset < pages.wanted() => self.request_page(server, pages, 0),
             Ok(None) | Err(_) => self.table.on_untold(now),
         }
     }

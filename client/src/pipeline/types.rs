@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::Error;
+use crate::cookies::Keys;
 use crate::exchange::RetryPolicy;
 use crate::results::{Stored, parse_key, parse_put};
 use crate::wire::{Format, batch};
@@ -43,6 +44,8 @@ pub struct Options {
     /// The size limit of batches and their replies, 512 to 59,000. A larger request is sent alone. Default:
     /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination.
     pub datagram_bytes: Option<usize>,
+    /// The keys for nodes with access control. Default: none.
+    pub keys: Keys,
 }
 
 impl Default for Options {
@@ -57,6 +60,7 @@ impl Default for Options {
             window: 1_024,
             in_flight_bytes: 256 << 10,
             datagram_bytes: None,
+            keys: Keys::default(),
         }
     }
 }
@@ -193,6 +197,11 @@ impl Datagrams {
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.bytes[..];
         self.lengths.iter().filter_map(move |&length| rest.split_off(..length))
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.lengths.clear();
     }
 
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {

@@ -9,12 +9,14 @@
 //! Decoded requests borrow from the datagram and do not allocate. This module does no I/O; for retries, see
 //! [`crate::exchange`].
 
+pub mod access;
 pub mod batch;
 pub mod placement;
 pub mod protobuf;
 pub mod raw;
 pub mod session;
 pub mod siblings;
+pub mod text_parts;
 
 use std::fmt;
 
@@ -236,6 +238,11 @@ impl<'a> Operation<'a> {
         matches!(self, Self::Put { .. } | Self::Remove { .. } | Self::PutWithContext { .. })
     }
 
+    /// Whether a successful reply is a text, which a node can [split](text_parts).
+    pub(crate) fn returns_text(&self) -> bool {
+        matches!(self, Self::GetStats | Self::GetMembershipList | Self::Locate { .. })
+    }
+
     /// The command number, which is the same in both formats.
     #[must_use]
     pub fn command(&self) -> u32 {
@@ -338,7 +345,7 @@ pub enum Status {
     InvalidValue,
     /// The request has a readable ID but is otherwise invalid (private code 0x21).
     Malformed,
-    /// A code that this client does not know.
+    /// Any other code, including those of [`access::Refusal`].
     Other(u32),
 }
 
@@ -392,7 +399,12 @@ impl fmt::Display for Status {
             Self::InvalidKey => "invalid key length",
             Self::InvalidValue => "invalid value length",
             Self::Malformed => "malformed request",
-            Self::Other(code) => return write!(f, "code {code}"),
+            Self::Other(code) => {
+                return match access::Refusal::from_code(*code) {
+                    Some(refusal) => refusal.fmt(f),
+                    None => write!(f, "code {code}"),
+                };
+            }
         })
     }
 }

@@ -15,6 +15,7 @@ pub(crate) use execute::BatchedRequest;
 use crate::ids::{OwnAddress, Token};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
+use crate::requests::access::Trust;
 use crate::requests::coordinator::grouping::Grouping;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, PerRequest, Shared, Turn};
@@ -138,7 +139,7 @@ impl FrontEnd {
             self.take_request(
                 turn,
                 &Datagram { from: address_of(token, place), bytes: datagrams[place], ..*datagram },
-                true,
+                Trust::Batched,
             );
         }
     }
@@ -167,7 +168,10 @@ impl Shared {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         match place_of(client) {
-            None => turn.outbox.reply(asked, client, write),
+            None => {
+                turn.outbox.reply(asked, client, write);
+                self.access.limit_last_reply(turn.now, turn.outbox);
+            }
             Some((token, place)) => self.gather(turn, token, |batch| _ = batch.take(place, write)),
         }
     }

@@ -21,6 +21,7 @@ use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::Message;
 use crate::replica::state::Join;
+use crate::requests::access::{Trust, admin_command_name};
 use crate::requests::coordinator::siblings::is_acceptable;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::{Next, Pending};
@@ -108,7 +109,20 @@ impl FrontEnd {
             turn.outbox.count(Metric::DroppedAddress);
             return None;
         }
-        self.take_request(turn, datagram, false)
+        if self.shared.access.is_restricted() {
+            return self.take_if_admitted(turn, datagram);
+        }
+        self.take_request(turn, datagram, Trust::Client)
+    }
+
+    #[inline(never)]
+    fn take_if_admitted(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+    ) -> Option<(Client, NodeRequest)> {
+        let (request, trust) = self.shared.access.admit(turn.now, datagram, turn.outbox)?;
+        self.take_request(turn, &request, trust)
     }
 
     /// A request, alone or in a batch.
@@ -117,8 +131,9 @@ impl FrontEnd {
         &self,
         turn: &mut Turn<'_>,
         datagram: &Datagram<'_>,
-        is_batched: bool,
+        trust: Trust,
     ) -> Option<(Client, NodeRequest)> {
+        let is_batched = trust == Trust::Batched;
         let waited = turn.now.since(datagram.received_at);
         let request = match wire::decode_request(datagram.bytes, self.shared.settings.accept) {
             Ok(request) => request,
@@ -128,8 +143,8 @@ impl FrontEnd {
             }
         };
         let needs_proxy = match self.shared.settings.reply_mode {
-            // Only this node knows the batch.
-            _ if is_batched => true,
+            // Only this node knows the batch, or the size limit of the reply.
+            _ if matches!(trust, Trust::Batched | Trust::Unverified) => true,
             ReplyMode::Direct => false,
             ReplyMode::Proxy => true,
             ReplyMode::Auto => self.shared.clients.needs_proxy(turn.now, datagram.from),
@@ -181,6 +196,12 @@ impl FrontEnd {
                 return None;
             }
             Operation::GetStats => return Some((client, NodeRequest::Stats)),
+            _ if admin_command_name(&request.operation).is_some_and(|command| {
+                !self.shared.access.admit_command(turn.now, datagram, command, trust, turn.outbox)
+            }) =>
+            {
+                return None;
+            }
             Operation::Leave => return Some((client, NodeRequest::Leave)),
             _ => {}
         }
@@ -296,7 +317,7 @@ impl FrontEnd {
             | Operation::GetStats
             | Operation::Leave
             | Operation::Unknown(_) => {
-                answer(Response::of_status(request.id, Status::UnknownCommand));
+                self.shared.answer_status(turn, &arrival.client, Status::UnknownCommand)
             }
         }
     }
@@ -385,7 +406,7 @@ impl FrontEnd {
                 let (front_end, needs_proxy, fast_path) = (None, false, 0);
                 let client =
                     Client { address, asked, format, id, front_end, mutates: false, needs_proxy, fast_path };
-                self.shared.answer(turn, &client, &Response::of_status(id, status));
+                self.shared.answer_status(turn, &client, status);
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::requests::commit::Evidence;
 use crate::requests::coordinator::siblings;
 use crate::requests::front_end::batch;
 use crate::requests::{Client, Shared, Turn};
-use violet_client::wire::Format;
+use violet_client::wire::{self, Format, text_parts};
 use violet_client::{Response, Status, Value};
 
 /// The backoff that an overloaded node suggests to a protobuf client.
@@ -16,10 +16,17 @@ const OVERLOAD_WAIT_MS: i32 = 100;
 impl Shared {
     /// Replies with a status.
     pub fn answer_status(&self, turn: &mut Turn<'_>, client: &Client, status: Status) {
-        self.answer(turn, client, &Response::of_status(client.id, status));
+        let response = Response::of_status(client.id, status);
+        if matches!(status, Status::InternalFailure | Status::UnknownCommand) {
+            let mut reply = turn.outbox.lend();
+            wire::encode_response(client.format, &response, &mut reply);
+            self.access.note_ambiguous_reply(turn.now, &reply);
+            turn.outbox.give_back(reply);
+        }
+        self.answer(turn, client, &response);
     }
 
-    /// Replies with success and a text, truncated to the maximum value size.
+    /// Replies with success and a text, truncated to the maximum value size and split if the request's ID asks for that.
     pub fn answer_text(&self, turn: &mut Turn<'_>, client: &Client, text: &str) {
         self.answer_with_text(turn, client, Status::Success, text);
     }
@@ -27,9 +34,15 @@ impl Shared {
     /// Like [`Self::answer_text`], with any status.
     pub fn answer_with_text(&self, turn: &mut Turn<'_>, client: &Client, status: Status, text: &str) {
         let bytes = &text.as_bytes()[..text.len().min(client.format.value_bytes_max())];
-        let value = Some(Value { bytes, version: 0 });
-        let response = Response { value, ..Response::of_status(client.id, status) };
-        self.answer(turn, client, &response);
+        turn.outbox.count(Metric::Answered);
+        let mut send = |bytes: &[u8]| {
+            let value = Some(Value { bytes, version: 0 });
+            self.reply(turn, client, &Response { value, ..Response::of_status(client.id, status) });
+        };
+        match client.value_bytes_max().filter(|limit| *limit < bytes.len() && status == Status::Success) {
+            Some(limit) => text_parts::split(bytes, limit).for_each(|part| send(&part)),
+            None => send(bytes),
+        }
     }
 
     /// Sends a reply and counts the request as answered.

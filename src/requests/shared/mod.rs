@@ -18,6 +18,7 @@ use crate::metrics::Metric;
 use crate::peer::{ClientAddress, FastPath, Message, SESSIONS_SINCE};
 use crate::replica::Replica;
 use crate::replica::state::{ReplicaStates, Rules, timeouts};
+use crate::requests::access::Access;
 use crate::requests::front_end::batch::{BATCHES_MAX, Batch};
 use crate::time::{Duration, Instant};
 use clients::Clients;
@@ -46,7 +47,7 @@ pub struct Settings {
     pub(super) fan_out: FanOut,
     pub(super) reply_mode: ReplyMode,
     pub(super) batch_execution: BatchExecution,
-    pub(super) accept: Accept,
+    pub(crate) accept: Accept,
     pub(super) hint_after: Duration,
     pub(super) hedge_after: Duration,
     /// How long a holder may delay a read acknowledgement.
@@ -141,6 +142,7 @@ pub struct Shared {
     pub(crate) rules: Rules,
     pub(super) reply_cache: ReplyCache,
     pub(super) clients: Clients,
+    pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
     /// Live request tracing.
     pub watch: Watch,
@@ -165,6 +167,8 @@ pub struct Parts {
     pub rules: Rules,
     /// Deduplicates mutations.
     pub reply_cache: ReplyCache,
+    /// Checks client datagrams.
+    pub access: Access,
     /// Limit on operations per table.
     pub pending_max: usize,
     /// Seed of the tables' hashing.
@@ -183,6 +187,7 @@ impl Shared {
             states: parts.states,
             rules: parts.rules,
             reply_cache: parts.reply_cache,
+            access: parts.access,
             clients: Clients::new(parts.seed),
             batches: Pending::new(BATCHES_MAX.min(parts.pending_max), parts.seed),
             watch: Watch::default(),

@@ -362,6 +362,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
     let listen = "127.0.0.1:0".parse().expect("an address");
     let clock = Clock::start();
     let boot = Boot {
+        client_keys: Vec::new(),
         now: clock.now(),
         pid: 1,
         seed: 1,

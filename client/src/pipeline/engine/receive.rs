@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Batching, Engine, Kind};
 use crate::pipeline::Output;
 use crate::results::{Error, Stored};
+use crate::wire::access::{self, RefusalReply};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MessageId, Response, Status, batch};
 
@@ -19,12 +20,25 @@ const DECAY_DIVISOR: usize = 16;
 impl Engine {
     /// Handles a received datagram. Duplicate, corrupt and unrelated ones are ignored.
     pub fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
+        if access::is_seal_unsupported(datagram) {
+            return self.cookies.forget(from);
+        }
         let Some((response, index)) = self.decode(datagram) else { return };
         if let Some(server) = self.router.index(from) {
             self.router.on_heard(now, server);
         }
-        if let Some(index) = index {
-            return self.on_single_reply(now, from, index, &response);
+        let refusal = match response.status {
+            Status::Other(_) => RefusalReply::decode(self.options.format, datagram),
+            _ => None,
+        };
+        match (index, refusal) {
+            (Some(index), None) => return self.on_single_reply(now, from, index, &response),
+            // Without a flight, a retry is already scheduled.
+            (Some(index), Some(refusal)) => {
+                let Some(number) = self.slots[index].flight else { return };
+                return self.on_refusal(now, from, number, &refusal);
+            }
+            (None, _) => {}
         }
         let Some(limit) = batch::reply_datagram_bytes(response.id) else { return };
         let [.., high, low] = response.id.0;
@@ -33,11 +47,16 @@ impl Engine {
         match self.flights.get(number) {
             Some(flight) if 0 < flight.open && flight.batch_id == Some(response.id) => {
                 self.router.on_heard(now, flight.server);
+                if let Some(refusal) = refusal {
+                    return self.on_refusal(now, from, number, &refusal);
+                }
                 let mut replies = batch::replies(entries).filter_map(|(_, reply)| reply);
                 self.links[flight.server].ignores_reply_limit |=
                     limit < datagram.len() && replies.nth(1).is_some();
                 self.on_batch_reply(now, from, number, &response);
             }
+            _ if refusal
+                .is_some_and(|refusal| self.router.on_challenge(now, &refusal, &mut self.cookies)) => {}
             _ if self.router.on_reply(now, response.id, datagram) => {}
             // The flight has timed out, but its results are still valid.
             _ => _ = self.on_entries(now, from, entries),

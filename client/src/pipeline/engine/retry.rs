@@ -4,15 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{BATCH_ATTEMPTS, Batching, Engine, Flight, Kind};
-use crate::exchange::Backoff;
+use super::{Batching, Engine, Flight, Kind};
+use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
 use crate::results::Error;
 use crate::wire::{self, Status};
 
-/// A write whose retry was delayed beyond this, by flow control or a caller that did not poll, times out
-/// instead: nodes may have forgotten its first execution. A longer retry policy overrides it.
-const RETRY_AGE_MAX: Duration = Duration::from_millis(7_600);
 /// Consecutive failures that indicate an outage while other operations are still being retried.
 /// The smallest congestion window holds this many of the largest requests.
 const OUTAGE_FAILURES: usize = IN_FLIGHT_BYTES_MIN / wire::MESSAGE_BYTES_MAX;
@@ -109,11 +106,7 @@ impl Engine {
     #[inline]
     pub(super) fn is_expired(&self, now: Duration, index: usize) -> bool {
         let (slot, waits) = (&self.slots[index], &self.options.policy.waits);
-        let is_too_old = |started_at| {
-            let schedule = waits.iter().take(BATCH_ATTEMPTS).chain(waits).copied();
-            schedule.fold(Duration::ZERO, Duration::saturating_add).max(RETRY_AGE_MAX)
-                < now.saturating_sub(started_at)
-        };
+        let is_too_old = |started_at| RESEND_AGE_MAX < now.saturating_sub(started_at);
         waits.len() <= slot.attempts.single_timeouts as usize
             || (slot.kind != Kind::Get && slot.attempts.started_at.is_some_and(is_too_old))
     }

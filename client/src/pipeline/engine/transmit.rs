@@ -46,8 +46,7 @@ impl Engine {
     /// Replaces the contents of `out` with datagrams for one server and returns its address; `None` if there
     /// is nothing to send.
     pub fn transmit(&mut self, now: Duration, flush: Flush, out: &mut Datagrams) -> Option<SocketAddr> {
-        out.bytes.clear();
-        out.lengths.clear();
+        out.clear();
         (self.has_burst, self.linger_until) = (false, Duration::MAX);
         if self.options.routing
             && UNROUTED_OPERATIONS < self.submitted
@@ -56,7 +55,7 @@ impl Engine {
             self.router.refresh(now);
         }
         if let Some(server) = self.router.transmit(now, out) {
-            return Some(self.router.address(server));
+            return Some(self.seal(now, server, out));
         }
         // The first pass sends only retries, which would otherwise expire behind new operations for other servers.
         for step in 0..2 * self.links.len() {
@@ -64,7 +63,7 @@ impl Engine {
             self.drain_queue(now, server, flush, step < self.links.len(), out);
             if !out.lengths.is_empty() {
                 self.next_link = server + 1;
-                return Some(self.router.address(server));
+                return Some(self.seal(now, server, out));
             }
         }
         None
@@ -111,7 +110,7 @@ impl Engine {
             self.links[server].queue.drain(..selection.entries);
             let batch_id = self.launch(now, server, &selection);
             out.push(|out| match batch_id {
-                Some(id) => self.encode_batch(server, id, &selection, out),
+                Some(id) => self.encode_batch(self.request_bytes_max(now, server), id, &selection, out),
                 None => out.extend_from_slice(&self.slots[selection.slots[0]].datagram),
             });
         }
@@ -119,7 +118,7 @@ impl Engine {
 
     fn select(&self, now: Duration, server: usize, may_batch: bool) -> Selection {
         let link = &self.links[server];
-        let request_bytes_max = self.router.datagram_bytes(server) - OVERHEAD_BYTES_MAX;
+        let request_bytes_max = self.request_bytes_max(now, server) - OVERHEAD_BYTES_MAX;
         let reply_bytes_max = if link.ignores_reply_limit { request_bytes_max } else { batch::BYTES_MAX };
         let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
         let mut slots = [0; REQUESTS_MAX];
@@ -188,13 +187,13 @@ impl Engine {
         batch_id
     }
 
-    fn encode_batch(&self, server: usize, id: MessageId, selection: &Selection, out: &mut Vec<u8>) {
+    fn encode_batch(&self, bytes_max: usize, id: MessageId, selection: &Selection, out: &mut Vec<u8>) {
         let requests =
             selection.slots[..selection.count].iter().map(|&index| &self.slots[index].datagram[..]);
         let start = out.len();
         batch::encode(self.options.format, id, requests.clone(), selection.request_bytes, out);
         // GSO needs datagrams of equal length. Batches of equal requests have that without padding.
-        let gap = self.router.datagram_bytes(server) - (out.len() - start);
+        let gap = bytes_max - (out.len() - start);
         let mut lengths = requests.map(<[u8]>::len);
         let first = lengths.next();
         if gap <= batch::PAD_BYTES_MAX && lengths.any(|length| Some(length) != first) {

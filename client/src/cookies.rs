@@ -1,0 +1,154 @@
+//! The client's side of [access control](crate::wire::access): one cookie per node, and the sealing of requests. No I/O.
+//!
+//! Invariant: a request is sealed only after its node has asked for that, so servers without access control never see a seal.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::wire::access::{AccessKey, Cookie, Proof, Refusal, RefusalReply, Seal};
+
+/// Half the time for which a node accepts a cookie. It also ends sealing for a node that has stopped supporting it.
+const COOKIE_USED_FOR: Duration = Duration::from_secs(60);
+/// Immediate resends of one attempt: for a cookie, for a stronger key, and one for a node that restarts meanwhile.
+pub(crate) const CHALLENGES_MAX: u32 = 3;
+
+/// The secrets that a client has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Keys {
+    /// For nodes with a `client-key-file`.
+    pub client: Option<AccessKey>,
+    /// For WIPEOUT, SHUTDOWN and Leave under `admin-commands=key`. It also passes every other access check.
+    pub cluster: Option<AccessKey>,
+}
+
+#[derive(Debug)]
+struct Grant {
+    cookie: Cookie,
+    proof: Proof,
+    received_at: Duration,
+    counter: u32,
+}
+
+/// The cookies of one client.
+#[derive(Debug, Default)]
+pub(crate) struct Cookies {
+    keys: Keys,
+    grants: BTreeMap<SocketAddr, Grant>,
+}
+
+impl Cookies {
+    pub(crate) fn new(keys: Keys) -> Self {
+        Self { keys, grants: BTreeMap::new() }
+    }
+
+    /// Keeps the cookie of a refusal if this client can give the proof that it asks for. Returns whether to resend.
+    pub(crate) fn accept(&mut self, now: Duration, server: SocketAddr, reply: &RefusalReply) -> bool {
+        let proof = match reply.refusal {
+            Refusal::SourceUnverified => Proof::Address,
+            Refusal::ClientKeyRequired if self.keys.client.is_some() => Proof::ClientKey,
+            Refusal::ClientKeyRequired | Refusal::ClusterKeyRequired | Refusal::SourceNotAllowed
+                if self.keys.cluster.is_some() =>
+            {
+                Proof::ClusterKey
+            }
+            // The next request starts again, in case the node is reconfigured or needs a weaker proof for it.
+            _ => {
+                self.forget(server);
+                return false;
+            }
+        };
+        let Some(cookie) = reply.cookie else { return false };
+        self.grants.retain(|_, grant| grant.is_usable(now));
+        // A duplicated refusal must not reset the counter.
+        if self.grants.get(&server).is_none_or(|grant| grant.cookie != cookie) {
+            self.grants.insert(server, Grant { cookie, proof, received_at: now, counter: 0 });
+        }
+        true
+    }
+
+    pub(crate) fn forget(&mut self, server: SocketAddr) {
+        self.grants.remove(&server);
+    }
+
+    /// Whether [`Self::seal`] would add a header.
+    #[inline]
+    pub(crate) fn seals(&self, now: Duration, server: SocketAddr) -> bool {
+        self.grants.get(&server).is_some_and(|grant| grant.is_usable(now))
+    }
+
+    /// Appends a request, sealed if the server has issued a cookie.
+    pub(crate) fn seal(&mut self, now: Duration, server: SocketAddr, request: &[u8], out: &mut Vec<u8>) {
+        let Some(grant) = self.grants.get_mut(&server).filter(|grant| grant.is_usable(now)) else {
+            return out.extend_from_slice(request);
+        };
+        grant.counter += 1;
+        let Grant { cookie, proof, received_at, counter } = *grant;
+        let key = match proof {
+            Proof::Address => None,
+            Proof::ClientKey => self.keys.client.as_ref(),
+            Proof::ClusterKey => self.keys.cluster.as_ref(),
+        };
+        let age_ms = now.saturating_sub(received_at).as_millis() as u32;
+        Seal { proof, counter, age_ms, cookie }.encode(key, request, out);
+    }
+}
+
+impl Grant {
+    fn is_usable(&self, now: Duration) -> bool {
+        now.saturating_sub(self.received_at) < COOKIE_USED_FOR
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MessageId;
+    use crate::wire::access::Sealed;
+
+    const SERVER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
+
+    fn refusal(refusal: Refusal) -> RefusalReply {
+        RefusalReply { id: MessageId([0; 16]), refusal, cookie: Some([1; 16]) }
+    }
+
+    fn next_seal(cookies: &mut Cookies, seconds: u64) -> Option<Seal> {
+        let mut out = Vec::new();
+        cookies.seal(Duration::from_secs(seconds), SERVER, b"request", &mut out);
+        Sealed::decode(&out).map(|sealed| sealed.seal)
+    }
+
+    #[test]
+    fn the_weakest_sufficient_proof_is_used() {
+        let key = || Some(AccessKey::cluster(&[0; 32]));
+        let proofs = |client, cluster| {
+            let keys = Keys { client, cluster };
+            [0x30, 0x31, 0x32, 0x33, 0x34].map(|code| {
+                let mut cookies = Cookies::new(keys.clone());
+                let resends =
+                    cookies.accept(Duration::ZERO, SERVER, &refusal(Refusal::from_code(code).unwrap()));
+                let proof = next_seal(&mut cookies, 0).map(|seal| seal.proof as u8);
+                assert_eq!(resends, proof.is_some());
+                proof
+            })
+        };
+        assert_eq!(proofs(None, None), [Some(0), None, None, None, None]);
+        assert_eq!(proofs(key(), None), [Some(0), Some(1), None, None, None]);
+        assert_eq!(proofs(None, key()), [Some(0), Some(2), Some(2), Some(2), None]);
+        assert_eq!(proofs(key(), key()), [Some(0), Some(1), Some(2), Some(2), None]);
+    }
+
+    #[test]
+    fn a_counter_is_never_reused_and_a_cookie_expires() {
+        let mut cookies = Cookies::default();
+        for counter in 1..=2 {
+            cookies.accept(Duration::ZERO, SERVER, &refusal(Refusal::SourceUnverified));
+            assert_eq!(
+                next_seal(&mut cookies, 59).map(|seal| (seal.counter, seal.age_ms)),
+                Some((counter, 59_000))
+            );
+        }
+        assert_eq!(next_seal(&mut cookies, 60), None);
+    }
+}

@@ -1,0 +1,128 @@
+//! Anti-replay windows (RFC 6479), one per cookie in use, in a set-associative table with LRU eviction.
+//!
+//! Invariant: a counter is accepted at most once per cookie, also after its window was evicted. A set remembers the newest
+//! cookie that it evicted, and accepts no unknown cookie that is as old.
+
+use crate::time::Instant;
+use parking_lot::Mutex;
+
+const SETS: usize = 256;
+/// Windows per set. A client whose window is evicted needs one RTT for a new cookie.
+const WAYS: usize = 16;
+/// Workers and the network may reorder datagrams by up to 64 × (this − 1).
+const WORDS: usize = 16;
+
+/// The verdict on a counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Freshness {
+    New,
+    Seen,
+    /// It is behind the window, or the window was evicted.
+    Unknown,
+}
+
+#[derive(Debug)]
+struct Window {
+    issued_at: Instant,
+    used_at: Instant,
+    /// The highest counter divided by 64.
+    top: u32,
+    seen: [u64; WORDS],
+}
+
+#[derive(Debug, Default)]
+struct Set {
+    windows: Vec<Window>,
+    evicted_until: Instant,
+}
+
+/// The sets are leaf locks.
+#[derive(Debug)]
+pub(super) struct ReplayWindows(Vec<Mutex<Set>>);
+
+impl Default for ReplayWindows {
+    fn default() -> Self {
+        Self((0..SETS).map(|_| Mutex::default()).collect())
+    }
+}
+
+impl ReplayWindows {
+    /// Records a counter of the cookie that was issued at this time.
+    pub(super) fn check(&self, now: Instant, issued_at: Instant, counter: u32) -> Freshness {
+        let hash = issued_at.as_nanos().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let mut set = self.0[hash as usize % SETS].lock();
+        set.window(now, issued_at).map_or(Freshness::Unknown, |window| window.check(counter))
+    }
+}
+
+impl Set {
+    fn window(&mut self, now: Instant, issued_at: Instant) -> Option<&mut Window> {
+        if let Some(index) = self.windows.iter().position(|window| window.issued_at == issued_at) {
+            self.windows[index].used_at = now;
+            return Some(&mut self.windows[index]);
+        }
+        if issued_at <= self.evicted_until {
+            return None;
+        }
+        if self.windows.len() == WAYS {
+            let idlest = (0..WAYS).min_by_key(|index| self.windows[*index].used_at)?;
+            self.evicted_until = self.evicted_until.max(self.windows.swap_remove(idlest).issued_at);
+        }
+        self.windows.push(Window { issued_at, used_at: now, top: 0, seen: [0; WORDS] });
+        self.windows.last_mut()
+    }
+}
+
+impl Window {
+    fn check(&mut self, counter: u32) -> Freshness {
+        let (word, bit) = (counter / u64::BITS, 1 << (counter % u64::BITS));
+        if word + WORDS as u32 <= self.top {
+            return Freshness::Unknown;
+        }
+        for cleared in (self.top + 1..=word).take(WORDS) {
+            self.seen[cleared as usize % WORDS] = 0;
+        }
+        self.top = self.top.max(word);
+        let seen = &mut self.seen[word as usize % WORDS];
+        if std::mem::replace(seen, *seen | bit) & bit == 0 { Freshness::New } else { Freshness::Seen }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    fn at(nanos: usize) -> Instant {
+        Instant::from_nanos(nanos as u64)
+    }
+
+    proptest! {
+        #[test]
+        fn a_counter_is_new_once_if_it_is_within_the_window(
+            counters in prop::collection::vec(prop_oneof![20 => 0..1_500_u32, 1 => any::<u32>()], 0..300)
+        ) {
+            let (windows, mut accepted) = (ReplayWindows::default(), BTreeSet::new());
+            for counter in counters {
+                let behind = accepted.last().map_or(0, |top: &u32| top.saturating_sub(counter));
+                match windows.check(at(1), at(1), counter) {
+                    Freshness::New => prop_assert!(accepted.insert(counter)),
+                    Freshness::Seen => prop_assert!(accepted.contains(&counter)),
+                    Freshness::Unknown => prop_assert!(64 * (WORDS as u32 - 1) < behind),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn evicted_cookies_stay_unusable_and_active_ones_stay_usable() {
+        let (windows, count) = (ReplayWindows::default(), 3 * SETS * WAYS);
+        for cookie in 2..count {
+            assert_eq!(windows.check(at(cookie), at(cookie), 1), Freshness::New);
+            assert_eq!(windows.check(at(cookie), at(1), cookie as u32), Freshness::New);
+        }
+        assert!((2..count).all(|cookie| windows.check(at(count), at(cookie), 1) != Freshness::New));
+        assert!(windows.0.iter().all(|set| set.lock().windows.len() <= WAYS));
+    }
+}
