@@ -1,15 +1,15 @@
 //! Measures `put_many` and `get_many` on one thread: 1,024 keys of 32 bytes per call, with 100-byte values.
 //!
-//! Usage: `throughput SERVERS [SECONDS] [raw] [zero-hop]`. It overwrites 102,400 keys and verifies every read.
+//! Usage: `throughput SERVERS [SECONDS] [raw] [zero-hop] [key=FILE]`. It overwrites 102,400 keys and verifies every read.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
 
-use violet_client::{Client, Format, servers};
+use violet_client::{AccessKey, Client, Format, servers};
 
 const KEYS_PER_CALL: usize = 1_024;
 const CALLS_PER_PASS: usize = 100;
-const USAGE: &str = "usage: throughput SERVERS [SECONDS] [raw] [zero-hop]";
+const USAGE: &str = "usage: throughput SERVERS [SECONDS] [raw] [zero-hop] [key=FILE]";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
@@ -20,6 +20,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         match argument.as_str() {
             "raw" => client = client.with_format(Format::Raw),
             "zero-hop" => client = client.with_zero_hop(),
+            key if key.starts_with("key=") => {
+                client = client.with_client_key(AccessKey::read_client(key[4..].as_ref())?)
+            }
             seconds => duration = Duration::try_from_secs_f64(seconds.parse().map_err(|_| USAGE)?)?,
         }
     }

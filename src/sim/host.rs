@@ -34,8 +34,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use thread::{Queue, Queued, Thread};
+use violet_client::AccessKey;
 use violet_client::Key;
 use violet_link::Rng;
+
+/// The content of any simulated `client-key-file`.
+pub(super) const CLIENT_KEY: &[u8] = b"simulated client key";
 
 /// What a receive buffer holds, as the kernel counts: payload and what it keeps beside it.
 const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -227,7 +231,13 @@ impl Host {
         self.boots += 1;
         self.started_at = now;
         let boot = Boot {
-            client_keys: Vec::new(),
+            client_keys: self
+                .plan
+                .config
+                .client_key_file
+                .iter()
+                .flat_map(|_| AccessKey::client(CLIENT_KEY))
+                .collect(),
             now: self.local(now),
             pid: self.boots,
             seed: self.rng.roll(),

@@ -21,20 +21,20 @@ use std::sync::Arc;
 use violet_client::wire::{self, batch::Batch};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
 
-const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7_000);
+pub(super) const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7_000);
 const VALUE: Value<'static> = Value { bytes: b"v", version: 0 };
 
 /// Datagrams and their destinations.
-type Sent = Vec<(SocketAddr, Vec<u8>)>;
+pub(super) type Sent = Vec<(SocketAddr, Vec<u8>)>;
 
-struct Cluster(World);
+pub(super) struct Cluster(pub(super) World);
 
 impl Cluster {
     fn new(nodes: usize, settings: &[(&str, &str)]) -> Self {
         Self::with_bugs(nodes, settings, Bugs::default())
     }
 
-    fn with_bugs(nodes: usize, settings: &[(&str, &str)], bugs: Bugs) -> Self {
+    pub(super) fn with_bugs(nodes: usize, settings: &[(&str, &str)], bugs: Bugs) -> Self {
         let settings = [settings, &[("partitions-log2", "6")]].concat();
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
@@ -51,7 +51,7 @@ impl Cluster {
         Arc::clone(&self.0.hosts[node].process.as_ref().unwrap().node)
     }
 
-    fn count(&self, node: usize, metric: Metric) -> u64 {
+    pub(super) fn count(&self, node: usize, metric: Metric) -> u64 {
         self.node(node).metrics().total(metric)
     }
 
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Delivers datagrams and all that they cause. Returns the replies to the client.
-    fn deliver(&mut self, from: SocketAddr, sent: Sent) -> Sent {
+    pub(super) fn deliver(&mut self, from: SocketAddr, sent: Sent) -> Sent {
         let mut replies = Sent::new();
         for (to, bytes) in sent {
             if let Some(node) = self.0.hosts.iter().position(|host| host.address == to) {

@@ -35,6 +35,8 @@ pub mod world;
 pub use crate::inject::Bugs;
 
 #[cfg(test)]
+mod access_tests;
+#[cfg(test)]
 mod apart_tests;
 #[cfg(test)]
 mod bad_node_tests;

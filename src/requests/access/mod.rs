@@ -129,7 +129,7 @@ impl Access {
             _ if !self.allowed.is_empty() && !self.allowed.contains(request.from.ip()) => {
                 Some(Refusal::SourceNotAllowed)
             }
-            None | Some(Proof::Address) if !self.keys.client.is_empty() => Some(Refusal::ClientKeyRequired),
+            None | Some(Proof::Address) if !self.keys.client.is_empty() => Some(self.key_for(request.bytes)),
             _ => None,
         };
         if let Some(refusal) = refusal {
@@ -145,6 +145,15 @@ impl Access {
             budget.note_verified(now, request.from);
         }
         Some((request, trust))
+    }
+
+    /// Which key a node that requires one asks for.
+    fn key_for(&self, request: &[u8]) -> Refusal {
+        let command = self.identify(request).and_then(|(_, _, operation)| admin_command_name(&operation?));
+        match command {
+            Some(_) if self.admin_commands == AdminCommands::Key => Refusal::ClusterKeyRequired,
+            _ => Refusal::ClientKeyRequired,
+        }
     }
 
     /// Returns what a seal proves, if anything, or `None` if the request was refused or dropped.

@@ -12,6 +12,7 @@ mod growth;
 mod halves;
 mod held_back;
 mod kept;
+mod locked_down;
 mod machines;
 mod many_keys;
 mod network;
@@ -177,6 +178,16 @@ const SCENARIOS: &[Scenario] = &[
         settings: &[],
         layout: Layout::OneApart,
         run: bad_node::bad_node,
+    },
+    Scenario {
+        name: "locked-down",
+        about: "unprivileged nodes, small buffers, MTU 1280 without fragments, NAT, access control: no timeout",
+        nodes: 5,
+        keys: locked_down::KEYS,
+        settings: &[],
+        // It builds its own network.
+        layout: Layout::Loopback,
+        run: locked_down::run,
     },
     Scenario {
         name: many_keys::NAME,

@@ -44,6 +44,8 @@ struct Slot {
     address: SocketAddr,
     /// The network namespace that it lives in.
     namespace: Option<PathBuf>,
+    /// The user and group that it runs as in that namespace.
+    user: Option<u32>,
     /// Settings of this node alone.
     settings: Vec<String>,
     /// What only its process has in its environment.
@@ -75,6 +77,7 @@ impl Nodes {
         let slot = |&address: &SocketAddr| Slot {
             address,
             namespace: None,
+            user: None,
             settings: Vec::new(),
             environment: Vec::new(),
             is_other: false,
@@ -113,6 +116,11 @@ impl Nodes {
     /// Gives a node a namespace to be started in.
     pub fn place_in_namespace(&mut self, node: usize, namespace: PathBuf) {
         self.slots[node].namespace = Some(namespace);
+    }
+
+    /// Makes a node that has a namespace run as this user and group.
+    pub fn set_user(&mut self, node: usize, id: u32) {
+        self.slots[node].user = Some(id);
     }
 
     /// Gives one node settings of its own, from its next start on.
@@ -187,7 +195,11 @@ impl Nodes {
             Some(namespace) => {
                 // It replaces itself by the program, so the process stays our child.
                 let mut command = child::command("nsenter");
-                command.arg(format!("--net={}", namespace.display())).arg(program);
+                command.arg(format!("--net={}", namespace.display()));
+                command.args(
+                    slot.user.iter().flat_map(|id| [format!("--setuid={id}"), format!("--setgid={id}")]),
+                );
+                command.arg(program);
                 command
             }
         };

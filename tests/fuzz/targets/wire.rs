@@ -2,10 +2,14 @@
 
 use super::{VALUE, chunks, encoded, flip_bit, key, push_chunk, tagged};
 use violet_client::placement::Pages;
+use violet_client::wire::access::{Proof, RefusalReply, Seal, Sealed};
 use violet_client::wire::placement::{Page, TableMember, TableShape, encode_page};
 use violet_client::wire::protobuf::{self, Envelope};
+use violet_client::wire::text_parts::{self, Reassembly};
 use violet_client::wire::{self, Accept, DropReason, Rejected};
-use violet_client::{Context, Format, MessageId, Operation, Request, Response, Siblings, Status};
+use violet_client::{
+    AccessKey, Context, Format, MessageId, Operation, Refusal, Request, Response, Siblings, Status,
+};
 
 pub const ID: MessageId = MessageId([7; 16]);
 pub const FORMATS: [Format; 2] = [Format::Raw, Format::Protobuf];
@@ -18,6 +22,9 @@ const PROTOBUF_REPLY: u8 = 3;
 const REPLY_PAYLOAD: u8 = 4;
 const SIBLINGS: u8 = 5;
 const PLACEMENT: u8 = 6;
+const SEALED: u8 = 7;
+const REFUSAL: u8 = 8;
+const TEXT_PARTS: u8 = 9;
 
 pub fn check(input: &[u8]) -> Option<()> {
     match input {
@@ -35,6 +42,16 @@ pub fn check(input: &[u8]) -> Option<()> {
             Some(())
         }
         [PLACEMENT, pages @ ..] => check_placement(pages),
+        [SEALED, datagram @ ..] => check_sealed(datagram),
+        [REFUSAL, datagram @ ..] => FORMATS.into_iter().find_map(|format| {
+            let reply = RefusalReply::decode(format, datagram)?;
+            assert_eq!(RefusalReply::decode(format, &encoded(|out| reply.encode(format, out))), Some(reply));
+            Some(())
+        }),
+        [TEXT_PARTS, parts @ ..] => {
+            let mut reassembly = Reassembly::default();
+            chunks(parts).find_map(|part| reassembly.add(part)).map(|text| assert!(text.len() < parts.len()))
+        }
         _ => None,
     }
 }
@@ -58,6 +75,14 @@ pub fn check_reply(format: Format, command: u8, datagram: &[u8]) -> Option<()> {
     let reply = wire::decode_response(format, command.into(), datagram).ok()?;
     let again = encoded(|out| wire::encode_response(format, &reply, out));
     assert_eq!(wire::decode_response(format, command.into(), &again), Ok(reply));
+    Some(())
+}
+
+/// Only the datagram that the key's holder would have sent verifies.
+fn check_sealed(datagram: &[u8]) -> Option<()> {
+    let (sealed, key) = (Sealed::decode(datagram)?, AccessKey::cluster(&[1; 32]));
+    let authentic = encoded(|out| sealed.seal.encode(Some(&key), sealed.request, out));
+    assert_eq!(sealed.is_signed_with(&key), authentic == datagram);
     Some(())
 }
 
@@ -125,6 +150,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.push(tagged(RAW_REPLY, &tagged(operation.command() as u8, &raw)));
         seeds.extend([tagged(PROTOBUF_REPLY, &protobuf), tagged(REPLY_PAYLOAD, payload(&protobuf))]);
     }
+    let seal = Seal { proof: Proof::ClusterKey, counter: 1, age_ms: 2, cookie: [3; 16] };
+    seeds.push(tagged(
+        SEALED,
+        &encoded(|out| seal.encode(Some(&AccessKey::cluster(&[1; 32])), b"request", out)),
+    ));
+    let refusal = RefusalReply { id: ID, refusal: Refusal::ClientKeyRequired, cookie: Some(seal.cookie) };
+    seeds.extend(FORMATS.map(|format| tagged(REFUSAL, &encoded(|out| refusal.encode(format, out)))));
+    let parts = encoded(|out| text_parts::split(&[b't'; 30], 20).for_each(|part| push_chunk(out, &part)));
+    seeds.push(tagged(TEXT_PARTS, &parts));
     let siblings = Siblings { context, values: vec![VALUE; 2] };
     seeds.push(tagged(SIBLINGS, &encoded(|out| siblings.encode(out).expect("two values fit"))));
 

@@ -4,7 +4,7 @@
 //! of them. `--set partitions-log2=N` selects a single partition count.
 
 mod cost;
-mod scratch;
+pub mod scratch;
 mod steps;
 
 use std::path::PathBuf;
