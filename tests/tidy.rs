@@ -29,7 +29,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     (
         "requests",
-        &["clock", "cluster", "config", "ids", "metrics", "outbox", "peer", "replica", "storage", "time"],
+        &[
+            "clock", "cluster", "config", "events", "ids", "inject", "metrics", "outbox", "peer", "replica",
+            "storage", "time",
+        ],
     ),
     (
         "node",
