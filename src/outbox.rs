@@ -12,6 +12,9 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// A source that may be forged gets at most this many bytes for each that it sent (RFC 9000, 8.1).
+pub const AMPLIFICATION_MAX: usize = 3;
+
 /// One received datagram.
 #[derive(Clone, Copy, Debug)]
 pub struct Datagram<'a> {

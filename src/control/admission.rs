@@ -9,7 +9,7 @@ use crate::cluster::membership::cluster_id::ClusterTag;
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
-use crate::outbox::{Datagram, Lane, Outbox};
+use crate::outbox::{AMPLIFICATION_MAX, Datagram, Lane, Outbox};
 use crate::peer::greeting::Greeting;
 use crate::peer::{Envelope, claimed_start};
 use crate::time::Instant;
@@ -23,7 +23,7 @@ impl Control {
             if let Some(greeting) =
                 self.applicants.on_unauthenticated(now, datagram.from, claimed_start(datagram.bytes))
             {
-                self.greet(datagram.from, &greeting, outbox);
+                self.greet_unverified(datagram, &greeting, outbox);
             }
             return;
         }
@@ -33,7 +33,14 @@ impl Control {
         if self.reconcile_replica_count(now, datagram.from, &greeting, outbox) {
             return;
         }
-        let outcome = self.applicants.hear(now, datagram.from, &greeting);
+        let mut outcome = self.applicants.hear(now, datagram.from, &greeting);
+        if !greeting.is_signed {
+            // An unsigned greeting is refused, so the only response is for its sender.
+            outcome
+                .greetings
+                .drain(..)
+                .for_each(|(_, response)| self.greet_unverified(datagram, &response, outbox));
+        }
         if let Some(peer) = self.peers.get(&greeting.address).filter(|_| !outcome.is_refused) {
             // The peer may have restarted with an older release, which cannot decode newer frames.
             peer.note_newest_frames(greeting.frame_versions.newest);
@@ -122,6 +129,15 @@ impl Control {
     pub(super) fn greet(&self, to: SocketAddr, greeting: &Greeting, outbox: &mut Outbox) {
         let greeting = Greeting { replicas_change: self.node.replicas_change(), ..greeting.clone() };
         outbox.send(Lane::Gossip, to, |out| greeting.seal(self.applicants.accord(), out));
+    }
+
+    /// Responds to a datagram whose source may be forged, unless that would amplify it. Real frames and greetings are long enough.
+    fn greet_unverified(&self, datagram: &Datagram<'_>, greeting: &Greeting, outbox: &mut Outbox) {
+        self.greet(datagram.from, greeting, outbox);
+        let bytes = outbox.sends().last().map_or(0, |send| outbox.bytes(send).len());
+        if AMPLIFICATION_MAX * datagram.bytes.len() < bytes {
+            outbox.withdraw_last();
+        }
     }
 
     /// Whether a seed has refused this joining node and no member has admitted it. If the seeds are only

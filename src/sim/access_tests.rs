@@ -9,6 +9,8 @@ use super::host::CLIENT_KEY;
 use super::limit_tests::{CLIENT, Cluster, Sent};
 use super::world::BEGIN;
 use crate::metrics::Metric;
+use crate::outbox::Datagram;
+use crate::peer::GOSSIP_MAGIC;
 use crate::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -209,4 +211,23 @@ fn bugs_of_access_control_are_found() {
     assert!(is_found(forge_sources, Bugs { replies_are_not_limited: true, ..none }));
     assert!(is_found(forge_sources, Bugs { unverified_replies_bypass_the_front_end: true, ..none }));
     assert!(is_found(echo, Bugs { echoed_replies_execute: true, ..none }));
+}
+
+#[test]
+fn the_gossip_lane_does_not_amplify() {
+    let mut cluster = Cluster::with_bugs(1, &[], Bugs::default());
+    let now = cluster.0.now;
+    let process = cluster.0.hosts[0].process.as_mut().unwrap();
+    let drawn = (4..100).map(|length| {
+        let mut bytes = GOSSIP_MAGIC.to_vec();
+        bytes.resize(length, 1);
+        let from = SocketAddr::new(VICTIM.ip(), length as u16);
+        let datagram = Datagram { from, to: Default::default(), received_at: now, bytes: &bytes };
+        process.outbox.clear();
+        process.control.handle(now, &datagram, &mut process.outbox);
+        let drawn: usize = process.outbox.sends().iter().map(|send| process.outbox.bytes(send).len()).sum();
+        assert!(drawn <= 3 * length, "{length} bytes drew {drawn}");
+        drawn
+    });
+    assert!(drawn.max() > Some(0), "a frame of real length is greeted");
 }

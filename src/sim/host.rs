@@ -81,7 +81,7 @@ pub enum State {
 pub struct Process {
     /// Its data plane.
     pub node: Arc<Node>,
-    control: Control,
+    pub(super) control: Control,
     /// Its counts.
     pub metrics: Arc<Metrics>,
     /// What it wants sent.

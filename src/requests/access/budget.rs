@@ -5,13 +5,13 @@
 //!
 //! Invariant: a lost table entry can only suppress a reply.
 
+use crate::outbox::AMPLIFICATION_MAX;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use violet_client::wire::protobuf::Envelope;
 use violet_client::{Format, MessageId};
 
-const AMPLIFICATION_MAX: usize = 3;
 /// Longer than a request can be in progress.
 const VALID_FOR: Duration = Duration::from_secs(10);
 const SETS: usize = 2_048;
