@@ -208,6 +208,8 @@ settings! {
     admin_token_file "admin-token-file": Option<PathBuf>, "file", "", ANY,
         "File with the token that admin requests must send (Authorization: Bearer TOKEN), even over \
          loopback. Health checks are exempt.";
+    legacy_metrics "legacy-metrics": Switch, "switch", "on", ANY,
+        "Also expose each counter in /metrics under its legacy name, without labels or the _total suffix.";
 }
 
 impl Config {

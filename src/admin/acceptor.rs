@@ -1,21 +1,26 @@
 //! A `poll` loop that accepts admin connections and buffers their requests, as a defence against slow clients.
 //!
 //! Invariant: a handler thread gets a connection only once its request is complete or too long, so an idle or
-//! trickling client blocks no other. When the table is full, the oldest connection is closed.
+//! trickling client blocks no other. The handler returns the connection for a lingering close: closing with unread input
+//! would reset it and discard the response. When a table is full, its oldest connection is closed.
 
-use super::{ACCEPT_PAUSE, CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
+use super::{CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;
-use std::io::{self, Read};
-use std::net::{TcpListener, TcpStream};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Most connections with an incomplete request, and most that wait for a handler thread.
 pub(super) const WAITING_MAX: usize = 64;
-
-/// Longest poll. It only bounds shutdown, whose wake-up connection may fail.
-pub(super) const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// Most answered connections that wait for their client to close.
+const LINGERING_MAX: usize = 64;
+/// How long an answered client may keep sending.
+const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
+/// Pause after a failed accept (out of descriptors), which would repeat at once.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What a client has sent.
 #[derive(Debug)]
@@ -37,46 +42,125 @@ struct Connection {
     received: Vec<u8>,
 }
 
-/// Accepts connections until `stop` is set; a new connection wakes it to check.
-pub(super) fn watch(listener: &TcpListener, calls: &flume::Sender<Call>, stop: &AtomicBool) {
-    let mut connections: VecDeque<Connection> = VecDeque::new();
-    while !stop.load(Ordering::Acquire) {
-        if !await_any(listener, &connections) {
-            std::thread::sleep(ACCEPT_PAUSE);
+/// Owns every connection that no handler is working on. Both tables are ordered by deadline.
+#[derive(Debug)]
+pub(super) struct Acceptor {
+    listener: TcpListener,
+    wakeups: UnixStream,
+    answered: flume::Receiver<TcpStream>,
+    waiting: VecDeque<Connection>,
+    lingering: VecDeque<(TcpStream, Instant)>,
+}
+
+/// The handlers' side of the acceptor.
+#[derive(Debug)]
+pub(super) struct Closer {
+    wakeups: UnixStream,
+    answered: flume::Sender<TcpStream>,
+}
+
+impl Acceptor {
+    pub(super) fn new(listener: TcpListener) -> io::Result<(Self, Closer)> {
+        let (wakeups, waker) = UnixStream::pair()?;
+        listener.set_nonblocking(true)?;
+        wakeups.set_nonblocking(true)?;
+        waker.set_nonblocking(true)?;
+        let (sender, answered) = flume::bounded(LINGERING_MAX);
+        let acceptor =
+            Self { listener, wakeups, answered, waiting: VecDeque::new(), lingering: VecDeque::new() };
+        Ok((acceptor, Closer { wakeups: waker, answered: sender }))
+    }
+
+    /// Runs until `stop` is set and [`Closer::wake`] is called.
+    pub(super) fn run(mut self, calls: &flume::Sender<Call>, stop: &AtomicBool) {
+        while !stop.load(Ordering::Acquire) {
+            if !self.await_any() {
+                std::thread::sleep(ACCEPT_PAUSE);
+            }
+            discard_input(&self.wakeups);
+            self.linger(Instant::now());
+            self.read_requests(calls);
+            self.accept();
         }
-        for mut connection in std::mem::take(&mut connections) {
+    }
+
+    /// Waits for a connection, data, a wake-up or a deadline. Returns `false` if `poll` fails.
+    fn await_any(&self) -> bool {
+        let waiting = self.waiting.iter().map(|connection| (&connection.stream, connection.deadline));
+        let connections = waiting.chain(self.lingering.iter().map(|(stream, deadline)| (stream, *deadline)));
+        let deadline = connections.clone().map(|(_, deadline)| deadline).min();
+        let left = deadline
+            .and_then(|deadline| Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok());
+        let mut sources: Vec<PollFd<'_>> =
+            connections.map(|(stream, _)| PollFd::new(stream, PollFlags::IN)).collect();
+        sources
+            .extend([PollFd::new(&self.listener, PollFlags::IN), PollFd::new(&self.wakeups, PollFlags::IN)]);
+        matches!(poll(&mut sources, left.as_ref()), Ok(_) | Err(rustix::io::Errno::INTR))
+    }
+
+    fn linger(&mut self, now: Instant) {
+        for stream in self.answered.drain() {
+            if self.lingering.len() == LINGERING_MAX {
+                self.lingering.pop_front();
+            }
+            self.lingering.push_back((stream, now + LINGER_TIME_MAX));
+        }
+        self.lingering.retain(|(stream, deadline)| discard_input(stream) && now < *deadline);
+    }
+
+    fn read_requests(&mut self, calls: &flume::Sender<Call>) {
+        for mut connection in std::mem::take(&mut self.waiting) {
             match connection.read() {
-                Ok(None) => connections.push_back(connection),
+                Ok(None) => self.waiting.push_back(connection),
                 // If the handler queue is full, the connection is closed.
                 Ok(Some(head)) => drop(calls.try_send((connection.stream, head))),
                 // The client disconnected or timed out.
                 Err(_) => {}
             }
         }
-        // Accept one per round, so that each can be read before it is evicted.
-        match listener.accept().and_then(|(stream, _)| Connection::new(stream)) {
+    }
+
+    /// Accepts one connection per round, so that each can be read before it is evicted.
+    fn accept(&mut self) {
+        match self.listener.accept().and_then(|(stream, _)| Connection::new(stream)) {
             Ok(connection) => {
-                if connections.len() == WAITING_MAX {
-                    connections.pop_front();
+                if self.waiting.len() == WAITING_MAX {
+                    self.waiting.pop_front();
                 }
-                connections.push_back(connection);
+                self.waiting.push_back(connection);
             }
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+            Err(error) if is_transient(&error) => {}
             // Out of file descriptors: an immediate retry would fail too.
             Err(_) => std::thread::sleep(ACCEPT_PAUSE),
         }
     }
 }
 
-/// Waits for a connection, data or a timeout. Returns `false` if `poll` fails.
-fn await_any(listener: &TcpListener, connections: &VecDeque<Connection>) -> bool {
-    let streams = connections.iter().map(|connection| PollFd::new(&connection.stream, PollFlags::IN));
-    let mut sources: Vec<PollFd<'_>> = streams.chain([PollFd::new(listener, PollFlags::IN)]).collect();
-    // The first has waited longest.
-    let left =
-        connections.front().map(|connection| connection.deadline.saturating_duration_since(Instant::now()));
-    let left = Timespec::try_from(left.map_or(SLEEP_MAX, |left| left.min(SLEEP_MAX))).ok();
-    matches!(poll(&mut sources, left.as_ref()), Ok(_) | Err(rustix::io::Errno::INTR))
+impl Closer {
+    /// Ends the response and hands the connection to the acceptor, without waiting for the client.
+    pub(super) fn close(&self, stream: TcpStream) -> io::Result<()> {
+        stream.shutdown(Shutdown::Write)?;
+        stream.set_nonblocking(true)?;
+        // If the queue is full, the connection is closed at once.
+        drop(self.answered.try_send(stream));
+        self.wake();
+        Ok(())
+    }
+
+    /// Interrupts the acceptor's `poll`.
+    pub(super) fn wake(&self) {
+        // This fails only if wake-ups are already pending, or the acceptor has ended.
+        let _ = (&self.wakeups).write(&[0]);
+    }
+}
+
+/// Reads once from a non-blocking stream. Returns whether the stream is still open.
+fn discard_input(mut stream: impl Read) -> bool {
+    stream.read(&mut [0; 64 * 1024]).map_or_else(|error| is_transient(&error), |bytes| 0 < bytes)
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
 impl Connection {
@@ -108,5 +192,26 @@ impl Connection {
             self.stream.set_nonblocking(false)?;
             return Ok(Some(head));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answered_connections_linger_in_the_acceptor_up_to_a_limit() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (mut acceptor, closer) = Acceptor::new(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();
+        let now = Instant::now();
+        let mut clients = Vec::new();
+        for count in 1..=LINGERING_MAX + 2 {
+            clients.push(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+            closer.close(listener.accept().unwrap().0).unwrap();
+            acceptor.linger(now);
+            assert_eq!(acceptor.lingering.len(), count.min(LINGERING_MAX));
+        }
+        acceptor.linger(now + LINGER_TIME_MAX);
+        assert!(acceptor.lingering.is_empty());
     }
 }

@@ -4,11 +4,14 @@
 //! request but a health check must carry it. Any host name is then allowed, because other sites lack the token.
 //! Browsers send it as the Basic password, with any user name, and do so automatically, so cross-site Basic requests
 //! are refused too. Health checks are exempt because probes often cannot send headers, and learn one word.
+//! A link from another site may open `/`, which holds no data.
 
-use super::{Response, is_of_another_site};
+use super::Response;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use std::fmt;
+use std::io;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use violet_cli_support::text;
@@ -37,7 +40,7 @@ impl Token {
         word(path).map(|word| Self(blake3::hash(word.as_bytes())))
     }
 
-    fn is_in(self, head: &str) -> bool {
+    fn is_in(self, head: &str, is_cross_site: bool) -> bool {
         let Some((scheme, given)) = field(head, "Authorization").and_then(|value| value.split_once(' '))
         else {
             return false;
@@ -46,8 +49,7 @@ impl Token {
         if scheme.eq_ignore_ascii_case("Bearer") {
             return is_it(given.trim().as_bytes());
         }
-        let from_elsewhere = field(head, "Sec-Fetch-Site") == Some("cross-site");
-        let named = BASE64_STANDARD.decode(given.trim()).ok().filter(|_| !from_elsewhere);
+        let named = BASE64_STANDARD.decode(given.trim()).ok().filter(|_| !is_cross_site);
         let password = named.as_ref().and_then(|named| named.splitn(2, |byte| *byte == b':').nth(1));
         scheme.eq_ignore_ascii_case("Basic") && password.is_some_and(is_it)
     }
@@ -58,50 +60,71 @@ impl Token {
 #[expect(missing_docs, reason = "each message documents its variant")]
 pub enum TokenError {
     #[error("{0}: {1}")]
-    Unreadable(PathBuf, #[source] std::io::Error),
+    Unreadable(PathBuf, #[source] io::Error),
     #[error("{0} is empty")]
     Empty(PathBuf),
-    #[error("{0} is world-readable; restrict it with chmod 600")]
-    WorldReadable(PathBuf),
     #[error("{0}: allowed: one word of printable ASCII characters")]
     Malformed(PathBuf),
 }
 
-/// Reads the token in a file, without its trailing newline.
+/// Reads the token in a file, without a byte order mark and surrounding whitespace. Warns on standard error if the
+/// file is world-readable; that is the default for Kubernetes Secrets, so it is no error.
 ///
 /// # Errors
-/// [`TokenError`] if the file is unreadable, world-readable or malformed.
+/// [`TokenError`] if the file is unreadable or malformed.
 pub fn word(path: &Path) -> Result<String, TokenError> {
     let unreadable = |error| TokenError::Unreadable(path.to_owned(), error);
     let bytes = text::read_bytes(path, TOKEN_BYTES_MAX).map_err(unreadable)?;
-    let line = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
-    let word = line.strip_suffix(b"\r").unwrap_or(line);
+    let text = text::decode(bytes).map_err(|why| unreadable(io::Error::other(why)))?;
+    let word = text.trim();
     if word.is_empty() {
         return Err(TokenError::Empty(path.to_owned()));
     }
-    let mode = std::fs::metadata(path).map_err(unreadable)?.permissions().mode();
-    if mode & 0o004 != 0 {
-        return Err(TokenError::WorldReadable(path.to_owned()));
+    // Other characters do not pass through HTTP unchanged.
+    if !word.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(TokenError::Malformed(path.to_owned()));
     }
-    // Other characters do not come through HTTP as they are.
-    let is_plain = word.iter().all(u8::is_ascii_graphic);
-    let word = std::str::from_utf8(word).ok().filter(|_| is_plain);
-    word.map(str::to_owned).ok_or_else(|| TokenError::Malformed(path.to_owned()))
+    if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+        let path = text::shown(&path.display().to_string());
+        eprintln!(
+            "violet: admin-token-file: {path} is world-readable; restrict it if this host has other users"
+        );
+    }
+    Ok(word.to_owned())
 }
 
-/// Why a request is not answered; `None` when it is.
-pub(super) fn refusal(token: Option<Token>, head: &str, path: &str) -> Option<Response> {
+/// The response to an unauthorized request, or `None` if it is authorized. `host` is the name that the client used.
+pub(super) fn refusal(token: Option<Token>, head: &str, host: Option<&str>, path: &str) -> Option<Response> {
+    let is_cross_site = field(head, "Sec-Fetch-Site") == Some("cross-site") && !is_link_to_page(head, path);
     match token {
-        None if is_of_another_site(head) => Some(Response::text(
+        // Another site can point its own name at loopback (DNS rebinding).
+        None if is_cross_site || host.is_some_and(|host| !is_loopback(host)) => Some(Response::text(
             403,
             "cross-site request refused; open this page through localhost or a loopback address\n",
         )),
-        Some(token) if !PROBES.contains(&path) && !token.is_in(head) => Some(Response::text(
+        Some(token) if !PROBES.contains(&path) && !token.is_in(head, is_cross_site) => Some(Response::text(
             401,
-            "missing or wrong token; send the one in admin-token-file as Authorization: Bearer TOKEN\n",
+            "missing or wrong token; send the one in admin-token-file as Authorization: Bearer TOKEN, \
+             or enter it as the password in a browser\n",
         )),
         _ => None,
     }
+}
+
+/// Whether a browser is opening the status page in a tab, as opposed to a frame or a script's request.
+fn is_link_to_page(head: &str, path: &str) -> bool {
+    path == "/"
+        && field(head, "Sec-Fetch-Mode") == Some("navigate")
+        && matches!(field(head, "Sec-Fetch-Dest"), None | Some("document"))
+}
+
+/// Whether a host, with or without a port, is a loopback name or address.
+fn is_loopback(host: &str) -> bool {
+    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
+    let name = host.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(host, |(name, _)| name);
+    let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    let name = name.to_ascii_lowercase();
+    address.map_or(name == "localhost" || name.ends_with(".localhost"), |address| address.is_loopback())
 }
 
 /// A field of a request's head.
@@ -124,28 +147,57 @@ mod tests {
     }
 
     #[test]
-    fn a_token_file_holds_one_word_and_is_not_world_readable() {
+    fn a_token_file_holds_one_word_however_it_was_saved() {
         let token = read(b"s3cret", 0o600).expect("a token");
         assert_eq!((read(b"s3cret\n", 0o640), read(b"s3cret\r\n", 0o400)), (Ok(token), Ok(token)));
         assert_ne!(read(b"s3cret2", 0o600), Ok(token));
         assert_eq!(format!("{token:?}"), "Token", "it is in no log");
         let refused = |text: &[u8], mode| read(text, mode).expect_err("no token");
         assert_eq!([refused(b"", 0o600), refused(b"\n", 0o600)], ["FILE is empty"; 2]);
-        let everybody = "FILE is world-readable; restrict it with chmod 600";
-        assert_eq!(refused(b"s3cret", 0o644), everybody);
         assert!(refused(b"two words", 0o600).starts_with("FILE: allowed: one word"));
-        assert!(refused(b"s3cret\n\n", 0o600).starts_with("FILE: allowed: one word"));
+        assert!(refused(b"s3cret\nother\n", 0o600).starts_with("FILE: allowed: one word"));
+        let utf16: Vec<u8> = "\u{feff}s3cret\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for saved in [&b"s3cret \n"[..], b"\n\ts3cret\n\n", b"\xef\xbb\xbfs3cret\r", &utf16] {
+            assert_eq!(read(saved, 0o644), Ok(token), "{saved:?}");
+        }
         let missing = Token::read(Path::new("/no/such/token")).expect_err("missing").to_string();
         assert!(missing.starts_with("/no/such/token: No such file"), "{missing}");
+    }
+
+    fn status(token: Option<Token>, path: &str, fields: &str) -> Option<u16> {
+        let head = format!("GET {path} HTTP/1.1\r\n{fields}\r\n\r\n");
+        refusal(token, &head, field(&head, "Host"), path).map(|response| response.status)
+    }
+
+    #[test]
+    fn without_a_token_other_sites_are_refused() {
+        for ours in ["", "Host: 127.0.0.1:9000", "host: [::1]:80", "Host: LOCALHOST", "Host: a.localhost:1"] {
+            assert_eq!(status(None, "/", ours), None, "{ours}");
+        }
+        for others in ["Host: evil.example:9000", "Host: 10.0.0.1", "Host: localhost.evil.example", "Host:"] {
+            assert_eq!(status(None, "/", others), Some(403), "{others}");
+        }
+        assert_eq!(status(None, "/", "Host: localhost\r\nSec-Fetch-Site: cross-site"), Some(403));
+        assert_eq!(status(None, "/", "Host: localhost\r\nSec-Fetch-Site: same-origin"), None);
+    }
+
+    #[test]
+    fn a_link_from_another_site_opens_only_the_page() {
+        let link = "Authorization: Basic bWU6czNjcmV0\r\nSec-Fetch-Site: cross-site\r\n\
+                    Sec-Fetch-Mode: navigate\r\nSec-Fetch-Dest: document";
+        for (token, refused) in [(None, Some(403)), (read(b"s3cret", 0o600).ok(), Some(401))] {
+            assert_eq!(status(token, "/", link), None);
+            assert_eq!(status(token, "/profile", link), refused);
+            assert_eq!(status(token, "/", &link.replace("document", "iframe")), refused);
+            assert_eq!(status(token, "/", &link.replace("navigate", "cors")), refused);
+        }
+        assert_eq!(status(None, "/", &format!("{link}\r\nHost: evil.example")), Some(403));
+        assert_eq!(status(read(b"other", 0o600).ok(), "/", link), Some(401));
     }
 
     #[test]
     fn with_a_token_only_the_token_counts() {
         let token = read(b"s3cret", 0o600).ok();
-        let status = |token, path, fields: &str| {
-            let head = format!("GET {path} HTTP/1.1\r\n{fields}\r\n\r\n");
-            refusal(token, &head, path).map(|response| response.status)
-        };
         for right in [
             "Authorization: Bearer s3cret",
             "Host: a.example:1\r\nauthorization:bearer  s3cret",

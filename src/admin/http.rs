@@ -1,16 +1,16 @@
 //! Parses and authorizes the head of an HTTP request, without I/O.
 
 use super::Response;
-use super::access::{self, Token};
+use super::access::{self, Token, field};
 
 /// An authorized GET or HEAD request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     /// The method is HEAD.
     pub is_head: bool,
-    /// The request target up to the first `?`.
+    /// The path of the request target.
     pub path: &'a str,
-    /// The rest of the request target.
+    /// The request target after the first `?`.
     pub query: &'a str,
 }
 
@@ -30,10 +30,40 @@ impl<'a> Request<'a> {
         if !is_head && method != "GET" {
             return Err(Response::text(405, "only GET and HEAD are supported\n"));
         }
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        match access::refusal(token, head, path) {
+        let (authority, path, query) = split_target(target);
+        // The host in an absolute-form target overrides the Host header (RFC 9112, 3.2.2).
+        match access::refusal(token, head, authority.or_else(|| field(head, "Host")), path) {
             Some(refusal) => Err(Response { is_head, ..refusal }),
             None => Ok(Self { is_head, path, query }),
         }
+    }
+}
+
+/// Splits a target into its authority, if it is in absolute form, its path and its query.
+fn split_target(target: &str) -> (Option<&str>, &str, &str) {
+    let (target, query) = target.split_once('?').unwrap_or((target, ""));
+    let is_http = |scheme: &str| scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
+    let Some((_, rest)) = target.split_once("://").filter(|(scheme, _)| is_http(scheme)) else {
+        return (None, target, query);
+    };
+    let (authority, path) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
+    (Some(authority), path, query)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_absolute_target_gives_the_path_and_overrides_the_host() {
+        let parse = |target: &str, host: &str| {
+            let head = format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+            let request = Request::parse(&head, None).map_err(|response| response.status)?;
+            Ok(format!("{} {}", request.path, request.query))
+        };
+        assert_eq!(parse("http://127.0.0.1:9/profile?hz=9", "other.example"), Ok("/profile hz=9".into()));
+        assert_eq!(parse("HTTP://[::1]:9?a=/b", "localhost"), Ok("/ a=/b".into()));
+        assert_eq!(parse("/a/http://b/c", "localhost"), Ok("/a/http://b/c ".into()));
+        assert_eq!(parse("http://other.example/stats", "localhost"), Err(403_u16));
     }
 }

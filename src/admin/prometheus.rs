@@ -11,9 +11,14 @@ use std::path::Path;
 /// The bounds of the buckets, as powers of two of nanoseconds: 8 µs to 4.3 s. Whatever waited longer is dropped.
 const BUCKETS: std::ops::RangeInclusive<usize> = 13..=32;
 
-/// Appends everything; `data` is where the node keeps its data.
-pub fn write(text: &mut String, node: &Node, data: Option<&Path>) {
-    let mut page = Page(text);
+/// The body of `/metrics`. `data` is the node's data directory.
+pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> String {
+    let mut text = String::with_capacity(16 * 1024);
+    let mut page = Page(&mut text);
+    if has_legacy_names {
+        page.legacy_counts(node.metrics());
+    }
+    page.log(node);
     let version = concat!("{version=\"", env!("CARGO_PKG_VERSION"), "\"}");
     page.family(
         "build_info",
@@ -37,6 +42,7 @@ pub fn write(text: &mut String, node: &Node, data: Option<&Path>) {
             disk.f_bavail * disk.f_frsize,
         );
     }
+    text
 }
 
 /// Seconds, exactly.
@@ -81,6 +87,23 @@ impl Page<'_> {
         self.family(name, "gauge", help, [("", value)]);
     }
 
+    fn legacy_counts(&mut self, metrics: &Metrics) {
+        for metric in Metric::ALL {
+            let help = format!("{} Unit: {}.", metric.doc(), metric.unit());
+            self.family(metric.name(), "counter", &help, [("", metrics.total(*metric))]);
+        }
+    }
+
+    fn log(&mut self, node: &Node) {
+        let Some(log) = node.replica().log_state() else { return };
+        self.gauge("disk_log_bytes", "Size of the log on disk.", log.held_bytes);
+        self.gauge("disk_waiting_bytes", "Log bytes queued for writing.", log.waiting_bytes);
+        let help = "Log bytes not yet fsynced, which a power failure could lose.";
+        self.gauge("disk_unsafe_bytes", help, log.unsynced_bytes);
+        self.gauge("disk_full", "1 while the disk is too full for the log to grow.", log.is_full.into());
+        self.gauge("disk_read_only", "1 while the log cannot be written at all.", log.is_read_only.into());
+    }
+
     fn requests(&mut self, metrics: &Metrics) {
         let count =
             |(name, metric): &(&str, Metric)| (format!("{{command=\"{name}\"}}"), metrics.total(*metric));
@@ -115,6 +138,9 @@ impl Page<'_> {
         self.family("requests_dropped_total", "counter", help, reasons(Group::Lost, "dropped_"));
         let help = "Client requests shed because of overload, by reason.";
         self.family("requests_shed_total", "counter", help, reasons(Group::Lost, "shed_"));
+        let help = "Client requests refused by access control, by reason. The reasons no_key and unverified \
+            include normal cookie handshakes.";
+        self.family("requests_refused_total", "counter", help, reasons(Group::Lost, "refused_"));
         let help = "Peer frames dropped, by reason.";
         let rejected = reasons(Group::PeerLost, "gossip_");
         let dropped = reasons(Group::PeerLost, "peer_").chain(rejected);
@@ -232,6 +258,56 @@ impl Page<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::tests::{get, node};
+    use crate::admin::{Admin, Options, print};
+    use crate::log::Log;
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::io::Write as _;
+    use std::process::{Command, Stdio};
+    use std::sync::Arc;
+
+    /// `/metrics` of a node with a data directory.
+    fn scrape(has_legacy_names: bool) -> String {
+        let options = Options { data: Some(std::env::temp_dir()), ..Options::default() };
+        let admin = Admin::bind("127.0.0.1:0".parse().unwrap(), options).unwrap();
+        admin.set_legacy_metrics(has_legacy_names);
+        admin.serve(&node(Some(Arc::new(Log::new(1 << 20, 11)))));
+        let (_, metrics) = get(&admin, "/metrics");
+        admin.stop();
+        metrics
+    }
+
+    #[test]
+    fn the_dashboard_and_alerts_need_no_legacy_names() {
+        let names_in = |text: &str| {
+            let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            words.filter(|word| word.starts_with("violet_")).map(str::to_owned).collect::<BTreeSet<_>>()
+        };
+        let exposed = names_in(&scrape(false));
+        for text in [print::grafana(), print::alerts()] {
+            let named = names_in(&text);
+            assert!(5 < named.len() && named.is_subset(&exposed), "{:?}", named.difference(&exposed));
+        }
+    }
+
+    #[test]
+    fn without_legacy_names_the_metrics_follow_prometheus_conventions() {
+        let metrics = scrape(false);
+        for counter in metrics.lines().filter(|line| line.starts_with("# TYPE") && line.ends_with(" counter"))
+        {
+            assert!(counter.ends_with("_total counter"), "{counter}");
+        }
+        let mut command = Command::new("promtool");
+        command
+            .args(["check", "metrics"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let Ok(mut tool) = command.spawn() else { return println!("skipped: there is no promtool") };
+        tool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();
+        let said = tool.wait_with_output().unwrap();
+        assert!(said.status.success() && said.stderr.is_empty(), "{}", String::from_utf8_lossy(&said.stderr));
+    }
 
     #[test]
     fn seconds_are_exact() {
@@ -242,7 +318,9 @@ mod tests {
     #[test]
     fn all_reasons_have_their_place() {
         let has_place = |metric: &Metric| match metric.group() {
-            Group::Lost => metric.name().starts_with("dropped_") || metric.name().starts_with("shed_"),
+            Group::Lost => {
+                ["dropped_", "shed_", "refused_"].iter().any(|prefix| metric.name().starts_with(prefix))
+            }
             Group::PeerLost => metric.name().starts_with("peer_") || metric.name().starts_with("gossip_"),
             _ => true,
         };
@@ -270,5 +348,51 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line}{text}");
         }
+    }
+
+    const REFERENCE_INTRO: &str = "\
+# Metrics
+
+<!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test -p violet --lib reference_is_current -->
+
+The admin server exposes these metrics at `/metrics` in the Prometheus text format. Disk gauges require a data
+directory. See [Monitoring](../monitoring.md) for scraping, alerts and the dashboard.
+
+## Prometheus metrics
+
+| Metric | Type | Description |
+|---|---|---|
+";
+    const RAW_COUNTERS_INTRO: &str = "
+## Raw counters
+
+Unless `legacy-metrics` is off, each counter is also exposed without labels or the `_total` suffix. The `reason` labels
+above are these names without the prefix: `violet_shed_full` is `violet_requests_shed_total{reason=\"full\"}`.
+
+| Counter | Unit | Description |
+|---|---|---|
+";
+
+    #[test]
+    fn metrics_reference_is_current() {
+        let exposed = scrape(true);
+        let by_name = |prefix: &str| {
+            let pairs = exposed.lines().filter_map(|line| line.strip_prefix(prefix)?.split_once(' '));
+            pairs.collect::<BTreeMap<_, _>>()
+        };
+        let (mut helps, types) = (by_name("# HELP violet_"), by_name("# TYPE violet_"));
+        let mut raw_counters = RAW_COUNTERS_INTRO.to_owned();
+        for metric in Metric::ALL {
+            let name = metric.name();
+            assert!(helps.remove(name).is_some(), "{name} is not exposed");
+            raw_counters += &format!("| `violet_{name}` | {} | {} |\n", metric.unit(), metric.doc());
+        }
+        let mut page = REFERENCE_INTRO.to_owned();
+        for (name, help) in helps {
+            page += &format!("| `violet_{name}` | {} | {help} |\n", types[name]);
+        }
+        page += &raw_counters;
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
+        expect_test::expect_file![path].assert_eq(&page);
     }
 }
