@@ -41,13 +41,45 @@ const PANELS: &[Panel] = &[
         "reqps",
         &[
             (
-                "sum by (reason) (rate(violet_requests_dropped_total{$by}[$__rate_interval])) > 0",
+                "sum by (reason) (rate(violet_requests_dropped_total{$by,reason!=\"replayed\"}[$__rate_interval])) > 0",
                 "dropped: {{reason}}",
             ),
             (
                 "sum by (reason) (rate(violet_requests_shed_total{$by}[$__rate_interval])) > 0",
                 "shed: {{reason}}",
             ),
+        ],
+    ),
+    (
+        "Kernel drops (receive buffer full)",
+        "pps",
+        &[("rate(violet_kernel_drops_total{$by}[$__rate_interval])", "{{instance}}")],
+    ),
+    (
+        "Access refusals (a few admin, not_allowed and replayed are normal)",
+        "reqps",
+        &[
+            (
+                "sum by (reason) \
+                 (rate(violet_requests_refused_total{$by,reason!~\"no_key|unverified\"}[$__rate_interval]))",
+                "{{reason}}",
+            ),
+            (
+                "sum(rate(violet_requests_dropped_total{$by,reason=\"replayed\"}[$__rate_interval]))",
+                "replayed",
+            ),
+        ],
+    ),
+    (
+        "Cookie handshakes and requests without a key",
+        "reqps",
+        &[
+            (
+                "sum by (reason) \
+                 (rate(violet_requests_refused_total{$by,reason=~\"no_key|unverified\"}[$__rate_interval]))",
+                "{{reason}}",
+            ),
+            ("sum(rate(violet_replies_withheld_total{$by}[$__rate_interval]))", "replies withheld"),
         ],
     ),
     (

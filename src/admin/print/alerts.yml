@@ -58,6 +58,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is shedding {{ $value | humanize }} requests per second"
           description: "The node is overloaded. The reason label of violet_requests_shed_total identifies the full queue."
+      - alert: VioletKernelDrops
+        expr: rate(violet_kernel_drops_total[5m]) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The kernel drops {{ $value | humanize }} datagrams per second for {{ $labels.instance }}"
+          description: "A receive buffer overflows. Run sysctl -w net.core.rmem_max=4194304 (violet print sysctl) and restart the node. If drops continue, raise both rmem_max and receive-buffer-kib, or add nodes."
+      - alert: VioletWrongKey
+        expr: rate(violet_requests_refused_total{reason="wrong_key"}[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps receiving requests with a wrong key"
+          description: "The node's access-refused log lines name the source. Give that client the current client or cluster key, or block it."
       - alert: VioletUnderReplicated
         expr: max by (job) (violet_partitions_under_replicated) > 0
         for: 5m
