@@ -6,8 +6,10 @@ mod ports;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -15,6 +17,8 @@ use std::time::Duration;
 const NODES: u16 = 3;
 /// It takes the names of sites as they are.
 const SITE: &str = "<img/src=x>";
+const TOKEN: &str = "s3cret";
+const CLIENT_KEY: &str = "0123456789abcdef0123456789abcdef";
 
 /// Nodes with admin servers, stopped at the end.
 struct Cluster {
@@ -25,12 +29,31 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Self {
+        Self::start_with(tempfile::tempdir().expect("a directory"), &[])
+    }
+
+    /// With an admin token and all access control.
+    fn start_locked() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
+        let secret = |setting: &str, text: &str| {
+            let path = directory.path().join(setting);
+            let mut file =
+                File::options().write(true).create_new(true).mode(0o600).open(&path).expect("a file");
+            file.write_all(text.as_bytes()).expect("written");
+            format!("{setting}={}", path.display())
+        };
+        let (token, key) = (secret("admin-token-file", TOKEN), secret("client-key-file", CLIENT_KEY));
+        let settings = [&token, &key, "admin-commands=key", "verify-source=on", "allow-clients=127.0.0.0/8"];
+        Self::start_with(directory, &settings)
+    }
+
+    fn start_with(directory: tempfile::TempDir, settings: &[&str]) -> Self {
         let port = ports::free(2 * NODES);
         let mut violet = Command::new(env!("CARGO_BIN_EXE_violet"));
         violet.args(["cluster", "--nodes", &NODES.to_string(), "--port", &port.to_string()]);
         violet.args(["--admin-port", &(port + NODES).to_string(), "--set", &format!("site={SITE}"), "--dir"]);
-        violet.arg(directory.path()).stdout(Stdio::piped()).stderr(Stdio::null());
+        violet.arg(directory.path()).args(settings.iter().flat_map(|setting| ["--set", setting]));
+        violet.stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = violet.spawn().expect("the binary runs");
         let output = process.stdout.take().expect("piped");
         let cluster = Self { process, port, directory };
@@ -47,7 +70,9 @@ impl Cluster {
     fn look(&self, node: u16) -> Value {
         let mut stream = TcpStream::connect(self.admin(node)).expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a time-out");
-        stream.write_all(b"GET /cluster.json HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("sent");
+        let request =
+            format!("GET /cluster.json HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("sent");
         let mut response = String::new();
         stream.read_to_string(&mut response).expect("text");
         let (head, body) = response.split_once("\r\n\r\n").expect("a head");
@@ -113,25 +138,31 @@ fn any_node_knows_how_all_do() {
     assert!(seen["members"][usize::from(NODES) - 1]["state_seconds"].is_u64(), "{seen:#}");
 }
 
-/// A browser on the path.
+/// A browser on the path. Without one it prints that the test is skipped.
 fn browser() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
     let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
     let names = ["chromium", "chromium-browser", "google-chrome"];
-    names
+    let found = names
         .iter()
         .flat_map(|name| folders.iter().map(move |folder| folder.join(name)))
-        .find(|file| file.is_file())
+        .find(|file| file.is_file());
+    if found.is_none() {
+        // Unlike `eprintln!`, this is not captured by the test harness.
+        let line = b"skipped: there is no chromium, chromium-browser or google-chrome on the path\n";
+        std::io::stderr().write_all(line).expect("written");
+    }
+    found
 }
 
 /// The document as the browser has it after some seconds of the page's time, and what it complained of.
-fn opened(browser: &Path, (host, port): (Ipv4Addr, u16), profile: &Path) -> (String, String) {
+fn opened(browser: &Path, login: &str, (host, port): (Ipv4Addr, u16), profile: &Path) -> (String, String) {
     let output = Command::new(browser)
         .args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run"])
         .args(["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--no-proxy-server"])
         .args(["--enable-logging=stderr", "--v=0", "--virtual-time-budget=4000", "--dump-dom"])
         .arg(format!("--user-data-dir={}", profile.display()))
-        .arg(format!("http://{host}:{port}/"))
+        .arg(format!("http://{login}{host}:{port}/"))
         .output()
         .expect("the browser runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -140,14 +171,13 @@ fn opened(browser: &Path, (host, port): (Ipv4Addr, u16), profile: &Path) -> (Str
 
 #[test]
 fn a_browser_shows_all_members_and_takes_their_names_for_text() {
-    let Some(browser) = browser() else {
-        return eprintln!("skipped: there is no chromium, chromium-browser or google-chrome on the path");
-    };
+    let Some(browser) = browser() else { return };
     let cluster = Cluster::start();
     cluster.await_look(1, |seen| seen["settled"] == true && seen["members_alive"] == NODES);
     cluster.have_second_leave();
     cluster.await_look(0, |seen| seen["members"][1]["left"] == true && seen["settled"] == true);
-    let (page, complaints) = opened(&browser, cluster.admin(0), &cluster.directory.path().join("profile"));
+    let (page, complaints) =
+        opened(&browser, "", cluster.admin(0), &cluster.directory.path().join("profile"));
     assert!(page.contains("2 of 2 members alive; all data is in sync."), "{complaints}\n{page}");
     assert!(page.contains(">left ") && page.contains(" s ago</td>"), "{page}");
     let (_, sites) = page.split_once("id=\"sites\"").expect("the table of sites");
@@ -160,4 +190,25 @@ fn a_browser_shows_all_members_and_takes_their_names_for_text() {
     assert!(!page.contains("NaN") && !page.contains("undefined<"), "{page}");
     let console: Vec<&str> = complaints.lines().filter(|line| line.contains("CONSOLE")).collect();
     assert!(console.is_empty(), "{console:?}");
+}
+
+/// Chromium uses the credentials in a URL as it does those from its dialog: only after a challenge that it understands.
+#[test]
+fn a_browser_logs_in_to_a_locked_cluster() {
+    let Some(browser) = browser() else { return };
+    let cluster = Cluster::start_locked();
+    let has_rate = |member: &Value| member["errors_per_second"].is_f64();
+    let seen = cluster.await_look(0, |seen| {
+        seen["settled"] == true
+            && seen["members_alive"] == NODES
+            && seen["members"].as_array().is_some_and(|all| all.iter().all(has_rate))
+    });
+    assert_eq!(seen["errors_per_second"], 0.0, "{seen:#}");
+    let profile = cluster.directory.path().join("profile");
+    let (page, complaints) = opened(&browser, &format!("anyone:{TOKEN}@"), cluster.admin(0), &profile);
+    assert!(page.contains("3 of 3 members alive"), "{complaints}\n{page}");
+    assert!(
+        page.contains(concat!("version ", env!("CARGO_PKG_VERSION"), " · replication factor 3")),
+        "{page}"
+    );
 }

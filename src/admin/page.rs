@@ -24,10 +24,17 @@ const LOOK_KEPT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Overview {
     started: Instant,
-    /// Who has it asks the others.
-    sheet: Mutex<Sheet>,
+    /// The thread that holds this lock polls the members.
+    poller: Mutex<Poller>,
     /// A leaf lock.
     last: Mutex<Option<Look>>,
+}
+
+#[derive(Debug, Default)]
+struct Poller {
+    sheet: Sheet,
+    /// Kept between polls for its cookies: each handshake counts as a refusal on the member.
+    client: Option<Client>,
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +46,7 @@ struct Look {
 
 impl Default for Overview {
     fn default() -> Self {
-        Self { started: Instant::now(), sheet: Mutex::default(), last: Mutex::default() }
+        Self { started: Instant::now(), poller: Mutex::default(), last: Mutex::default() }
     }
 }
 
@@ -50,17 +57,17 @@ impl Overview {
         if let Some(look) = last(LOOK_EVERY) {
             return look.json;
         }
-        let mut sheet = match (self.sheet.try_lock(), last(LOOK_KEPT)) {
-            (Some(sheet), _) => sheet,
+        let mut poller = match (self.poller.try_lock(), last(LOOK_KEPT)) {
+            (Some(poller), _) => poller,
             (None, Some(look)) => return look.json,
-            (None, None) => self.sheet.lock(),
+            (None, None) => self.poller.lock(),
         };
         // Another browser may have looked meanwhile.
         if let Some(look) = last(LOOK_EVERY) {
             return look.json;
         }
         let at = Instant::now();
-        let mut cluster = look(node, &mut sheet, at - self.started);
+        let mut cluster = look(node, &mut poller, at - self.started);
         let mut last = self.last.lock();
         let number = last.as_ref().map_or(1, |look| look.number + 1);
         cluster["look"] = number.into();
@@ -70,8 +77,23 @@ impl Overview {
     }
 }
 
+impl Poller {
+    /// Fetches the members' statistics, authenticated with the cluster key.
+    fn ask(&mut self, node: &Node, members: &[SocketAddr]) -> Vec<Option<Answer>> {
+        if self.client.as_ref().is_none_or(|client| client.servers() != members) {
+            let mut keys = Keys::default();
+            keys.cluster = Some(node.request_key());
+            // This fails if there are no other members, or no free descriptors.
+            self.client = Client::new(members.to_vec()).ok().map(|client| client.with_keys(keys));
+        }
+        self.client
+            .as_mut()
+            .map_or_else(|| vec![None; members.len()], |client| overview::ask(client, members))
+    }
+}
+
 /// Asks all members that live, but for this node, which need not be asked.
-fn look(node: &Node, sheet: &mut Sheet, now: Duration) -> serde_json::Value {
+fn look(node: &Node, poller: &mut Poller, now: Duration) -> serde_json::Value {
     let view = node.view();
     let mut owned = vec![0_u32; view.members().len()];
     for partition in 0..view.partitions() {
@@ -89,18 +111,13 @@ fn look(node: &Node, sheet: &mut Sheet, now: Duration) -> serde_json::Value {
     let (own, others): (Vec<Listed>, Vec<Listed>) = listed.partition(|member| member.address == own_address);
     let (alive, down): (Vec<Listed>, Vec<Listed>) = others.into_iter().partition(|member| member.is_alive);
     let addresses: Vec<SocketAddr> = alive.iter().map(|member| member.address).collect();
-    // Without other members there is nobody to ask, and a client wants somebody.
-    let mut keys = Keys::default();
-    keys.cluster = Some(node.request_key());
-    let answers = Client::new(addresses.clone())
-        .map(|client| overview::ask(&mut client.with_keys(keys), &addresses))
-        .unwrap_or_default();
+    let answers = poller.ask(node, &addresses);
     let own_answer = Answer { stats: node.stats_json(), after: None };
     let told = own.into_iter().map(|member| (member, Some(own_answer.clone())));
     let told =
         told.chain(alive.into_iter().zip(answers)).chain(down.into_iter().map(|member| (member, None)));
-    let cluster = sheet.add(now, own_address, told.collect());
-    sheet.health().to_json(&cluster)
+    let cluster = poller.sheet.add(now, own_address, told.collect());
+    poller.sheet.health().to_json(&cluster)
 }
 
 #[cfg(test)]

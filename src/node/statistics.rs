@@ -3,7 +3,8 @@
 use super::health::Redundancy;
 use super::{Node, PROCESS_BYTES};
 use crate::cluster::{ClusterView, Member, MemberState};
-use crate::metrics::{Group, Metric};
+use crate::metrics::times::COMMANDS;
+use crate::metrics::{Group, Metric, Metrics};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
@@ -121,6 +122,8 @@ impl Node {
             "within_limit": clock.is_within_limit,
             "cluster_time_ahead_ms": clock.cluster_ahead_ms,
         });
+        stats["version"] = env!("CARGO_PKG_VERSION").into();
+        stats["latency_log2_ns"] = latency_buckets(metrics).into();
         // Truncated JSON is invalid, so the lists get only the remaining space.
         let taken = stats.to_string().len() + ",\"events\":[]".len();
         let mut room = PROTOBUF_VALUE_BYTES_MAX.saturating_sub(taken);
@@ -146,6 +149,19 @@ impl Node {
     }
 }
 
+/// Element `i` counts the GETs, PUTs and REMOVEs that took 2^i to 2^(i+1) ns. Trailing zeros are omitted.
+fn latency_buckets(metrics: &Metrics) -> Vec<u64> {
+    let mut buckets = vec![0; u64::BITS as usize];
+    for command in (0..COMMANDS.len()).filter(|command| COMMANDS[*command].1 != Metric::RequestsOther) {
+        let times = metrics.times(command);
+        for (bit, count) in buckets.iter_mut().enumerate() {
+            *count += times.below(bit + 1) - times.below(bit);
+        }
+    }
+    buckets.truncate(buckets.iter().rposition(|count| 0 < *count).map_or(0, |last| last + 1));
+    buckets
+}
+
 /// The longest prefix whose JSON fits the byte budget, which is reduced by its size.
 fn take_fitting(room: &mut usize, list: Vec<serde_json::Value>) -> Vec<serde_json::Value> {
     let fits = |value: &serde_json::Value| {
@@ -159,6 +175,17 @@ fn take_fitting(room: &mut usize, list: Vec<serde_json::Value>) -> Vec<serde_jso
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn latency_covers_only_requests_for_keys() {
+        let metrics = Metrics::default();
+        assert!(latency_buckets(&metrics).is_empty());
+        let sheet = metrics.sheet();
+        for (command, nanos) in [(0, 4), (1, 7), (2, 16), (3, 1_000)] {
+            sheet.add_time(command, nanos);
+        }
+        assert_eq!(latency_buckets(&metrics), [0, 0, 2, 0, 1]);
+    }
 
     #[test]
     fn a_list_fits_its_byte_budget() {

@@ -1,4 +1,4 @@
-//! Replication, capacity and clock health, as the members report it in their stats.
+//! Replication, capacity, clock and request health, as the members report it in their stats.
 //!
 //! Older nodes report none of these fields. An absent field is unknown: it is null in JSON and raises no warning. The
 //! warning texts are built here so that `top` and the web page show the same ones.
@@ -8,12 +8,15 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
+use super::traffic::Traffic;
 use super::{Cluster, Level, Member};
 
 /// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
 const FILL_SHARE_MAX: f64 = 0.85;
 /// Members that one warning names. The rest are counted.
 const MEMBERS_NAMED_MAX: usize = 3;
+/// Characters kept of a version, which comes from the network.
+const VERSION_CHARS_MAX: usize = 32;
 
 /// The health reports of the members that answered one poll.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,8 +36,11 @@ pub struct Warning {
     pub text: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct Report {
+    version: Option<String>,
+    replicas: Option<u64>,
+    traffic: Traffic,
     under_replicated: Option<u64>,
     incomplete: Option<u64>,
     orphaned: Option<u64>,
@@ -46,8 +52,13 @@ struct Report {
 }
 
 impl Health {
-    pub(super) fn parse<'a>(answers: impl Iterator<Item = (SocketAddr, &'a Value)>) -> Self {
-        Self { reports: answers.map(|(address, stats)| (address, Report::parse(stats))).collect() }
+    pub(super) fn parse<'a>(
+        answers: impl Iterator<Item = (SocketAddr, &'a Value)>,
+        mut measure: impl FnMut(SocketAddr, &Value) -> Traffic,
+    ) -> Self {
+        let report =
+            |(address, stats)| (address, Report { traffic: measure(address, stats), ..Report::parse(stats) });
+        Self { reports: answers.map(report).collect() }
     }
 
     /// Partitions with too few copies. Each member reports a cluster-wide count, so this is the maximum.
@@ -131,6 +142,9 @@ impl Health {
         let mut object = cluster.to_json();
         let all = |field: fn(&Report) -> Option<bool>| self.reported(field).reduce(|all, one| all && one);
         let total = Report {
+            version: None,
+            replicas: self.reported(|report| report.replicas).max(),
+            traffic: Traffic::sum(self.reports.values().map(|report| &report.traffic)),
             under_replicated: self.under_replicated_partitions(),
             incomplete: self.incomplete_partitions(),
             orphaned: self.orphaned_partitions(),
@@ -148,12 +162,13 @@ impl Health {
             let (report, object) = (self.report(member), &mut object["members"][index]);
             report.write(object);
             object["clock_offset_ms"] = report.clock_offset_ms.into();
+            object["version"] = report.version.into();
         }
         object
     }
 
     fn report(&self, member: &Member) -> Report {
-        self.reports.get(&member.address).copied().unwrap_or_default()
+        self.reports.get(&member.address).cloned().unwrap_or_default()
     }
 
     fn reported<T>(&self, field: fn(&Report) -> Option<T>) -> impl Iterator<Item = T> {
@@ -176,6 +191,11 @@ impl Report {
     fn parse(stats: &Value) -> Self {
         let (repair, memory, clock) = (&stats["repair"], &stats["memory"], &stats["clock"]);
         Self {
+            version: stats["version"]
+                .as_str()
+                .map(|version| version.chars().take(VERSION_CHARS_MAX).collect()),
+            replicas: stats["placement"]["replicas"].as_u64(),
+            traffic: Traffic::default(),
             under_replicated: repair["under_replicated_partitions"].as_u64(),
             incomplete: repair["incomplete_partitions"].as_u64(),
             orphaned: repair["orphaned_partitions"].as_u64(),
@@ -188,6 +208,8 @@ impl Report {
 
     /// Writes the fields that the cluster and its members have in common.
     fn write(&self, object: &mut Value) {
+        self.traffic.write(object);
+        object["replicas"] = self.replicas.into();
         object["under_replicated_partitions"] = self.under_replicated.into();
         object["incomplete_partitions"] = self.incomplete.into();
         object["orphaned_partitions"] = self.orphaned.into();

@@ -6,6 +6,7 @@
 //! Site names and event texts come from the network. Escape them before display.
 
 mod health;
+mod traffic;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -191,6 +192,7 @@ pub struct Cluster {
 #[derive(Debug, Default)]
 pub struct Sheet {
     seen: BTreeMap<SocketAddr, Seen>,
+    meter: traffic::Meter,
     health: Health,
 }
 
@@ -212,6 +214,7 @@ impl Sheet {
     ) -> Cluster {
         let is_listed = |address: &SocketAddr| told.iter().any(|(listed, _)| listed.address == *address);
         self.seen.retain(|address, _| is_listed(address));
+        self.meter.retain(is_listed);
         let parsed: Vec<(Listed, Option<Duration>, Option<Value>)> = told
             .into_iter()
             .map(|(listed, answer)| {
@@ -230,7 +233,7 @@ impl Sheet {
             .collect();
         members.sort_by_key(|member| member.address);
         let told = parsed.iter().filter_map(|(listed, _, stats)| Some((listed.address, stats.as_ref()?)));
-        self.health = Health::parse(told.clone());
+        self.health = Health::parse(told.clone(), |member, stats| self.meter.measure(now, member, stats));
         let events = merged(told.flat_map(|(member, stats)| events_of(member, stats)).collect());
         Cluster { seen_by, members, events }
     }

@@ -238,3 +238,74 @@ fn the_memory_warning_uses_live_bytes_and_names_few_members() {
         "memory nearly full: 10.0.0.1:2 (86 %), 10.0.0.1:3 (92 %), 10.0.0.1:4 (93 %) and 1 more"
     );
 }
+
+/// The JSON after two polls, two seconds apart. Each member has its loss counters and latency buckets in both.
+fn traffic_json(members: &[[(Value, Value); 2]]) -> Value {
+    let mut sheet = Sheet::default();
+    let mut object = Value::Null;
+    for poll in 0..2 {
+        let member = |(number, polls): (u16, &[(Value, Value); 2])| {
+            let change =
+                |stats: &mut Value| (stats["ledger"]["lost"], stats["latency_log2_ns"]) = polls[poll].clone();
+            (listed(number, true), answer(0, change))
+        };
+        let cluster = sheet.add(at(2 * poll as u64), address(1), (1..).zip(members).map(member).collect());
+        object = sheet.health().to_json(&cluster);
+    }
+    object
+}
+
+/// Loss counters of zero, and latency buckets from 2^20 ns (1.049 ms) up.
+fn timed(counts: &[u64]) -> (Value, Value) {
+    (json!({}), [&[0; 20], counts].concat().into())
+}
+
+#[test]
+fn latency_covers_the_requests_between_two_polls_on_all_members_that_report_it() {
+    let old = (json!({}), Value::Null);
+    let restarted = [timed(&[0, 0, 0, 0, 9]), timed(&[0, 0, 0, 5])];
+    let members = [
+        [timed(&[0, 500]), timed(&[98, 500])],
+        [timed(&[]), timed(&[0, 0, 2])],
+        [old.clone(), old],
+        restarted,
+    ];
+    let object = traffic_json(&members);
+    assert_eq!([&object["latency_p50_ms"], &object["latency_p99_ms"]], [1.584, 6.291]);
+    let medians: Value = (0..4).map(|index| object["members"][index]["latency_p50_ms"].clone()).collect();
+    assert_eq!(medians, json!([1.573, 6.291, null, null]));
+    let excess = traffic_json(&[[timed(&[]), timed(&[[0; 44], [7; 44]].concat())]]);
+    assert_eq!(excess["latency_p99_ms"], Value::Null);
+}
+
+#[test]
+fn handshakes_and_duplicates_are_not_errors() {
+    let errors = |name: &str| {
+        let polls = [1, 7].map(|count| (json!({ name: count }), Value::Null));
+        traffic_json(&[polls.clone(), polls])["errors_per_second"].clone()
+    };
+    for name in ["shed_full", "dropped_unavailable", "refused_wrong_key"] {
+        assert_eq!(errors(name), 6.0, "{name}");
+    }
+    for name in [
+        "refused_no_key",
+        "refused_unverified",
+        "refused_not_allowed",
+        "refused_admin",
+        "dropped_replayed",
+        "dropped_duplicate",
+    ] {
+        assert_eq!(errors(name), 0.0, "{name}");
+    }
+}
+
+#[test]
+fn a_version_is_shortened_and_unknown_for_older_nodes() {
+    let long = |stats: &mut Value| stats["version"] = "9".repeat(500).into();
+    let mut sheet = Sheet::default();
+    let cluster =
+        sheet.add(at(1), address(1), vec![(listed(1, true), answer(0, long)), (listed(2, true), well(0))]);
+    let object = sheet.health().to_json(&cluster);
+    assert_eq!(object["members"][0]["version"], "9".repeat(32));
+    assert_eq!((&object["members"][1]["version"], &object["replicas"]), (&Value::Null, &json!(2)));
+}
