@@ -4,7 +4,14 @@
 mod cluster;
 
 use cluster::Cluster;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
 use violet_client::members::key;
 use violet_client::members::line::Line;
 use violet_client::members::questions::WATCH;
@@ -31,6 +38,8 @@ fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
     client.put(b"k", b"value", 0).expect("stored");
     client.put(b"another", b"value", 0).expect("stored");
     assert!(client.get(b"k").expect("an answer").is_some());
+    assert!(client.get_many(&[b"k", b"another", b"k", b"k", b"k"]).iter().all(Result::is_ok));
+    ask(&json!({ "watcher": 1, "key": "61" }));
     let answers = ask(&json!({ "key": "6b", "over_ms": 0 }));
     let of = |name: &'static str| {
         answers.iter().flat_map(move |answer| answer[name].as_array().into_iter().flatten())
@@ -38,6 +47,32 @@ fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
     let steps: Vec<&str> = of("steps").filter_map(|step| step["what"].as_str()).collect();
     let has = |start: &str| steps.iter().any(|step| step.starts_with(start));
     assert!(has("put asked by 127.0.0.1:") && has("stored here") && has("get answered by "), "{steps:?}");
+    assert!(steps.iter().all(|step| !step.contains("[100::")), "{steps:?}");
     assert!(of("slow").any(|slow| slow["key"] == "6b" && slow["request"] == "put"), "{answers:?}");
     assert!(Line::open(servers[0].address, &[1; 32]).is_err(), "it is another key");
+}
+
+#[test]
+fn follow_prints_its_pending_steps_before_a_signal_ends_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let _cluster = Cluster::start(directory.path());
+    let list = directory.path().join("servers.txt");
+    let servers = servers::load(list.to_str().expect("text")).expect("a list");
+    let mut client = Client::new(servers.iter().map(|server| server.address).collect()).expect("a client");
+    let mut follow = Command::new(Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name("violet-client"));
+    follow.env("VIOLET_SERVERS", &list).args(["follow", "k", "--cluster-key-file"]);
+    follow.arg(directory.path().join("cluster.key")).stdout(Stdio::piped());
+    let mut follow = follow.spawn().expect("violet-client is built");
+    let output = BufReader::new(follow.stdout.take().expect("piped"));
+    let (sender, lines) = mpsc::channel();
+    std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    // The first line shows that it has subscribed.
+    while lines.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Timeout) {
+        client.put(b"k", b"value", 0).expect("stored");
+    }
+    client.remove(b"k").expect("removed");
+    // Tests that run in the background inherit an ignored SIGINT.
+    kill_process(Pid::from_child(&follow), Signal::TERM).expect("it runs");
+    assert_eq!(follow.wait().expect("it ends").signal(), Some(Signal::TERM.as_raw()));
+    assert!(lines.iter().any(|line| line.contains("remove asked by 127.0.0.1:")));
 }

@@ -1,7 +1,9 @@
-//! `violet-client hot`, `slow` and `follow`: what clients ask the cluster for just now.
+//! `violet-client hot`, `slow` and `follow`: live diagnostics, merged from all members.
 //!
-//! Every member tells what it has seen to whoever has the cluster's key; this program asks all of them, each second, and puts
-//! it together. What members watch for it costs them something, so they stop when it is gone.
+//! Members collect data only while a command polls them, and require the cluster key.
+
+mod interrupt;
+mod subscription;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -10,15 +12,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::dump::{KeyFile, not_reached};
+use super::dump::KeyFile;
 use super::report::Failure;
+use subscription::{Answers, Subscription};
 use violet_cli_support::text;
 use violet_client::Client;
-use violet_client::members::line::Line;
-use violet_client::members::questions::WATCH;
 
-const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Steps of a key's requests are told after this: by then all members have said what came before.
+/// Trace steps are held back this long, so that earlier steps on other members can be sorted in.
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// For which keys clients ask most.
@@ -57,46 +57,6 @@ pub struct FollowArguments {
     key_file: KeyFile,
 }
 
-/// A connection to each living member.
-struct Watchers {
-    lines: Vec<(SocketAddr, Line)>,
-    cluster_key: [u8; 32],
-}
-
-impl Watchers {
-    fn open(client: &mut Client, list: &str, key_file: &KeyFile) -> Result<Self, Failure> {
-        let cluster_key = key_file.read(list)?;
-        let server = client.random_server();
-        let placement = client.fetch_placement(server)?;
-        let alive = placement.members().iter().filter(|member| member.is_alive);
-        let open = |address| Line::open(address, &cluster_key).map(|line| (address, line));
-        let lines: io::Result<Vec<_>> = alive.map(|member| open(member.address)).collect();
-        let lines = lines.map_err(|error| not_reached(&error, &cluster_key))?;
-        Ok(Self { lines, cluster_key })
-    }
-
-    /// Asks all; one that has gone is left out from then on.
-    fn ask(&mut self, question: &Value) -> Result<Vec<(SocketAddr, Value)>, Failure> {
-        let question = [&[WATCH], question.to_string().as_bytes()].concat();
-        let mut answers = Vec::new();
-        let mut failure = None;
-        self.lines.retain_mut(|(address, line)| match line.ask(&question) {
-            Ok(answer) => {
-                answers.push((*address, serde_json::from_slice(&answer).unwrap_or_default()));
-                true
-            }
-            Err(error) => {
-                failure = Some(error);
-                false
-            }
-        });
-        match failure {
-            Some(error) if answers.is_empty() => Err(not_reached(&error, &self.cluster_key)),
-            _ => Ok(answers),
-        }
-    }
-}
-
 /// A key as people read it; one that is no text in hex.
 fn shown(hex: &Value) -> String {
     let hex = hex.as_str().unwrap_or_default();
@@ -107,7 +67,7 @@ fn shown(hex: &Value) -> String {
     bytes.truncate(length);
     match String::from_utf8(bytes) {
         Ok(key) if !key.is_empty() && !key.contains(char::is_control) => text::shown(&key),
-        _ => format!("0x{hex}"),
+        _ => format!("0x{}", text::shown(hex)),
     }
 }
 
@@ -128,18 +88,20 @@ fn is_read(written: io::Result<()>) -> Result<bool, Failure> {
 
 /// Prints the keys that are asked for most.
 pub fn hot(client: &mut Client, list: &str, is_json: bool, arguments: &HotArguments) -> Result<(), Failure> {
-    let mut watchers = Watchers::open(client, list, &arguments.key_file)?;
-    watchers.ask(&json!({ "fresh": true }))?;
+    let subscription = Subscription::open(client, list, &arguments.key_file, json!({}))?;
     let begun = Instant::now();
-    let mut answers = Vec::new();
-    while begun.elapsed() < Duration::from_secs(arguments.seconds) {
-        std::thread::sleep(ASK_EVERY);
-        answers = watchers.ask(&json!({}))?;
-    }
-    let seconds = begun.elapsed().as_secs_f64();
+    subscription.run(Some(arguments.seconds), |answers, is_last| {
+        if is_last && !answers.is_empty() {
+            print_hot(&answers, begun.elapsed().as_secs_f64(), is_json, arguments.keys.into())?;
+        }
+        Ok(true)
+    })
+}
+
+fn print_hot(answers: &Answers, seconds: f64, is_json: bool, keys_max: usize) -> Result<(), Failure> {
     let mut keys: BTreeMap<String, [u64; 2]> = BTreeMap::new();
     let mut requests = 0;
-    for (_, answer) in &answers {
+    for (_, answer) in answers {
         requests += answer["requests"].as_u64().unwrap_or_default();
         for key in answer["hot"].as_array().into_iter().flatten() {
             let counts = keys.entry(key["key"].as_str().unwrap_or_default().to_owned()).or_default();
@@ -152,7 +114,7 @@ pub fn hot(client: &mut Client, list: &str, is_json: bool, arguments: &HotArgume
     if !is_json && !say(&format!("{:.0} requests/s for keys", requests as f64 / seconds))? {
         return Ok(());
     }
-    for (key, [reads, writes]) in keys.into_iter().take(arguments.keys.into()) {
+    for (key, [reads, writes]) in keys.into_iter().take(keys_max) {
         let (all, rate) = (reads + writes, (reads + writes) as f64 / seconds);
         let share = 100.0 * all as f64 / requests.max(1) as f64;
         let line = if is_json {
@@ -175,45 +137,28 @@ pub fn slow(
     is_json: bool,
     arguments: &SlowArguments,
 ) -> Result<(), Failure> {
-    let mut watchers = Watchers::open(client, list, &arguments.key_file)?;
     let question = json!({ "over_ms": arguments.over_ms });
-    watch(&mut watchers, arguments.seconds, &question, |member, answer| {
-        for slow in answer["slow"].as_array().into_iter().flatten() {
-            let line = if is_json {
-                let mut slow = slow.clone();
-                slow["member"] = member.to_string().into();
-                slow.to_string()
-            } else {
-                let (took, what) = (slow["took_ms"].as_f64().unwrap_or_default(), &slow["request"]);
-                let how = text::shown(slow["how"].as_str().unwrap_or_default());
-                let what = what.as_str().unwrap_or_default();
-                format!("{took:8.1} ms  {what:8} {}  {member}: {how}", shown(&slow["key"]))
-            };
-            if !say(&line)? {
-                return Ok(false);
+    Subscription::open(client, list, &arguments.key_file, question)?.run(arguments.seconds, |answers, _| {
+        for (member, answer) in answers {
+            for slow in answer["slow"].as_array().into_iter().flatten() {
+                if !say(&slow_line(member, slow, is_json))? {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)
     })
 }
 
-/// Asks once a second until the time is over, Ctrl-C, or nobody reads any more.
-fn watch(
-    watchers: &mut Watchers,
-    seconds: Option<u64>,
-    question: &Value,
-    mut each: impl FnMut(SocketAddr, &Value) -> Result<bool, Failure>,
-) -> Result<(), Failure> {
-    let begun = Instant::now();
-    while seconds.is_none_or(|seconds| begun.elapsed() < Duration::from_secs(seconds)) {
-        for (member, answer) in watchers.ask(question)? {
-            if !each(member, &answer)? {
-                return Ok(());
-            }
-        }
-        std::thread::sleep(ASK_EVERY);
+fn slow_line(member: SocketAddr, slow: &Value, is_json: bool) -> String {
+    if is_json {
+        let mut slow = slow.clone();
+        slow["member"] = member.to_string().into();
+        return slow.to_string();
     }
-    Ok(())
+    let took = slow["took_ms"].as_f64().unwrap_or_default();
+    let [what, how] = ["request", "how"].map(|name| text::shown(slow[name].as_str().unwrap_or_default()));
+    format!("{took:8.1} ms  {what:8} {}  {member}: {how}", shown(&slow["key"]))
 }
 
 /// Prints what becomes of the requests for a key, in the order of the members' clocks.
@@ -224,15 +169,11 @@ pub fn follow(
     key: &[u8],
     arguments: &FollowArguments,
 ) -> Result<(), Failure> {
-    let mut watchers = Watchers::open(client, list, &arguments.key_file)?;
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-    let question = json!({ "key": hex });
-    let begun = Instant::now();
-    let is_over = || arguments.seconds.is_some_and(|end| Duration::from_secs(end) <= begun.elapsed());
+    let subscription = Subscription::open(client, list, &arguments.key_file, json!({ "key": hex }))?;
     let mut steps: Vec<(u64, SocketAddr, String, Instant)> = Vec::new();
-    loop {
-        let is_last = is_over();
-        for (member, answer) in watchers.ask(&question)? {
+    subscription.run(arguments.seconds, |answers, is_last| {
+        for (member, answer) in answers {
             steps.extend(answer["steps"].as_array().into_iter().flatten().map(|step| {
                 let what = step["what"].as_str().unwrap_or_default().to_owned();
                 (step["at_us"].as_u64().unwrap_or_default(), member, what, Instant::now())
@@ -251,14 +192,11 @@ pub fn follow(
                 format!("{time}  {member}  {}", text::shown(&what))
             };
             if !say(&line)? {
-                return Ok(());
+                return Ok(false);
             }
         }
-        if is_last {
-            return Ok(());
-        }
-        std::thread::sleep(ASK_EVERY);
-    }
+        Ok(true)
+    })
 }
 
 #[cfg(test)]
@@ -274,6 +212,15 @@ mod tests {
             (shown("1b5b"), shown("00ff"), shown("00")),
             ("0x1b5b".into(), "0x00ff".into(), "0x00".into())
         );
+    }
+
+    #[test]
+    fn no_field_of_a_slow_request_reaches_the_terminal_with_control_characters() {
+        for key in ["611b5b", "c29b", "e280ae", "\u{1b}["] {
+            let slow = json!({ "key": key, "request": "\u{1b}[2J", "how": "\r\u{9b}" });
+            let line = slow_line(([127, 0, 0, 1], 1).into(), &slow, false);
+            assert!(line.chars().all(|character| matches!(character, ' '..='~')), "{line:?}");
+        }
     }
 
     #[test]

@@ -144,6 +144,15 @@ impl FrontEnd {
         }
     }
 
+    /// The sender of the batch if the address is synthetic, and otherwise the address itself.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn real_client(&self, address: SocketAddr) -> SocketAddr {
+        let sender =
+            |(token, _)| self.shared.batches.update(token, |batch| (Next::Keep, batch.client.address));
+        place_of(address).and_then(sender).map_or(address, |(sender, _)| sender)
+    }
+
     /// Sends a partial reply, or drops the batch if it has no replies.
     pub(super) fn on_batch_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let Some(((), Some(mut batch))) = self.shared.batches.update(token, |_| (Next::Remove, ())) else {

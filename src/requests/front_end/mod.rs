@@ -183,7 +183,8 @@ impl FrontEnd {
             _ => Metric::RequestsOther,
         });
         if self.shared.watch.is_on(turn.now) {
-            self.shared.watch.on_request(turn.now, waited, &request.operation, datagram.from);
+            let from = self.real_client(datagram.from);
+            self.shared.watch.on_request(turn.now, waited, &request.operation, from);
         }
         match request.operation {
             Operation::Get { .. } | Operation::Put { .. } | Operation::Remove { .. } => {}

@@ -1,6 +1,6 @@
 //! Live diagnostics: hot keys (Space-Saving), a slow log, and a request trace for one key.
 //!
-//! A watcher holds a lease, which it renews every few seconds. It needs the cluster key, because keys may contain
+//! Each watcher has its own buffers and a lease, which it renews every second. It needs the cluster key, because keys may contain
 //! personal data.
 //!
 //! Invariant: all buffers are bounded, and without a watcher a request costs one comparison.
@@ -8,45 +8,63 @@
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::{Key, Operation};
 
 /// The duration of the lease.
 const KEEP: Duration = Duration::from_secs(20);
+/// Limit on concurrent watchers.
+const WATCHERS_MAX: usize = 16;
+/// At the limit, a new watcher replaces one that has not polled for this long, and was probably killed.
+const IDLE: Duration = Duration::from_secs(5);
 /// One in this many requests is sampled for hot keys.
 const SAMPLED: u64 = 8;
 /// Keys counted at a time. Any key with more than `1 / KEYS_MAX` of the samples is among them.
 const KEYS_MAX: usize = 256;
-/// Limits on buffered slow requests and trace steps. The oldest are dropped.
+/// Limits on each watcher's buffered slow requests and trace steps. The oldest are dropped.
 const SLOW_MAX: usize = 128;
 const STEPS_MAX: usize = 1_024;
 
-/// The watcher's lease and the collected data.
+/// The watchers and their collected data.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// The end of the lease, in nanoseconds.
+    /// The end of the last lease, in nanoseconds. It is written under the lock.
     until: AtomicU64,
     requests: AtomicU64,
-    seen: Mutex<Seen>,
+    /// A leaf lock. Text is formatted and serialized outside it, to keep critical sections short.
+    watchers: Mutex<BTreeMap<Subscription, Watcher>>,
 }
 
-/// Text is formatted and serialized outside the lock, to keep critical sections short.
+/// Identifies a watcher. Older clients send no ID, so those with the same filters share their buffers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Subscription {
+    id: Option<u64>,
+    /// The key to trace.
+    key: Option<Key>,
+    /// The threshold of the slow log.
+    over: Option<Duration>,
+}
+
 #[derive(Debug, Default)]
-struct Seen {
+struct Watcher {
+    polled_at: Instant,
+    hot: HotKeys,
+    slow: VecDeque<Slow>,
+    steps: VecDeque<(Instant, String)>,
+    /// Slow requests and steps dropped since the last poll.
+    dropped: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct HotKeys {
     /// Read and write samples per key. A new key evicts the rarest and inherits its count (Metwally et al., 2005).
     keys: Vec<(Key, [u64; 2])>,
     sampled: u64,
-    /// The threshold of the slow log.
-    over: Option<Duration>,
-    slow: VecDeque<Slow>,
-    followed: Option<Key>,
-    /// The trace of the followed key.
-    steps: VecDeque<(Instant, String)>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Slow {
     at: Instant,
     key: Key,
@@ -61,35 +79,40 @@ impl Watch {
         now.as_nanos() < self.until.load(Ordering::Relaxed)
     }
 
-    /// Renews the lease and returns the data, draining the slow log and trace. In the query, `fresh` resets the counts,
-    /// `over_ms` enables the slow log and `key` (hex) selects the key to trace.
+    /// Renews a watcher's lease and returns its data, draining its slow log and trace.
+    ///
+    /// In the query, `watcher` is an ID that the client chose, `over_ms` enables the slow log, and `key` (hex) selects
+    /// the key to trace. With neither filter, hot keys are counted; `fresh` resets them. `stop` ends the lease.
+    ///
+    /// Over the limit the answer has an `error`. Older clients would ignore it, so they get `None`.
     #[must_use]
-    pub fn ask(&self, now: Instant, question: &Json) -> Json {
-        let followed = question["key"].as_str().and_then(from_hex).and_then(|key| Key::parse(&key).ok());
-        let mut seen = self.seen.lock();
-        if question["fresh"] == true {
-            (seen.keys, seen.sampled) = (Vec::new(), 0);
-        }
-        seen.over = question["over_ms"].as_u64().map(Duration::from_millis);
-        if followed != seen.followed {
-            seen.steps.clear();
-        }
-        seen.followed = followed;
-        let (keys, sampled) = (seen.keys.clone(), seen.sampled);
-        let (slow, steps) = (std::mem::take(&mut seen.slow), std::mem::take(&mut seen.steps));
-        drop(seen);
-        self.until.store((now + KEEP).as_nanos(), Ordering::Relaxed);
-        let hot = |(key, [reads, writes]): &(Key, [u64; 2])| {
-            let (reads, writes) = (reads * SAMPLED, writes * SAMPLED);
-            json!({ "key": to_hex(key.as_bytes()), "reads": reads, "writes": writes })
+    pub fn ask(&self, now: Instant, question: &Json) -> Option<Json> {
+        let subscription = Subscription {
+            id: question["watcher"].as_u64(),
+            key: question["key"].as_str().and_then(from_hex).and_then(|key| Key::parse(&key).ok()),
+            over: question["over_ms"].as_u64().map(Duration::from_millis),
         };
-        let step = |(at, what): &(Instant, String)| json!({ "at_us": at.as_nanos() / 1_000, "what": what });
-        json!({
-            "requests": sampled * SAMPLED,
-            "hot": keys.iter().map(hot).collect::<Vec<_>>(),
-            "slow": slow.iter().map(Slow::to_json).collect::<Vec<_>>(),
-            "steps": steps.iter().map(step).collect::<Vec<_>>(),
-        })
+        let mut watchers = self.watchers.lock();
+        watchers.retain(|_, watcher| now < watcher.polled_at + KEEP);
+        let is_new = !watchers.contains_key(&subscription);
+        if is_new && !make_room(&mut watchers, now) {
+            let error = format!("too many watchers (limit {WATCHERS_MAX}); end another hot, slow or follow");
+            return subscription.id.map(|_| json!({ "error": error }));
+        }
+        let mut collected = watchers.remove(&subscription).unwrap_or_default();
+        if question["fresh"] == true {
+            collected.hot = HotKeys::default();
+        }
+        if question["stop"] != true {
+            watchers.insert(
+                subscription,
+                Watcher { polled_at: now, hot: collected.hot.clone(), ..Watcher::default() },
+            );
+        }
+        let until = watchers.values().map(|watcher| (watcher.polled_at + KEEP).as_nanos()).max();
+        self.until.store(until.unwrap_or(0), Ordering::Relaxed);
+        drop(watchers);
+        Some(collected.to_json(is_new))
     }
 
     /// Records the arrival of a client request.
@@ -105,7 +128,10 @@ impl Watch {
         let Some(key) = operation.key() else { return };
         if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLED) {
             let place = usize::from(!matches!(operation, Operation::Get { .. }));
-            self.seen.lock().sample(*key, place);
+            let mut watchers = self.watchers.lock();
+            for (_, watcher) in watchers.iter_mut().filter(|(to, _)| to.key.is_none() && to.over.is_none()) {
+                watcher.hot.sample(*key, place);
+            }
         }
         let name = match operation {
             Operation::Get { .. } => "get",
@@ -136,15 +162,8 @@ impl Watch {
     #[cold]
     #[inline(never)]
     pub(crate) fn on_step(&self, now: Instant, key: &Key, what: impl FnOnce() -> String) {
-        if self.seen.lock().followed != Some(*key) {
-            return;
-        }
-        let what = what();
-        let mut seen = self.seen.lock();
-        // Another key may be followed by now.
-        if seen.followed == Some(*key) {
-            push(&mut seen.steps, STEPS_MAX, (now, what));
-        }
+        let step = || (now, what());
+        self.publish(|to| to.key == Some(*key), step, |watcher| &mut watcher.steps, STEPS_MAX);
     }
 
     fn note_slow(
@@ -155,23 +174,68 @@ impl Watch {
         took: Duration,
         how: impl FnOnce() -> String,
     ) {
-        let is_slow = self.seen.lock().over.is_some_and(|over| over <= took);
-        if is_slow {
-            let slow = Slow { at, key: *key, name, took, how: how() };
-            push(&mut self.seen.lock().slow, SLOW_MAX, slow);
+        let slow = || Slow { at, key: *key, name, took, how: how() };
+        self.publish(
+            |to| to.over.is_some_and(|over| over <= took),
+            slow,
+            |watcher| &mut watcher.slow,
+            SLOW_MAX,
+        );
+    }
+
+    /// Appends an event to a queue of each watcher that wants it. A full queue drops its oldest event.
+    fn publish<T: Clone>(
+        &self,
+        wants: impl Fn(&Subscription) -> bool,
+        event: impl FnOnce() -> T,
+        queue_of: fn(&mut Watcher) -> &mut VecDeque<T>,
+        len_max: usize,
+    ) {
+        if !self.watchers.lock().keys().any(&wants) {
+            return;
+        }
+        let event = event();
+        for (_, watcher) in self.watchers.lock().iter_mut().filter(|(to, _)| wants(to)) {
+            let queue = queue_of(watcher);
+            let is_full = queue.len() == len_max;
+            if is_full {
+                queue.pop_front();
+            }
+            queue.push_back(event.clone());
+            watcher.dropped += u64::from(is_full);
         }
     }
 }
 
-/// Appends, dropping the oldest item if the queue is full.
-fn push<T>(queue: &mut VecDeque<T>, len_max: usize, new: T) {
-    if queue.len() == len_max {
-        queue.pop_front();
+/// Returns whether another watcher fits, after evicting an idle one if necessary.
+fn make_room(watchers: &mut BTreeMap<Subscription, Watcher>, now: Instant) -> bool {
+    if watchers.len() < WATCHERS_MAX {
+        return true;
     }
-    queue.push_back(new);
+    let oldest = watchers.iter().map(|(subscription, watcher)| (watcher.polled_at, *subscription)).min();
+    oldest.is_some_and(|(polled_at, oldest)| polled_at + IDLE <= now && watchers.remove(&oldest).is_some())
 }
 
-impl Seen {
+impl Watcher {
+    /// `is_new` tells a client that has polled before that its lease was lost.
+    fn to_json(&self, is_new: bool) -> Json {
+        let hot = |(key, [reads, writes]): &(Key, [u64; 2])| {
+            let (reads, writes) = (reads * SAMPLED, writes * SAMPLED);
+            json!({ "key": to_hex(key.as_bytes()), "reads": reads, "writes": writes })
+        };
+        let step = |(at, what): &(Instant, String)| json!({ "at_us": at.as_nanos() / 1_000, "what": what });
+        json!({
+            "new": is_new,
+            "dropped": self.dropped,
+            "requests": self.hot.sampled * SAMPLED,
+            "hot": self.hot.keys.iter().map(hot).collect::<Vec<_>>(),
+            "slow": self.slow.iter().map(Slow::to_json).collect::<Vec<_>>(),
+            "steps": self.steps.iter().map(step).collect::<Vec<_>>(),
+        })
+    }
+}
+
+impl HotKeys {
     fn sample(&mut self, key: Key, place: usize) {
         self.sampled += 1;
         if let Some((_, counts)) = self.keys.iter_mut().find(|(known, _)| *known == key) {
@@ -229,7 +293,7 @@ mod tests {
             let key = if round % 3 == 0 { "hot".to_owned() } else { format!("k{}", round % 9_973) };
             watch.on_request(at(2), Duration::ZERO, &get(&key), SocketAddr::from(([127, 0, 0, 1], 9)));
         }
-        let told = watch.ask(at(3), &json!({}));
+        let told = watch.ask(at(3), &json!({})).unwrap();
         let reads = |key: &Json| key["reads"].as_u64().expect("a number");
         let hottest = told["hot"].as_array().expect("a list").iter().max_by_key(|key| reads(key));
         let hottest = hottest.expect("some");
@@ -247,10 +311,10 @@ mod tests {
         let key = Key::parse(b"k").expect("short enough");
         watch.on_answered(at(2), &key, "put", Duration::from_millis(7), || "by n1".to_owned());
         watch.on_answered(at(2), &key, "put", Duration::from_millis(1), || "by n1".to_owned());
-        let told = watch.ask(at(3), &question);
+        let told = watch.ask(at(3), &question).unwrap();
         assert_eq!(told["slow"].as_array().map(Vec::len), Some(1), "{told}");
         assert_eq!(told["steps"][0]["what"], "put by n1 after 7.000 ms");
-        assert_eq!(watch.ask(at(3), &question)["steps"], json!([]));
+        assert_eq!(watch.ask(at(3), &question).unwrap()["steps"], json!([]));
     }
 
     #[test]
@@ -259,12 +323,62 @@ mod tests {
         let question = json!({ "over_ms": 0, "key": to_hex(b"k") });
         let _ = watch.ask(at(0), &question);
         (0..2_000).for_each(|time| watch.on_answered(at(time), &key, "put", Duration::ZERO, String::new));
-        let answer = watch.ask(at(2_000), &question);
+        let answer = watch.ask(at(2_000), &question).unwrap();
         assert_eq!(
             ["slow", "steps"].map(|list| answer[list].as_array().unwrap().len()),
             [SLOW_MAX, STEPS_MAX]
         );
         assert_eq!(answer["slow"][0]["at_ms"], 2_000 - SLOW_MAX);
         assert_eq!(answer["steps"][0]["at_us"], (2_000 - STEPS_MAX) * 1_000);
+        assert_eq!(answer["dropped"], 4_000 - SLOW_MAX - STEPS_MAX);
+    }
+
+    #[test]
+    fn concurrent_watchers_each_get_all_of_their_events() {
+        let watch = Watch::default();
+        // Those without an ID are older clients.
+        let questions = [
+            json!({ "watcher": 1, "key": "61" }),
+            json!({ "watcher": 2, "key": "61" }),
+            json!({ "key": "61" }),
+            json!({ "key": "62" }),
+            json!({ "watcher": 3, "over_ms": 1 }),
+            json!({ "over_ms": 9 }),
+            json!({ "watcher": 4 }),
+            json!({}),
+        ];
+        let poll = |question: &Json| {
+            let answer = watch.ask(at(1), question).unwrap();
+            ["steps", "slow", "hot"].map(|list| answer[list].as_array().unwrap().len())
+        };
+        questions.iter().for_each(|question| _ = poll(question));
+        for (key, millis) in [("a", 0), ("a", 5), ("b", 10)] {
+            watch.on_request(at(1), Duration::from_millis(millis), &get(key), ([127, 0, 0, 1], 9).into());
+        }
+        assert_eq!(poll(&json!({ "watcher": 5, "fresh": true })), [0; 3]);
+        let (a, b, hot) = ([2, 0, 0], [1, 0, 0], [0, 0, 1]);
+        assert_eq!(questions.each_ref().map(poll), [a, a, a, b, [0, 2, 0], [0, 1, 0], hot, hot]);
+    }
+
+    #[test]
+    fn excess_watchers_are_refused_unless_one_is_idle() {
+        let watch = Watch::default();
+        let poll = |now, id: usize| watch.ask(now, &json!({ "watcher": id })).unwrap();
+        (0..WATCHERS_MAX).for_each(|id| assert_eq!(poll(at(0), id)["new"], true));
+        assert!(poll(at(1), WATCHERS_MAX)["error"].is_string());
+        assert_eq!(watch.ask(at(1), &json!({})), None);
+        let later = at(0) + IDLE;
+        (1..WATCHERS_MAX).for_each(|id| assert_eq!(poll(later, id)["new"], false));
+        assert_eq!(poll(later, WATCHERS_MAX)["new"], true);
+        assert!(poll(later, 0)["error"].is_string());
+    }
+
+    #[test]
+    fn collection_ends_when_the_last_watcher_stops() {
+        let watch = Watch::default();
+        for (id, stop, is_on) in [(1, false, true), (2, false, true), (1, true, true), (2, true, false)] {
+            let _ = watch.ask(at(1), &json!({ "watcher": id, "stop": stop }));
+            assert_eq!(watch.is_on(at(1)), is_on);
+        }
     }
 }
