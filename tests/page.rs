@@ -181,7 +181,7 @@ fn a_browser_shows_all_members_and_takes_their_names_for_text() {
     assert!(page.contains("2 of 2 members alive; all data is in sync."), "{complaints}\n{page}");
     assert!(page.contains(">left ") && page.contains(" s ago</td>"), "{page}");
     let (_, sites) = page.split_once("id=\"sites\"").expect("the table of sites");
-    let members = sites.split("<td class=\"number\">").nth(1).and_then(|cell| cell.split('<').next());
+    let members = sites.split("data-name=\"Members\">").nth(1).and_then(|cell| cell.split('<').next());
     assert_eq!(members, Some("2"), "{page}");
     for node in 0..NODES {
         assert!(page.contains(&format!(">127.0.0.1:{}</td>", cluster.port + node)), "{page}");
@@ -197,13 +197,13 @@ fn a_browser_shows_all_members_and_takes_their_names_for_text() {
 fn a_browser_logs_in_to_a_locked_cluster() {
     let Some(browser) = browser() else { return };
     let cluster = Cluster::start_locked();
-    let has_rate = |member: &Value| member["errors_per_second"].is_f64();
+    let has_no_errors = |member: &Value| member["errors_per_second"] == 0.0;
     let seen = cluster.await_look(0, |seen| {
         seen["settled"] == true
             && seen["members_alive"] == NODES
-            && seen["members"].as_array().is_some_and(|all| all.iter().all(has_rate))
+            && seen["members"].as_array().is_some_and(|all| all.iter().all(has_no_errors))
     });
-    assert_eq!(seen["errors_per_second"], 0.0, "{seen:#}");
+    assert_eq!(seen["members"][1]["version"], env!("CARGO_PKG_VERSION"), "{seen:#}");
     let profile = cluster.directory.path().join("profile");
     let (page, complaints) = opened(&browser, &format!("anyone:{TOKEN}@"), cluster.admin(0), &profile);
     assert!(page.contains("3 of 3 members alive"), "{complaints}\n{page}");
