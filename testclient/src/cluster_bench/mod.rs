@@ -374,6 +374,11 @@ pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
     Ok(record.samples.iter().all(|sample| sample.wrong == 0))
 }
 
+/// Why the report has no ratio for etcd.
+const ETCD_NOTE: &str = "The etcd rows are not a like-for-like comparison, so they have no ratio. Requests go through \
+    etcd's JSON gateway, a proxy in front of its gRPC API that adds CPU time. etcd is also linearizable and writes a \
+    WAL, while Violet is not linearizable and runs without --data here.";
+
 /// A figure that is held against another cluster's.
 type Figure = fn(&Sample) -> f64;
 
@@ -400,8 +405,8 @@ impl Record {
         let Machine { processor, processors, kernel, commit, .. } = &self.machine;
         let mut page = format!(
             "# Cluster comparison\n\n- {processor}, {processors} CPUs, Linux {kernel}, commit \
-             {commit}\n- {NODES} nodes with 3 replicas (etcd: 3 members, in memory, through its JSON \
-             gateway); {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET\n- seed {}; {} rounds of {} \
+             {commit}\n- {NODES} nodes with 3 replicas (etcd: 3 members, through its JSON gateway; \
+             not like for like, see below); {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET\n- seed {}; {} rounds of {} \
              ms samples; {:.0} s total\n- {}\n{settings}",
             self.seed,
             self.rounds,
@@ -418,7 +423,7 @@ impl Record {
                 self.table(cell).text()
             );
         }
-        page + &format!("\n## Ratios\n\n{}\n", self.goals().text())
+        page + &format!("\n## Ratios\n\n{}\n\n{ETCD_NOTE}\n", self.goals().text())
     }
 
     fn table(&self, cell: Cell) -> Table {
@@ -472,7 +477,6 @@ impl Record {
         // Clients of Redis know who has a slot, so those of Violet that know who holds a key stand beside them.
         for (violet, other) in [
             (Subject::Violet, Subject::Relay),
-            (Subject::Violet, Subject::Etcd),
             (Subject::Violet, Subject::RedisWait),
             (Subject::VioletRouted, Subject::RedisWait),
             (Subject::VioletRouted, Subject::Redis),

@@ -1,8 +1,8 @@
 //! How the clusters that are measured are spoken to: Violet and the bare relay by datagrams, Redis Cluster by its own protocol,
 //! etcd by HTTP.
 //!
-//! Each speaker is as kind to its cluster as a good client is: a client of Redis knows which master has a slot and keeps a
-//! connection to each, a client of etcd keeps one connection. Every value that is read is checked.
+//! A Redis client knows which master has a slot and keeps a connection to each. An etcd client keeps one connection to the
+//! JSON gateway, which costs etcd more than gRPC would. Every value that is read is checked.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
