@@ -131,7 +131,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "testclient/results/src",
         &[
-            "escape table cell",
+            "terminal escape table cell",
             "page",
             "packed result",
             "words",
@@ -153,7 +153,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "machine",
             "report",
             "names",
-            "wiping",
+            "access wiping",
             "routes",
             "load workload",
             "batch",
@@ -167,7 +167,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "settings",
             "host",
-            "alive",
+            "alive watch",
             "live",
             "cluster",
             "judge",

@@ -1,19 +1,24 @@
-//! The `check` command: runs stages in both formats and reports.
+//! The `check` command: detects the wire formats, runs the stages in each, and reports.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use violet_client::Format;
+use violet_client::{Format, Operation};
 
 use crate::batch;
 use crate::cluster::{Cluster, Finding};
+use crate::load::phase::format_name;
 use crate::machine;
 use crate::report::{Preamble, Progress};
 use crate::settings::CheckArguments;
-use crate::stages::{Needs, STAGES, Stage};
+use crate::stages::{Needs, Outcome, Runner, STAGES, Stage};
 use crate::values::Random;
+use crate::watch::{self, Life, Suspect};
 use violet_measure::wiping::Wiping;
 use violet_results::table::Table;
+
+/// How long format detection waits for a reply. It sends at least 30 probes in that time.
+const DETECTION_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How a stage ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -54,6 +59,9 @@ pub struct StageRecord {
     pub reason: Option<String>,
     /// Remarks that decide nothing.
     pub notes: Vec<String>,
+    /// The requests that may have killed a server.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    suspects: Vec<Suspect>,
     seconds: f64,
 }
 
@@ -69,7 +77,7 @@ struct CheckRecord {
 /// Runs the command; whether every stage that ran passed.
 ///
 /// # Errors
-/// Wrong usage, in one sentence.
+/// Wrong usage, or servers whose access control refuses this host, in one sentence.
 pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
     let chosen = chosen_stages(arguments)?;
     if arguments.list {
@@ -78,29 +86,19 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
     }
     let servers = arguments.common.servers()?;
     violet_results::result_file::check_writable(&arguments.common.run.json)?;
-    let formats = match arguments.common.run.format {
-        Some(format) => vec![Format::from(format)],
-        None => vec![Format::Protobuf, Format::Raw],
-    };
     let seed = arguments.common.run.seed.unwrap_or_else(Random::fresh_seed);
     let preamble = Preamble::new(seed, &servers);
     let mut progress = Progress::begin();
     progress.line(&format!("check: {}", preamble.summary()));
-    let mut cluster = Cluster::new(servers, formats[0], seed, arguments.clone());
-    cluster.wiping =
-        Wiping::learn(&cluster.servers, formats[0], arguments.wiping.wipe || arguments.destructive)?;
-    let records = run_all(&mut cluster, &chosen, &formats, &mut |sign| match sign {
+    let mut cluster = Cluster::new(servers, Format::Protobuf, seed, arguments.clone());
+    let formats = choose_formats(&cluster, &mut progress)?;
+    cluster.format = formats[0];
+    cluster.wiping = learn_wiping(&cluster)?;
+    let records = run_all(&mut Runner::default(), &mut cluster, &chosen, &formats, &mut |sign| match sign {
         Sign::Begun(stage) => progress.show(&format!("{stage} …")),
         Sign::Ended(record) => lines(record).iter().for_each(|line| progress.line(line)),
     });
-    if cluster.wiping == Wiping::FoundEmpty {
-        // Servers that do not answer now have been named by a stage.
-        let _ = batch::wipe_out(&cluster.servers, &cluster.live(), formats[0])?;
-    }
-    if !cluster.wiping.is_allowed() {
-        let left = cluster.remove_written()?;
-        still_there(left).iter().for_each(|text| progress.line(text));
-    }
+    still_there(clean_up(&mut cluster, formats[0])?).iter().for_each(|text| progress.line(text));
     progress.line(&format!("\n{}\n", table(&records, &formats).text()));
     progress.line(&totals(&records));
     let failed = records.iter().any(|record| matches!(record.verdict, Verdict::Fail | Verdict::Undecided));
@@ -112,6 +110,66 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
         )?;
     }
     Ok(!failed)
+}
+
+/// The formats to check: the one given, or else those in which a server answers.
+fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Format>, String> {
+    if let Some(format) = cluster.options.common.run.format.map(Format::from) {
+        is_spoken(cluster, format)?;
+        return Ok(vec![format]);
+    }
+    let mut formats = Vec::new();
+    for format in [Format::Protobuf, Format::Raw] {
+        if is_spoken(cluster, format)? {
+            formats.push(format);
+        }
+        // Silence in the second format may mean that its probe has killed the server.
+        if !cluster.watch.confirm(&cluster.live()) {
+            progress.line(&format!(
+                "formats: a server died during detection of the {} format; use --format to skip detection",
+                format_name(format)
+            ));
+            return Ok(vec![format]);
+        }
+    }
+    progress.line(&match formats[..] {
+        [] => "formats: no server answers in protobuf or raw".to_owned(),
+        [one] => format!("formats: detected {} only; use --format to override", format_name(one)),
+        _ => "formats: detected protobuf and raw".to_owned(),
+    });
+    Ok(if formats.is_empty() { vec![Format::Protobuf, Format::Raw] } else { formats })
+}
+
+/// Whether any server answers in this format. A refusal by access control is an error.
+fn is_spoken(cluster: &Cluster, format: Format) -> Result<bool, String> {
+    let lives = cluster.watch.probe(&cluster.live(), format, DETECTION_PATIENCE)?;
+    let is_spoken = lives.iter().any(|life| matches!(life, Life::Answers(_)));
+    watch::refusal(cluster.servers.iter().copied().zip(lives)).map_or(Ok(is_spoken), Err)
+}
+
+/// Finds out whether the servers may be wiped.
+fn learn_wiping(cluster: &Cluster) -> Result<Wiping, String> {
+    let is_allowed = cluster.options.wiping.wipe || cluster.options.destructive;
+    if !is_allowed {
+        // Most servers do not know this command, and it may kill them.
+        for server in cluster.live() {
+            cluster.watch.sent_operation(server, cluster.format, Operation::GetStats);
+        }
+    }
+    Wiping::learn(&cluster.servers, cluster.format, is_allowed)
+}
+
+/// Removes the run's keys, unless they are on servers that were wiped anyway. Returns how many may remain.
+fn clean_up(cluster: &mut Cluster, format: Format) -> Result<usize, String> {
+    let is_done = match cluster.wiping {
+        Wiping::Allowed => !cluster.is_admin_refused.get(),
+        // Servers that do not answer have been reported by a stage.
+        Wiping::FoundEmpty => batch::failed_wipes(&cluster.servers, &cluster.live(), format)?
+            .iter()
+            .all(|(_, status)| status.is_none()),
+        Wiping::Forbidden { .. } => false,
+    };
+    if is_done { Ok(0) } else { cluster.remove_written() }
 }
 
 /// What to say of a run's own keys that were not removed.
@@ -152,6 +210,7 @@ pub enum Sign<'a> {
 
 /// Runs everything harmless in every format, then what does harm, in the first format only.
 pub fn run_all(
+    runner: &mut Runner,
     cluster: &mut Cluster,
     chosen: &[&'static Stage],
     formats: &[Format],
@@ -164,25 +223,12 @@ pub fn run_all(
         runs.extend(chosen.iter().filter(harmless).map(|&stage| (format, stage)));
     }
     runs.extend(chosen.iter().filter(|stage| !harmless(stage)).map(|&stage| (formats[0], stage)));
-    let mut reachable: Vec<(Format, bool)> = Vec::new();
     for (format, stage) in runs {
         cluster.format = format;
         tell(Sign::Begun(format!("{} {}", format_name(format), stage.name)));
-        let alive = reachable.iter().find(|(known, _)| *known == format).map(|&(_, alive)| alive);
         let started = Instant::now();
-        let finding = match alive {
-            Some(false) => Some(Finding::Skip("a server failed the health check".to_owned())),
-            _ => stage.reason_to_skip(cluster).or_else(|| (stage.run)(cluster).err()),
-        };
-        if alive.is_none() {
-            // Without a first sign of life each stage would wait for its time-outs in vain.
-            let alive = match (stage.name, &finding) {
-                ("alive", finding) => finding.is_none(),
-                _ => (STAGES[0].run)(cluster).is_ok(),
-            };
-            reachable.push((format, alive));
-        }
-        let record = record(stage, format, finding, std::mem::take(&mut cluster.notes), started);
+        let outcome = runner.run(cluster, stage);
+        let record = record(stage, format, outcome, std::mem::take(&mut cluster.notes), started);
         tell(Sign::Ended(&record));
         records.push(record);
     }
@@ -192,7 +238,7 @@ pub fn run_all(
 fn record(
     stage: &Stage,
     format: Format,
-    finding: Option<Finding>,
+    Outcome { finding, suspects }: Outcome,
     notes: Vec<String>,
     started: Instant,
 ) -> StageRecord {
@@ -209,6 +255,7 @@ fn record(
         verdict,
         reason,
         notes,
+        suspects,
         seconds: started.elapsed().as_secs_f64(),
     }
 }
@@ -222,17 +269,10 @@ pub fn lines(record: &StageRecord) -> Vec<String> {
     };
     let mut lines = vec![format!("{:<9} {format:<8} {stage:<20} {reason}", verdict.word())];
     if let (Verdict::Fail | Verdict::Undecided, Some(reason)) = (verdict, &record.reason) {
-        lines.push(format!("          {reason}"));
+        lines.extend(reason.lines().map(|line| format!("          {line}")));
     }
     lines.extend(record.notes.iter().map(|note| format!("          note: {note}")));
     lines
-}
-
-fn format_name(format: Format) -> &'static str {
-    match format {
-        Format::Raw => "raw",
-        Format::Protobuf => "protobuf",
-    }
 }
 
 /// A row per stage, a column per format.

@@ -4,21 +4,24 @@
 //! on the course's ladder. Replies are matched by id alone, wherever they come from. What is not as
 //! expected becomes a [`Finding`], which ends the stage by `?`.
 
+use std::cell::Cell;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
-use violet_client::{Format, Key, MessageId, Operation, Reply, Request, Status, Value};
+use violet_client::{Format, Key, MessageId, Operation, Refusal, Reply, Request, Status, Value};
 
 use crate::batch;
 use crate::load::course_policy;
 use crate::names::Mark;
 use crate::raw_datagram;
 use crate::settings::CheckArguments;
-use violet_measure::wiping::Wiping;
-
 use crate::values::Random;
+use crate::watch::{self, Watch, describe};
+use violet_measure::access;
+use violet_measure::wiping::Wiping;
 
 /// How often a request is made anew because the server says that it is overloaded.
 const OVERLOAD_ROUNDS_MAX: u32 = 5;
@@ -26,6 +29,8 @@ const OVERLOAD_ROUNDS_MAX: u32 = 5;
 const FIRST_REPLY: Duration = Duration::from_secs(2);
 /// Longest pause that an overloaded server can impose.
 const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Unanswered attempts of a request after which the servers are probed.
+const ATTEMPTS_BEFORE_PROBE: usize = 2;
 
 /// Why a stage did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,10 +79,14 @@ pub struct Cluster {
     pub options: CheckArguments,
     /// Remarks of the running stage that do not decide it.
     pub notes: Vec<String>,
-    /// Servers that this program has killed.
+    /// Servers that this program has killed or paused, or found dead.
     pub killed: Vec<usize>,
     /// Whether stages may make servers forget everything.
     pub wiping: Wiping,
+    /// Whether a server has refused WIPEOUT, so that keys must be removed one by one.
+    pub is_admin_refused: Cell<bool>,
+    /// Records requests and detects dead servers.
+    pub watch: Arc<Watch>,
     /// The keys that stages have drawn, and the generation in which they were written.
     written: Vec<(Format, Key)>,
 }
@@ -86,6 +95,7 @@ impl Cluster {
     /// All servers, none of them killed.
     pub fn new(servers: Vec<SocketAddr>, format: Format, seed: u64, options: CheckArguments) -> Self {
         Self {
+            watch: Arc::new(Watch::new(&servers)),
             servers,
             format,
             random: Random::new(seed),
@@ -94,6 +104,7 @@ impl Cluster {
             notes: Vec::new(),
             killed: Vec::new(),
             wiping: Wiping::Allowed,
+            is_admin_refused: Cell::new(false),
             written: Vec::new(),
         }
     }
@@ -167,10 +178,7 @@ impl Cluster {
 
     /// The operation that asks for a sign of life.
     pub fn alive_operation(&self) -> Operation<'static> {
-        match self.format {
-            Format::Raw => Operation::Unknown(99),
-            Format::Protobuf => Operation::IsAlive,
-        }
+        watch::health_check(self.format)
     }
 
     /// The status that answers it: the raw graders count "unknown command" as life.
@@ -202,13 +210,23 @@ impl Cluster {
         let waits = course_policy(self.format).waits;
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         let (mut foreign, mut undecodable) = (0, 0);
-        for wait in &waits {
+        let ticket = self.watch.sent(server, self.format, &packet.what, &packet.bytes);
+        for (attempt, wait) in waits.iter().enumerate() {
+            if self.watch.has_deaths()
+                || (attempt == ATTEMPTS_BEFORE_PROBE && !self.watch.confirm(&self.live()))
+            {
+                return dead();
+            }
             // What cannot be sent is lost; the retry deals with it.
             let _ = socket.send_to(&packet.bytes, address);
             let deadline = Instant::now() + *wait;
             while let Some(bytes) = receive(socket, deadline, &mut buffer) {
                 match decode_response(self.format, packet.command, &buffer[..bytes]) {
-                    Ok(response) if response.id == packet.id => return Ok(Reply::from(&response)),
+                    Ok(response) if response.id == packet.id => {
+                        self.watch.answered(ticket);
+                        self.admitted(&packet.what, server, response.status)?;
+                        return Ok(Reply::from(&response));
+                    }
                     Ok(_) => foreign += 1,
                     Err(_) => undecodable += 1,
                 }
@@ -228,6 +246,23 @@ impl Cluster {
             )),
             _ => fail(format!("{text}; received {foreign} replies with the wrong request id")),
         }
+    }
+
+    /// Ends the stage if a status is a refusal by access control, which says nothing about conformance.
+    pub fn admitted(&self, what: &str, server: usize, status: Status) -> StageResult {
+        let Some(refusal) = Refusal::of(status) else { return Ok(()) };
+        let text = format!("{} refuses {what}: {}", self.servers[server], access::advice(refusal));
+        if !access::is_admin_only(refusal) {
+            return Err(Finding::Undecided(text));
+        }
+        self.is_admin_refused.set(true);
+        Err(Finding::Skip(text))
+    }
+
+    /// Sends one datagram and does not wait for a reply.
+    pub fn send(&self, socket: &UdpSocket, server: usize, bytes: &[u8], what: &str) {
+        self.watch.sent(server, self.format, what, bytes);
+        let _ = socket.send_to(bytes, self.servers[server]);
     }
 
     /// Asks from a fresh socket; comes back later while the server says that it is overloaded.
@@ -331,13 +366,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// A sign of life after something that must not kill: silence is a failure, not undecided.
-    pub fn still_alive(&mut self, server: usize, after: &str) -> StageResult {
-        match self.alive(server) {
-            Err(Finding::Undecided(text)) => fail(format!("dead after {after}: {text}")),
-            Err(Finding::Fail(text)) => fail(format!("after {after}: {text}")),
-            other => other,
-        }
+    /// Fails if the server has died.
+    pub fn still_alive(&self, server: usize) -> StageResult {
+        if self.watch.confirm(&[server]) { Ok(()) } else { dead() }
     }
 
     /// Sends one datagram from a fresh socket and collects what comes back: waits `patience` for a first
@@ -346,11 +377,12 @@ impl Cluster {
         &self,
         server: usize,
         bytes: &[u8],
+        what: &str,
         patience: Duration,
         linger: Duration,
     ) -> Result<Vec<Vec<u8>>, Finding> {
         let socket = self.socket()?;
-        let _ = socket.send_to(bytes, self.servers[server]);
+        self.send(&socket, server, bytes, what);
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         let mut replies = Vec::new();
         let mut deadline = Instant::now() + patience;
@@ -360,6 +392,7 @@ impl Cluster {
             }
             replies.push(buffer[..bytes].to_vec());
         }
+        self.still_alive(server)?;
         Ok(replies)
     }
 
@@ -373,7 +406,7 @@ impl Cluster {
         patience: Duration,
     ) -> Result<Vec<Status>, Finding> {
         for &server in servers {
-            let _ = socket.send_to(&packet.bytes, self.servers[server]);
+            self.send(socket, server, &packet.bytes, &packet.what);
         }
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         let mut statuses = Vec::new();
@@ -397,12 +430,14 @@ impl Cluster {
 
     /// A socket on a port of its own.
     pub fn socket(&self) -> Result<UdpSocket, Finding> {
-        let any = match self.servers[0] {
-            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-        };
-        UdpSocket::bind(any).map_err(|error| Finding::Undecided(format!("cannot open a socket: {error}")))
+        watch::socket_for(self.servers[0])
+            .map_err(|error| Finding::Undecided(format!("cannot open a socket: {error}")))
     }
+}
+
+/// Ends a stage because a server has died. The stage runner replaces this text with the full report.
+fn dead<T>() -> Result<T, Finding> {
+    fail("a server is dead")
 }
 
 /// The next datagram, or `None` at the deadline.
@@ -418,29 +453,6 @@ fn receive(socket: &UdpSocket, deadline: Instant, buffer: &mut [u8]) -> Option<u
             // Interrupted, or news about an earlier datagram: go on until the deadline.
             Err(_) => {}
         }
-    }
-}
-
-fn describe(operation: &Operation<'_>) -> String {
-    match operation {
-        Operation::Put { value, .. } => format!("PUT of {} bytes", value.bytes.len()),
-        Operation::Get { .. } => "GET".to_owned(),
-        Operation::Remove { .. } => "REMOVE".to_owned(),
-        Operation::Shutdown => "SHUTDOWN".to_owned(),
-        Operation::Wipeout => "WIPEOUT".to_owned(),
-        Operation::IsAlive => "ISALIVE".to_owned(),
-        Operation::GetPid => "GETPID".to_owned(),
-        Operation::GetMembershipCount => "GETMEMBERSHIPCOUNT".to_owned(),
-        Operation::GetMembershipList => "the member list (0x22)".to_owned(),
-        Operation::GetStats => "the statistics (0x23)".to_owned(),
-        Operation::Leave => "LEAVE (0x24)".to_owned(),
-        Operation::PutWithContext { value, .. } => {
-            format!("PUT of {} bytes with a context", value.bytes.len())
-        }
-        Operation::GetSiblings { .. } => "GET of siblings (0x26)".to_owned(),
-        Operation::Locate { .. } => "the replica lookup (0x27)".to_owned(),
-        Operation::GetPlacement { .. } => "the routing table (0x28)".to_owned(),
-        Operation::Unknown(command) => format!("command {command}"),
     }
 }
 

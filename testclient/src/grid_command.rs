@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use violet_client::Format;
 use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX};
+use violet_client::{Format, Refusal};
 
 use crate::batch;
 use crate::grid::{self, CellRecord, CellResult, GridPlan};
@@ -17,6 +17,7 @@ use crate::names::{KEY_BYTES_MIN, KeyNames, Mark};
 use crate::report::{Preamble, Progress};
 use crate::settings::CommonArguments;
 use crate::values::{Random, Sizes};
+use crate::watch;
 use violet_measure::wiping::{WipeArguments, Wiping};
 use violet_results::cell::{Asked, CELLS, Cell};
 
@@ -105,6 +106,7 @@ pub fn run(arguments: &GridArguments) -> Result<bool, String> {
     violet_results::result_file::check_writable(&arguments.common.run.json)?;
     let mut plan = plan(arguments, servers)?;
     let cells = cells(arguments)?;
+    watch::check_access(&plan.servers, plan.format)?;
     let preamble = Preamble::new(plan.seed, &plan.servers);
     let mut progress = Progress::begin();
     progress.line(&format!("grid, {:?}: {}", plan.format, preamble.summary()));
@@ -113,15 +115,15 @@ pub fn run(arguments: &GridArguments) -> Result<bool, String> {
     wiping.refusal().iter().for_each(|why| progress.line(why));
     let mut results = Vec::new();
     let overload = if arguments.overload {
-        Some(find_overload(&plan, &mut results, &mut progress)?)
+        Some(find_overload(&mut plan, &mut results, &mut progress)?)
     } else {
         for cell in cells {
-            results.push(run_wiped(&plan, cell, &mut progress)?);
+            results.push(run_wiped(&mut plan, cell, &mut progress)?);
         }
         None
     };
-    if wiping == Wiping::FoundEmpty {
-        wipe(&plan, "at the end", &mut progress)?;
+    if wiping == Wiping::FoundEmpty && !plan.removes_keys {
+        wipe(&mut plan, "at the end", &mut progress)?;
     }
     let failed = results.iter().any(|result| !result.faults().is_empty());
     print_results(&results, overload.as_ref(), failed, &mut progress);
@@ -203,17 +205,24 @@ fn named_cells(arguments: &GridArguments) -> Result<Vec<Cell>, String> {
     arguments.cells.iter().map(|name| Cell::parse(name.trim())).collect()
 }
 
-fn wipe(plan: &GridPlan, when: &str, progress: &mut Progress) -> Result<(), String> {
+/// Wipes the servers. If their access control refuses that, cells remove their own keys from now on.
+fn wipe(plan: &mut GridPlan, when: &str, progress: &mut Progress) -> Result<(), String> {
     progress.show(&format!("{when}: wiping"));
     let everyone: Vec<usize> = (0..plan.servers.len()).collect();
-    for (server, what) in batch::wipe_out(&plan.servers, &everyone, plan.format)? {
+    for (server, status) in batch::failed_wipes(&plan.servers, &everyone, plan.format)? {
+        let what = batch::failure_text(status);
         progress.line(&format!("{when}: WIPEOUT failed: {} {what}", plan.servers[server]));
+        if status.and_then(Refusal::of).is_some() {
+            plan.removes_keys = true;
+            progress.line("continuing without WIPEOUT: each cell removes its own keys");
+            break;
+        }
     }
     Ok(())
 }
 
 /// Runs a cell, on an empty cluster unless others have keys there.
-fn run_wiped(plan: &GridPlan, cell: Cell, progress: &mut Progress) -> Result<CellResult, String> {
+fn run_wiped(plan: &mut GridPlan, cell: Cell, progress: &mut Progress) -> Result<CellResult, String> {
     if !plan.removes_keys {
         wipe(plan, &cell.name(), progress)?;
     }
@@ -243,7 +252,7 @@ fn run_wiped(plan: &GridPlan, cell: Cell, progress: &mut Progress) -> Result<Cel
 /// Doubles the clients of an R cell until that brings nothing any more, then runs four times as many
 /// as the fewest that came close to the best.
 fn find_overload(
-    plan: &GridPlan,
+    plan: &mut GridPlan,
     results: &mut Vec<CellResult>,
     progress: &mut Progress,
 ) -> Result<OverloadRecord, String> {

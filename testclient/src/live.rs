@@ -25,6 +25,7 @@ use ratatui::widgets::{Block, Gauge, Paragraph, Sparkline};
 use ratatui::{Frame, Terminal};
 
 use crate::load::Glimpse;
+use violet_cli_support::text::shown;
 use violet_results::words;
 
 /// How often a plain line is printed.
@@ -285,7 +286,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     let [title, progress, counts, rate, latency, told, keys] = rows.areas(frame.area());
     let left = scene.plan_left_seconds.map_or(String::new(), |left| format!(", {}", in_all(left)));
     let place = format!("  {} of {}{left}", scene.phase_number, scene.phases);
-    frame.render_widget(Line::from(vec![scene.phase.as_str().bold(), place.dim()]), title);
+    frame.render_widget(Line::from(vec![shown(&scene.phase).bold(), place.dim()]), title);
     draw_progress(frame, progress, &scene.glimpse);
     draw_counts(frame, counts, &scene.glimpse, &history.rates);
     let now = words::rate(history.rates.answered);
@@ -311,7 +312,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
         history.p99_us.iter().map(|&us| ((us + 1) as f64).log2() * 16.0).map(|height| height as u64);
     draw_history(frame, latency, &title, logarithms, canaries, Style::new().yellow());
     let mut lines: Vec<Line> = done(scene, history);
-    lines.push(Line::from(vec!["next: ".dim(), scene.next.as_deref().unwrap_or("nothing").into()]));
+    lines.push(Line::from(vec!["next: ".dim(), shown(scene.next.as_deref().unwrap_or("nothing")).into()]));
     frame.render_widget(Paragraph::new(lines), told);
     frame.render_widget("q or Ctrl-C stops the run and writes its report".dim(), keys);
 }
@@ -323,12 +324,12 @@ fn done<'a>(scene: &'a Scene, history: &'a History) -> Vec<Line<'a>> {
     let latest = &history.event_log[from..];
     if latest.is_empty() {
         let last = scene.last_event.as_deref().unwrap_or("nothing");
-        return vec![Line::from(vec![heading.dim(), last.into()])];
+        return vec![Line::from(vec![heading.dim(), shown(last).into()])];
     }
     let row = |(place, (seconds, what)): (usize, &'a (f64, String))| {
         let before = if place == 0 { heading.to_owned() } else { " ".repeat(heading.len()) };
         let when = format!("at {}  ", words::seconds(*seconds));
-        Line::from(vec![before.dim(), when.magenta(), what.as_str().into()])
+        Line::from(vec![before.dim(), when.magenta(), shown(what).into()])
     };
     latest.iter().enumerate().map(row).collect()
 }

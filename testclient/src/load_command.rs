@@ -28,7 +28,7 @@ use crate::report::{Preamble, Progress};
 use crate::settings::CommonArguments;
 use crate::values::{Contents, Random};
 use crate::workload::{Fault, Faults, KeyOrder, Keys, Mix, Route, Target, ValueBytes};
-use crate::{alive, batch};
+use crate::{alive, batch, watch};
 use violet_measure::search::{self, SearchPlan};
 use violet_results::findings;
 use violet_results::result::{Arrivals, Check, LAYOUT, Phase, RunResult};
@@ -178,6 +178,7 @@ pub fn run(arguments: &LoadArguments) -> Result<bool, String> {
         living: Vec::new(),
         is_right: true,
     };
+    watch::check_access(&servers, format)?;
     let alive = alive::alive(&servers, format)?;
     let silence = alive::silence_text(&servers, &alive, format);
     if !alive.contains(&true) {

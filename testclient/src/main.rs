@@ -7,7 +7,7 @@
 //! results into an exit status: 0 all well, 1 something failed, 2 wrong usage.
 
 #[macro_use]
-extern crate violet_cli_support;
+extern crate violet_results;
 
 mod agents;
 mod alive;
@@ -32,6 +32,7 @@ mod plan;
 mod servers;
 mod settings;
 mod stages;
+mod watch;
 
 use std::process::ExitCode;
 
@@ -42,7 +43,7 @@ use violet_measure::{
     batch, grid, interrupt, load, machine, names, raw_datagram, report, tally, values, workload,
 };
 
-use violet_cli_support::{text, usage};
+use violet_cli_support::usage;
 use violet_results::reports;
 
 use crate::command_line::{Arguments, Command};
@@ -87,7 +88,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(reason) => {
-            eprintln!("violet-testclient: {}", text::lines_shown(&reason.to_string()));
+            eprintln!("violet-testclient: {reason}");
             ExitCode::from(usage::WRONG_USAGE)
         }
     }

@@ -10,7 +10,7 @@ use violet_measure::wiping::WipeArguments;
 /// What every command takes.
 #[derive(Clone, Debug, Args)]
 pub struct RunArguments {
-    /// Wire format. Defaults to protobuf; `check` defaults to both.
+    /// Wire format. Defaults to protobuf; `check` detects the formats that the servers speak.
     #[arg(long)]
     pub format: Option<FormatChoice>,
     /// Random seed. Reproduces values and random choices, but not timing. Key names on shared servers are

@@ -4,8 +4,9 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use violet_client::{Format, Key};
+use violet_client::{Format, Key, Refusal, Status};
 
+use crate::access;
 use crate::load::{self, Ask, Call, End, Plan, Signals, Verdict, Workload};
 use crate::tally::Tally;
 use crate::values::Random;
@@ -124,6 +125,28 @@ pub fn wipe_out(
     chosen: &[usize],
     format: Format,
 ) -> Result<Vec<(usize, String)>, String> {
+    let failed = failed_wipes(servers, chosen, format)?;
+    Ok(failed.into_iter().map(|(server, status)| (server, failure_text(status))).collect())
+}
+
+/// Describes a server's reply to a failed WIPEOUT.
+pub fn failure_text(status: Option<Status>) -> String {
+    match (status, status.and_then(Refusal::of)) {
+        (_, Some(refusal)) => format!("refused: {}", access::advice(refusal)),
+        (Some(status), None) => format!("answered {status}"),
+        (None, None) => "did not answer".to_owned(),
+    }
+}
+
+/// As [`wipe_out`], with the status of each failure, or `None` for a timeout.
+///
+/// # Errors
+/// Sockets that cannot be opened.
+pub fn failed_wipes(
+    servers: &[SocketAddr],
+    chosen: &[usize],
+    format: Format,
+) -> Result<Vec<(usize, Option<Status>)>, String> {
     // The 2016 graders give this command a fourth attempt; a wipe-out can take a while.
     let mut waits = crate::load::course_policy(format).waits;
     waits.push(Duration::from_secs(4));
@@ -136,9 +159,8 @@ pub fn wipe_out(
         chosen.len().max(1),
         |_| queue.next().map(|&server| (Call { server, ask: Ask::Wipeout }, server)),
         |server, end| match end.status() {
-            Some(violet_client::Status::Success) => {}
-            Some(status) => failed.push((server, format!("answered {status}"))),
-            None => failed.push((server, "did not answer".to_owned())),
+            Some(Status::Success) => {}
+            status => failed.push((server, status)),
         },
     )?;
     Ok(failed)

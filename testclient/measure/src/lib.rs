@@ -6,8 +6,9 @@
 //! built in a fraction of the time. See "Build time" in `docs/internals/testing.md`.
 
 #[macro_use]
-extern crate violet_cli_support;
+extern crate violet_results;
 
+pub mod access;
 pub mod batch;
 #[cfg(target_os = "linux")]
 pub mod bench;

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use violet_cli_support::text::shown;
 
 use crate::machine;
 
@@ -24,8 +25,8 @@ impl Progress {
     /// Shows what goes on at this moment; nothing unless a person watches.
     pub fn show(&mut self, text: &str) {
         if self.terminal {
-            let text: String = text.chars().take(100).collect();
-            eprint!("\r\x1b[K{text}");
+            let text: String = shown(text).chars().take(100).collect();
+            violet_cli_support::eprint!("\r\x1b[K{text}");
             // Progress is a courtesy: a terminal that went away must not end the run.
             let _ = io::stderr().flush();
             self.dirty = true;
@@ -35,7 +36,7 @@ impl Progress {
     /// Removes the rewriting line, so that ordinary output can follow.
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.dirty) {
-            eprint!("\r\x1b[K");
+            violet_cli_support::eprint!("\r\x1b[K");
         }
     }
 

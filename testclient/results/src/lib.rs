@@ -4,7 +4,7 @@
 //! not here: making load, and talking to servers.
 
 #[macro_use]
-extern crate violet_cli_support;
+mod terminal;
 
 pub mod cell;
 pub mod escape;

@@ -21,12 +21,14 @@ pub mod writes;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use violet_client::{Format, Response, Status};
 pub use violet_measure::workload::OperationKind;
 pub use violet_measure::workload::ledger::{Fault, Found};
+
+use crate::watch::Watch;
 
 pub use self::keys::KeySet;
 pub use self::observations::Observations;
@@ -58,6 +60,8 @@ impl Asked {
 pub struct Judge {
     /// The keys and their values.
     pub keys: KeySet,
+    /// If set, passes over the keys record their requests in it and end when a server dies.
+    pub watch: Option<Arc<Watch>>,
     format: Format,
     epoch: Instant,
     books: Mutex<Books>,
@@ -72,6 +76,7 @@ impl Judge {
     pub fn new(keys: KeySet, format: Format) -> Self {
         Self {
             keys,
+            watch: None,
             format,
             epoch: Instant::now(),
             books: Mutex::new(Books::new(keys.count)),
@@ -169,7 +174,10 @@ impl Judge {
         if let Some(found) = found {
             match books.ledger.judge_read(asked.place, found) {
                 Ok(Some(fault)) => {
-                    let text = || books.story(asked, found, now);
+                    let text = || {
+                        self.version_mismatch(&books, asked, end)
+                            .unwrap_or_else(|| books.story(asked, found, now))
+                    };
                     seen.faults
                         .note(fault, asked.number, || format!("key {} {}: {}", asked.number, via(), text()));
                 }
@@ -179,6 +187,16 @@ impl Judge {
         }
         books.free.push(asked.place);
         found
+    }
+
+    /// Describes a reply that has the bytes of a write but not its version.
+    fn version_mismatch(&self, books: &Books, asked: Asked, end: &End<'_>) -> Option<String> {
+        let End::Answered(Response { value: Some(value), .. }) = end else { return None };
+        let fits = |version: u32| self.keys.contents.matches(asked.number, version as i32, value.bytes);
+        let Found::Version(written) = books.ledger.identify(asked.place, fits) else { return None };
+        (self.format == Format::Protobuf && !fits(value.version as u32)).then(|| {
+            format!("the value was written with version {written}, but is returned with {}", value.version)
+        })
     }
 
     /// Which write's value this is.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::writes::Via;
 use super::{Found, Judge, Observations, OperationKind};
-use crate::batch;
 use crate::load::Call;
+use crate::watch;
 
 /// Parallel reads.
 const CLIENTS: usize = 32;
@@ -71,7 +71,7 @@ pub fn read_once(
             }
         }
     };
-    batch::run(via.servers, via.format, waits, CLIENTS, next, on_end)?;
+    watch::run_batch(judge.watch.as_deref(), via.servers, via.format, waits, CLIENTS, next, on_end)?;
     let disagreed = answers.values().filter(|(_, differs)| *differs).count() as u64;
     Ok(Pass { disagreed, ..pass.into_inner() })
 }

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use violet_client::{Format, Status};
 
 use super::{Asked, Judge, Observations, OperationKind};
-use crate::batch;
 use crate::load::course_policy;
 use crate::load::{Call, End};
 use crate::values::Random;
+use crate::watch;
 
 /// Parallel requests.
 const CLIENTS: usize = 16;
@@ -49,6 +49,6 @@ pub fn write_once(
         }
     };
     let waits = course_policy(via.format).waits;
-    batch::run(via.servers, via.format, &waits, CLIENTS, next, on_end)?;
+    watch::run_batch(judge.watch.as_deref(), via.servers, via.format, &waits, CLIENTS, next, on_end)?;
     Ok(refused)
 }

@@ -5,7 +5,7 @@ use crate::check_command::{self, Sign, StageRecord, Verdict};
 use crate::cluster::Cluster;
 use crate::interrupt::Stop;
 use crate::settings::{CheckArguments, CommonArguments, FormatChoice, KillMode, RunArguments};
-use crate::stages::STAGES;
+use crate::stages::{Runner, STAGES};
 use violet_measure::wiping::{WipeArguments, Wiping};
 use violet_results::result::Check;
 
@@ -35,6 +35,7 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
     if order.removes_keys {
         cluster.wiping = Wiping::Forbidden { keys: None };
     }
+    let mut runner = Runner::default();
     let mut outcome = Ok(());
     // One after the other, so that a run can be interrupted between two.
     for stage in chosen {
@@ -42,7 +43,7 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
             outcome = Err(format!("before stage {}", stage.name));
             break;
         }
-        check_command::run_all(&mut cluster, &[stage], &[format], &mut |sign| match sign {
+        check_command::run_all(&mut runner, &mut cluster, &[stage], &[format], &mut |sign| match sign {
             Sign::Begun(stage) => tell(Checked::Begun { stage }),
             // A stage that does not apply here is told, but it is nothing that was checked.
             Sign::Ended(record) => tell(Checked::Ended {

@@ -31,7 +31,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use violet_cli_support::text;
-use violet_client::Format;
+use violet_client::{Format, Refusal};
 use violet_measure::wiping::Wiping;
 
 /// Longest plan.
@@ -47,6 +47,7 @@ use crate::agents::Crew;
 use crate::batch;
 use crate::host;
 use crate::interrupt::Stop;
+use crate::load::{Ask, Call};
 use crate::orders::Loader;
 use crate::orders::own::OwnLoader;
 use crate::orders::settings::Settings;
@@ -71,7 +72,11 @@ pub fn run(arguments: &RunPlanArguments) -> Result<bool, String> {
     let name = arguments.plan.as_deref().ok_or("specify a built-in plan or a plan file; see run --list")?;
     let (file, text) = find(name)?;
     if arguments.show {
-        print!("{text}");
+        // Tabs are kept, so that the output is still a valid plan.
+        violet_cli_support::print!(
+            "{}",
+            text.split('\t').map(text::lines_shown).collect::<Vec<_>>().join("\t")
+        );
         return Ok(true);
     }
     let changes = changes(arguments)?;
@@ -142,6 +147,11 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
     let home = home(arguments, plan)?;
     let given = arguments.servers.as_deref().map(crate::settings::parse_servers).transpose()?;
     check_needs(plan, given.is_some(), home.is_some())?;
+    // Agents send from other addresses, which the servers may treat differently.
+    if let Some(servers) = given.as_ref().filter(|_| arguments.agents.is_empty()) {
+        let format = plan.steps.first().map_or(Format::Protobuf, |step| step.settings.format.format());
+        crate::watch::check_access(servers, format)?;
+    }
     let stop = Stop::on_signals().map_err(|error| format!("cannot catch signals: {error}"))?;
     let token = arguments.token_file.as_deref().map(crate::agents::read_token).transpose()?;
     let mut own = OwnLoader::default();
@@ -167,6 +177,9 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
         given.as_ref().map(|servers| Wiping::learn(servers, Format::Protobuf, arguments.wiping.wipe));
     let wiping = wiping.transpose()?.unwrap_or(Wiping::Allowed);
     let asked = given.clone().unwrap_or_default();
+    // Empty servers lose nothing by a trial WIPEOUT. If they refuse it, the steps remove their own keys.
+    let refused = if wiping == Wiping::FoundEmpty { wipe_refusal(&asked)? } else { None };
+    let wiping = if refused.is_some() { Wiping::Forbidden { keys: Some(0) } } else { wiping };
     let mut course = Course::new(plan, home, given.map(TargetServers::Given), loader, result, stop);
     course.wiping = wiping;
     let seed = course.result.seed;
@@ -175,7 +188,7 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
         plan.name,
         figures::several(plan.steps.len() as u64, "step", "steps")
     ));
-    wiping.refusal().iter().for_each(|why| course.progress.line(why));
+    refused.or_else(|| wiping.refusal()).iter().for_each(|why| course.progress.line(why));
     course.run();
     if wiping == Wiping::FoundEmpty {
         let everyone: Vec<usize> = (0..asked.len()).collect();
@@ -189,6 +202,19 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
         None => result.machines.iter_mut().for_each(|machine| host::after(machine, ticks)),
     }
     finish(arguments, &mut result, thresholds)
+}
+
+/// Sends WIPEOUT once to each server, and describes the first refusal by access control.
+fn wipe_refusal(servers: &[SocketAddr]) -> Result<Option<String>, String> {
+    let (mut queue, mut refusal) = (0..servers.len(), None);
+    let next = |_: &mut Vec<u8>| queue.next().map(|server| (Call { server, ask: Ask::Wipeout }, server));
+    batch::run(servers, Format::Protobuf, &[Duration::from_secs(1)], servers.len(), next, |server, end| {
+        if end.status().and_then(Refusal::of).is_some() {
+            let what = batch::failure_text(end.status());
+            refusal.get_or_insert(format!("continuing without WIPEOUT: {} {what}", servers[server]));
+        }
+    })?;
+    Ok(refusal)
 }
 
 /// How own nodes are started, if the binary is named.

@@ -6,7 +6,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use violet_client::{Client, Format, Operation, RetryPolicy, Status};
+use violet_client::{Client, Format, Operation, Refusal, RetryPolicy, Status};
+use violet_measure::access;
 
 use crate::alive;
 use crate::machine::{self, Signal, Stopped, await_end};
@@ -129,7 +130,12 @@ pub fn shut_down(servers: &[SocketAddr], format: Format) -> Result<(), Obstacle>
     let answered =
         servers.iter().zip(replies).filter_map(|(server, reply)| Some((server, reply.ok()?.status)));
     match { answered }.find(|(_, status)| *status != Status::Success) {
-        Some((server, status)) => Err(Obstacle::Defied(format!("{server} answers SHUTDOWN with {status}"))),
+        Some((server, status)) => Err(match Refusal::of(status) {
+            Some(refusal) => {
+                Obstacle::OutOfReach(format!("{server} refuses SHUTDOWN: {}", access::advice(refusal)))
+            }
+            None => Obstacle::Defied(format!("{server} answers SHUTDOWN with {status}")),
+        }),
         None => Ok(()),
     }
 }

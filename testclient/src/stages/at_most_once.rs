@@ -158,6 +158,10 @@ fn prepare(cluster: &mut Cluster, case: Case, way: Way) -> Result<Prepared, Find
         let via = cluster.any();
         cluster.expect(via, operation, Status::Success)?;
     }
+    // Otherwise a lost write would later be blamed on the retry.
+    if let Some(value) = value_after {
+        cluster.get(server, key, value, 1)?;
+    }
     Ok(Prepared { case, way, key, socket, server, packet, status, value_after })
 }
 

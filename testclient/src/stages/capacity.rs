@@ -9,13 +9,13 @@ use violet_client::{Key, Operation, Status, Value};
 
 use super::keys;
 use super::wipeout::wipe_all;
-use crate::batch;
 use crate::cluster::{Cluster, Finding, StageResult, fail};
 use crate::judge::writes::{self, Via};
 use crate::judge::{Asked, Judge, Observations, OperationKind};
 use crate::load::course_policy;
 use crate::load::{Call, End};
 use crate::values::Sizes;
+use crate::watch;
 
 const VALUE_BYTES: usize = 10_000;
 const CLIENTS: usize = 64;
@@ -101,7 +101,8 @@ fn fill(cluster: &mut Cluster, judge: &Judge) -> Result<Filling, Finding> {
     let mut numbers = 0..judge.keys.count;
     let (servers, format, random) = (&cluster.servers, cluster.format, &mut cluster.random);
     let started = Instant::now();
-    batch::run(
+    watch::run_batch(
+        Some(&cluster.watch),
         servers,
         format,
         &course_policy(format).waits,
@@ -145,7 +146,7 @@ fn fill(cluster: &mut Cluster, judge: &Judge) -> Result<Filling, Finding> {
 
 fn check_full(cluster: &mut Cluster, large: &Judge, filling: &Filling, small: &Judge) -> StageResult {
     for server in cluster.live() {
-        cluster.still_alive(server, "filling the cluster")?;
+        cluster.still_alive(server)?;
     }
     let Some(accepted_last) = filling.accepted.len().checked_sub(1) else {
         return fail("no PUT of 10,000 bytes succeeded on the empty cluster");

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use violet_client::Status;
+use violet_client::{Format, Status};
 
-use super::keys;
-
+use super::{keys, wipeout};
 use crate::cluster::{Cluster, Finding, StageResult};
 use crate::judge::{Asked, Judge, Observations, OperationKind};
 use crate::load::course_policy;
 use crate::load::{self, Ask, Call, End, Plan, Signals, Verdict, Workload};
+use crate::tally::Tally;
 use crate::values::{Random, Sizes};
+use crate::watch::{Ticket, Watch};
 
 /// Clients of `read_your_writes`.
 const READERS: usize = 16;
@@ -38,6 +39,38 @@ fn plan(cluster: &mut Cluster, clients: usize, window: Option<Duration>) -> Plan
         redraw_server: false,
         seed: cluster.random.next(),
     }
+}
+
+/// A workload whose requests are recorded, and which ends when a server dies.
+struct Watched<'a> {
+    workload: &'a mut dyn Workload,
+    watch: &'a Watch,
+    format: Format,
+    tickets: Vec<Option<Ticket>>,
+}
+
+impl Workload for Watched<'_> {
+    fn next(&mut self, client: usize, value: &mut Vec<u8>) -> Option<Call> {
+        if self.watch.has_deaths() {
+            return None;
+        }
+        let call = self.workload.next(client, value)?;
+        self.tickets[client] = Some(self.watch.sent_call(self.format, call, value));
+        Some(call)
+    }
+
+    fn on_end(&mut self, client: usize, end: End<'_>) -> Verdict {
+        if let Some(ticket) = self.tickets[client].take() {
+            self.watch.ended(ticket, &end);
+        }
+        self.workload.on_end(client, end)
+    }
+}
+
+fn run(cluster: &Cluster, plan: &Plan, workload: &mut dyn Workload) -> Result<Tally, Finding> {
+    let tickets = vec![None; plan.clients];
+    let mut watched = Watched { workload, watch: &cluster.watch, format: plan.format, tickets };
+    load::run(plan, &mut watched, &Signals::default()).map_err(|error| Finding::Undecided(error.to_string()))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,8 +176,7 @@ pub fn read_your_writes(cluster: &mut Cluster) -> StageResult {
         seen: Observations::default(),
         refused: BTreeMap::new(),
     };
-    load::run(&plan, &mut workload, &Signals::default())
-        .map_err(|error| Finding::Undecided(error.to_string()))?;
+    run(cluster, &plan, &mut workload)?;
     let WriteThenReadEverywhere { seen, refused, .. } = workload;
     seen.insist("right after the write")?;
     let unfinished: u64 = refused.values().sum();
@@ -194,6 +226,8 @@ impl Workload for Fight {
 
 /// Clients that write and read their own keys against clients that remove and wipe them.
 pub fn crash_test(cluster: &mut Cluster) -> StageResult {
+    // Skips the stage if the servers refuse WIPEOUT.
+    wipeout::wipe_all(cluster)?;
     let count = WRITERS as u64 * KEYS_PER_WRITER;
     let judge = keys::fresh(cluster, count, Sizes::UpTo(1_000));
     let plan = plan(cluster, WRITERS + DESTROYERS, Some(FIGHT));
@@ -204,11 +238,7 @@ pub fn crash_test(cluster: &mut Cluster) -> StageResult {
         under_way: vec![None; WRITERS],
         seen: Observations::default(),
     };
-    let tally = load::run(&plan, &mut fight, &Signals::default())
-        .map_err(|error| Finding::Undecided(error.to_string()))?;
-    for server in cluster.live() {
-        cluster.still_alive(server, "PUT and GET clients against REMOVE and WIPEOUT clients")?;
-    }
+    let tally = run(cluster, &plan, &mut fight)?;
     fight.seen.insist("during concurrent REMOVEs and WIPEOUTs")?;
     let errors = tally.errors(cluster.format);
     let timeouts = tally.counts().timed_out;

@@ -144,7 +144,6 @@ pub fn crash(cluster: &mut Cluster) -> StageResult {
     let survivors: Vec<usize> =
         cluster.live().into_iter().filter(|server| !victims.contains(server)).collect();
     let judge = written_keys(cluster, &survivors)?;
-    cluster.note(format!("killed {} ({mode:?})", names(cluster, &victims)));
     let agreed = under_load(cluster, &judge, &survivors, "while servers died", |cluster| {
         thread::sleep(LOAD_BEFORE);
         let since = Instant::now();
@@ -153,9 +152,13 @@ pub fn crash(cluster: &mut Cluster) -> StageResult {
                 KillMode::Kill9 => given.kill(&[victim]),
                 KillMode::Shutdown => given.shut_down(&[victim]),
             };
+            // A server that is slow to end must not be reported as an unexpected death later.
+            if !matches!(ended, Err(Obstacle::OutOfReach(_))) {
+                cluster.killed.push(victim);
+            }
             ended.map_err(finding)?;
-            cluster.killed.push(victim);
         }
+        cluster.note(format!("killed {} ({mode:?})", names(cluster, &victims)));
         let agreed = agreement(cluster, &survivors, survivors.len(), since)?;
         thread::sleep(LOAD_AFTER.saturating_sub(since.elapsed()));
         Ok(agreed)

@@ -7,11 +7,11 @@ use std::time::Duration;
 use violet_client::wire::decode_response;
 use violet_client::{Format, Operation, Reply, Status, Value};
 
-use crate::batch;
 use crate::cluster::{Cluster, Finding, StageResult, fail};
 use crate::load::{Ask, Call};
 use crate::machine;
 use crate::raw_datagram;
+use crate::watch;
 
 /// How long to wait for a reply, and after it for one too many.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ fn one_form(
     let mut replies = Vec::new();
     let mut packet = cluster.packet(operation);
     for _ in 0..ATTEMPTS_MAX {
-        replies = cluster.listen(server, &packet.bytes, PATIENCE, LINGER)?;
+        replies = cluster.listen(server, &packet.bytes, &packet.what, PATIENCE, LINGER)?;
         if !replies.is_empty() {
             break;
         }
@@ -99,7 +99,8 @@ pub fn loss(cluster: &mut Cluster) -> StageResult {
     let live = cluster.live();
     let (asked, unanswered) = (Cell::new(0), Cell::new(0));
     let (servers, format, random) = (&cluster.servers, cluster.format, &mut cluster.random);
-    let tally = batch::run(
+    let tally = watch::run_batch(
+        Some(&cluster.watch),
         servers,
         format,
         &[PATIENCE],

@@ -1,6 +1,7 @@
 //! Many keys of a stage at once: written and read through random servers, and judged.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use violet_client::Status;
 
@@ -16,7 +17,9 @@ pub fn fresh(cluster: &mut Cluster, count: u64, sizes: Sizes) -> Judge {
     let tag = cluster.fresh_tag();
     let keys = KeySet::tagged(tag, &mut cluster.random, count, sizes);
     cluster.will_write(keys.all());
-    Judge::new(keys, cluster.format)
+    let mut judge = Judge::new(keys, cluster.format);
+    judge.watch = Some(Arc::clone(&cluster.watch));
+    judge
 }
 
 /// Writes all keys anew through servers of `via`; every PUT must succeed.

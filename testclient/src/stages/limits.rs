@@ -64,7 +64,7 @@ pub fn keys(cluster: &mut Cluster) -> StageResult {
     if reply.status != Status::InvalidKey {
         cluster.note(format!("an empty key is answered with {}", reply.status));
     }
-    cluster.still_alive(via, "a PUT with an empty key")
+    cluster.still_alive(via)
 }
 
 fn keyed(cluster: &mut Cluster, command: u32, key: &[u8], what: &str) -> Packet {

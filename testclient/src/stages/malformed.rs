@@ -3,12 +3,13 @@
 //! Raw and protobuf share a port on many servers, so bytes meant as garbage can be a raw command. The
 //! byte at the command's place (the 17th) is therefore never one that destroys something.
 
+use std::net::UdpSocket;
 use std::time::Duration;
 
-use violet_client::wire::decode_response;
-use violet_client::{Format, Key, Operation, Status, Value};
+use violet_client::wire::{Accept, decode_request, decode_response};
+use violet_client::{Format, Key, Operation, Request, Status, Value};
 
-use crate::cluster::{Cluster, StageResult, fail};
+use crate::cluster::{Cluster, Finding, StageResult, fail};
 use crate::raw_datagram::{self, Field};
 
 /// How long to wait for a reply that is not due.
@@ -39,8 +40,20 @@ pub fn malformed(cluster: &mut Cluster) -> StageResult {
 /// Sends something once, ignores what comes back, and asks for a sign of life.
 fn send_and_probe(cluster: &mut Cluster, server: usize, bytes: &[u8], what: &str) -> StageResult {
     let socket = cluster.socket()?;
-    let _ = socket.send_to(bytes, cluster.servers[server]);
-    cluster.still_alive(server, what)
+    cluster.send(&socket, server, bytes, what);
+    cluster.still_alive(server)
+}
+
+/// Sends one of many datagrams. On loopback a probe after each is cheap, and identifies the one that kills a server.
+fn send_in_series(
+    cluster: &Cluster,
+    socket: &UdpSocket,
+    server: usize,
+    bytes: &[u8],
+    what: &str,
+) -> StageResult {
+    cluster.send(socket, server, bytes, what);
+    if cluster.is_on_loopback() { cluster.still_alive(server) } else { Ok(()) }
 }
 
 fn lengths(cluster: &mut Cluster) -> StageResult {
@@ -90,10 +103,16 @@ fn mutations(cluster: &mut Cluster) -> StageResult {
         if let Some(command @ 4..=5) = packet.bytes.get_mut(COMMAND_AT) {
             *command = HARMLESS;
         }
+        // A flip may have made a valid PUT of another key.
+        if let Ok(Request { operation: Operation::Put { key, .. }, .. }) =
+            decode_request(&packet.bytes, Accept::Auto)
+        {
+            cluster.will_write([key]);
+        }
         let via = cluster.any();
-        let _ = socket.send_to(&packet.bytes, cluster.servers[via]);
+        send_in_series(cluster, &socket, via, &packet.bytes, &format!("a corrupted {}", packet.what))?;
     }
-    cluster.live().into_iter().try_for_each(|server| cluster.still_alive(server, "mutated requests"))
+    cluster.live().into_iter().try_for_each(|server| cluster.still_alive(server))
 }
 
 fn raw(cluster: &mut Cluster) -> StageResult {
@@ -107,21 +126,34 @@ fn raw(cluster: &mut Cluster) -> StageResult {
     cluster.get_nothing(via, key)?;
     padded_put(cluster, key)?;
     // The clients of 2015 send management commands without a key.
-    for (command, status) in [(99, Status::UnknownCommand), (5, Status::Success)] {
-        let operation = if command == 5 { Operation::Wipeout } else { Operation::Unknown(command) };
-        let mut packet = cluster.packet(operation);
-        packet.bytes.truncate(17);
-        packet.what = format!("command {command} in 17 bytes");
-        let via = cluster.any();
-        cluster.expect_packet(via, packet, status)?;
+    without_key(cluster, Operation::Unknown(99), Status::UnknownCommand)?;
+    if !cluster.wiping.is_allowed() {
+        return Ok(());
     }
+    match without_key(cluster, Operation::Wipeout, Status::Success) {
+        Err(Finding::Skip(reason)) => {
+            cluster.note(reason);
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+/// Each request has a fresh ID. The reply to an unknown command has the bytes of a WIPEOUT with the same ID, which a Violet
+/// node would drop as an echo.
+fn without_key(cluster: &mut Cluster, operation: Operation<'_>, status: Status) -> StageResult {
+    let mut packet = cluster.packet(operation);
+    packet.bytes.truncate(17);
+    packet.what = format!("command {} in 17 bytes", packet.command);
+    let via = cluster.any();
+    cluster.expect_packet(via, packet, status)?;
     Ok(())
 }
 
 /// 2016: silence or a code from 7 on is right, 1 to 6 earned half of the marks, success is wrong.
 fn refused(cluster: &mut Cluster, bytes: &[u8], what: &str) -> StageResult {
     let via = cluster.any();
-    for reply in cluster.listen(via, bytes, SILENCE, Duration::ZERO)? {
+    for reply in cluster.listen(via, bytes, what, SILENCE, Duration::ZERO)? {
         match decode_response(Format::Raw, 1, &reply).map(|response| response.status.code(Format::Raw)) {
             Ok(0) => return fail(format!("{what} is answered with success")),
             Ok(code @ 1..=6) => cluster.note(format!(
@@ -131,7 +163,7 @@ fn refused(cluster: &mut Cluster, bytes: &[u8], what: &str) -> StageResult {
             Err(error) => return fail(format!("{what}: {error}")),
         }
     }
-    cluster.still_alive(via, what)
+    Ok(())
 }
 
 /// The fixed datagram of 83 bytes of the 2016 clients: 8 bytes of value and padding behind them.
@@ -162,12 +194,12 @@ fn bad_checksum(cluster: &mut Cluster) -> StageResult {
             cluster.packet(Operation::Put { key, value: Value { bytes: b"damaged", version: 1 } });
         let last = packet.bytes.len() - 8;
         packet.bytes[last] ^= 1;
-        let replies = cluster.listen(server, &packet.bytes, SILENCE, Duration::ZERO)?;
+        let replies =
+            cluster.listen(server, &packet.bytes, "a PUT with a wrong checksum", SILENCE, Duration::ZERO)?;
         if !replies.is_empty() {
             let place = cluster.servers[server];
             return fail(format!("{place} answers a PUT with a wrong checksum; it must be dropped"));
         }
-        cluster.still_alive(server, "a PUT with a wrong checksum")?;
     }
     let via = cluster.any();
     cluster.get_nothing(via, key)
@@ -180,10 +212,16 @@ fn truncated(cluster: &mut Cluster) -> StageResult {
     let socket = cluster.socket()?;
     for length in 0..whole.len() {
         let via = cluster.any();
-        let _ = socket.send_to(&whole[..length], cluster.servers[via]);
+        send_in_series(
+            cluster,
+            &socket,
+            via,
+            &whole[..length],
+            &format!("a PUT truncated to {length} bytes"),
+        )?;
     }
     for server in cluster.live() {
-        cluster.still_alive(server, "truncated envelopes")?;
+        cluster.still_alive(server)?;
     }
     let via = cluster.any();
     cluster.get_nothing(via, key)

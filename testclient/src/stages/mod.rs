@@ -9,12 +9,17 @@ mod identity;
 mod keys;
 mod limits;
 mod malformed;
+mod runner;
 mod siblings;
 mod wipeout;
 
 use violet_client::Format;
 
 use crate::cluster::{Cluster, Finding, StageResult};
+pub use runner::{Outcome, Runner};
+
+/// The stages that show that PUT, GET and REMOVE work.
+const BASICS: [&str; 5] = ["basics-first", "basics-random", "versions", "overwrite", "remove"];
 
 /// What a stage asks of the cluster and of the person who runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +45,25 @@ pub struct Stage {
     pub needs: Needs,
     /// Whether it makes servers forget everything.
     pub wipes: bool,
+    /// Whether it relies on the stages in [`BASICS`].
+    needs_basics: bool,
+    /// Other stages that it relies on.
+    after: &'static [&'static str],
     /// Does it.
     pub run: fn(&mut Cluster) -> StageResult,
 }
 
 const fn stage(name: &'static str, about: &'static str, run: fn(&mut Cluster) -> StageResult) -> Stage {
-    Stage { name, about, only: None, needs: Needs::Nothing, wipes: false, run }
+    Stage {
+        name,
+        about,
+        only: None,
+        needs: Needs::Nothing,
+        wipes: false,
+        needs_basics: true,
+        after: &[],
+        run,
+    }
 }
 
 impl Stage {
@@ -64,6 +82,21 @@ impl Stage {
         self
     }
 
+    const fn without_basics(mut self) -> Self {
+        self.needs_basics = false;
+        self
+    }
+
+    const fn after(mut self, names: &'static [&'static str]) -> Self {
+        self.after = names;
+        self
+    }
+
+    /// Whether a failure of the named stage would make this one's result misleading.
+    fn depends_on(&self, name: &str) -> bool {
+        self.after.contains(&name) || (self.needs_basics && BASICS.contains(&name))
+    }
+
     /// Why this stage is not run; `None` when it is.
     pub fn reason_to_skip(&self, cluster: &Cluster) -> Option<Finding> {
         let skip = |text: &str| Some(Finding::Skip(text.to_owned()));
@@ -77,46 +110,68 @@ impl Stage {
     }
 }
 
-/// All stages. The first decides whether the others are worth while; what harms the cluster comes last.
+/// All stages, each after those that it depends on. Those that harm the cluster come last.
 pub const STAGES: &[Stage] = &[
-    stage("alive", "every server passes a health check", basics::alive),
-    stage(
-        "reply-form",
-        "one reply per datagram, with the request id and every field that old clients require",
-        identity::reply_form,
-    ),
-    stage("loss", "almost no request is lost under light load", identity::loss),
-    stage("wipeout", "concurrent WIPEOUTs remove every key, and none reappears", wipeout::wipeout).wipes(),
-    stage("wipeout-retry", "a retried WIPEOUT does not delete newer data", wipeout::retry).wipes(),
+    stage("alive", "every server passes a health check", basics::alive).without_basics(),
     stage(
         "basics-first",
         "PUT GET REMOVE GET with small to largest values through the first server",
         basics::through_first,
-    ),
-    stage("basics-random", "the same through random servers", basics::through_random),
+    )
+    .without_basics(),
+    stage("basics-random", "the same through random servers", basics::through_random)
+        .without_basics()
+        .after(&["basics-first"]),
     stage(
         "versions",
         "any version number is stored, and the latest PUT wins regardless of it",
         basics::versions,
     )
+    .without_basics()
+    .after(&["basics-first", "basics-random"])
     .only(Format::Protobuf),
-    stage("overwrite", "a second PUT replaces the first, longer or shorter", basics::overwrite),
-    stage("remove", "a removed key is gone, and a second REMOVE returns \"no such key\"", basics::remove),
+    stage("overwrite", "a second PUT replaces the first, longer or shorter", basics::overwrite)
+        .without_basics()
+        .after(&["basics-first", "basics-random"]),
+    stage("remove", "a removed key is gone, and a second REMOVE returns \"no such key\"", basics::remove)
+        .without_basics()
+        .after(&["basics-first", "basics-random"]),
+    stage(
+        "reply-form",
+        "one reply per datagram, with the request id and every field that old clients require",
+        identity::reply_form,
+    )
+    .without_basics(),
+    stage("loss", "almost no request is lost under light load", identity::loss)
+        .without_basics()
+        .after(&["alive"]),
+    stage("wipeout", "concurrent WIPEOUTs remove every key, and none reappears", wipeout::wipeout).wipes(),
+    stage("wipeout-retry", "a retried WIPEOUT does not delete newer data", wipeout::retry)
+        .after(&["wipeout"])
+        .wipes(),
     stage("empty-value", "an empty value: stored in protobuf, refused with 6 in raw", limits::empty_value),
-    stage("invalid-command", "unknown commands get code 5", basics::invalid_command),
+    stage("invalid-command", "unknown commands get code 5", basics::invalid_command).without_basics(),
     stage("key-limits", "keys of 1 and 32 bytes work, longer ones get code 6", limits::keys),
     stage("value-limits", "the longest value works, longer ones get 7 (protobuf) or 6 (raw)", limits::values),
     stage("malformed", "corrupt, truncated, padded and random datagrams do no harm", malformed::malformed),
     stage("at-most-once", "a retry from the same socket is not executed again", at_most_once::same_socket),
-    stage("at-most-once-port", "the same from a new source port", at_most_once::new_port),
-    stage("at-most-once-server", "the same through another server", at_most_once::other_server),
-    stage("at-most-once-later", "the same two seconds later, all three ways", at_most_once::later),
-    stage("at-most-once-busy", "the same after a thousand other PUTs", at_most_once::after_many_puts),
+    stage("at-most-once-port", "the same from a new source port", at_most_once::new_port)
+        .after(&["at-most-once"]),
+    stage("at-most-once-server", "the same through another server", at_most_once::other_server)
+        .after(&["at-most-once", "at-most-once-port"]),
+    stage("at-most-once-later", "the same two seconds later, all three ways", at_most_once::later).after(&[
+        "at-most-once",
+        "at-most-once-port",
+        "at-most-once-server",
+    ]),
+    stage("at-most-once-busy", "the same after a thousand other PUTs", at_most_once::after_many_puts)
+        .after(&["at-most-once", "at-most-once-port", "at-most-once-server"]),
     stage(
         "at-most-once-racing",
         "concurrent duplicates of a request are executed once",
         at_most_once::racing,
-    ),
+    )
+    .after(&["at-most-once", "at-most-once-server"]),
     stage(
         "id-reuse",
         "a reused request id with a different payload is a new request",
@@ -132,33 +187,58 @@ pub const STAGES: &[Stage] = &[
         "concurrent PUT, GET, REMOVE and WIPEOUT cause no wrong value and no crash",
         consistency::crash_test,
     )
+    .after(&["wipeout", "read-your-writes"])
     .wipes(),
-    stage("pid", "GETPID returns each server's own process id", identity::pid),
+    stage("pid", "GETPID returns each server's own process id", identity::pid).without_basics(),
     stage(
         "membership-count",
         "every server reports the exact number of live servers",
         identity::membership_count,
-    ),
-    stage("membership-list", "optional extension: the member list (0x22)", identity::membership_list),
-    stage("stats", "optional extension: the statistics (0x23)", identity::stats),
+    )
+    .without_basics(),
+    stage("membership-list", "optional extension: the member list (0x22)", identity::membership_list)
+        .without_basics(),
+    stage("stats", "optional extension: the statistics (0x23)", identity::stats).without_basics(),
     stage(
         "siblings",
         "optional extension: concurrent writes are kept as siblings until resolved (0x25, 0x26)",
         siblings::siblings,
     ),
-    stage("siblings-large", "optional extension: the same with 45,000 bytes in one reply", siblings::large),
+    stage("siblings-large", "optional extension: the same with 45,000 bytes in one reply", siblings::large)
+        .after(&["siblings"]),
     stage(
         "suspend",
         "no acknowledged write lost or stale while servers are paused and after they resume",
         faults::suspend,
     )
+    .after(&["read-your-writes"])
     .needs(Needs::Suspend),
     stage(
         "capacity",
         "a full server reports out of space, stays up, and accepts writes again after REMOVEs",
         capacity::capacity,
     )
+    .after(&["wipeout"])
     .needs(Needs::Destructive),
     stage("crash", "no acknowledged write lost or stale when servers die under load", faults::crash)
+        .after(&["read-your-writes"])
         .needs(Needs::Destructive),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_precondition_is_an_earlier_stage() {
+        for (index, stage) in STAGES.iter().enumerate() {
+            for name in stage.after.iter().chain(BASICS.iter().filter(|_| stage.needs_basics)) {
+                assert!(
+                    STAGES[..index].iter().any(|earlier| earlier.name == *name),
+                    "{}: {name}",
+                    stage.name
+                );
+            }
+        }
+    }
+}

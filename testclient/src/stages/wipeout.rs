@@ -16,14 +16,23 @@ const LOOKS_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(
 /// Wipes all live servers in parallel; each must answer "success".
 pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
     let live = cluster.live();
-    let failed = batch::wipe_out(&cluster.servers, &live, cluster.format).map_err(Finding::Undecided)?;
-    match failed.first() {
-        None => Ok(()),
-        Some((server, what)) if what.contains("not answer") => {
-            Err(Finding::Undecided(format!("WIPEOUT: {} {what}", cluster.servers[*server])))
-        }
-        Some((server, what)) => fail(format!("WIPEOUT: {} {what}", cluster.servers[*server])),
+    let (watch, format) = (&cluster.watch, cluster.format);
+    let tickets: Vec<_> = live
+        .iter()
+        .map(|&server| (server, watch.sent_operation(server, format, Operation::Wipeout)))
+        .collect();
+    if watch.has_deaths() {
+        return fail("a server is dead");
     }
+    let failed = batch::failed_wipes(&cluster.servers, &live, format).map_err(Finding::Undecided)?;
+    for (_, ticket) in tickets.into_iter().filter(|(server, _)| !failed.contains(&(*server, None))) {
+        watch.answered(ticket);
+    }
+    let Some(&(server, status)) = failed.first() else { return Ok(()) };
+    let text = format!("WIPEOUT: {} {}", cluster.servers[server], batch::failure_text(status));
+    let Some(status) = status else { return Err(Finding::Undecided(text)) };
+    cluster.admitted("WIPEOUT", server, status)?;
+    fail(text)
 }
 
 /// Keys, a wipe-out of all servers in parallel, and no key at once, a second and three seconds later.
@@ -33,7 +42,7 @@ pub fn wipeout(cluster: &mut Cluster) -> StageResult {
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
     let live = cluster.live();
     keys::put_all(cluster, &judge, &live)?;
-    keys::read_all(cluster, &judge, &live)?.insist("before WIPEOUT")?;
+    keys::read_all(cluster, &judge, &live)?.insist("values that were just written")?;
     wipe_all(cluster)?;
     judge.forget_all();
     let wiped = Instant::now();
@@ -60,6 +69,7 @@ pub fn retry(cluster: &mut Cluster) -> StageResult {
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
     let live = cluster.live();
     keys::put_all(cluster, &judge, &live)?;
+    keys::read_all(cluster, &judge, &live)?.insist("values that were just written")?;
     for (server, packet) in sent {
         let socket = cluster.socket()?;
         let reply = cluster.deliver(&socket, server, &packet)?;

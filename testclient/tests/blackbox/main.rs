@@ -1,7 +1,9 @@
 //! The test client, as its users run it, against a small reference cluster: it must pass a right one
 //! and say what is wrong with each wrong one.
 
+mod access;
 mod check;
+mod diagnosis;
 mod endure;
 mod flame;
 mod grid;
@@ -13,6 +15,7 @@ mod ports;
 mod process;
 mod reference;
 mod reports;
+mod terminal;
 mod wiping;
 
 use std::process::{Command, Output};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use violet_client::wire::protobuf::{Envelope, checksum};
 use violet_client::wire::{Accept, DATAGRAM_BYTES_MAX, Rejected, decode_request, encode_response};
-use violet_client::{Format, Key, MessageId, Operation, Request, Response, Status, Value};
+use violet_client::{Format, Key, MessageId, Operation, Refusal, Request, Response, Status, Value};
 
 /// How late replies are of a cluster that delays them.
 pub const DELAY: Duration = Duration::from_millis(50);
@@ -91,6 +91,22 @@ pub enum Defect {
     OmitsVersion,
     /// Nothing; it tells how many keys it holds, as Violet does.
     TellsItsKeys,
+    /// Datagrams in the other format are ignored.
+    SpeaksOnly(Format),
+    /// A datagram in the other format kills the node.
+    SurvivesOnly(Format),
+    /// A request with this command kills the node before it replies.
+    DiesOf(u32),
+    /// A request with this command kills the node after it has replied.
+    DiesAfter(u32),
+    /// The hundredth datagram kills the node.
+    DiesUnderLoad,
+    /// ISALIVE is an unknown command.
+    LacksIsAlive,
+    /// Access control refuses every request.
+    RefusesAll(Refusal),
+    /// Access control refuses WIPEOUT and SHUTDOWN. It tells how many keys it holds.
+    RefusesAdmin,
 }
 
 #[derive(Clone)]
@@ -107,6 +123,8 @@ struct Store {
     wiped: HashMap<Key, Stored>,
     read_since_wiped: HashSet<Key>,
     replies: HashMap<u64, Vec<u8>>,
+    /// Replies that are also valid WIPEOUT requests. Like Violet, the cluster drops such requests.
+    echoes: HashSet<Vec<u8>>,
 }
 
 /// A running cluster; its threads end when it is dropped.
@@ -235,11 +253,22 @@ impl Node {
             if self.is(Defect::IgnoresChecksum) {
                 mend_checksum(datagram);
             }
+            let request = decode_request(datagram, Accept::Auto).ok();
+            let (format, command) =
+                request.map(|request| (request.format, request.operation.command())).unzip();
+            match self.shared.defect {
+                Defect::SpeaksOnly(only) if format != Some(only) => continue,
+                Defect::SurvivesOnly(only) if format != Some(only) => return,
+                Defect::DiesOf(fatal) if command == Some(fatal) => return,
+                Defect::DiesUnderLoad if self.received == 100 => return,
+                _ => {}
+            }
             let Some(reply) = self.answer(datagram, client) else { continue };
             self.send(reply, client);
-            if decode_request(datagram, Accept::Auto)
-                .is_ok_and(|request| request.operation == Operation::Shutdown)
-            {
+            if command.is_some_and(|command| self.is(Defect::DiesAfter(command))) {
+                return;
+            }
+            if command == Some(Operation::Shutdown.command()) && !self.is(Defect::RefusesAdmin) {
                 locked(&self.shared.live).remove(&self.index);
                 return;
             }
@@ -301,11 +330,17 @@ impl Node {
         let shared = Arc::clone(&self.shared);
         let other_store = self.is(Defect::SplitBrain) && self.index == 1;
         let mut store = locked(&shared.stores[usize::from(other_store)]);
+        if store.echoes.contains(datagram) {
+            return None;
+        }
         let cache_key = self.cache_key(&request, datagram, client);
         if let Some(reply) = cache_key.and_then(|key| store.replies.get(&key)) {
             return Some(reply.clone());
         }
         let reply = self.execute(&request, &mut store);
+        if matches!(request.operation, Operation::Unknown(_)) {
+            store.echoes.insert(reply.clone());
+        }
         if let Some(key) = cache_key {
             if self.is(Defect::CacheSmall) && 64 <= store.replies.len() {
                 store.replies.clear();
@@ -339,7 +374,14 @@ impl Node {
     fn execute(&mut self, request: &Request<'_>, store: &mut Store) -> Vec<u8> {
         let mut response = Response::of_status(request.id, Status::Success);
         let mut bytes;
+        if let Defect::RefusesAll(refusal) = self.shared.defect {
+            return self.encode(request.format, &Response::of_status(request.id, refusal.status()));
+        }
         match request.operation {
+            Operation::Wipeout | Operation::Shutdown if self.is(Defect::RefusesAdmin) => {
+                response.status = Refusal::ClusterKeyRequired.status();
+            }
+            Operation::IsAlive if self.is(Defect::LacksIsAlive) => response.status = Status::UnknownCommand,
             Operation::Put { .. } if self.is(Defect::AnswersOverload) && self.fifth() => {
                 response.status = Status::Overload;
                 response.overload_wait_ms = (request.format == Format::Protobuf).then_some(1);
@@ -376,7 +418,7 @@ impl Node {
                 let count = locked(&self.shared.live).len() as i32;
                 response.membership_count = Some(count + i32::from(self.is(Defect::WrongCount)));
             }
-            Operation::GetStats if self.is(Defect::TellsItsKeys) => {
+            Operation::GetStats if self.is(Defect::TellsItsKeys) || self.is(Defect::RefusesAdmin) => {
                 bytes = format!("{{\"memory\":{{\"keys\":{}}}}}", store.values.len()).into_bytes();
                 response.value = Some(Value { bytes: &bytes, version: 0 });
             }

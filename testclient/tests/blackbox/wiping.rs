@@ -42,6 +42,15 @@ fn keys_of_others_outlive_every_command() {
 }
 
 #[test]
+fn the_malformed_stage_does_not_wipe_keys_of_others() {
+    let cluster = Reference::start(1, Defect::TellsItsKeys);
+    Client::new(cluster.servers.clone()).unwrap().put(b"greeting", b"hello", 0).unwrap();
+    let said = run(&cluster, "check --format raw --stages malformed");
+    assert!(get_greeting(&cluster), "{said}");
+    assert_eq!(cluster.keys(), 1, "{said}");
+}
+
+#[test]
 fn empty_servers_are_left_empty_and_a_person_may_allow_more() {
     for command in COMMANDS {
         let cluster = Reference::start(2, Defect::TellsItsKeys);

@@ -64,7 +64,7 @@ fn duration(seconds: f64) -> Duration {
 }
 
 fn one_line(text: &str) -> String {
-    text.replace(['\n', '\r'], " ")
+    text.replace(char::is_control, " ")
 }
 
 #[cfg(test)]

@@ -1,0 +1,177 @@
+//! Liveness probes that work on any server of the course.
+//!
+//! Any reply with a probe's ID proves life, whatever its status. Probes are repeated often, so that packet loss is not
+//! taken for silence. A server that ignores the health check is also sent a GET. An ICMP "port unreachable" ends the wait.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use violet_client::wire::batch::split_reply_id;
+use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
+use violet_client::{Format, Key, MessageId, Operation, Request, Status};
+
+use crate::values::Random;
+
+/// Time between two rounds of probes.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Unanswered rounds after which the GET is added.
+const ROUNDS_WITHOUT_GET: u32 = 3;
+/// Servers that are probed at once. Each takes up to two sockets, of the usual 1,024 descriptors.
+const CONCURRENT_MAX: usize = 256;
+
+/// The outcome of probing one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Life {
+    /// It replied with this status.
+    Answers(Status),
+    /// Nothing came back.
+    Silent,
+    /// Its host reports that nothing listens on the port.
+    Closed {
+        /// Whether the first probe is known to have reached a listener.
+        was_open: bool,
+    },
+}
+
+/// One server to probe.
+#[derive(Clone, Copy, Debug)]
+pub struct Target {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// Whether it has never replied. Its port is then tested from the first round.
+    pub is_new: bool,
+}
+
+/// The probe datagrams for one format.
+#[derive(Debug)]
+pub struct Probe {
+    format: Format,
+    ids: [MessageId; 2],
+    /// The health check, and the GET.
+    pub datagrams: [Vec<u8>; 2],
+}
+
+impl Probe {
+    /// Encodes probes with fresh IDs.
+    pub fn new(format: Format) -> Self {
+        let key = Key::parse(b"violet-testclient probe").expect("the length is legal");
+        let operations = [health_check(format), Operation::Get { key }];
+        let ids = [fresh_id(), fresh_id()];
+        let datagrams = [0, 1].map(|index| {
+            let mut bytes = Vec::new();
+            encode_request(&Request { format, id: ids[index], operation: operations[index] }, &mut bytes);
+            bytes
+        });
+        Self { format, ids, datagrams }
+    }
+
+    /// Probes the targets until each has an outcome or `patience` has passed.
+    ///
+    /// # Errors
+    /// A socket cannot be opened.
+    pub fn run(&self, targets: &[Target], patience: Duration) -> io::Result<Vec<Life>> {
+        let mut lives = Vec::new();
+        for group in targets.chunks(CONCURRENT_MAX) {
+            lives.extend(self.run_group(group, patience)?);
+        }
+        Ok(lives)
+    }
+
+    fn run_group(&self, targets: &[Target], patience: Duration) -> io::Result<Vec<Life>> {
+        // One socket per target, because a reply may come from another address than the one asked.
+        let sockets: Vec<UdpSocket> =
+            targets.iter().map(|target| socket_for(target.address)).collect::<Result<_, _>>()?;
+        // Only a connected socket reports ICMP errors.
+        let mut connected: Vec<Option<UdpSocket>> = targets.iter().map(|_| None).collect();
+        let mut lives = vec![Life::Silent; targets.len()];
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+        // Counting rounds, not time, gives the servers their full chance if this process is paused.
+        for round in 0..patience.div_duration_f64(INTERVAL).ceil() as u32 {
+            let pending: Vec<usize> =
+                (0..targets.len()).filter(|&index| lives[index] == Life::Silent).collect();
+            for &index in &pending {
+                let Target { address, is_new } = targets[index];
+                if (is_new || 0 < round) && self.is_port_closed(&mut connected[index], address) {
+                    // Elsewhere, the error for the first probe may take several rounds to arrive.
+                    lives[index] = Life::Closed { was_open: 1 < round && address.ip().is_loopback() };
+                    continue;
+                }
+                for datagram in &self.datagrams[..if round < ROUNDS_WITHOUT_GET { 1 } else { 2 }] {
+                    let _ = sockets[index].send_to(datagram, address);
+                }
+            }
+            let deadline = Instant::now() + INTERVAL;
+            for index in pending {
+                if lives[index] == Life::Silent
+                    && let Some(status) = self.reply(&sockets[index], deadline, &mut buffer)
+                {
+                    lives[index] = Life::Answers(status);
+                }
+            }
+        }
+        Ok(lives)
+    }
+
+    /// Whether an earlier datagram from this socket drew "port unreachable". If not, sends another.
+    fn is_port_closed(&self, socket: &mut Option<UdpSocket>, address: SocketAddr) -> bool {
+        if socket.is_none() {
+            *socket = socket_for(address).ok().filter(|socket| socket.connect(address).is_ok());
+        }
+        let sent = socket.as_ref().map(|socket| socket.send(&self.datagrams[0]));
+        matches!(sent, Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    }
+
+    /// The status of a reply that is queued or arrives before the deadline.
+    fn reply(&self, socket: &UdpSocket, deadline: Instant, buffer: &mut [u8]) -> Option<Status> {
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            socket.set_nonblocking(left.is_zero()).ok()?;
+            socket.set_read_timeout((!left.is_zero()).then_some(left)).ok()?;
+            let bytes = socket.recv(buffer).ok()?;
+            match decode_response(self.format, health_check(self.format).command(), &buffer[..bytes]) {
+                Ok(response) if self.ids.contains(&response.id) => return Some(response.status),
+                _ if left.is_zero() => return None,
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The course's health check. The raw graders send an unknown command.
+pub fn health_check(format: Format) -> Operation<'static> {
+    match format {
+        Format::Raw => Operation::Unknown(99),
+        Format::Protobuf => Operation::IsAlive,
+    }
+}
+
+/// An ID that a node with `verify-source` refuses from an unverified source, so that a probe reveals that setting too. To
+/// other servers it is an ordinary ID.
+fn fresh_id() -> MessageId {
+    let mut id = split_reply_id(u16::MAX, Random::fresh_seed() << 32 ^ Random::fresh_seed());
+    // A raw server reads this byte of a protobuf envelope as the command, so it must be a harmless one.
+    id.0[14] = 0x63;
+    id
+}
+
+/// An unconnected socket that can reach this address.
+pub fn socket_for(address: SocketAddr) -> io::Result<UdpSocket> {
+    match address {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_target_of_a_long_list_gets_an_outcome() {
+        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let target = Target { address: silent.local_addr().unwrap(), is_new: false };
+        let lives = Probe::new(Format::Raw).run(&[target; CONCURRENT_MAX + 1], INTERVAL).unwrap();
+        assert_eq!(lives, [Life::Silent; CONCURRENT_MAX + 1]);
+    }
+}
