@@ -1,6 +1,10 @@
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
 import java.io.ByteArrayOutputStream;
 import java.io.File;
+import java.io.FileInputStream;
 import java.io.IOException;
+import java.io.InputStream;
 import java.net.DatagramPacket;
 import java.net.DatagramSocket;
 import java.net.Inet4Address;
@@ -11,15 +15,19 @@ import java.net.UnknownHostException;
 import java.nio.BufferUnderflowException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.charset.CharacterCodingException;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
 import java.security.SecureRandom;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.Collections;
 import java.util.Comparator;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
@@ -31,10 +39,14 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Consumer;
 import java.util.function.Function;
-import java.util.function.Supplier;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.zip.CRC32;
+import javax.crypto.Mac;
+import javax.crypto.spec.SecretKeySpec;
 
 /**
  * A client of Violet in one file. It needs Java 11 or later and nothing else.
@@ -49,8 +61,8 @@ import java.util.zip.CRC32;
  *
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 32 bytes. Values have 0 to 10,000.
  *
- * <p>A request that gets no reply is sent again, to another server each time and with the same id, so that the
- * cluster executes it once. Any number of threads may use one client at the same time.
+ * <p>A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
+ * server, which gets through NAT, and then at the others. A client is safe to share between threads.
  *
  * <p>Every call throws a {@link VioletException} when it has no result, and a NullPointerException for null.
  */
@@ -68,6 +80,12 @@ public final class Violet implements AutoCloseable {
     private static final int OVERLOAD_ROUNDS_MAX = 10;
     /** For so long a server that did not reply is asked after the others, unless it is heard again. */
     private static final long SILENT_FOR_MS = 10_000;
+    /**
+     * A write is never resent later than this after its first attempt. Nodes deduplicate for 10 s, and a request can
+     * spend 2 s in their queues.
+     */
+    private static final long RESEND_AGE_MS_MAX = 7_600;
+    private static final long NEVER = Long.MAX_VALUE;
 
     static final int PUT = 1;
     static final int GET = 2;
@@ -78,32 +96,76 @@ public final class Violet implements AutoCloseable {
 
     /** Servers take no more requests in one batch. */
     private static final int BATCH_REQUESTS_MAX = 64;
-    /**
-     * A batch that would be longer takes no more requests: it would save little, and one lost packet loses all of
-     * them. Servers take 59,000 bytes, so a value of any length fits.
-     */
-    private static final int BATCH_BYTES_WANTED = 8 * 1024;
-    /** How often a batch is sent. Servers of other kinds may be silent about it. */
-    private static final int BATCH_ATTEMPTS = 2;
-    /** Batches under way at once. Each reply may have 59,000 bytes, and a socket's buffer has room for three. */
-    private static final int BATCHES_MAX = 3;
-    /** Single requests under way at once. */
-    private static final int SINGLES_MAX = 64;
-    /** Requests that complete before the next ones start. This bounds the 16-bit lag in their session IDs. */
-    private static final int WINDOW = 4096;
+    /** The limit of servers on a batch, and on all parts of its reply together. */
+    private static final int BATCH_BYTES_MAX = 59_000;
+    /** Servers do not split replies into smaller datagrams. */
+    private static final int BATCH_BYTES_MIN = 512;
+    /** Fits the smallest IPv6 MTU, so it needs no IP fragments. */
+    private static final int NETWORK_DATAGRAM_BYTES = 1_232;
+    /** Below macOS's default limit of 9,216 bytes. */
+    private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
+    /** The most that a batch adds to its entries. */
+    private static final int BATCH_OVERHEAD_BYTES = 37;
+    /** The most that an entry of a batch reply adds to its value. */
+    private static final int REPLY_OVERHEAD_BYTES = 49;
+    /** How long to avoid batches after a server answered only single requests. It may just have been starting. */
+    private static final long BATCH_RETRY_INTERVAL_MS = 10_000;
+
+    private static final int SOCKET_BUFFER_BYTES = 1 << 20;
+    private static final int WINDOW_BYTES_MIN = 32 << 10;
+    /** The largest congestion window. It fits a node's receive buffer at Linux's default limit. */
+    private static final int WINDOW_BYTES_MAX = 128 << 10;
+    /** About what the kernel charges a socket buffer per datagram, beyond the payload. */
+    private static final int DATAGRAM_OVERHEAD_BYTES = 1_024;
+    /** Unanswered datagrams of one call. Course servers have short queues. */
+    private static final int FLIGHTS_MAX = 64;
+    /** Unanswered requests of one call until a batch is answered. All may have to be resent alone in time. */
+    private static final int FIRST_PENDING_MAX = 256;
+    private static final int PENDING_MAX = 1_024;
+    /** The lag in a session ID has 16 bits. */
+    private static final int LAG_MAX = 0xffff;
+    /** Datagrams that are read before overdue timers run, so that a flood cannot block them. */
+    private static final int DRAIN_MAX = 1_024;
+
+    private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
+    private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
+    private static final int SEAL_BYTES = 49;
+    private static final int COOKIE_BYTES = 16;
+    /** Half the time for which a node accepts a cookie. */
+    private static final long COOKIE_USED_FOR_MS = 60_000;
+    /** Immediate resends of one attempt with a new cookie. */
+    private static final int CHALLENGES_MAX = 3;
+    private static final int CLIENT_KEY_BYTES_MIN = 16;
+    private static final int CLIENT_KEY_BYTES_MAX = 4_096;
+    private static final int SOURCE_UNVERIFIED = 0x30;
+    private static final int CLIENT_KEY_REQUIRED = 0x31;
+    /** The status codes of access control. */
+    private static final Map<Integer, String> REFUSALS = Map.of(
+        SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
+        CLIENT_KEY_REQUIRED, "the client key is required (client-key-file)",
+        0x32, "the cluster key is required (admin-commands=key)",
+        0x33, "the source address is not in allow-clients",
+        0x34, "wrong client key",
+        0x35, "wrong cluster key",
+        0x36, "the command is disabled (admin-commands=off)");
 
     private static final SecureRandom RANDOM = new SecureRandom();
     private static final long START = System.nanoTime();
 
-    private final List<Server> servers;
+    /** Not private, for tests. */
+    final List<Server> servers;
     private final long[] waitsMs;
+    private final long deadlineMs;
+    private final int datagramBytes;
+    private final byte[] clientKey;
     /** Addresses of servers that did not reply, and until when they are asked after the others. */
     private final Map<SocketAddress, Long> silent = new ConcurrentHashMap<>();
-    /** Each call takes a socket for itself and puts it back, so threads do not wait for each other. */
-    private final ConcurrentLinkedDeque<Line> idle = new ConcurrentLinkedDeque<>();
-    /** Sessions that no call is using. */
-    private final ConcurrentLinkedDeque<Session> sessions = new ConcurrentLinkedDeque<>();
-    private volatile boolean takesBatches = true;
+    /** Each call takes a channel and puts it back, so threads do not wait for each other. */
+    private final ConcurrentLinkedDeque<Channel> idle = new ConcurrentLinkedDeque<>();
+    /** When batches may be tried next; never if the servers reject them. */
+    private final AtomicLong batchesFromMs = new AtomicLong();
+    /** Tests lower it. */
+    long resendAgeMsMax = RESEND_AGE_MS_MAX;
     private volatile boolean isClosed;
 
     /**
@@ -114,17 +176,30 @@ public final class Violet implements AutoCloseable {
      * @throws ServersException if there are no servers, or one is badly written
      */
     public Violet(String servers, Duration... waits) {
-        this(Servers.find(servers), waits);
+        this(servers, new Options().waits(waits));
     }
 
     /** A client of these servers, each a HOST:PORT. */
     public Violet(Collection<String> servers, Duration... waits) {
-        this(Servers.find(servers), waits);
+        this(servers, new Options().waits(waits));
     }
 
-    private Violet(List<Server> servers, Duration[] waits) {
+    /** As {@link #Violet(String, Duration...)}, with more options. */
+    public Violet(String servers, Options options) {
+        this(options, Servers.find(servers, Violet::warn));
+    }
+
+    /** As {@link #Violet(Collection, Duration...)}, with more options. */
+    public Violet(Collection<String> servers, Options options) {
+        this(options, Servers.find(servers, Violet::warn));
+    }
+
+    private Violet(Options options, List<Server> servers) {
         this.servers = servers;
-        this.waitsMs = waits.length == 0 ? WAITS_MS : Arrays.stream(waits).mapToLong(Duration::toMillis).toArray();
+        waitsMs = options.waitsMs;
+        deadlineMs = options.deadlineMs;
+        datagramBytes = options.datagramBytes;
+        clientKey = options.clientKey;
     }
 
     /** The servers that have an address, as HOST:PORT. */
@@ -184,13 +259,27 @@ public final class Violet implements AutoCloseable {
         return askMany(requests(GET, keys), Violet::value);
     }
 
+    /** As {@link #getMany(String...)}. */
+    public List<Optional<byte[]>> getMany(Collection<String> keys) {
+        return getMany(keys.toArray(new String[0]));
+    }
+
     /**
-     * Stores many values under their keys.
+     * Stores many values under their keys. Each value is a {@code byte[]} or a {@code String}; type erasure rules out
+     * an overload for each.
      *
+     * @throws IllegalArgumentException if a value has another type; nothing was sent
      * @throws SomeFailedException if some were not stored
      */
-    public void putMany(Map<String, byte[]> values) {
-        putMany(utf8(values.keySet().toArray(new String[0])), values.values().toArray(new byte[0][]));
+    public void putMany(Map<String, ?> values) {
+        List<Request> requests = new ArrayList<>();
+        values.forEach((key, value) -> {
+            if (!(value instanceof byte[] || value instanceof String)) {
+                throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
+            }
+            requests.add(new Request(PUT, utf8(key), value instanceof String ? utf8((String) value) : (byte[]) value));
+        });
+        askMany(requests, Violet::succeed);
     }
 
     /** Stores each value under the key in the same place. Of those with the same key the last one stays. */
@@ -202,10 +291,7 @@ public final class Violet implements AutoCloseable {
         for (int place = 0; place < keys.length; place++) {
             requests.add(new Request(PUT, keys[place], Objects.requireNonNull(values[place])));
         }
-        askMany(requests, reply -> {
-            succeed(reply);
-            return true;
-        });
+        askMany(requests, Violet::succeed);
     }
 
     /**
@@ -222,12 +308,96 @@ public final class Violet implements AutoCloseable {
         return askMany(requests(REMOVE, keys), Violet::wasThere);
     }
 
+    /** As {@link #removeMany(String...)}. */
+    public List<Boolean> removeMany(Collection<String> keys) {
+        return removeMany(keys.toArray(new String[0]));
+    }
+
     /** Closes the sockets. A closed client throws an IllegalStateException when it is asked. */
     @Override
     public void close() {
         isClosed = true;
-        for (Line line = idle.poll(); line != null; line = idle.poll()) {
-            line.socket.close();
+        for (Channel channel = idle.poll(); channel != null; channel = idle.poll()) {
+            channel.socket.close();
+        }
+    }
+
+    /** The command line: {@code java Violet.java --servers LIST get KEY}. */
+    public static void main(String[] arguments) {
+        System.exit(CommandLine.run(arguments));
+    }
+
+    /** The settings of a client, which copies them when it is created. */
+    public static final class Options {
+        private long[] waitsMs = WAITS_MS;
+        private long deadlineMs = NEVER;
+        private int datagramBytes;
+        private byte[] clientKey;
+
+        /** The defaults. */
+        public Options() {}
+
+        /** How long a reply is awaited after each attempt; if there are none, 6.45 s in five attempts. */
+        public Options waits(Duration... waits) {
+            waitsMs = waits.length == 0 ? WAITS_MS : Arrays.stream(waits).mapToLong(Options::millis).toArray();
+            return this;
+        }
+
+        /** A hard limit on each call, including failover, overload pauses and all keys of a multi-key call. */
+        public Options deadline(Duration limit) {
+            if (limit.isNegative() || limit.isZero()) {
+                throw new IllegalArgumentException("the deadline is " + limit + "; it must be positive");
+            }
+            deadlineMs = Math.max(1, millis(limit));
+            return this;
+        }
+
+        /** Limits batches and their replies. The default is 1,232, which needs no IP fragments; 8,192 on loopback. */
+        public Options datagramBytes(int bytes) {
+            if (bytes < BATCH_BYTES_MIN || BATCH_BYTES_MAX < bytes) {
+                throw new IllegalArgumentException(
+                    "datagramBytes is " + bytes + "; allowed: " + BATCH_BYTES_MIN + " to " + BATCH_BYTES_MAX);
+            }
+            datagramBytes = bytes;
+            return this;
+        }
+
+        /**
+         * The key for nodes that have a client-key-file.
+         *
+         * @throws ClientKeyException if the file cannot be read, or the key is too short or too long
+         */
+        public Options clientKeyFile(Path path) {
+            try {
+                return clientKey(read(path.toString(), 2 * CLIENT_KEY_BYTES_MAX), path + ": ");
+            } catch (IOException error) {
+                throw new ClientKeyException("cannot read client key " + path + ": " + reason(error), error);
+            }
+        }
+
+        /** As {@link #clientKeyFile}, from the contents of the file. */
+        public Options clientKey(byte[] contents) {
+            return clientKey(contents, "");
+        }
+
+        /** A UTF-8 byte order mark and trailing whitespace are no part of a key. */
+        private Options clientKey(byte[] contents, String place) {
+            int start = startsWith(contents, utf8("\ufeff")) ? 3 : 0;
+            int end = contents.length;
+            while (start < end && 0 <= " \t\n\f\r".indexOf(contents[end - 1])) {
+                end--;
+            }
+            if (end - start < CLIENT_KEY_BYTES_MIN || CLIENT_KEY_BYTES_MAX < end - start) {
+                throw new ClientKeyException(place + "the client key has " + (end - start) + " bytes; allowed: "
+                    + CLIENT_KEY_BYTES_MIN + " to " + CLIENT_KEY_BYTES_MAX, null);
+            }
+            clientKey = Arrays.copyOfRange(contents, start, end);
+            return this;
+        }
+
+        /** Capped at 24 days, so that sums cannot overflow. */
+        private static long millis(Duration duration) {
+            return duration.compareTo(Duration.ofDays(24)) < 0 ? duration.toMillis() : Integer.MAX_VALUE;
         }
     }
 
@@ -245,7 +415,16 @@ public final class Violet implements AutoCloseable {
         private static final long serialVersionUID = 1;
 
         ServersException(String message, Throwable cause) {
-            super(message, cause);
+            super(shown(message), cause);
+        }
+    }
+
+    /** The client key cannot be read, or is too short or too long. */
+    public static final class ClientKeyException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        ClientKeyException(String message, Throwable cause) {
+            super(shown(message), cause);
         }
     }
 
@@ -282,7 +461,7 @@ public final class Violet implements AutoCloseable {
         private final int code;
 
         RefusedException(String server, int code) {
-            super(server + " answered: " + Status.name(code), null);
+            super(server + " answered: " + REFUSALS.getOrDefault(code, Status.name(code)), null);
             this.code = code;
         }
 
@@ -355,18 +534,15 @@ public final class Violet implements AutoCloseable {
         return Arrays.stream(keys).map(key -> new Request(command, key, null)).collect(Collectors.toList());
     }
 
-    private static void succeed(Reply reply) {
+    private static boolean succeed(Reply reply) {
         if (reply.status != Status.SUCCESS) {
             throw new RefusedException(reply.server, reply.status);
         }
+        return true;
     }
 
     private static boolean wasThere(Reply reply) {
-        if (reply.status == Status.NO_SUCH_KEY) {
-            return false;
-        }
-        succeed(reply);
-        return true;
+        return reply.status != Status.NO_SUCH_KEY && succeed(reply);
     }
 
     private static Optional<byte[]> value(Reply reply) {
@@ -374,64 +550,19 @@ public final class Violet implements AutoCloseable {
     }
 
     private Reply ask(Request request) {
-        return inSession(List.of(request), () -> {
-            Call call = new Call(turns(), request.id, request.payload, waitsMs);
-            send(List.of(call));
-            return call.result();
-        });
-    }
-
-    /** Gives writes the IDs of a session that no other thread uses until the action ends. */
-    private <T> T inSession(List<Request> requests, Supplier<T> action) {
-        if (!requests.get(0).isWrite) {
-            requests.forEach(request -> request.id = newId());
-            return action.get();
-        }
-        Session session = Objects.requireNonNullElseGet(sessions.poll(), Session::new);
-        for (int lag = 0; lag < requests.size(); lag++) {
-            requests.get(lag).id = session.nextId(lag);
-        }
-        try {
-            return action.get();
-        } finally {
-            sessions.push(session);
-        }
-    }
-
-    /** Completes requests. Returns false if no server replied to any of them. */
-    private boolean askWindow(List<Request> requests) {
-        while (takesBatches) {
-            List<Request> some = nextOfEachKey(requests);
-            if (some.size() < 2 || !askInBatches(some)) {
-                break;
-            }
-        }
-        for (List<Request> some = nextOfEachKey(requests); !some.isEmpty(); some = nextOfEachKey(requests)) {
-            if (!askOneByOne(some)) {
-                return requests.stream().anyMatch(request -> request.reply != null);
-            }
-        }
-        return true;
+        run(List.of(request));
+        return request.result();
     }
 
     private <T> List<T> askMany(List<Request> requests, Function<Reply, T> conclude) {
-        for (int start = 0; start < requests.size(); start += WINDOW) {
-            List<Request> window = requests.subList(start, Math.min(start + WINDOW, requests.size()));
-            if (!inSession(window, () -> askWindow(window))) {
-                // In an outage, each further window would wait as long again.
-                break;
-            }
+        if (!requests.isEmpty()) {
+            run(requests);
         }
-        requests.stream().filter(Request::isOpen)
-            .forEach(request -> request.error = new TimedOutException("no server replied", null));
         List<T> results = new ArrayList<>();
         TreeMap<Integer, VioletException> errors = new TreeMap<>();
         for (Request request : requests) {
             try {
-                if (request.error != null) {
-                    throw request.error;
-                }
-                results.add(conclude.apply(request.reply));
+                results.add(conclude.apply(request.result()));
             } catch (VioletException error) {
                 errors.put(results.size(), error);
                 results.add(null);
@@ -441,91 +572,6 @@ public final class Violet implements AutoCloseable {
             throw new SomeFailedException(results, errors);
         }
         return results;
-    }
-
-    /** The first request without an answer for each key. Others for the same key wait for that answer. */
-    private static List<Request> nextOfEachKey(List<Request> requests) {
-        Map<ByteBuffer, Request> first = new LinkedHashMap<>();
-        requests.stream().filter(Request::isOpen)
-            .forEach(request -> first.putIfAbsent(ByteBuffer.wrap(request.key), request));
-        return new ArrayList<>(first.values());
-    }
-
-    /** Sends requests in batches. Returns whether any of them was answered. */
-    private boolean askInBatches(List<Request> requests) {
-        List<List<Request>> batches = pack(requests);
-        long[] waits = Arrays.copyOf(waitsMs, Math.min(waitsMs.length, BATCH_ATTEMPTS));
-        for (int start = 0; start < batches.size(); start += BATCHES_MAX) {
-            List<List<Request>> some = batches.subList(start, Math.min(start + BATCHES_MAX, batches.size()));
-            List<Call> calls = some.stream()
-                .map(batch -> new Call(turns(), newId(), Wire.payload(BATCH, null, Wire.batch(batch)), waits))
-                .collect(Collectors.toList());
-            send(calls);
-            for (int place = 0; place < some.size(); place++) {
-                Reply reply = calls.get(place).reply;
-                if (reply != null) {
-                    takesBatches &= reply.status != Status.UNKNOWN_COMMAND;
-                    takeReplies(some.get(place), reply);
-                }
-            }
-        }
-        return !requests.stream().allMatch(Request::isOpen);
-    }
-
-    private static List<List<Request>> pack(List<Request> requests) {
-        List<List<Request>> batches = new ArrayList<>();
-        List<Request> batch = new ArrayList<>();
-        int length = 0;
-        for (Request request : requests) {
-            boolean isFull = batch.size() == BATCH_REQUESTS_MAX || BATCH_BYTES_WANTED < length + request.payload.length;
-            if (isFull && !batch.isEmpty()) {
-                batches.add(batch);
-                batch = new ArrayList<>();
-                length = 0;
-            }
-            batch.add(request);
-            length += request.payload.length;
-        }
-        batches.add(batch);
-        return batches;
-    }
-
-    /** Gives the replies of a batch to their requests. Those that were left out are empty. */
-    private static void takeReplies(List<Request> batch, Reply whole) {
-        ByteBuffer value = ByteBuffer.wrap(whole.value).order(ByteOrder.LITTLE_ENDIAN);
-        while (3 <= value.remaining()) {
-            int place = value.get() & 0xff;
-            byte[] datagram = new byte[Math.min(value.getShort() & 0xffff, value.remaining())];
-            value.get(datagram);
-            Reply reply = Wire.reply(datagram, datagram.length, whole.server);
-            // An overloaded server is asked again for this request alone, which can wait as it wants.
-            if (reply != null && place < batch.size() && Arrays.equals(reply.id, batch.get(place).id)
-                && reply.status != Status.OVERLOAD) {
-                batch.get(place).reply = reply;
-            }
-        }
-    }
-
-    /** Sends each request alone, many at a time, and goes on while there are replies. Returns whether there were. */
-    private boolean askOneByOne(List<Request> requests) {
-        for (int start = 0; start < requests.size(); start += SINGLES_MAX) {
-            List<Request> some = requests.subList(start, Math.min(start + SINGLES_MAX, requests.size()));
-            List<Call> calls = some.stream()
-                .map(request -> new Call(turns(), request.id, request.payload, waitsMs))
-                .collect(Collectors.toList());
-            send(calls);
-            for (int place = 0; place < some.size(); place++) {
-                try {
-                    some.get(place).reply = calls.get(place).result();
-                } catch (VioletException error) {
-                    some.get(place).error = error;
-                }
-            }
-            if (some.stream().allMatch(request -> request.error instanceof TimedOutException)) {
-                return false;
-            }
-        }
-        return true;
     }
 
     /** The servers in random order, those that were silent at the end. */
@@ -540,20 +586,20 @@ public final class Violet implements AutoCloseable {
         return turns;
     }
 
-    /** Sends calls, all at the same time, and returns when each has a reply or none in time. */
-    private void send(List<Call> calls) {
+    /** Gives each request its reply or an error. */
+    private void run(List<Request> requests) {
         if (isClosed) {
             throw new IllegalStateException("the client is closed");
         }
-        Line line = idle.poll();
+        Channel channel = idle.poll();
         try {
-            line = line == null ? new Line() : line;
-            run(calls, line);
+            channel = channel == null ? new Channel(clientKey) : channel;
+            new Call(channel, requests).run();
         } catch (IOException error) {
             throw new VioletException("cannot open a socket: " + error.getMessage(), error);
         } finally {
-            if (line != null) {
-                idle.add(line);
+            if (channel != null) {
+                idle.push(channel);
             }
             if (isClosed) {
                 close();
@@ -561,31 +607,39 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    private void run(List<Call> calls, Line line) throws IOException {
-        while (true) {
-            long now = nowMs();
-            calls.forEach(call -> call.advance(now, line.socket));
-            long due = calls.stream().filter(call -> !call.isDone).mapToLong(call -> call.dueMs).min().orElse(-1);
-            if (due == -1) {
-                return;
+    private static boolean startsWith(byte[] bytes, byte[] prefix) {
+        return prefix.length <= bytes.length && Arrays.equals(bytes, 0, prefix.length, prefix, 0, prefix.length);
+    }
+
+    /** Reads a file of limited size; "-" is standard input. */
+    private static byte[] read(String path, int bytesMax) throws IOException {
+        try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {
+            byte[] bytes = (file == null ? System.in : file).readNBytes(bytesMax + 1);
+            if (bytesMax < bytes.length) {
+                throw new IOException("exceeds the size limit of " + (bytesMax >> 10) + " KiB");
             }
-            line.socket.setSoTimeout((int) Math.max(1, due - nowMs()));
-            DatagramPacket packet = new DatagramPacket(line.buffer, line.buffer.length);
-            try {
-                line.socket.receive(packet);
-            } catch (IOException nothing) {
-                // Nothing came in time, or the network says that a server is not there.
-                continue;
-            }
-            Reply reply = Wire.reply(packet.getData(), packet.getLength(), Servers.joined(packet));
-            if (reply == null) {
-                continue;
-            }
-            silent.remove(packet.getSocketAddress());
-            // Any member may answer, so the id alone tells which call a reply belongs to.
-            calls.stream().filter(call -> !call.isDone && Arrays.equals(call.id, reply.id))
-                .forEach(call -> call.take(reply, nowMs()));
+            return bytes;
         }
+    }
+
+    /** The message of a file error without the path, which Java writes as "PATH (REASON)". */
+    private static String reason(IOException error) {
+        return String.valueOf(error.getMessage()).replaceFirst("(?s).* \\((.*)\\)$", "$1");
+    }
+
+    /** Escapes the characters that would control a terminal. */
+    private static String shown(String text) {
+        StringBuilder shown = new StringBuilder();
+        for (char one : text.toCharArray()) {
+            boolean isBidirectional = 0x202a <= one && one <= 0x202e || 0x2066 <= one && one <= 0x2069;
+            boolean isControl = Character.isISOControl(one) || isBidirectional;
+            shown.append(isControl ? "\\u{" + Integer.toHexString(one) + "}" : String.valueOf(one));
+        }
+        return shown.toString();
+    }
+
+    private static void warn(String text) {
+        System.getLogger(Violet.class.getName()).log(System.Logger.Level.WARNING, text);
     }
 
     private static byte[] newId() {
@@ -599,12 +653,68 @@ public final class Violet implements AutoCloseable {
         return (System.nanoTime() - START) / 1_000_000;
     }
 
-    /** A socket that hears any member, because it is connected to none, and room for what it hears. */
-    private static final class Line {
+    /** A socket with its session and its cookies. One call uses it at a time, so no counter is shared. */
+    private static final class Channel {
+        /** It is not connected, because any member may reply. */
         final DatagramSocket socket = new DatagramSocket();
         final byte[] buffer = new byte[DATAGRAM_BYTES_MAX];
+        final Session session = new Session();
+        final Map<SocketAddress, Grant> grants = new HashMap<>();
+        final int windowBytes;
+        private final Mac clientKey;
 
-        Line() throws IOException {}
+        Channel(byte[] clientKey) throws IOException {
+            this.clientKey = clientKey == null ? null : Wire.mac(clientKey);
+            try {
+                socket.setReceiveBufferSize(SOCKET_BUFFER_BYTES);
+                socket.setSendBufferSize(SOCKET_BUFFER_BYTES);
+            } catch (IOException refused) {
+                // Some systems refuse a size that Linux would cap.
+                socket.setReceiveBufferSize(DATAGRAM_BYTES_MAX);
+                socket.setSendBufferSize(DATAGRAM_BYTES_MAX);
+            }
+            // The kernel's bookkeeping also takes room. On Linux, Java reports only half of the buffer.
+            windowBytes = Math.min(socket.getReceiveBufferSize() / 2, WINDOW_BYTES_MAX);
+        }
+
+        /** Sends a datagram, sealed if the server has issued a cookie. */
+        void send(byte[] datagram, Server server, long now) throws IOException {
+            Grant grant = grants.get(server.address);
+            if (grant != null && now - grant.receivedAtMs < COOKIE_USED_FOR_MS) {
+                int ageMs = (int) (now - grant.receivedAtMs);
+                datagram = Wire.seal(grant.key, ++grant.counter, ageMs, grant.cookie, datagram);
+            }
+            socket.send(new DatagramPacket(datagram, datagram.length, server.address));
+        }
+
+        /** Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend. */
+        boolean accept(Reply refusal, Server server, long now) {
+            Mac key = refusal.status == CLIENT_KEY_REQUIRED ? clientKey : null;
+            if (refusal.value.length != COOKIE_BYTES || key == null && refusal.status != SOURCE_UNVERIFIED) {
+                grants.remove(server.address);
+                return false;
+            }
+            Grant grant = grants.get(server.address);
+            // A duplicated refusal must not reset the counter.
+            if (grant == null || !Arrays.equals(grant.cookie, refusal.value)) {
+                grants.put(server.address, new Grant(refusal.value, key, now));
+            }
+            return true;
+        }
+    }
+
+    /** A node's cookie, and the key to seal with if the node asked for one. */
+    private static final class Grant {
+        final byte[] cookie;
+        final Mac key;
+        final long receivedAtMs;
+        int counter;
+
+        Grant(byte[] cookie, Mac key, long receivedAtMs) {
+            this.cookie = cookie;
+            this.key = key;
+            this.receivedAtMs = receivedAtMs;
+        }
     }
 
     /** Numbers writes, so that each ID acknowledges earlier replies and nodes can free their completion records. */
@@ -624,14 +734,28 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** A request for one key, and what came of it. It keeps its id however it travels, so it is executed once. */
+    /** A request for one key. It keeps its ID in and out of batches, so that it is executed once. */
     private static final class Request {
         final byte[] key;
         final byte[] payload;
         final boolean isWrite;
-        byte[] id;
+        ByteBuffer id;
+        byte[] datagram;
         Reply reply;
         VioletException error;
+        /** The next write of the same key, which waits for this one. */
+        Request successor;
+        Flight flight;
+        /** The servers in the order in which they are tried. */
+        List<Server> servers;
+        int turn;
+        /** Timeouts since it was first sent alone, or since the last overload pause. */
+        int timeouts;
+        int sent;
+        int pauses;
+        long sendByMs = NEVER;
+        boolean isAlone;
+        boolean wasInSilentBatch;
 
         Request(int command, byte[] key, byte[] value) {
             if (key.length < 1 || KEY_BYTES_MAX < key.length) {
@@ -647,6 +771,17 @@ public final class Violet implements AutoCloseable {
 
         boolean isOpen() {
             return reply == null && error == null;
+        }
+
+        Server server() {
+            return servers.get(turn % servers.size());
+        }
+
+        Reply result() {
+            if (error != null) {
+                throw error;
+            }
+            return reply;
         }
     }
 
@@ -666,96 +801,467 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** A request that is under way, with its repeats. */
-    private final class Call {
-        final List<Server> servers;
-        final byte[] payload;
-        final long[] waits;
-        byte[] id;
-        byte[] datagram;
+    /** One attempt: a datagram that awaits replies. It is a batch if it has several requests. */
+    private static final class Flight {
+        final ByteBuffer id;
+        final byte[] datagram;
+        final List<Request> requests;
+        final Server server;
+        final int cost;
+        int unanswered;
+        int challenges;
         long dueMs;
-        boolean isDone;
-        Reply reply;
-        private int attempt;
-        private int sent;
-        private boolean isPausing;
-        private int pauses;
-        private VioletException error;
-        private IOException failure;
 
-        Call(List<Server> servers, byte[] id, byte[] payload, long[] waits) {
-            this.servers = servers;
+        Flight(ByteBuffer id, byte[] datagram, List<Request> requests, int cost) {
             this.id = id;
-            this.payload = payload;
-            this.waits = waits;
-            datagram = Wire.envelope(id, payload);
+            this.datagram = datagram;
+            this.requests = requests;
+            this.cost = cost;
+            server = requests.get(0).server();
+            unanswered = requests.size();
         }
 
-        /** Sends the next attempt when it is due. The call ends when there is none. */
-        void advance(long now, DatagramSocket socket) {
-            if (isDone || now < dueMs) {
-                return;
+        boolean isBatch() {
+            return 1 < requests.size();
+        }
+
+        List<Request> remaining() {
+            return requests.stream().filter(request -> request.flight == this).collect(Collectors.toList());
+        }
+    }
+
+    /**
+     * Runs requests of one command through a sliding window.
+     *
+     * <p>A request waits in the queue, leaves in a flight, and returns to the front of the queue if that times out.
+     * Replies are matched by the request's own ID, so a late one still counts.
+     */
+    private final class Call {
+        private final Channel channel;
+        private final List<Request> requests;
+        private final Deque<Request> queue = new ArrayDeque<>();
+        /** Requests with an ID and no answer. */
+        private final Map<ByteBuffer, Request> pending = new HashMap<>();
+        /** All requests with an ID, from the oldest pending one on. */
+        private final Deque<Request> unacknowledged = new ArrayDeque<>();
+        private final Map<ByteBuffer, Flight> flights = new LinkedHashMap<>();
+        /** Requests that wait for an overloaded server, and until when. */
+        private final Map<Request, Long> paused = new LinkedHashMap<>();
+        /** Servers that have missed a retry as well. */
+        private final Set<SocketAddress> unresponsive = new HashSet<>();
+        private final long endMs = deadlineMs == NEVER ? NEVER : nowMs() + deadlineMs;
+        /** The time for one batch and one retry schedule. */
+        private final long patienceMs = waitsMs[0] + Arrays.stream(waitsMs).sum();
+        private long answeredAtMs;
+        /** No flight or pause ends before this. */
+        private long timerMs = NEVER;
+        private int unfinished;
+        private int inFlightBytes;
+        private int windowBytes;
+        /** A decaying maximum of the size of a reply; 0 while it is unknown. */
+        private int replyBytes;
+        private boolean hasBatchReply;
+        private String overloadedServer;
+        private IOException sendError;
+
+        Call(Channel channel, List<Request> requests) {
+            this.channel = channel;
+            this.requests = requests;
+            unfinished = requests.size();
+            windowBytes = channel.windowBytes;
+            replyBytes = requests.get(0).isWrite ? REPLY_OVERHEAD_BYTES : 0;
+            Map<ByteBuffer, Request> last = new HashMap<>();
+            for (Request request : requests) {
+                Request before = request.isWrite ? last.put(ByteBuffer.wrap(request.key), request) : null;
+                if (before == null) {
+                    queue.add(request);
+                } else {
+                    before.successor = request;
+                }
             }
-            if (isPausing) {
-                isPausing = false;
-                // The server may have cached "overloaded" under the old ID.
-                id = newId();
-                datagram = Wire.envelope(id, payload);
-                attempt = 0;
-            } else if (0 < sent) {
-                silent.put(server().address, now + SILENT_FOR_MS);
+            answeredAtMs = nowMs();
+        }
+
+        void run() {
+            while (0 < unfinished) {
+                long now = nowMs();
+                if (Math.min(endMs, outageAtMs()) <= now) {
+                    VioletException error = endMs <= now
+                        ? timedOut("no reply within the deadline of " + deadlineMs + " ms") : outage();
+                    requests.stream().filter(Request::isOpen).forEach(request -> request.error = error);
+                    return;
+                }
+                if (timerMs <= now) {
+                    onTimer(now);
+                }
+                transmit();
+                // Replies that have already arrived are read before any timer runs, in case this process was paused.
+                for (int count = 0; count < DRAIN_MAX && 0 < unfinished; count++) {
+                    if (!receive(Math.min(dueMs(), endMs)) || nowMs() < dueMs() || endMs <= nowMs()) {
+                        break;
+                    }
+                }
             }
-            if (attempt == waits.length) {
-                isDone = true;
-                return;
+        }
+
+        /** When a multi-key call gives up. A lone request ends by itself. */
+        private long outageAtMs() {
+            return 1 < requests.size() ? answeredAtMs + patienceMs : NEVER;
+        }
+
+        private long dueMs() {
+            return Math.min(timerMs, outageAtMs());
+        }
+
+        /** Sends queued requests while the window has room. */
+        private void transmit() {
+            while (!queue.isEmpty() && flights.size() < FLIGHTS_MAX && inFlightBytes < windowBytes) {
+                Request first = queue.peek();
+                if (!first.isOpen()) {
+                    queue.poll();
+                } else if (first.sendByMs < nowMs()) {
+                    timeOut(first);
+                } else if (first.id != null || hasRoom()) {
+                    launch(select());
+                } else {
+                    return;
+                }
             }
-            sent++;
+        }
+
+        /** Whether a whole batch of new requests may start. Starting fewer would shrink the batches. */
+        private boolean hasRoom() {
+            int pendingMax = hasBatchReply ? PENDING_MAX : FIRST_PENDING_MAX;
+            return BATCH_REQUESTS_MAX <= Math.min(pendingMax - pending.size(), LAG_MAX - unacknowledged.size());
+        }
+
+        /** Takes the requests for one datagram off the queue, and chooses their server. */
+        private List<Request> select() {
+            boolean hasRoom = hasRoom();
+            long now = nowMs();
+            Request first = queue.poll();
+            start(first);
+            first.servers = first.servers == null ? turns() : first.servers;
+            for (int turn = first.turn; turn < first.turn + servers.size(); turn++) {
+                if (!unresponsive.contains(first.servers.get(turn % servers.size()).address)) {
+                    first.turn = turn;
+                    break;
+                }
+            }
+            List<Request> selected = new ArrayList<>(List.of(first));
+            if (first.isAlone || now < batchesFromMs.get()) {
+                return selected;
+            }
+            // The seal is always allowed for, because a refused batch is resent as it is.
+            int room = datagramBytes(first.server()) - SEAL_BYTES - BATCH_OVERHEAD_BYTES - 2 - first.datagram.length;
+            int repliesMax = Math.min(BATCH_BYTES_MAX, windowBytes) / Math.max(replyBytes, 1);
+            while (!queue.isEmpty() && selected.size() < Math.min(BATCH_REQUESTS_MAX, repliesMax)) {
+                Request request = queue.peek();
+                if (!request.isOpen() || request.isAlone || request.sendByMs < now || request.id == null && !hasRoom) {
+                    break;
+                }
+                start(request);
+                room -= 2 + request.datagram.length;
+                if (room < 0) {
+                    break;
+                }
+                request.servers = first.servers;
+                request.turn = first.turn;
+                selected.add(queue.poll());
+            }
+            return selected;
+        }
+
+        private int datagramBytes(Server server) {
+            boolean isLoopback = server.address.getAddress().isLoopbackAddress();
+            return 0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+        }
+
+        /** Gives a request its ID, unless it has one. */
+        private void start(Request request) {
+            if (request.id == null) {
+                identify(request, request.isWrite ? channel.session.nextId(unacknowledged.size()) : newId());
+                unacknowledged.add(request);
+            }
+        }
+
+        private void identify(Request request, byte[] id) {
+            pending.remove(request.id);
+            request.id = ByteBuffer.wrap(id);
+            request.datagram = Wire.envelope(id, request.payload);
+            pending.put(request.id, request);
+        }
+
+        private void launch(List<Request> selected) {
+            Request first = selected.get(0);
+            ByteBuffer id = first.id;
+            byte[] datagram = first.datagram;
+            if (1 < selected.size()) {
+                id = ByteBuffer.wrap(newId()).put(SPLIT_MAGIC).putShort((short) datagramBytes(first.server())).rewind();
+                datagram = Wire.envelope(id.array(), Wire.payload(BATCH, null, Wire.batch(selected)));
+            }
+            int expected = selected.size() * (replyBytes == 0 ? VALUE_BYTES_MAX : replyBytes);
+            int cost = Math.max(datagram.length, Math.min(expected, BATCH_BYTES_MAX)) + DATAGRAM_OVERHEAD_BYTES;
+            Flight flight = new Flight(id, datagram, selected, cost);
+            flights.put(id, flight);
+            inFlightBytes += cost;
+            long now = nowMs();
+            for (Request request : selected) {
+                request.flight = flight;
+                if (++request.sent == 1 && request.isWrite) {
+                    request.sendByMs = now + resendAgeMsMax;
+                }
+            }
+            send(flight, flight.server);
+            // A schedule of two attempts would otherwise never reach a second server.
+            if (waitsMs.length == 2 && first.timeouts == 1 && 1 < servers.size() && first.flight == flight) {
+                first.turn++;
+                send(flight, first.server());
+            }
+        }
+
+        /** Sends a flight's datagram unless it has a write that is too old, and starts its timer. */
+        private void send(Flight flight, Server server) {
+            long sendByMs = flight.requests.stream().mapToLong(request -> request.sendByMs).min().orElse(NEVER);
+            long now = nowMs();
+            flight.dueMs = now + waitsMs[flight.requests.get(0).timeouts];
+            timerMs = Math.min(timerMs, flight.dueMs);
             try {
-                socket.send(new DatagramPacket(datagram, datagram.length, server().address));
-            } catch (IOException lost) {
-                // The next attempt sees to it.
-                failure = lost;
-            }
-            dueMs = now + waits[attempt];
-            attempt++;
-        }
-
-        /** The server that was asked last. */
-        private Server server() {
-            return servers.get((sent - 1) % servers.size());
-        }
-
-        /** Takes a reply to this request. */
-        void take(Reply taken, long now) {
-            int waitMs = taken.overloadWaitMs == null ? UNNAMED_WAIT_MS : taken.overloadWaitMs;
-            if (taken.status != Status.OVERLOAD) {
-                reply = taken;
-                isDone = true;
-            } else if (isPausing) {
-                // Another copy of what it waits for already.
-                return;
-            } else if (waitMs < 0 || pauses == OVERLOAD_ROUNDS_MAX) {
-                error = new OverloadedException(taken.server + " is overloaded");
-                isDone = true;
-            } else {
-                isPausing = true;
-                pauses++;
-                dueMs = now + Math.min(waitMs, OVERLOAD_WAIT_MS_MAX);
+                if (now <= sendByMs) {
+                    channel.send(flight.datagram, server, now);
+                }
+            } catch (IOException error) {
+                // Java shows EMSGSIZE only as text: that of Unix, musl or Windows.
+                if (!String.valueOf(error.getMessage()).matches("(?is).*message (too l|is larger).*")) {
+                    // Treat it as packet loss: the next attempt may succeed.
+                    sendError = error;
+                } else if (flight.isBatch()) {
+                    requeue(flight.remaining(), true);
+                } else {
+                    String what = "cannot send " + flight.datagram.length + " bytes to " + server.name;
+                    fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
+                }
             }
         }
 
-        /** Returns the reply, or throws what kept it away. */
-        Reply result() {
+        /** Handles one datagram. Returns false if none arrived in time. */
+        private boolean receive(long untilMs) {
+            DatagramPacket packet = new DatagramPacket(channel.buffer, channel.buffer.length);
+            try {
+                channel.socket.setSoTimeout((int) Math.min(Math.max(1, untilMs - nowMs()), Integer.MAX_VALUE));
+                channel.socket.receive(packet);
+            } catch (IOException nothing) {
+                // A timeout, or Windows reports an ICMP error.
+                return false;
+            }
+            SocketAddress sender = packet.getSocketAddress();
+            if (packet.getLength() == ID_BYTES + 1 && startsWith(channel.buffer, SEAL_MAGIC)) {
+                // "Unknown command" from a node without access control.
+                channel.grants.remove(sender);
+                return true;
+            }
+            Reply reply = Wire.reply(packet.getData(), packet.getLength(), Servers.joined(packet));
             if (reply != null) {
-                return reply;
+                onReply(reply, sender);
             }
-            if (error != null) {
-                throw error;
+            return true;
+        }
+
+        private void onReply(Reply reply, SocketAddress sender) {
+            Flight flight = flights.get(ByteBuffer.wrap(reply.id));
+            Request request = pending.get(ByteBuffer.wrap(reply.id));
+            // Any member may reply on behalf of the server that was asked.
+            SocketAddress asked = flight != null && flight.isBatch() ? flight.server.address : sender;
+            for (SocketAddress address : List.of(sender, asked)) {
+                silent.remove(address);
+                unresponsive.remove(address);
             }
-            String asked = servers.stream().limit(sent).map(server -> server.name).collect(Collectors.joining(", "));
-            String why = failure == null ? "" : " (" + failure.getMessage() + ")";
-            String times = sent == 1 ? "1 attempt" : sent + " attempts";
-            throw new TimedOutException("no reply from " + asked + " after " + times + why, failure);
+            if (REFUSALS.containsKey(reply.status)) {
+                if (flight != null) {
+                    onRefusal(flight, reply, sender);
+                }
+            } else if (request != null) {
+                if (request.wasInSilentBatch && request.turn == 0 && !hasBatchReply) {
+                    batchesFromMs.accumulateAndGet(nowMs() + BATCH_RETRY_INTERVAL_MS, Math::max);
+                }
+                onAnswer(request, reply);
+            } else if (startsWith(reply.id, SPLIT_MAGIC)) {
+                onBatchReply(flight, reply);
+            }
+        }
+
+        private void onRefusal(Flight flight, Reply refusal, SocketAddress sender) {
+            // The refusal may be for an earlier attempt, and a host with several addresses may reply from another one.
+            Server server = servers.stream().filter(one -> one.address.equals(sender)).findAny().orElse(flight.server);
+            if (flight.challenges < CHALLENGES_MAX && channel.accept(refusal, server, nowMs())) {
+                flight.challenges++;
+                send(flight, server);
+            } else {
+                flight.remaining().forEach(request -> onAnswer(request, refusal));
+            }
+        }
+
+        /** Handles a batch reply, or one part of it. The flight is null if it has timed out. */
+        private void onBatchReply(Flight flight, Reply whole) {
+            Map<Integer, byte[]> entries = whole.status == Status.SUCCESS ? Wire.entries(whole.value) : Map.of();
+            int before = unfinished;
+            for (byte[] datagram : entries.values()) {
+                Reply reply = Wire.reply(datagram, datagram.length, whole.server);
+                Request request = reply == null ? null : pending.get(ByteBuffer.wrap(reply.id));
+                if (request != null) {
+                    hasBatchReply = true;
+                    batchesFromMs.set(0);
+                    onAnswer(request, reply);
+                }
+            }
+            if (whole.status == Status.UNKNOWN_COMMAND) {
+                batchesFromMs.set(NEVER);
+            }
+            if (flight != null) {
+                List<Request> omitted = new ArrayList<>();
+                for (int place = 0; place < flight.requests.size(); place++) {
+                    Request request = flight.requests.get(place);
+                    if (request.flight == flight && (entries.isEmpty() || entries.containsKey(place))) {
+                        omitted.add(request);
+                    }
+                }
+                // Without progress, another batch could loop forever.
+                requeue(omitted, before == unfinished);
+            }
+        }
+
+        private void onAnswer(Request request, Reply reply) {
+            if (reply.status == Status.OVERLOAD) {
+                onOverload(request, reply);
+                return;
+            }
+            answeredAtMs = nowMs();
+            overloadedServer = null;
+            int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
+            replyBytes = Math.max(replyBytes - replyBytes / 16, bytes);
+            windowBytes = Math.min(windowBytes + (request.datagram.length + bytes) / 4, channel.windowBytes);
+            request.reply = reply;
+            release(request);
+        }
+
+        private void onOverload(Request request, Reply reply) {
+            if (request.flight == null) {
+                // A retry is already scheduled.
+                return;
+            }
+            overloadedServer = reply.server;
+            int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
+            long until = nowMs() + Math.min(waitMs, OVERLOAD_WAIT_MS_MAX);
+            if (waitMs < 0 || request.pauses == OVERLOAD_ROUNDS_MAX || request.sendByMs < until) {
+                fail(request, new OverloadedException(reply.server + " is overloaded"));
+                return;
+            }
+            detach(request);
+            request.pauses++;
+            paused.put(request, until);
+            timerMs = Math.min(timerMs, until);
+        }
+
+        private void onTimer(long now) {
+            for (Request request : new ArrayList<>(paused.keySet())) {
+                if (paused.get(request) <= now) {
+                    onPauseEnd(request);
+                }
+            }
+            List<Flight> expired = new ArrayList<>(flights.values());
+            expired.removeIf(flight -> now < flight.dueMs);
+            if (!expired.isEmpty()) {
+                windowBytes = Math.min(Math.max(windowBytes / 2, WINDOW_BYTES_MIN), channel.windowBytes);
+            }
+            Collections.reverse(expired);
+            expired.forEach(flight -> onFlightTimeout(flight, now));
+            timerMs = flights.values().stream().mapToLong(flight -> flight.dueMs).min().orElse(NEVER);
+            timerMs = paused.values().stream().reduce(timerMs, Math::min);
+        }
+
+        private void onPauseEnd(Request request) {
+            paused.remove(request);
+            request.turn++;
+            request.timeouts = 0;
+            // Servers other than Violet may have cached the overload reply under the old ID.
+            if (!hasBatchReply) {
+                identify(request, newId());
+            }
+            requeue(List.of(request), true);
+        }
+
+        private void onFlightTimeout(Flight flight, long now) {
+            silent.put(flight.server.address, now + SILENT_FOR_MS);
+            List<Request> remaining = flight.remaining();
+            requeue(remaining, true);
+            if (flight.isBatch()) {
+                remaining.forEach(request -> request.wasInSilentBatch = true);
+                return;
+            }
+            Request request = remaining.get(0);
+            if (++request.timeouts == waitsMs.length || request.sendByMs < now) {
+                timeOut(request);
+            } else if (1 < request.timeouts) {
+                // The first retry went to the same server, which then relays the reply itself: that gets through NAT.
+                unresponsive.add(flight.server.address);
+                request.turn++;
+            }
+        }
+
+        private void requeue(List<Request> some, boolean isAlone) {
+            for (int place = some.size() - 1; 0 <= place; place--) {
+                Request request = some.get(place);
+                detach(request);
+                request.isAlone = isAlone;
+                queue.push(request);
+            }
+        }
+
+        /** Takes a request out of its flight. The last one ends the flight. */
+        private void detach(Request request) {
+            Flight flight = request.flight;
+            request.flight = null;
+            if (flight != null && --flight.unanswered == 0) {
+                flights.remove(flight.id);
+                inFlightBytes -= flight.cost;
+            }
+        }
+
+        private void timeOut(Request request) {
+            String asked =
+                request.servers.stream().limit(request.turn + 1).map(one -> one.name).collect(Collectors.joining(", "));
+            String times = request.sent == 1 ? "1 attempt" : request.sent + " attempts";
+            fail(request, timedOut("no reply from " + asked + " after " + times));
+        }
+
+        private void fail(Request request, VioletException error) {
+            request.error = error;
+            release(request);
+        }
+
+        /** Forgets a finished request, and queues the write that waited for it. */
+        private void release(Request request) {
+            detach(request);
+            paused.remove(request);
+            pending.remove(request.id);
+            request.datagram = null;
+            unfinished--;
+            while (!unacknowledged.isEmpty() && !unacknowledged.peek().isOpen()) {
+                unacknowledged.poll();
+            }
+            if (request.successor != null) {
+                queue.add(request.successor);
+            }
+        }
+
+        private VioletException outage() {
+            return overloadedServer == null ? timedOut("no server replied for " + patienceMs + " ms")
+                : new OverloadedException(overloadedServer + " is overloaded");
+        }
+
+        private TimedOutException timedOut(String what) {
+            String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
+            return new TimedOutException(what + why, sendError);
         }
     }
 
@@ -796,12 +1302,46 @@ public final class Violet implements AutoCloseable {
         static byte[] batch(List<Request> requests) {
             ByteArrayOutputStream out = new ByteArrayOutputStream();
             for (Request request : requests) {
-                byte[] datagram = envelope(request.id, request.payload);
+                byte[] datagram = request.datagram;
                 out.write(datagram.length);
                 out.write(datagram.length >> 8);
                 out.write(datagram, 0, datagram.length);
             }
             return out.toByteArray();
+        }
+
+        /** The replies of a batch by the places of their requests. Omitted ones are empty; 0xff starts padding. */
+        static Map<Integer, byte[]> entries(byte[] value) {
+            Map<Integer, byte[]> entries = new LinkedHashMap<>();
+            ByteBuffer rest = ByteBuffer.wrap(value).order(ByteOrder.LITTLE_ENDIAN);
+            while (3 <= rest.remaining() && value[rest.position()] != (byte) 0xff) {
+                int place = rest.get() & 0xff;
+                byte[] datagram = new byte[Math.min(rest.getShort() & 0xffff, rest.remaining())];
+                rest.get(datagram);
+                entries.put(place, datagram);
+            }
+            return entries;
+        }
+
+        static Mac mac(byte[] key) {
+            try {
+                Mac mac = Mac.getInstance("HmacSHA256");
+                mac.init(new SecretKeySpec(key, "HmacSHA256"));
+                return mac;
+            } catch (GeneralSecurityException error) {
+                throw new ClientKeyException("cannot use the client key: " + error.getMessage(), error);
+            }
+        }
+
+        /** Prefixes a request with the header that proves its source address and, unless it is null, the client key. */
+        static byte[] seal(Mac key, int counter, int ageMs, byte[] cookie, byte[] request) {
+            ByteBuffer out = ByteBuffer.allocate(SEAL_BYTES + request.length).put(SEAL_MAGIC);
+            out.put((byte) (key == null ? 0 : 1)).putInt(counter).putInt(ageMs).put((byte) 0x2a).put(cookie);
+            if (key != null) {
+                key.update(out.array(), 0, out.position());
+                out.put(key.doFinal(request), 0, SEAL_BYTES - out.position());
+            }
+            return out.position(SEAL_BYTES).put(request).array();
         }
 
         private static long checksum(byte[] id, byte[] payload) {
@@ -894,7 +1434,7 @@ public final class Violet implements AutoCloseable {
     }
 
     /** One server of the list. */
-    private static final class Server {
+    static final class Server {
         final String name;
         final InetSocketAddress address;
 
@@ -906,61 +1446,82 @@ public final class Violet implements AutoCloseable {
 
     /** Lists of servers. */
     private static final class Servers {
+        /** The port of all servers in a file that names none. */
+        private static final int DEFAULT_PORT = 4410;
+        private static final int FILE_BYTES_MAX = 4 << 20;
+        private static final Pattern SPACE = Pattern.compile("(?U)\\s");
+        /** A part of what a resolver may take for an IPv4 address in decimal, octal, hex or short form. */
+        private static final Pattern NUMBER = Pattern.compile("[0-9]*|0[xX][0-9a-fA-F]*");
+
         private final List<Server> found = new ArrayList<>();
         private final List<String> unknown = new ArrayList<>();
 
-        static List<Server> find(String given) {
-            if (new File(given).exists()) {
-                return inFile(given);
+        static List<Server> find(String given, Consumer<String> warn) {
+            if (given.equals("-") || new File(given).exists()) {
+                return inFile(given, warn);
             }
             if (!given.isEmpty() && !given.contains(":")) {
-                throw wrong("\"" + given + "\"", "neither an existing file nor HOST:PORT");
+                throw new ServersException("\"" + given + "\" is neither an existing file nor HOST:PORT", null);
             }
-            return find(Arrays.asList(given.split(",")));
+            return find(Arrays.asList(given.split(",")), warn);
         }
 
-        static List<Server> find(Collection<String> given) {
+        static List<Server> find(Collection<String> given, Consumer<String> warn) {
             Servers servers = new Servers();
-            given.stream().map(String::strip).filter(entry -> !entry.isEmpty())
-                .forEach(entry -> servers.add(entry, "server \"" + entry + "\""));
-            return servers.all();
+            given.stream().map(entry -> String.join(" ", columns(entry))).filter(entry -> !entry.isEmpty())
+                .forEach(entry -> servers.add(entry, entry, "server \"" + entry + "\""));
+            return servers.all("the server list is empty", warn);
         }
 
-        private static List<Server> inFile(String path) {
-            String text;
-            try {
-                // What is no UTF-8 can only be in a comment, or is an error of its line.
-                text = new String(Files.readAllBytes(new File(path).toPath()), StandardCharsets.UTF_8);
-            } catch (IOException error) {
-                throw new ServersException("cannot read server list " + path + ": " + error.getMessage(), error);
-            }
-            String[] lines = (text.startsWith("\ufeff") ? text.substring(1) : text).split("\n");
+        private static List<Server> inFile(String path, Consumer<String> warn) {
+            String[] lines = text(path).split("\r\n|\r|\n");
+            // One line without a port among others is a mistake.
+            boolean hasPorts = Arrays.stream(lines).anyMatch(line -> line.split("#", 2)[0].contains(":"));
             Servers servers = new Servers();
             for (int number = 1; number <= lines.length; number++) {
-                String line = lines[number - 1].strip();
-                String[] columns = line.split("#", 2)[0].strip().split("\\s+");
-                if (columns[0].isEmpty()) {
+                String[] columns = columns(lines[number - 1].split("#", 2)[0]);
+                if (columns.length == 0) {
                     continue;
                 }
-                String place = path + " line " + number + ": \"" + line + "\"";
+                String place = path + " line " + number + ": \"" + lines[number - 1].strip() + "\"";
                 // The second column names the site of a server.
                 if (2 < columns.length || columns.length == 2 && columns[1].contains(":")) {
                     throw wrong(place, "write one HOST:PORT and at most one SITE (without a colon)");
                 }
-                servers.add(columns[0], place);
+                servers.add(columns[0], hasPorts ? columns[0] : columns[0] + ":" + DEFAULT_PORT, place);
             }
-            return servers.all();
+            return servers.all("server list " + path + " has no servers in it", warn);
         }
 
-        /** Takes HOST:PORT apart and looks the host up. */
-        private void add(String entry, String place) {
+        private static String[] columns(String line) {
+            return SPACE.splitAsStream(line).filter(column -> !column.isEmpty()).toArray(String[]::new);
+        }
+
+        private static String text(String path) {
+            try {
+                byte[] bytes = read(path, FILE_BYTES_MAX);
+                if (startsWith(bytes, new byte[] {-1, -2}) || startsWith(bytes, new byte[] {-2, -1})) {
+                    ByteBuffer units = ByteBuffer.wrap(bytes, 0, bytes.length & ~1);
+                    return StandardCharsets.UTF_16.newDecoder().decode(units).toString();
+                }
+                // Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
+                return new String(bytes, StandardCharsets.UTF_8).replaceFirst("^\ufeff", "");
+            } catch (IOException error) {
+                boolean isInvalid = error instanceof CharacterCodingException;
+                String why = isInvalid ? "invalid UTF-16; save the file as UTF-8" : reason(error);
+                throw new ServersException("cannot read server list " + path + ": " + why, error);
+            }
+        }
+
+        /** Splits HOST:PORT and looks the host up. */
+        private void add(String name, String entry, String place) {
             int colon = entry.lastIndexOf(':');
             if (colon < 0) {
                 throw wrong(place, "no port; write HOST:PORT");
             }
             String host = entry.substring(0, colon);
             String port = entry.substring(colon + 1);
-            if (!port.matches("[0-9]{1,9}") || Integer.parseInt(port) < 1 || 65_535 < Integer.parseInt(port)) {
+            if (!port.matches("0*[1-9][0-9]{0,4}") || 65_535 < Integer.parseInt(port)) {
                 throw wrong(place, "port \"" + port + "\" is not a number from 1 to 65535");
             }
             if (host.startsWith("[") && host.endsWith("]")) {
@@ -968,27 +1529,56 @@ public final class Violet implements AutoCloseable {
             } else if (host.contains(":")) {
                 throw wrong(place, "an IPv6 address needs brackets: [ADDRESS]:PORT");
             }
-            if (host.isEmpty() || host.matches(".*\\s.*")) {
-                throw wrong(place, "no host; write HOST:PORT");
+            if (host.isEmpty() || SPACE.matcher(host).find()) {
+                throw wrong(place, "no host; write one HOST:PORT");
+            }
+            String canonical = canonicalHost(host);
+            if (canonical == null) {
+                String advice = "write a name, or an IPv4 address as four decimal numbers";
+                throw wrong(place, "\"" + host + "\" is not a valid host; " + advice);
             }
             try {
-                InetAddress[] addresses = InetAddress.getAllByName(host);
+                // Some JDKs accept other digits than ASCII ones in an address.
+                if (canonical.chars().anyMatch(one -> 0x7f < one && Character.isDigit(one))) {
+                    throw new UnknownHostException();
+                }
+                InetAddress[] addresses = InetAddress.getAllByName(canonical);
                 // "localhost" is often both, and servers mostly listen on IPv4.
                 InetAddress address = Arrays.stream(addresses).filter(one -> one instanceof Inet4Address).findFirst()
                     .orElse(addresses[0]);
-                found.add(new Server(entry, new InetSocketAddress(address, Integer.parseInt(port))));
+                found.add(new Server(name, new InetSocketAddress(address, Integer.parseInt(port))));
             } catch (UnknownHostException error) {
                 unknown.add(place + ": cannot look up the host");
             }
         }
 
-        private List<Server> all() {
+        /** Drops the leading zeros of an IPv4 address, which a resolver reads as octal. Null for other numbers. */
+        private static String canonicalHost(String host) {
+            if (!shown(host).equals(host)) {
+                return null;
+            }
+            // An IPv6 address may end in an IPv4 one.
+            String prefix = host.substring(0, host.lastIndexOf(':') + 1);
+            String tail = host.substring(prefix.length());
+            String[] parts = tail.split("\\.", -1);
+            if (!Arrays.stream(parts).allMatch(NUMBER.asMatchPredicate()) || !prefix.isEmpty() && parts.length == 1) {
+                return host;
+            }
+            if (!tail.matches("[0-9]{1,3}(\\.[0-9]{1,3}){3}")) {
+                return null;
+            }
+            List<Integer> octets = Arrays.stream(parts).map(Integer::valueOf).collect(Collectors.toList());
+            if (255 < Collections.max(octets) || octets.get(0) == 0 && 0 < Collections.max(octets)) {
+                return null;
+            }
+            return prefix + octets.stream().map(String::valueOf).collect(Collectors.joining("."));
+        }
+
+        private List<Server> all(String ifEmpty, Consumer<String> warn) {
             if (found.isEmpty()) {
-                throw new ServersException(unknown.isEmpty() ? "the server list is empty" : unknown.get(0), null);
+                throw new ServersException(unknown.isEmpty() ? ifEmpty : unknown.get(0), null);
             }
-            for (String text : unknown) {
-                System.getLogger(Violet.class.getName()).log(System.Logger.Level.WARNING, "left out: " + text);
-            }
+            unknown.forEach(text -> warn.accept("left out: " + shown(text)));
             return found;
         }
 
@@ -999,6 +1589,114 @@ public final class Violet implements AutoCloseable {
         static String joined(DatagramPacket packet) {
             String host = packet.getAddress().getHostAddress();
             return (host.contains(":") ? "[" + host + "]" : host) + ":" + packet.getPort();
+        }
+    }
+
+    /** The command line, with the exit codes of violet-client. */
+    private static final class CommandLine {
+        private static final String USAGE = String.join("\n",
+            "Usage: java Violet.java [OPTIONS] get KEY | put KEY [VALUE] | remove KEY",
+            "  --servers LIST          a file, or HOST:PORT,HOST:PORT [VIOLET_SERVERS]",
+            "  --client-key-file FILE  the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]",
+            "  --deadline-ms N         hard time limit of the call, in milliseconds",
+            "Without a VALUE, put reads standard input.",
+            "Exit codes: 0 done, 1 no such key, 2 bad argument or file, 3 no answer, 4 refused.");
+
+        private final Map<String, String> flags = new HashMap<>(Map.of(
+            "--servers", System.getenv().getOrDefault("VIOLET_SERVERS", ""),
+            "--client-key-file", System.getenv().getOrDefault("VIOLET_CLIENT_KEY_FILE", "")));
+        private final List<String> words = new ArrayList<>();
+
+        static int run(String[] arguments) {
+            try {
+                return new CommandLine().execute(new ArrayDeque<>(Arrays.asList(arguments)));
+            } catch (IllegalArgumentException | IOException | ServersException | ClientKeyException
+                    | LengthException error) {
+                return complain(error.getMessage(), 2);
+            } catch (VioletException error) {
+                return complain(error.getMessage(), error instanceof RefusedException ? 4 : 3);
+            }
+        }
+
+        private int execute(Deque<String> arguments) throws IOException {
+            if (!parse(arguments)) {
+                System.out.println(USAGE);
+                return 0;
+            }
+            String command = words.isEmpty() ? "" : words.get(0);
+            boolean isPut = command.equals("put");
+            require(command.matches("get|put|remove") && (words.size() == 2 || isPut && words.size() == 3),
+                "write get KEY, put KEY [VALUE] or remove KEY; see --help");
+            require(!flags.get("--servers").isEmpty(), "name the servers with --servers or in VIOLET_SERVERS");
+            int inputs = Collections.frequency(flags.values(), "-") + (isPut && words.size() == 2 ? 1 : 0);
+            require(inputs <= 1, "standard input can be read only once");
+            byte[] key = bytes(words.get(1));
+            List<Server> servers = Servers.find(flags.get("--servers"), text -> complain(text, 0));
+            try (Violet client = new Violet(options(), servers)) {
+                if (isPut) {
+                    client.put(key, words.size() == 3 ? bytes(words.get(2)) : System.in.readAllBytes());
+                    return 0;
+                }
+                Optional<byte[]> value = command.equals("get") ? client.get(key)
+                    : Optional.ofNullable(client.remove(key) ? new byte[0] : null);
+                if (value.isEmpty()) {
+                    return complain("no such key", 1);
+                }
+                System.out.write(value.get());
+                return System.out.checkError() ? complain("cannot write to standard output", 2) : 0;
+            }
+        }
+
+        /** Returns false for --help. */
+        private boolean parse(Deque<String> arguments) {
+            while (!arguments.isEmpty()) {
+                String argument = arguments.poll();
+                String[] flag = argument.split("=", 2);
+                if (argument.equals("--help") || argument.equals("-h")) {
+                    return false;
+                } else if (argument.equals("--")) {
+                    words.addAll(arguments);
+                    arguments.clear();
+                } else if (argument.startsWith("--")) {
+                    require(flag[0].matches("--(servers|client-key-file|deadline-ms)"), "unknown option " + flag[0]);
+                    require(flag.length == 2 || !arguments.isEmpty(), flag[0] + " needs a value");
+                    flags.put(flag[0], flag.length == 2 ? flag[1] : arguments.poll());
+                } else {
+                    words.add(argument);
+                }
+            }
+            return true;
+        }
+
+        private Options options() {
+            Options options = new Options();
+            if (!flags.get("--client-key-file").isEmpty()) {
+                options.clientKeyFile(Path.of(flags.get("--client-key-file")));
+            }
+            String deadline = flags.get("--deadline-ms");
+            if (deadline != null) {
+                int limit = deadline.matches("[0-9]{1,9}") ? Integer.parseInt(deadline) : 0;
+                require(1 <= limit && limit <= 86_400_000, "--deadline-ms takes 1 to 86400000");
+                options.deadline(Duration.ofMillis(limit));
+            }
+            return options;
+        }
+
+        /** The JVM replaces bytes that the locale cannot decode, which would change a key silently. */
+        private static byte[] bytes(String argument) {
+            require(argument.indexOf(0xfffd) < 0, "an argument is not valid text in this locale; set LC_ALL=C.UTF-8");
+            return utf8(argument);
+        }
+
+        private static void require(boolean condition, String message) {
+            if (!condition) {
+                throw new IllegalArgumentException(message);
+            }
+        }
+
+        private static int complain(String message, int exitCode) {
+            System.err.println("Violet: " + shown(message));
+            return exitCode;
         }
     }
 }

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: MIT OR Apache-2.0
 """A client of Violet in one file. It needs Python 3.8 or later and nothing else.
 
     import violet
@@ -7,18 +8,24 @@
         client.get("greeting")      # b"hello", and None for a key that does not exist
         client.remove("greeting")   # True, and False for a key that does not exist
 
-A request that gets no reply is sent again, to another server each time and with the same id, so that the
-cluster executes it once. Any number of threads may use one client at the same time.
+A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
+server, which gets through NAT, and then at the others. A client is safe to share between threads and across a fork.
 
 As a program:  python3 violet.py --servers LIST get KEY
 """
 
 import argparse
 import binascii
+import collections
 import contextlib
 import enum
+import errno
+import hmac
+import ipaddress
+import math
 import os
 import random
+import re
 import socket
 import struct
 import sys
@@ -27,6 +34,7 @@ import warnings
 from typing import (
     Any,
     Callable,
+    Deque,
     Dict,
     Iterable,
     Iterator,
@@ -35,6 +43,7 @@ from typing import (
     NamedTuple,
     Optional,
     Sequence,
+    Set,
     Tuple,
     TypeVar,
     Union,
@@ -42,6 +51,7 @@ from typing import (
 
 __all__ = [
     "Client",
+    "ClientKeyError",
     "KEY_BYTES_MAX",
     "LengthError",
     "Overloaded",
@@ -67,6 +77,9 @@ _UNNAMED_WAIT_MS = 500
 _OVERLOAD_ROUNDS_MAX = 10
 # For so many seconds a server that did not reply is asked after the others, unless it is heard again.
 _SILENT_FOR = 10.0
+# A write is never resent more than so many seconds after its first attempt. Nodes deduplicate for 10 s, and a request
+# can spend 2 s in their queues.
+_RESEND_AGE_MAX = 7.6
 
 _PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
 _ID_BYTES = 16
@@ -74,19 +87,59 @@ _DATAGRAM_BYTES_MAX = 65_507
 
 # Servers take no more requests in one batch.
 _BATCH_REQUESTS_MAX = 64
-# A batch that would be longer takes no more requests: it would save little, and one lost packet loses all of
-# them. Servers take 59,000 bytes, so a value of any length fits.
-_BATCH_BYTES_WANTED = 8 * 1024
-# How often a batch is sent. Servers of other kinds may be silent about it.
-_BATCH_ATTEMPTS = 2
-# Batches under way at once. Each reply may have 59,000 bytes, and a socket's buffer has room for three.
-_BATCHES_MAX = 3
-# Single requests under way at once.
-_SINGLES_MAX = 64
-# Requests that complete before the next ones start. This bounds the 16-bit lag in their session IDs.
-_WINDOW = 4096
+# The limit of servers on a batch, and on all parts of its reply together.
+_BATCH_BYTES_MAX = 59_000
+# Servers do not split replies into smaller datagrams.
+_BATCH_BYTES_MIN = 512
+# Fits the smallest IPv6 MTU, so it needs no IP fragments.
+_NETWORK_DATAGRAM_BYTES = 1_232
+# Below macOS's default limit of 9,216 bytes.
+_LOOPBACK_DATAGRAM_BYTES = 8_192
+# The most that a batch adds to its entries, and that an entry of its reply adds to the value.
+_BATCH_OVERHEAD_BYTES, _REPLY_OVERHEAD_BYTES = 37, 49
+# Seconds without batches after a server answered only single requests. It may just have been starting.
+_BATCH_RETRY_INTERVAL = 10.0
+
+# Socket buffer sizes to ask for. Some systems refuse a size that Linux would cap.
+_SOCKET_BUFFER_BYTES = (1 << 20, 1 << 16)
+# The bounds of the congestion window. The upper one fits a node's receive buffer at Linux's default limit.
+_WINDOW_BYTES_MIN, _WINDOW_BYTES_MAX = 32 << 10, 128 << 10
+# About what the kernel charges a socket buffer per datagram, beyond the payload.
+_DATAGRAM_OVERHEAD_BYTES = 1_024
+# Unanswered datagrams of one call. Course servers have short queues.
+_FLIGHTS_MAX = 64
+# Unanswered requests of one call, before and after a batch was answered. All may have to be resent alone in time.
+_FIRST_PENDING_MAX, _PENDING_MAX = 256, 1_024
+# The lag in a session ID has 16 bits.
+_LAG_MAX = 0xFFFF
+# Datagrams that are read before overdue timers run, so that a flood cannot block them.
+_DRAIN_MAX = 1_024
 
 _SESSION_MAGIC = b"\xf5VS"
+_SPLIT_MAGIC = b"\xf5VBtch"
+_SEAL_MAGIC = b"\xf5VAuth\x06"
+_SEAL_BYTES = 49
+_COOKIE_BYTES = 16
+# Seconds for which a cookie is used: half the time for which a node accepts it.
+_COOKIE_USED_FOR = 60.0
+# Immediate resends of one attempt with a new cookie.
+_CHALLENGES_MAX = 3
+_CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX = 16, 4_096
+_SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED = 0x30, 0x31
+# The status codes of access control.
+_REFUSALS = {
+    _SOURCE_UNVERIFIED: "the source address is not verified (verify-source)",
+    _CLIENT_KEY_REQUIRED: "the client key is required (client-key-file)",
+    0x32: "the cluster key is required (admin-commands=key)",
+    0x33: "the source address is not in allow-clients",
+    0x34: "wrong client key",
+    0x35: "wrong cluster key",
+    0x36: "the command is disabled (admin-commands=off)",
+}
+
+# The port of all servers in a file that names none.
+_DEFAULT_PORT = 4410
+_LIST_BYTES_MAX = 4 << 20
 
 Text = Union[str, bytes, bytearray, memoryview]
 Address = Tuple[str, int]
@@ -118,6 +171,10 @@ class ServersError(VioletError, ValueError):
     """The list of servers has none, cannot be read, or has a line that is no server."""
 
 
+class ClientKeyError(VioletError, ValueError):
+    """The client key cannot be read, or is too short or too long."""
+
+
 class LengthError(VioletError, ValueError):
     """A key or a value has a length that no server takes. Nothing was sent."""
 
@@ -141,7 +198,7 @@ class Refused(VioletError):
     def __str__(self) -> str:
         status = self.status
         name = status.name.lower().replace("_", " ") if isinstance(status, Status) else "code %d" % status
-        return "%s answered: %s" % (self.server, name)
+        return "%s answered: %s" % (self.server, _REFUSALS.get(status, name))
 
 
 class SomeFailed(VioletError):
@@ -169,6 +226,10 @@ class Client:
     "HOST:PORT,HOST:PORT", or a list of "HOST:PORT" or (host, port). A host without an address is left out, with a
     warning. `waits` are the seconds for which a reply is awaited after each attempt.
 
+    Nodes with a client-key-file need its path as `client_key_file`, or its contents as `client_key`. `deadline` is a
+    hard limit on each call, in seconds. `datagram_bytes` limits batches and their replies (512 to 59,000); the default
+    is 1,232, which needs no IP fragments, and 8,192 on loopback.
+
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 32 bytes, a value 0 to 10,000.
 
     Every call raises LengthError, TimedOut, Overloaded or Refused when it has no result.
@@ -178,17 +239,31 @@ class Client:
         self,
         servers: Union[str, "os.PathLike[str]", Iterable[Union[str, Address]]],
         waits: Sequence[float] = WAITS,
+        *,
+        client_key_file: Union[None, str, "os.PathLike[str]"] = None,
+        client_key: Optional[Text] = None,
+        deadline: Optional[float] = None,
+        datagram_bytes: Optional[int] = None,
     ) -> None:
-        self._servers = _find_servers(servers)
         self._waits = tuple(waits)
-        self._takes_batches = True
+        if not self._waits:
+            raise ValueError("waits is empty; give one timeout per attempt")
+        if deadline is not None and not 0 < deadline:
+            raise ValueError("deadline is %r; it must be a positive number of seconds" % deadline)
+        if datagram_bytes is not None and datagram_bytes not in range(_BATCH_BYTES_MIN, _BATCH_BYTES_MAX + 1):
+            allowed = "allowed: %d to %d" % (_BATCH_BYTES_MIN, _BATCH_BYTES_MAX)
+            raise ValueError("datagram_bytes is %r; %s" % (datagram_bytes, allowed))
+        self._deadline = deadline
+        self._datagram_bytes = int(datagram_bytes or 0)
+        self._client_key = _client_key(client_key_file, client_key)
+        self._servers = _in_one_family(_find_servers(servers))
+        # When batches may be tried next; never if the servers reject them.
+        self._batches_from = -math.inf
         # Addresses of servers that did not reply, and until when they are asked after the others.
         self._silent: Dict[Any, float] = {}
-        # Each call takes a socket for itself and puts it back, so threads do not wait for each other.
-        self._idle: List[_Socket] = []
+        # Each call takes a channel and puts it back. No lock is needed, so none can be left held by a fork.
+        self._idle: List[_Channel] = []
         self._is_closed = False
-        # Sessions that no call is using.
-        self._sessions: List[_Session] = []
 
     @property
     def servers(self) -> List[str]:
@@ -242,52 +317,12 @@ class Client:
         self.close()
 
     def _ask(self, request: "_Request") -> "_Reply":
-        with self._in_session([request]):
-            [call] = self._send([(request.id, request.payload())], self._waits)
-        return call.result()
-
-    @contextlib.contextmanager
-    def _in_session(self, requests: List["_Request"]) -> Iterator[None]:
-        """Gives writes the IDs of a session that no other thread uses until the block ends."""
-        if requests[0].command == _GET:
-            yield
-            return
-        try:
-            session = self._sessions.pop()
-        except IndexError:
-            session = _Session()
-        if session.process != os.getpid() or 1 << 32 < session.sequence + len(requests):
-            session = _Session()
-        for lag, request in enumerate(requests):
-            request.id = session.prefix + struct.pack(">IH", session.sequence + lag, lag)
-        session.sequence += len(requests)
-        try:
-            yield
-        finally:
-            self._sessions.append(session)
-
-    def _ask_window(self, requests: List["_Request"]) -> bool:
-        """Completes requests. Returns False early if no server replies."""
-        while self._takes_batches:
-            some = _next_of_each_key(requests)
-            if len(some) < 2 or not self._ask_in_batches(some):
-                break
-        while True:
-            some = _next_of_each_key(requests)
-            if not some:
-                return True
-            if not self._ask_one_by_one(some):
-                return False
+        self._run([request])
+        return request.result()
 
     def _ask_many(self, requests: List["_Request"], conclude: Callable[["_Reply"], Answer]) -> List[Answer]:
-        for start in range(0, len(requests), _WINDOW):
-            window = requests[start : start + _WINDOW]
-            with self._in_session(window):
-                if not self._ask_window(window) and not any(isinstance(one.answer, _Reply) for one in window):
-                    # In an outage, each further window would wait as long again.
-                    break
-        for request in requests:
-            request.answer = request.answer or TimedOut("no server replied")
+        if requests:
+            self._run(requests)
         results: List[Any] = []
         errors: Dict[int, VioletError] = {}
         for place, request in enumerate(requests):
@@ -300,101 +335,34 @@ class Client:
             raise SomeFailed(results, errors)
         return results
 
-    def _ask_in_batches(self, requests: List["_Request"]) -> bool:
-        """Sends requests in batches. Returns whether any of them was answered."""
-        batches = _pack(requests)
-        for start in range(0, len(batches), _BATCHES_MAX):
-            some = batches[start : start + _BATCHES_MAX]
-            wanted = [(os.urandom(_ID_BYTES), _payload(_BATCH, value=_batch_value(batch))) for batch in some]
-            for batch, call in zip(some, self._send(wanted, self._waits[:_BATCH_ATTEMPTS])):
-                if call.reply is None:
-                    continue
-                if call.reply.status == Status.UNKNOWN_COMMAND:
-                    self._takes_batches = False
-                for place, datagram in _batched_replies(call.reply.value or b""):
-                    reply = _decode_reply(datagram)
-                    if reply is None or len(batch) <= place or reply.id != batch[place].id:
-                        continue
-                    # An overloaded server is asked again for this request alone, which can wait as it wants.
-                    if reply.status != Status.OVERLOAD:
-                        batch[place].answer = reply._replace(server=call.reply.server)
-        return any(request.answer for request in requests)
-
-    def _ask_one_by_one(self, requests: List["_Request"]) -> bool:
-        """Sends each request alone, many at a time, and goes on while there are replies. Returns whether there were."""
-        for start in range(0, len(requests), _SINGLES_MAX):
-            some = requests[start : start + _SINGLES_MAX]
-            wanted = [(request.id, request.payload()) for request in some]
-            for request, call in zip(some, self._send(wanted, self._waits)):
-                try:
-                    request.answer = call.result()
-                except VioletError as error:
-                    request.answer = error
-            if all(isinstance(request.answer, TimedOut) for request in some):
-                return False
-        return True
-
-    def _send(self, wanted: List[Tuple[bytes, bytes]], waits: Sequence[float]) -> List["_Call"]:
-        """Sends payloads with their ids, all at the same time, and returns when each has a reply or none in time.
-
-        For each the servers take turns in an order of its own.
-        """
-        # One socket reaches either IPv4 or IPv6 servers.
-        family = random.choice(self._servers).family
-        calls = [_Call(self._turns(family), id, payload, waits, self._silent) for id, payload in wanted]
-        own = self._take_socket(family)
+    def _run(self, requests: List["_Request"]) -> None:
+        """Gives each request its reply or an error."""
+        channel = self._take_channel()
         try:
-            self._run(calls, own.socket)
+            _Call(self, channel, requests).run()
         finally:
-            self._idle.append(own)
+            self._idle.append(channel)
             if self._is_closed:
                 self.close()
-        return calls
 
-    def _turns(self, family: int) -> List["_Server"]:
-        """Servers in random order, those that were silent at the end."""
-        servers = [server for server in self._servers if server.family == family]
-        random.shuffle(servers)
-        now = time.monotonic()
-        return sorted(servers, key=lambda server: now < self._silent.get(server.address, 0.0))
-
-    def _run(self, calls: List["_Call"], socket: socket.socket) -> None:
-        while True:
-            now = time.monotonic()
-            for call in calls:
-                call.advance(now, socket)
-            under_way = [call for call in calls if not call.is_done]
-            if not under_way:
-                return
-            wait = min(call.due for call in under_way) - time.monotonic()
-            socket.settimeout(max(wait, 0.001))
-            try:
-                datagram, sender = socket.recvfrom(_DATAGRAM_BYTES_MAX)
-            except OSError:
-                # Nothing came in time, or the network says that a server is not there.
-                continue
-            reply = _decode_reply(datagram)
-            if reply is None:
-                continue
-            self._silent.pop(sender, None)
-            # Any member may answer, so the id alone tells which call a reply belongs to.
-            reply = reply._replace(server=_joined(sender[0], sender[1]))
-            for call in under_way:
-                if call.id == reply.id:
-                    call.take(reply, time.monotonic())
-
-    def _take_socket(self, family: int) -> "_Socket":
+    def _take_channel(self) -> "_Channel":
         if self._is_closed:
             raise ValueError("the client is closed")
-        try:
-            idle = self._idle.pop()
-        except IndexError:
-            return _Socket(family)
-        if idle.family == family and idle.process == os.getpid():
-            return idle
-        # A process that was forked must not read the replies of its parent.
-        idle.socket.close()
-        return _Socket(family)
+        while True:
+            try:
+                channel = self._idle.pop()
+            except IndexError:
+                return _Channel(self._servers[0].family, self._client_key)
+            if channel.process == os.getpid():
+                return channel
+            # A forked process must not read its parent's replies, or repeat its IDs and counters.
+            channel.socket.close()
+
+    def _turns(self) -> List["_Server"]:
+        """The servers in random order, the silent ones last."""
+        servers = random.sample(self._servers, len(self._servers))
+        now = time.monotonic()
+        return sorted(servers, key=lambda server: now < self._silent.get(server.address, 0.0))
 
 
 class _Server(NamedTuple):
@@ -403,28 +371,79 @@ class _Server(NamedTuple):
     name: str
     family: int
     address: Tuple[Any, ...]
+    is_loopback: bool
 
     def __str__(self) -> str:
         return self.name
 
 
-class _Socket:
-    """A socket that hears any member, because it is connected to none."""
+class _Channel:
+    """A socket with its session and its cookies. One call uses it at a time, so no counter is shared."""
 
-    def __init__(self, family: int) -> None:
-        self.family = family
+    def __init__(self, family: int, client_key: Optional[bytes]) -> None:
         self.process = os.getpid()
+        self.session = _Session()
+        self.client_key = client_key
+        self.grants: Dict[Any, _Grant] = {}
+        # It is not connected, because any member may reply.
         self.socket = socket.socket(family, socket.SOCK_DGRAM)
+        if family == socket.AF_INET6:
+            with contextlib.suppress(OSError):
+                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
+            for size in _SOCKET_BUFFER_BYTES:
+                with contextlib.suppress(OSError):
+                    self.socket.setsockopt(socket.SOL_SOCKET, option, size)
+                    break
         self.socket.bind(("", 0))
+        # The kernel's bookkeeping can take three times as much of the buffer as the data.
+        self.window_bytes = min(self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 4, _WINDOW_BYTES_MAX)
+
+    def send(self, datagram: bytes, server: _Server, now: float) -> None:
+        """Sends a datagram, sealed if the server has issued a cookie."""
+        grant = self.grants.get(server.address)
+        if grant is not None and now - grant.received_at < _COOKIE_USED_FOR:
+            grant.counter += 1
+            datagram = _seal(grant.key, grant.counter, int((now - grant.received_at) * 1000), grant.cookie, datagram)
+        self.socket.sendto(datagram, server.address)
+
+    def accept(self, refusal: "_Reply", server: _Server, now: float) -> bool:
+        """Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend."""
+        key = self.client_key if refusal.status == _CLIENT_KEY_REQUIRED else None
+        cookie = refusal.value or b""
+        if len(cookie) != _COOKIE_BYTES or (key is None and refusal.status != _SOURCE_UNVERIFIED):
+            self.grants.pop(server.address, None)
+            return False
+        grant = self.grants.get(server.address)
+        # A duplicated refusal must not reset the counter.
+        if grant is None or grant.cookie != cookie:
+            self.grants[server.address] = _Grant(cookie, key, now)
+        return True
+
+
+class _Grant:
+    """A node's cookie, and the key to seal with if the node asked for one."""
+
+    def __init__(self, cookie: bytes, key: Optional[bytes], received_at: float) -> None:
+        self.cookie, self.key, self.received_at = cookie, key, received_at
+        self.counter = 0
 
 
 class _Session:
     """Numbers writes, so that each ID acknowledges earlier replies and nodes can free their completion records."""
 
     def __init__(self) -> None:
-        self.process = os.getpid()
-        self.prefix = _SESSION_MAGIC + os.urandom(7)
+        self.prefix = b""
+        # A new session starts whenever this is 0.
         self.sequence = 0
+
+    def next_id(self, lag: int) -> bytes:
+        """The next ID. The `lag` requests before it may still be retried."""
+        if self.sequence == 0:
+            self.prefix = _SESSION_MAGIC + os.urandom(7)
+        id = self.prefix + struct.pack(">IH", self.sequence, min(lag, self.sequence))
+        self.sequence = (self.sequence + 1) & 0xFFFF_FFFF
+        return id
 
 
 class _Reply(NamedTuple):
@@ -438,106 +457,380 @@ class _Reply(NamedTuple):
 
 
 class _Request:
-    """A request for one key. Its id stays the same however it travels, so that it is executed once."""
+    """A request for one key. It keeps its ID in and out of batches, so that it is executed once."""
+
+    # These defaults are class attributes to keep a million queued requests small.
+    id = b""
+    datagram = b""
+    answer: Union[None, _Reply, VioletError] = None
+    # The next write of the same key, which waits for this one.
+    successor: Optional["_Request"] = None
+    flight: Optional["_Flight"] = None
+    # The servers in the order in which they are tried, and the index of the current one.
+    servers: Sequence[_Server] = ()
+    turn = 0
+    # Timeouts since it was first sent alone, or since the last overload pause.
+    timeouts = 0
+    sent = 0
+    pauses = 0
+    send_by = math.inf
+    is_alone = False
+    was_in_silent_batch = False
 
     def __init__(self, command: int, key: bytes, value: Optional[bytes] = None) -> None:
         self.command, self.key, self.value = command, key, value
-        self.id = os.urandom(_ID_BYTES)
-        # What came of it, when it is one of many.
-        self.answer: Union[None, _Reply, VioletError] = None
 
-    def payload(self) -> bytes:
-        return _payload(self.command, self.key, self.value)
+    def server(self) -> _Server:
+        return self.servers[self.turn % len(self.servers)]
 
     def result(self) -> _Reply:
         if isinstance(self.answer, _Reply):
             return self.answer
-        assert self.answer is not None, "all requests have been asked"
-        raise self.answer
+        assert self.answer is not None, "the call has ended"
+        # Many requests can share one error, whose traceback must not grow with each.
+        raise self.answer.with_traceback(None)
+
+
+class _Flight:
+    """One attempt: a datagram that awaits replies. It is a batch if it has several requests."""
+
+    def __init__(self, id: bytes, datagram: bytes, requests: List[_Request], wait: float, cost: int) -> None:
+        self.id, self.datagram, self.requests, self.wait, self.cost = id, datagram, requests, wait, cost
+        self.server = requests[0].server()
+        self.is_batch = 1 < len(requests)
+        self.unanswered = len(requests)
+        self.challenges = 0
+        self.sent_at = 0.0
+
+    def remaining(self) -> List[_Request]:
+        return [request for request in self.requests if request.flight is self]
 
 
 class _Call:
-    """A request that is under way, with its repeats."""
+    """Runs requests of one command through a sliding window.
 
-    def __init__(
-        self,
-        servers: List[_Server],
-        id: bytes,
-        payload: bytes,
-        waits: Sequence[float],
-        silent: Dict[Any, float],
-    ) -> None:
-        self.servers = servers
-        self.id = id
-        self.due = 0.0
-        self.is_done = False
-        self.reply: Optional[_Reply] = None
-        self._payload = payload
-        self._datagram = _envelope(id, payload)
-        self._waits = waits
-        self._silent = silent
-        self._attempt = 0
-        self._sent = 0
-        self._is_pausing = False
-        self._pauses = 0
-        self._error: Optional[VioletError] = None
-        self._failure: Optional[OSError] = None
+    A request waits in the queue, leaves in a flight, and returns to the front of the queue if that times out. Replies
+    are matched by the request's own ID, so a late one still counts.
+    """
 
-    def advance(self, now: float, socket: socket.socket) -> None:
-        """Sends the next attempt when it is due. The call ends when there is none."""
-        if self.is_done or now < self.due:
-            return
-        if self._is_pausing:
-            # The old id has its answer: "overloaded".
-            self._is_pausing = False
-            self.id = os.urandom(_ID_BYTES)
-            self._datagram = _envelope(self.id, self._payload)
-            self._attempt = 0
-        elif 0 < self._sent:
-            self._silent[self._server().address] = now + _SILENT_FOR
-        if self._attempt == len(self._waits):
-            self.is_done = True
-            return
-        self._sent += 1
+    def __init__(self, client: Client, channel: _Channel, requests: List[_Request]) -> None:
+        self.client, self.channel, self.requests = client, channel, requests
+        self.is_write = requests[0].command != _GET
+        self.unfinished = len(requests)
+        self.queue: Deque[_Request] = collections.deque()
+        # Requests with an ID and no answer; and all with an ID, from the oldest of those on.
+        self.pending: Dict[bytes, _Request] = {}
+        self.unacknowledged: Deque[_Request] = collections.deque()
+        self.flights: Dict[bytes, _Flight] = {}
+        # Requests that wait for an overloaded server, and until when.
+        self.paused: Dict[_Request, float] = {}
+        # Servers that have missed a retry as well.
+        self.unresponsive: Set[Any] = set()
+        self.in_flight_bytes = 0
+        self.window_bytes = channel.window_bytes
+        # A decaying maximum of the size of a reply; 0 while it is unknown.
+        self.reply_bytes = _REPLY_OVERHEAD_BYTES if self.is_write else 0
+        self.has_batch_reply = False
+        self.overloaded_server = ""
+        self.send_error: Optional[OSError] = None
+        # No flight or pause ends before this.
+        self.timer = math.inf
+        self.answered_at = time.monotonic()
+        self.deadline = self.answered_at + (client._deadline or math.inf)
+        # The time for one batch and one retry schedule. A lone request ends by itself.
+        self.patience = client._waits[0] + sum(client._waits) if 1 < len(requests) else math.inf
+        last: Dict[bytes, _Request] = {}
+        for request in requests:
+            if self.is_write and request.key in last:
+                last[request.key].successor = request
+            else:
+                self.queue.append(request)
+            last[request.key] = request
+
+    def run(self) -> None:
+        while self.unfinished:
+            now = time.monotonic()
+            if self.deadline <= now:
+                return self.abandon(TimedOut("no reply within the deadline of %g s" % self.client._deadline))
+            if self.answered_at + self.patience <= now:
+                return self.abandon(self.outage())
+            if self.timer <= now:
+                self.on_timer(now)
+            self.transmit()
+            # Replies that have already arrived are read before any timer runs, in case this process was paused.
+            for _ in range(_DRAIN_MAX):
+                due = min(self.timer, self.deadline, self.answered_at + self.patience)
+                if not self.unfinished or not self.receive(due):
+                    break
+                if not min(self.timer, self.answered_at + self.patience) <= time.monotonic() < self.deadline:
+                    break
+
+    def transmit(self) -> None:
+        """Sends queued requests while the window has room."""
+        while self.queue and len(self.flights) < _FLIGHTS_MAX and self.in_flight_bytes < self.window_bytes:
+            first = self.queue[0]
+            if first.answer is not None:
+                self.queue.popleft()
+            elif first.send_by < time.monotonic():
+                self.finish(first, self.timed_out(first))
+            elif first.id or self.has_room():
+                self.launch(self.select())
+            else:
+                return
+
+    def has_room(self) -> bool:
+        """Whether a whole batch of new requests may start. Starting fewer would shrink the batches."""
+        pending_max = _PENDING_MAX if self.has_batch_reply else _FIRST_PENDING_MAX
+        return _BATCH_REQUESTS_MAX <= min(pending_max - len(self.pending), _LAG_MAX - len(self.unacknowledged))
+
+    def select(self) -> List[_Request]:
+        """Takes the requests for one datagram off the queue, and chooses their server."""
+        has_room, now = self.has_room(), time.monotonic()
+        first = self.queue.popleft()
+        self.start(first)
+        first.servers = first.servers or self.client._turns()
+        for turn in range(first.turn, first.turn + len(first.servers)):
+            if first.servers[turn % len(first.servers)].address not in self.unresponsive:
+                first.turn = turn
+                break
+        selected = [first]
+        if first.is_alone or now < self.client._batches_from:
+            return selected
+        # The seal is always allowed for, because a refused batch is resent as it is.
+        room = self.datagram_bytes(first.server()) - _SEAL_BYTES - _BATCH_OVERHEAD_BYTES - 2 - len(first.datagram)
+        count_max = min(_BATCH_REQUESTS_MAX, min(_BATCH_BYTES_MAX, self.window_bytes) // max(self.reply_bytes, 1))
+        while self.queue and len(selected) < count_max:
+            request = self.queue[0]
+            if request.answer is not None or request.is_alone or request.send_by < now or not (request.id or has_room):
+                break
+            self.start(request)
+            room -= 2 + len(request.datagram)
+            if room < 0:
+                break
+            request.servers, request.turn = first.servers, first.turn
+            selected.append(self.queue.popleft())
+        return selected
+
+    def datagram_bytes(self, server: _Server) -> int:
+        default = _LOOPBACK_DATAGRAM_BYTES if server.is_loopback else _NETWORK_DATAGRAM_BYTES
+        return self.client._datagram_bytes or default
+
+    def start(self, request: _Request) -> None:
+        """Gives a request its ID, unless it has one."""
+        if not request.id:
+            lag = len(self.unacknowledged)
+            self.identify(request, self.channel.session.next_id(lag) if self.is_write else os.urandom(_ID_BYTES))
+            self.unacknowledged.append(request)
+
+    def identify(self, request: _Request, id: bytes) -> None:
+        self.pending.pop(request.id, None)
+        self.pending[id] = request
+        request.id = id
+        request.datagram = _envelope(id, _payload(request.command, request.key, request.value))
+
+    def launch(self, requests: List[_Request]) -> None:
+        first, waits = requests[0], self.client._waits
+        id, datagram = first.id, first.datagram
+        if 1 < len(requests):
+            id = _SPLIT_MAGIC + struct.pack(">H", self.datagram_bytes(first.server())) + os.urandom(8)
+            datagram = _envelope(id, _payload(_BATCH, value=_batch_value(requests)))
+        reply_bytes = min(len(requests) * (self.reply_bytes or VALUE_BYTES_MAX), _BATCH_BYTES_MAX)
+        cost = max(len(datagram), reply_bytes) + _DATAGRAM_OVERHEAD_BYTES
+        flight = self.flights[id] = _Flight(id, datagram, requests, waits[first.timeouts], cost)
+        self.in_flight_bytes += cost
+        now = time.monotonic()
+        for request in requests:
+            request.flight = flight
+            request.sent += 1
+            if self.is_write and request.sent == 1:
+                request.send_by = now + _RESEND_AGE_MAX
+        self.send(flight, flight.server)
+        # A schedule of two attempts would otherwise never reach a second server.
+        if len(waits) == 2 and first.timeouts == 1 and 1 < len(first.servers) and first.flight is flight:
+            first.turn += 1
+            self.send(flight, first.server())
+
+    def send(self, flight: _Flight, server: _Server) -> None:
+        """Sends a flight's datagram unless it has a write that is too old, and starts its timer."""
+        send_by = min(request.send_by for request in flight.requests)
+        flight.sent_at = now = time.monotonic()
+        self.timer = min(self.timer, now + flight.wait)
         try:
-            socket.sendto(self._datagram, self._server().address)
-        except OSError as failure:
-            # As good as lost; the next attempt sees to it.
-            self._failure = failure
-        self.due = now + self._waits[self._attempt]
-        self._attempt += 1
+            if now <= send_by:
+                self.channel.send(flight.datagram, server, now)
+        except OSError as error:
+            if error.errno != errno.EMSGSIZE:
+                # Treat it as packet loss: the next attempt may succeed.
+                self.send_error = error
+            elif flight.is_batch:
+                self.requeue(flight.remaining(), is_alone=True)
+            else:
+                why = "cannot send %d bytes to %s: %s" % (len(flight.datagram), server, error.strerror)
+                self.finish(flight.requests[0], VioletError(why))
 
-    def _server(self) -> _Server:
-        """The server that was asked last."""
-        return self.servers[(self._sent - 1) % len(self.servers)]
+    def receive(self, until: float) -> bool:
+        """Handles one datagram. Returns False if none arrived in time."""
+        self.channel.socket.settimeout(min(max(until - time.monotonic(), 0.001), 60.0))
+        try:
+            datagram, sender = self.channel.socket.recvfrom(_DATAGRAM_BYTES_MAX)
+        except OSError:
+            # A timeout, or Windows reports an ICMP error.
+            return False
+        if len(datagram) == _ID_BYTES + 1 and datagram.startswith(_SEAL_MAGIC):
+            # "Unknown command" from a node without access control.
+            self.channel.grants.pop(sender, None)
+            return True
+        reply = _decode_reply(datagram, _joined(sender[0].replace("::ffff:", ""), sender[1]))
+        if reply is None:
+            return True
+        flight = self.flights.get(reply.id)
+        # Any member may reply on behalf of the server that was asked.
+        for address in [sender, flight.server.address] if flight and flight.is_batch else [sender]:
+            self.client._silent.pop(address, None)
+            self.unresponsive.discard(address)
+        if reply.status in _REFUSALS:
+            if flight is not None:
+                self.on_refusal(flight, reply, sender)
+        elif reply.id in self.pending:
+            self.on_single_reply(self.pending[reply.id], reply)
+        elif reply.id.startswith(_SPLIT_MAGIC):
+            self.on_batch_reply(flight, reply)
+        return True
 
-    def take(self, reply: _Reply, now: float) -> None:
-        """Takes a reply to this request."""
-        wait_ms = _UNNAMED_WAIT_MS if reply.overload_wait_ms is None else reply.overload_wait_ms
-        if reply.status != Status.OVERLOAD:
-            self.reply = reply
-            self.is_done = True
-        elif self._is_pausing:
-            # Another copy of what it waits for already.
-            return
-        elif wait_ms < 0 or self._pauses == _OVERLOAD_ROUNDS_MAX:
-            self._error = Overloaded("%s is overloaded" % reply.server)
-            self.is_done = True
+    def on_refusal(self, flight: _Flight, refusal: _Reply, sender: Any) -> None:
+        # The refusal may be for an earlier attempt, and a host with several addresses may reply from another one.
+        server = next((server for server in self.client._servers if server.address == sender), flight.server)
+        if flight.challenges < _CHALLENGES_MAX and self.channel.accept(refusal, server, time.monotonic()):
+            flight.challenges += 1
+            self.send(flight, server)
         else:
-            self._is_pausing = True
-            self._pauses += 1
-            self.due = now + min(wait_ms / 1000, _OVERLOAD_WAIT_MAX)
+            for request in flight.remaining():
+                self.finish(request, refusal)
 
-    def result(self) -> _Reply:
-        """Returns the reply, or raises what kept it away."""
-        if self.reply is not None:
-            return self.reply
-        if self._error is not None:
-            raise self._error
-        asked = ", ".join(str(server) for server in self.servers[: self._sent])
-        times = "1 attempt" if self._sent == 1 else "%d attempts" % self._sent
-        why = "" if self._failure is None else " (%s)" % self._failure
-        raise TimedOut("no reply from %s after %s%s" % (asked, times, why)) from self._failure
+    def on_single_reply(self, request: _Request, reply: _Reply) -> None:
+        if reply.status == Status.OVERLOAD:
+            return self.on_overload(request, reply)
+        if request.was_in_silent_batch and request.turn == 0 and not self.has_batch_reply:
+            self.client._batches_from = max(self.client._batches_from, time.monotonic() + _BATCH_RETRY_INTERVAL)
+        self.finish(request, reply)
+
+    def on_batch_reply(self, flight: Optional[_Flight], whole: _Reply) -> None:
+        """Handles a batch reply, or one part of it. `flight` is None if it has timed out."""
+        entries = list(_batched_replies(whole.value or b"")) if whole.status == Status.SUCCESS else []
+        unfinished = self.unfinished
+        for _, datagram in entries:
+            reply = _decode_reply(datagram, whole.server)
+            if reply is not None and reply.id in self.pending:
+                self.has_batch_reply, self.client._batches_from = True, -math.inf
+                if reply.status == Status.OVERLOAD:
+                    self.on_overload(self.pending[reply.id], reply)
+                else:
+                    self.finish(self.pending[reply.id], reply)
+        if whole.status == Status.UNKNOWN_COMMAND:
+            self.client._batches_from = math.inf
+        if flight is not None:
+            places = {place for place, _ in entries} or range(len(flight.requests))
+            omitted = [one for place, one in enumerate(flight.requests) if place in places and one.flight is flight]
+            # Without progress, another batch could loop forever.
+            self.requeue(omitted, is_alone=unfinished == self.unfinished)
+
+    def on_overload(self, request: _Request, reply: _Reply) -> None:
+        if request.flight is None:
+            # A retry is already scheduled.
+            return
+        self.overloaded_server = reply.server
+        wait_ms = _UNNAMED_WAIT_MS if reply.overload_wait_ms is None else reply.overload_wait_ms
+        until = time.monotonic() + min(wait_ms / 1000, _OVERLOAD_WAIT_MAX)
+        if wait_ms < 0 or request.pauses == _OVERLOAD_ROUNDS_MAX or request.send_by < until:
+            return self.finish(request, Overloaded("%s is overloaded" % reply.server))
+        self.detach(request)
+        request.pauses += 1
+        self.paused[request] = until
+        self.timer = min(self.timer, until)
+
+    def on_timer(self, now: float) -> None:
+        for request in [request for request, until in self.paused.items() if until <= now]:
+            del self.paused[request]
+            request.turn, request.timeouts = request.turn + 1, 0
+            # Servers other than Violet may have cached the overload reply under the old ID.
+            if not self.has_batch_reply:
+                self.identify(request, os.urandom(_ID_BYTES))
+            self.requeue([request], is_alone=True)
+        expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
+        if expired:
+            self.window_bytes = min(max(self.window_bytes // 2, _WINDOW_BYTES_MIN), self.channel.window_bytes)
+        for flight in reversed(expired):
+            self.on_flight_timeout(flight, now)
+        ends = [flight.sent_at + flight.wait for flight in self.flights.values()]
+        self.timer = min([*ends, *self.paused.values()], default=math.inf)
+
+    def on_flight_timeout(self, flight: _Flight, now: float) -> None:
+        self.client._silent[flight.server.address] = now + _SILENT_FOR
+        requests = flight.remaining()
+        self.requeue(requests, is_alone=True)
+        if flight.is_batch:
+            for request in requests:
+                request.was_in_silent_batch = True
+            return
+        [request] = requests
+        request.timeouts += 1
+        if request.timeouts == len(self.client._waits) or request.send_by < now:
+            self.finish(request, self.timed_out(request))
+        elif 1 < request.timeouts:
+            # The first retry went to the same server, which then relays the reply itself: that gets through NAT.
+            self.unresponsive.add(flight.server.address)
+            request.turn += 1
+
+    def requeue(self, requests: List[_Request], is_alone: bool) -> None:
+        for request in reversed(requests):
+            self.detach(request)
+            request.is_alone = is_alone
+            self.queue.appendleft(request)
+
+    def detach(self, request: _Request) -> None:
+        """Takes a request out of its flight. The last one ends the flight."""
+        flight, request.flight = request.flight, None
+        if flight is not None:
+            flight.unanswered -= 1
+            if flight.unanswered == 0:
+                del self.flights[flight.id]
+                self.in_flight_bytes -= flight.cost
+
+    def finish(self, request: _Request, answer: Union[_Reply, VioletError]) -> None:
+        if isinstance(answer, _Reply):
+            self.answered_at, self.overloaded_server = time.monotonic(), ""
+            reply_bytes = _REPLY_OVERHEAD_BYTES + len(answer.value or b"")
+            self.reply_bytes = max(self.reply_bytes - self.reply_bytes // 16, reply_bytes)
+            growth = (len(request.datagram) + reply_bytes) // 4
+            self.window_bytes = min(self.window_bytes + growth, self.channel.window_bytes)
+        self.detach(request)
+        self.paused.pop(request, None)
+        del self.pending[request.id]
+        request.answer, request.datagram = answer, b""
+        self.unfinished -= 1
+        while self.unacknowledged and self.unacknowledged[0].answer is not None:
+            self.unacknowledged.popleft()
+        if request.successor is not None:
+            self.queue.append(request.successor)
+
+    def timed_out(self, request: _Request) -> TimedOut:
+        asked = ", ".join(str(server) for server in request.servers[: request.turn + 1])
+        times = "1 attempt" if request.sent == 1 else "%d attempts" % request.sent
+        why = "" if self.send_error is None else " (%s)" % self.send_error
+        error = TimedOut("no reply from %s after %s%s" % (asked, times, why))
+        error.__cause__ = self.send_error
+        return error
+
+    def outage(self) -> VioletError:
+        if self.overloaded_server:
+            return Overloaded("%s is overloaded" % self.overloaded_server)
+        why = "" if self.send_error is None else " (%s)" % self.send_error
+        return TimedOut("no server replied for %g s%s" % (self.patience, why))
+
+    def abandon(self, error: VioletError) -> None:
+        for request in self.requests:
+            if request.answer is None:
+                request.answer = error
 
 
 def _bytes(text: Text) -> bytes:
@@ -588,41 +881,47 @@ def _value(reply: _Reply) -> Optional[bytes]:
 # Many requests in one datagram
 
 
-def _next_of_each_key(requests: List[_Request]) -> List[_Request]:
-    """The first request without an answer for each key. Others for the same key wait for that answer."""
-    first: Dict[bytes, _Request] = {}
-    for request in requests:
-        if request.answer is None:
-            first.setdefault(request.key, request)
-    return list(first.values())
-
-
-def _pack(requests: List[_Request]) -> List[List[_Request]]:
-    """Puts requests into batches."""
-    batches: List[List[_Request]] = []
-    length = 0
-    for request in requests:
-        added = len(request.payload())
-        if not batches or _BATCH_REQUESTS_MAX <= len(batches[-1]) or _BATCH_BYTES_WANTED < length + added:
-            batches.append([])
-            length = 0
-        batches[-1].append(request)
-        length += added
-    return batches
-
-
 def _batch_value(requests: List[_Request]) -> bytes:
-    datagrams = [_envelope(request.id, request.payload()) for request in requests]
-    return b"".join(struct.pack("<H", len(datagram)) + datagram for datagram in datagrams)
+    return b"".join(struct.pack("<H", len(request.datagram)) + request.datagram for request in requests)
 
 
 def _batched_replies(value: bytes) -> Iterator[Tuple[int, bytes]]:
-    """The replies of a batch with the places of their requests. Those that were left out are empty."""
+    """The replies of a batch with the places of their requests. Omitted ones are empty; 0xFF starts padding."""
     at = 0
-    while at + 3 <= len(value):
+    while at + 3 <= len(value) and value[at] != 0xFF:
         place, length = struct.unpack_from("<BH", value, at)
         yield place, value[at + 3 : at + 3 + length]
         at += 3 + length
+
+
+# Access control
+
+
+def _client_key(path: Union[None, str, "os.PathLike[str]"], contents: Optional[Text]) -> Optional[bytes]:
+    """The key in a file or in its contents, without a UTF-8 byte order mark and trailing whitespace."""
+    place = ""
+    if path is not None:
+        if contents is not None:
+            raise ClientKeyError("give client_key_file or client_key, not both")
+        place = _shown(os.fsdecode(path)) + ": "
+        try:
+            contents = _read(path, 2 * _CLIENT_KEY_BYTES_MAX)
+        except OSError as error:
+            raise ClientKeyError("cannot read client key %s%s" % (place, error.strerror)) from error
+    if contents is None:
+        return None
+    key = re.sub(b"^\xef\xbb\xbf", b"", _bytes(contents)).rstrip(b" \t\n\f\r")
+    if not _CLIENT_KEY_BYTES_MIN <= len(key) <= _CLIENT_KEY_BYTES_MAX:
+        allowed = "allowed: %d to %d" % (_CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX)
+        raise ClientKeyError("%sthe client key has %d bytes; %s" % (place, len(key), allowed))
+    return key
+
+
+def _seal(key: Optional[bytes], counter: int, age_ms: int, cookie: bytes, request: bytes) -> bytes:
+    """Prefixes a request with the header that proves its source address and, if given, the client key."""
+    header = _SEAL_MAGIC + struct.pack(">BIIB", key is not None, counter, age_ms, 0x2A) + cookie
+    mac = bytes(16) if key is None else hmac.digest(key, header + request, "sha256")[:16]
+    return header + mac + request
 
 
 # Datagrams: ../proto/violet.proto describes them.
@@ -655,7 +954,7 @@ def _varint(number: int) -> bytes:
     return bytes(out)
 
 
-def _decode_reply(datagram: bytes) -> Optional[_Reply]:
+def _decode_reply(datagram: bytes, server: str = "") -> Optional[_Reply]:
     """Reads a reply; None when the datagram is damaged or something else."""
     try:
         envelope = _fields(datagram)
@@ -674,7 +973,7 @@ def _decode_reply(datagram: bytes) -> Optional[_Reply]:
     if wait is not None:
         # It has 32 bits and a sign.
         wait = (wait + 0x8000_0000) % 0x1_0000_0000 - 0x8000_0000
-    return _Reply(id, _STATUSES.get(code, code), value, wait)
+    return _Reply(id, _STATUSES.get(code, code), value, wait, server)
 
 
 def _fields(message: bytes) -> Dict[int, Union[int, bytes]]:
@@ -721,19 +1020,28 @@ def _slice(message: bytes, at: int, length: int) -> bytes:
 # Lists of servers
 
 
+# Unicode's White_Space. Python's \s has four more characters.
+_SPACES = re.compile(r"[^\S\x1c-\x1f]+")
+# What a resolver may take for an IPv4 address in decimal, octal, hex or short form.
+_NUMERIC = re.compile(r"([0-9]*|0[xX][0-9a-fA-F]*)(\.([0-9]*|0[xX][0-9a-fA-F]*))*")
+
+
 def _find_servers(given: object) -> List[_Server]:
     servers: List[_Server] = []
     unknown: List[str] = []
-    for place, entry in _entries(given):
+    for place, name, entry in _entries(given):
         host, port = _parted(entry, place)
         try:
+            # The IDNA codec turns other digits into ASCII ones, which the resolver could read as octal.
+            if not host.isascii() and _NUMERIC.fullmatch(host.encode("idna").decode()):
+                raise UnicodeError("the address is not ASCII")
             found = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
         except (OSError, UnicodeError) as error:
-            unknown.append("%s: cannot look up the host: %s" % (place, error))
+            unknown.append("%s: cannot look up the host: %s" % (place, _shown(str(error))))
             continue
         # `localhost` is often both, and servers mostly listen on IPv4.
         family, _, _, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
-        servers.append(_Server(entry, family, address))
+        servers.append(_Server(name, family, address, ipaddress.ip_address(str(address[0]).split("%")[0]).is_loopback))
     if not servers:
         raise ServersError(unknown[0] if unknown else "the server list is empty")
     for text in unknown:
@@ -741,53 +1049,105 @@ def _find_servers(given: object) -> List[_Server]:
     return servers
 
 
-def _entries(given: object) -> Iterator[Tuple[str, str]]:
-    """Each HOST:PORT of a list, behind a description of where it stands."""
-    if isinstance(given, os.PathLike) or isinstance(given, str) and os.path.exists(given):
+def _in_one_family(servers: List[_Server]) -> List[_Server]:
+    """Maps the IPv4 addresses of a mixed list to IPv6, so that one socket reaches all servers."""
+    ipv4 = [server for server in servers if server.family == socket.AF_INET]
+    if len(ipv4) == len(servers):
+        return servers
+    mapped = {one: ("::ffff:" + one.address[0], one.address[1], 0, 0) for one in ipv4}
+    return [one._replace(family=socket.AF_INET6, address=mapped.get(one, one.address)) for one in servers]
+
+
+def _entries(given: object) -> Iterator[Tuple[str, str, str]]:
+    """For each server of a list: where it is written, its name as written, and its HOST:PORT."""
+    if isinstance(given, os.PathLike) or isinstance(given, str) and (given == "-" or os.path.exists(given)):
         yield from _lines(os.fspath(given))
         return
     if isinstance(given, str):
         if given and ":" not in given:
-            raise ServersError('"%s" is neither an existing file nor HOST:PORT' % given)
+            raise ServersError('"%s" is neither an existing file nor HOST:PORT' % _shown(given))
         given = given.split(",")
     for one in given:  # type: ignore[attr-defined]
         entry = one.strip() if isinstance(one, str) else _joined(*one)
         if entry:
-            yield 'server "%s"' % entry, entry
+            yield 'server "%s"' % _shown(entry), entry, entry
 
 
-def _lines(path: str) -> Iterator[Tuple[str, str]]:
+def _lines(path: str) -> Iterator[Tuple[str, str, str]]:
     try:
-        # What is no UTF-8 can only be in a comment, or is an error of its line.
-        with open(path, encoding="utf-8-sig", errors="replace") as file:
-            lines = file.read().split("\n")
-    except OSError as error:
-        raise ServersError("cannot read server list %s: %s" % (path, error.strerror)) from error
-    for number, line in enumerate(lines, 1):
-        columns = line.split("#")[0].split()
+        data = _read(path, _LIST_BYTES_MAX)
+        is_utf16 = data[:2] in (b"\xff\xfe", b"\xfe\xff")
+        # Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
+        text = data[: len(data) & ~1].decode("utf-16") if is_utf16 else data.decode("utf-8-sig", "replace")
+    except (OSError, UnicodeError) as error:
+        why = error.strerror if isinstance(error, OSError) else "invalid UTF-16; save the file as UTF-8"
+        raise ServersError("cannot read server list %s: %s" % (_shown(path), why)) from error
+    lines = re.split("\r\n|\r|\n", text)
+    rows = [[column for column in _SPACES.split(line.split("#")[0]) if column] for line in lines]
+    if not any(rows):
+        raise ServersError("server list %s has no servers in it" % _shown(path))
+    # One line without a port among others is a mistake.
+    port = "" if any(":" in column for columns in rows for column in columns) else ":%d" % _DEFAULT_PORT
+    for number, (line, columns) in enumerate(zip(lines, rows), 1):
         if not columns:
             continue
-        place = '%s line %d: "%s"' % (path, number, line.strip())
+        place = _shown('%s line %d: "%s"' % (path, number, line.strip()))
         # The second column names the site of a server.
         if 2 < len(columns) or ":" in "".join(columns[1:]):
             raise ServersError(place + ": write one HOST:PORT and at most one SITE (without a colon)")
-        yield place, columns[0]
+        yield place, columns[0], columns[0] + port
 
 
 def _parted(entry: str, place: str) -> Tuple[str, int]:
-    """Takes HOST:PORT apart."""
+    """Splits HOST:PORT."""
     host, colon, port = entry.rpartition(":")
     if not colon:
         raise ServersError(place + ": no port; write HOST:PORT")
-    if not (port.isascii() and port.isdigit() and 1 <= int(port) <= 65_535):
-        raise ServersError('%s: port "%s" is not a number from 1 to 65535' % (place, port))
+    digits = port.lstrip("0")
+    if not re.fullmatch("[0-9]{1,5}", digits) or 65_535 < int(digits):
+        raise ServersError('%s: port "%s" is not a number from 1 to 65535' % (place, _shown(port)))
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
         raise ServersError(place + ": an IPv6 address needs brackets: [ADDRESS]:PORT")
-    if not host or len(host.split()) != 1:
-        raise ServersError(place + ": no host; write HOST:PORT")
-    return host, int(port)
+    if not host or _SPACES.search(host):
+        raise ServersError(place + ": no host; write one HOST:PORT")
+    canonical = _canonical_host(host)
+    if canonical is None:
+        advice = "write a name, or an IPv4 address as four decimal numbers"
+        raise ServersError('%s: "%s" is not a valid host; %s' % (place, _shown(host), advice))
+    return canonical, int(digits)
+
+
+def _canonical_host(host: str) -> Optional[str]:
+    """Drops the leading zeros of an IPv4 address, which a resolver reads as octal. None for other numeric forms."""
+    if _shown(host) != host:
+        return None
+    # An IPv6 address may end in an IPv4 one.
+    prefix, colon, tail = host.rpartition(":")
+    if not _NUMERIC.fullmatch(tail) or (colon and "." not in tail):
+        return host
+    if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){3}", tail):
+        return None
+    octets = [int(part) for part in tail.split(".")]
+    if 255 < max(octets) or (octets[0] == 0 and any(octets)):
+        return None
+    return prefix + colon + ".".join(map(str, octets))
+
+
+def _read(path: Union[str, "os.PathLike[str]"], bytes_max: int) -> bytes:
+    """Reads a file of limited size; "-" is standard input."""
+    with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+        data = file.read(bytes_max + 1)
+    if bytes_max < len(data):
+        raise OSError(errno.EFBIG, "exceeds the size limit of %d KiB" % (bytes_max >> 10))
+    return data
+
+
+def _shown(text: str) -> str:
+    """Escapes the characters that would control a terminal."""
+    controls = "[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+    return re.sub(controls, lambda found: "\\u{%x}" % ord(found.group()), text)
 
 
 def _joined(host: str, port: int) -> str:
@@ -801,6 +1161,10 @@ def _main() -> int:
     )
     servers = os.environ.get("VIOLET_SERVERS", "")
     parser.add_argument("--servers", default=servers, help="a file, or HOST:PORT,HOST:PORT [VIOLET_SERVERS]")
+    key_file = os.environ.get("VIOLET_CLIENT_KEY_FILE") or None
+    key_help = "the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]"
+    parser.add_argument("--client-key-file", default=key_file, metavar="FILE", help=key_help)
+    parser.add_argument("--deadline-ms", type=int, metavar="N", help="hard time limit of the call, in milliseconds")
     parser.add_argument("command", choices=["get", "put", "remove"])
     parser.add_argument("key")
     parser.add_argument("value", nargs="?", help="for put; from standard input if it is not given")
@@ -809,12 +1173,18 @@ def _main() -> int:
         parser.error("name the servers with --servers or in VIOLET_SERVERS")
     if arguments.value is not None and arguments.command != "put":
         parser.error("only put takes a value")
+    if arguments.deadline_ms is not None and not 1 <= arguments.deadline_ms <= 86_400_000:
+        parser.error("--deadline-ms takes 1 to 86400000")
+    reads_value = arguments.command == "put" and arguments.value is None
+    if 1 < [arguments.servers, arguments.client_key_file].count("-") + reads_value:
+        parser.error("standard input can be read only once")
+    deadline = arguments.deadline_ms and arguments.deadline_ms / 1000
     # Python would show the line of this file as well, which tells whoever uses a shell nothing.
     warnings.formatwarning = lambda message, *_, **__: "violet.py: %s\n" % message  # type: ignore[assignment]
     # The bytes as they were given, also those that are no text.
     key = os.fsencode(arguments.key)
     try:
-        with Client(arguments.servers) as client:
+        with Client(arguments.servers, client_key_file=arguments.client_key_file, deadline=deadline) as client:
             if arguments.command == "put":
                 given = arguments.value
                 client.put(key, sys.stdin.buffer.read() if given is None else os.fsencode(given))

@@ -1,16 +1,17 @@
 //! Parses server lists: either `HOST:PORT[,HOST:PORT...]`, or a file (`-` for standard input) with one
 //! `HOST:PORT` and an optional site per line.
 //!
-//! If no line in a file has a port, all servers use [`DEFAULT_PORT`]. CRLF, trailing whitespace, blank lines
-//! and `#` comments are allowed. An invalid line is an error that gives the line number. Entries keep their
-//! order and spelling, and are not deduplicated.
+//! If no line in a file has a port, all servers use [`DEFAULT_PORT`]. UTF-16, any line ends, trailing whitespace,
+//! blank lines and `#` comments are allowed. An invalid line is an error that gives the line number. Entries keep
+//! their order and spelling, and are not deduplicated. An IPv4 address is four decimal numbers, also with leading
+//! zeros. The Python and Java clients follow the same rules: `tests/languages/server_lists.txt` has the shared cases.
 //!
 //! Host names are resolved once. [`find`] and [`find_in_file`] skip and report hosts that do not resolve;
 //! [`load`] and the other parsers reject the whole list.
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
 use violet_cli_support::text;
@@ -90,18 +91,19 @@ pub enum ServersError {
 
 impl fmt::Display for ServersError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable { path, source } => write!(f, "cannot read server list {path}: {source}"),
+        let message = match self {
+            Self::Unreadable { path, source } => format!("cannot read server list {path}: {source}"),
             Self::NeitherFileNorServer(text) => {
-                write!(f, "\"{text}\" is neither an existing file nor HOST:PORT")
+                format!("\"{text}\" is neither an existing file nor HOST:PORT")
             }
-            Self::Empty { path: Some(path) } => write!(f, "server list {path} has no servers in it"),
-            Self::Empty { path: None } => f.write_str("the server list is empty"),
+            Self::Empty { path: Some(path) } => format!("server list {path} has no servers in it"),
+            Self::Empty { path: None } => "the server list is empty".to_owned(),
             Self::Entry { place: Some((path, line)), text, reason } => {
-                write!(f, "{path} line {line}: \"{text}\": {reason}")
+                format!("{path} line {line}: \"{text}\": {reason}")
             }
-            Self::Entry { place: None, text, reason } => write!(f, "server \"{text}\": {reason}"),
-        }
+            Self::Entry { place: None, text, reason } => format!("server \"{text}\": {reason}"),
+        };
+        f.write_str(&text::shown(&message))
     }
 }
 
@@ -144,12 +146,15 @@ fn all(found: Found) -> Result<Vec<Server>, ServersError> {
 /// Reads a server file. Invalid UTF-8 is replaced, so it is harmless in comments.
 ///
 /// # Errors
-/// [`ServersError::Unreadable`] if the file cannot be read or exceeds 4 MiB.
+/// [`ServersError::Unreadable`] if the file cannot be read, exceeds 4 MiB or is invalid UTF-16.
 pub fn read_file(path: &Path) -> Result<String, ServersError> {
     let unreadable = |source| ServersError::Unreadable { path: path.display().to_string(), source };
     let bytes = text::read_bytes(path, FILE_BYTES_MAX).map_err(unreadable)?;
-    let lossy = String::from_utf8_lossy(&bytes).into_owned();
-    Ok(text::decode(bytes).unwrap_or(lossy))
+    let bytes = match bytes[..] {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => bytes,
+        _ => String::from_utf8_lossy(&bytes).into_owned().into_bytes(),
+    };
+    text::decode(bytes).map_err(|why| unreadable(io::Error::new(io::ErrorKind::InvalidData, why)))
 }
 
 /// Parses the text of a server file; `path` is only for messages.
@@ -242,20 +247,37 @@ fn resolve(entry: &str) -> Result<Server, Fault> {
     if host.is_empty() || host.contains(char::is_whitespace) {
         return Err("no host; write one HOST:PORT".into());
     }
-    let found = (host, port)
+    let advice = "write a name, or an IPv4 address as four decimal numbers";
+    let host = canonical_host(host)
+        .ok_or_else(|| Fault::Wrong(format!("\"{host}\" is not a valid host; {advice}")))?;
+    let found = (host.as_str(), port)
         .to_socket_addrs()
         .map_err(|error| Fault::Unknown(format!("cannot look up the host: {error}")))?;
     let addresses: Vec<SocketAddr> = found.collect();
     let address = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
     let address = *address.ok_or_else(|| Fault::Unknown("the host has no address".to_owned()))?;
-    // The system takes a mere number for an address: "1" is 0.0.0.1.
-    if let IpAddr::V4(ip) = address.ip()
-        && ip.octets()[0] == 0
-        && !ip.is_unspecified()
-    {
-        return Err(Fault::Wrong(format!("\"{host}\" is not a valid host")));
-    }
     Ok(Server { name: entry.to_owned(), address, site: None })
+}
+
+/// Drops the leading zeros of an IPv4 address, which the resolver reads as octal. Returns `None` for other numeric
+/// forms, such as `127.1` and `0x7f000001`, and for control characters.
+fn canonical_host(host: &str) -> Option<String> {
+    if text::shown(host) != host {
+        return None;
+    }
+    let is_number = |part: &str| match part.strip_prefix("0x").or_else(|| part.strip_prefix("0X")) {
+        Some(digits) => digits.bytes().all(|digit| digit.is_ascii_hexdigit()),
+        None => part.bytes().all(|digit| digit.is_ascii_digit()),
+    };
+    // An IPv6 address may end in an IPv4 one.
+    let (prefix, tail) = host.split_at(host.rfind(':').map_or(0, |colon| colon + 1));
+    if !tail.split('.').all(is_number) || (!prefix.is_empty() && !tail.contains('.')) {
+        return Some(host.to_owned());
+    }
+    let octets = tail.split('.').map(|part| part.parse().ok().filter(|_| part.len() <= 3));
+    let octets: [u8; 4] = octets.collect::<Option<Vec<u8>>>()?.try_into().ok()?;
+    let ip = Ipv4Addr::from(octets);
+    (octets[0] != 0 || ip.is_unspecified()).then(|| format!("{prefix}{ip}"))
 }
 
 #[cfg(test)]
@@ -368,7 +390,7 @@ mod tests {
             list.txt line 3: ":4001": no host; write one HOST:PORT
             list.txt line 3: "::1:4001": an IPv6 address needs brackets: [ADDRESS]:PORT
             list.txt line 3: "a b:4001": write one HOST:PORT and at most one SITE (without a colon)
-            list.txt line 3: "1:4001": "1" is not a valid host
+            list.txt line 3: "1:4001": "1" is not a valid host; write a name, or an IPv4 address as four decimal numbers
             list.txt line 3: "127.0.0.1:4001 127.0.0.1:4002": write one HOST:PORT and at most one SITE (without a colon)
         "#]]
         .assert_eq(&all);

@@ -11,6 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use violet_client::servers;
+
 const NODES: u16 = 3;
 
 /// Whether a program can be started.
@@ -36,7 +38,7 @@ fn run(command: &mut Command) {
     text.lines().filter(|line| line.contains("... skipped")).for_each(|line| eprintln!("{line}"));
 }
 
-/// Runs a test program, with real nodes if there are any.
+/// Runs a test program, with real nodes if there are any. They require `client.key`, beside their server list.
 fn run_beside_nodes(folder: &Path, program: &[&str]) {
     let violet = Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet");
     if !violet.exists() {
@@ -46,6 +48,9 @@ fn run_beside_nodes(folder: &Path, program: &[&str]) {
     let port = ports::free(NODES).to_string();
     let mut cluster = Command::new(violet);
     cluster.args(["cluster", "--nodes", &NODES.to_string(), "--port", &port, "--dir"]).arg(folder);
+    let key = folder.join("client.key");
+    fs::write(&key, "a key for the language tests\n").expect("the folder is writable");
+    cluster.arg("--set").arg(format!("client-key-file={}", key.display()));
     run(cluster.arg("--").args(program));
 }
 
@@ -72,4 +77,68 @@ fn java() {
     let classes = classes.to_str().expect("text");
     run_beside_nodes(&folder, &["java", "-cp", classes, "VioletTest", "../vectors.txt"]);
     fs::remove_dir_all(folder).expect("it is there");
+}
+
+#[test]
+fn java_builds_as_a_jar_with_a_named_package() {
+    if !is_there("javac") || !is_there("jar") {
+        return eprintln!("skipped: needs javac and jar");
+    }
+    let folder = folder("jar");
+    let source = include_str!("../java/Violet.java");
+    fs::write(folder.join("Violet.java"), format!("package violet.client;\n{source}")).expect("writable");
+    run(Command::new("javac").arg("-d").arg(&folder).arg(folder.join("Violet.java")));
+    let jar = folder.join("violet.jar");
+    let mut archiver = Command::new("jar");
+    archiver.args(["--create", "--main-class", "violet.client.Violet", "--file"]).arg(&jar);
+    run(archiver.arg("-C").arg(&folder).arg("violet"));
+    run(Command::new("java").arg("-jar").arg(&jar).arg("--help"));
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
+#[test]
+fn the_python_package_has_the_version_of_the_crate() {
+    let line = format!("\nversion = \"{}\"\n", env!("CARGO_PKG_VERSION"));
+    assert!(include_str!("../python/pyproject.toml").contains(&line));
+}
+
+/// The Python and Java test programs run the same table.
+#[test]
+fn rust_reads_the_shared_server_lists() {
+    let folder = folder("lists");
+    let path = folder.join("servers.txt");
+    for case in include_str!("languages/server_lists.txt").lines().filter(|line| line.contains(" | ")) {
+        let [form, text, expected] = case.split(" | ").collect::<Vec<_>>()[..] else { panic!("{case}") };
+        let text = unescape(text);
+        let bytes: Vec<u8> = match form {
+            "utf-16le" => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            "utf-16be" => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            "iso-8859-1" => text.chars().map(|character| character as u8).collect(),
+            _ => text.clone().into_bytes(),
+        };
+        fs::write(&path, bytes).expect("writable");
+        match servers::find(if form == "inline" { &text } else { path.to_str().expect("text") }) {
+            Ok(found) => {
+                let addresses: Vec<_> =
+                    found.servers.iter().map(|server| server.address.to_string()).collect();
+                assert_eq!(addresses.join(" "), expected, "{case}");
+            }
+            Err(error) => {
+                let part = expected.strip_prefix("error: ");
+                assert!(part.is_some_and(|part| error.to_string().contains(part)), "{case}: {error}");
+            }
+        }
+    }
+    fs::write(&path, vec![b'#'; (4 << 20) + 1]).expect("writable");
+    assert!(servers::read_file(&path).is_err_and(|error| error.to_string().contains("size limit")));
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
+/// Replaces each `<HEX>` with that character.
+fn unescape(text: &str) -> String {
+    let character = |hex| char::from_u32(u32::from_str_radix(hex, 16).expect("hex")).expect("a character");
+    let parts = text.split(['<', '>']).enumerate();
+    parts
+        .map(|(index, part)| if index % 2 == 0 { part.to_owned() } else { character(part).to_string() })
+        .collect()
 }

@@ -22,6 +22,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.function.Function;
+import java.util.regex.Pattern;
 
 /**
  * Tests of java/Violet.java. languages.rs runs them; by hand, in this folder:
@@ -49,7 +50,13 @@ final class VioletTest {
         tests.put("requests are byte for byte right", () -> requests(vectors));
         tests.put("replies say what they should", () -> replies(vectors));
         tests.put("damaged and foreign replies are passed over", VioletTest::foreignReplies);
-        tests.put("a repeat has the same bytes and goes to another server", VioletTest::repeats);
+        tests.put("the first retry goes to the same server", VioletTest::repeats);
+        tests.put("a refusal with a cookie is answered with a seal", VioletTest::seals);
+        tests.put("client keys", VioletTest::keys);
+        tests.put("batches fit the datagram limit, and replies may be split", VioletTest::datagramLimit);
+        tests.put("a server that ignores batches gets single requests", VioletTest::silentBatches);
+        tests.put("a write is not resent after the reply window", VioletTest::replyWindow);
+        tests.put("a call has one deadline", VioletTest::deadlines);
         tests.put("silence is a time-out, and a silent server is asked last", VioletTest::silence);
         tests.put("an overloaded server is left alone as long as it wants", VioletTest::overload);
         tests.put("writes have session IDs and keep them after overload", VioletTest::sessions);
@@ -303,24 +310,142 @@ final class VioletTest {
     }
 
     private static void repeats() throws Exception {
-        List<byte[]> all = Collections.synchronizedList(new ArrayList<>());
-        Function<byte[], List<byte[]>> script = request -> {
-            all.add(request);
-            return 1 < all.size() ? List.of(reply(request, "")) : List.of();
-        };
-        try (Server one = new Server(script); Server other = new Server(script);
-                Violet violet = new Violet(List.of(one.address(), other.address()), SHORT, PATIENT)) {
-            violet.put("key", "value");
-            equal(List.of(one.received.size(), other.received.size()), List.of(1, 1));
-            equal(Arrays.toString(one.received.get(0)), Arrays.toString(other.received.get(0)));
+        // Of two attempts, the second also goes to the next server.
+        for (Duration[] waits : new Duration[][] {{SHORT, SHORT, PATIENT}, {SHORT, PATIENT}}) {
+            List<String> all = Collections.synchronizedList(new ArrayList<>());
+            Function<byte[], List<byte[]>> script = request -> {
+                synchronized (all) {
+                    all.add(Arrays.toString(request));
+                    return all.size() == 3 ? List.of(reply(request, "")) : List.of();
+                }
+            };
+            try (Server one = new Server(script); Server other = new Server(script);
+                    Violet violet = new Violet(List.of(one.address(), other.address()), waits)) {
+                violet.put("key", "value");
+                equal(one.received.size() * other.received.size(), 2);
+                equal(all.stream().distinct().count(), 1L);
+            }
         }
+    }
+
+    private static byte[] unsealed(byte[] datagram) {
+        return datagram[0] == (byte) 0xf5 ? Arrays.copyOfRange(datagram, 49, datagram.length) : datagram;
+    }
+
+    private static Violet.Options patient() {
+        return new Violet.Options().waits(PATIENT);
+    }
+
+    private static void seals() throws Exception {
+        byte[] key = bytes("0123456789abcdef");
+        byte[] cookie = unhex("03*16");
+        // The example in docs/reference/protocol.md.
+        equal(Arrays.toString(Violet.Wire.seal(Violet.Wire.mac(key), 1, 2, cookie, bytes("request"))), Arrays.toString(
+            unhex("f5564175746806 01 00000001 00000002 2a 03*16 ce7c7dd61cd960ad53de4239f0564076 72657175657374")));
+        // The status, whether the client has a key, the datagrams sent, and the message.
+        Object[][] cases = {
+            {0x30, false, 4, "not verified"}, {0x31, true, 4, "client key is required"},
+            {0x31, false, 1, "client key is required"}, {0x33, true, 1, "allow-clients"},
+            {0x34, true, 1, "wrong client key"},
+        };
+        for (Object[] one : cases) {
+            Violet.Options options = (Boolean) one[1] ? patient().clientKey(key) : patient();
+            try (Server server = new Server(request -> List.of(reply(unsealed(request), (int) one[0], cookie, null)));
+                    Violet violet = new Violet(server.address(), options)) {
+                says(fails(Violet.RefusedException.class, () -> violet.get("key")), (String) one[3]);
+                equal(server.received.size(), one[2]);
+                for (int counter = 1; counter < server.received.size(); counter++) {
+                    equal(ByteBuffer.wrap(server.received.get(counter)).getInt(8), counter);
+                }
+            }
+        }
+    }
+
+    private static void keys() throws Exception {
+        patient().clientKey(new byte[16]).clientKey(new byte[4096]);
+        says(fails(Violet.ClientKeyException.class, () -> patient().clientKey(new byte[4097])), "4097 bytes");
+        says(fails(Violet.ClientKeyException.class, () -> patient().clientKey(bytes("\ufeff 123\u000b \t\f\r\n"))),
+            "the client key has 5 bytes; allowed: 16 to 4096");
+        says(fails(Violet.ClientKeyException.class, () -> patient().clientKeyFile(Path.of("no-such-file"))),
+            "cannot read client key no-such-file");
+    }
+
+    private static List<String> numbers(int count) {
+        String[] keys = new String[count];
+        Arrays.setAll(keys, Integer::toString);
+        return List.of(keys);
+    }
+
+    private static void datagramLimit() throws Exception {
+        Function<byte[], List<byte[]>> script = datagram -> {
+            byte[] request = unsealed(datagram);
+            if (request == datagram) {
+                return List.of(reply(request, 0x30, new byte[16], null));
+            }
+            List<byte[]> parts = new ArrayList<>();
+            for (byte[] one : batched(request)) {
+                ByteArrayOutputStream value = new ByteArrayOutputStream();
+                add(value, parts.size(), reply(one, ""));
+                value.writeBytes(unhex("ff*5"));
+                parts.add(reply(request, 0, value.toByteArray(), null));
+            }
+            return parts.isEmpty() ? List.of(reply(request, "")) : parts;
+        };
+        try (Server server = new Server(script);
+                Violet violet = new Violet(server.address(), patient().datagramBytes(1232))) {
+            equal(violet.removeMany(numbers(100)), Collections.nCopies(100, true));
+            equal(server.received.size(), 2 * 4);
+            equal(server.received.stream().allMatch(datagram -> datagram.length <= 1232), true);
+            equal(ByteBuffer.wrap(server.received.get(0)).getLong(2), 0xf55642746368_04d0L);
+        }
+        fails(IllegalArgumentException.class, () -> patient().datagramBytes(511));
+        fails(IllegalArgumentException.class, () -> patient().datagramBytes(59_001));
+    }
+
+    private static void silentBatches() throws Exception {
+        try (Server server = new Server(one -> batched(one).isEmpty() ? List.of(reply(one, "")) : List.of());
+                Violet violet = new Violet(server.address(), SHORT, PATIENT)) {
+            violet.putMany(Map.of("a", "text", "b", new byte[1]));
+            violet.getMany(List.of("a", "b"));
+            equal(new ArrayList<>(server.received).stream().filter(one -> !batched(one).isEmpty()).count(), 1L);
+        }
+    }
+
+    private static void replyWindow() throws Exception {
+        try (Server server = new Server(request -> List.of());
+                Violet violet = new Violet(server.address(), SHORT, SHORT, SHORT)) {
+            violet.resendAgeMsMax = 10;
+            says(fails(Violet.TimedOutException.class, () -> violet.remove("key")), "after 1 attempt");
+            says(fails(Violet.TimedOutException.class, () -> violet.get("key")), "after 3 attempts");
+        }
+        try (Server server = new Server(request -> List.of(reply(request, 3, null, 5_000)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            violet.resendAgeMsMax = 4_000;
+            fails(Violet.OverloadedException.class, () -> violet.remove("key"));
+            equal(server.received.size(), 1);
+        }
+    }
+
+    private static void deadlines() throws Exception {
+        try (Server server = new Server(request -> List.of());
+                Violet limited = new Violet(server.address(), patient().deadline(SHORT));
+                Violet violet = new Violet(server.address(), SHORT, SHORT)) {
+            says(fails(Violet.TimedOutException.class, () -> limited.get("key")), "deadline of 20 ms");
+            says(fails(Violet.SomeFailedException.class, () -> limited.getMany("a", "b")), "deadline of 20 ms");
+            Violet.SomeFailedException failed =
+                fails(Violet.SomeFailedException.class, () -> violet.removeMany(numbers(10_000)));
+            says(failed.errors().get(9_999), "no server replied for 60 ms");
+            equal(server.received.size() < 600, true);
+        }
+        fails(IllegalArgumentException.class, () -> patient().deadline(Duration.ZERO));
     }
 
     private static void silence() throws Exception {
         try (Server silent = new Server(request -> List.of());
+                Server other = new Server(request -> List.of());
                 Server good = new Server(request -> List.of(reply(request, "")));
                 Violet alone = new Violet(silent.address(), SHORT, SHORT);
-                Violet both = new Violet(silent.address() + "," + good.address(), Duration.ofMillis(100), PATIENT)) {
+                Violet both = new Violet(other.address() + "," + good.address(), Duration.ofMillis(100), PATIENT)) {
             says(fails(Violet.TimedOutException.class, () -> alone.get("key")),
                 "no reply from " + silent.address() + " after 2 attempts");
             String[] keys = new String[200];
@@ -329,12 +454,11 @@ final class VioletTest {
                 fails(Violet.SomeFailedException.class, () -> alone.getMany(keys));
             equal(failed.errors().size(), 200);
             equal(failed.errors().get(199) instanceof Violet.TimedOutException, true);
-            int before = silent.received.size();
             for (int round = 0; round < 50; round++) {
                 both.put("key", "value");
             }
             // Once, if the machine is not so busy that the good one seems silent, too. By chance it would be 25 times.
-            equal(silent.received.size() < before + 10, true);
+            equal(other.received.size() < 10, true);
         }
     }
 
@@ -382,11 +506,17 @@ final class VioletTest {
             return List.of(reply(request, 0, value.toByteArray(), null));
         };
         try (Server server = new Server(script); Violet violet = new Violet(server.address(), PATIENT)) {
-            String[] keys = new String[4098];
-            Arrays.setAll(keys, Integer::toString);
-            violet.removeMany(keys);
-            ByteBuffer last = ByteBuffer.wrap(batched(server.received.get(64)).get(1));
-            equal(List.of(last.getInt(2) >>> 8, last.getInt(12), (int) last.getShort(16)), List.of(0xf55653, 4097, 1));
+            violet.removeMany(numbers(4098));
+            int sequence = 0;
+            for (byte[] datagram : server.received) {
+                for (byte[] one : batched(datagram)) {
+                    ByteBuffer id = ByteBuffer.wrap(one);
+                    equal(List.of(id.getInt(2) >>> 8, id.getInt(12)), List.of(0xf55653, sequence));
+                    // The lag covers the request's own batch, and no more than the window.
+                    equal(sequence++ % 64 <= id.getShort(16) && id.getShort(16) < 1024, true);
+                }
+            }
+            equal(sequence, 4098);
         }
         Violet.Session session = new Violet.Session();
         session.sequence = -1;
@@ -461,6 +591,7 @@ final class VioletTest {
             fails(Violet.LengthException.class, () -> violet.put("key", new byte[10_001]));
             Map<String, byte[]> values = Map.of("good", new byte[0], "key", new byte[10_001]);
             fails(Violet.LengthException.class, () -> violet.putMany(values));
+            fails(IllegalArgumentException.class, () -> violet.putMany(Map.of("key", 7)));
             fails(NullPointerException.class, () -> violet.put("key", (byte[]) null));
             equal(violet.getMany(new String[0]), List.of());
             violet.close();
@@ -472,32 +603,35 @@ final class VioletTest {
     private static void lists() throws Exception {
         Path file = Files.createTempFile("servers", ".txt");
         try {
-            Files.writeString(file, "\ufeff# \u00e9\r\n127.0.0.1:4001\r\n\r\n  127.0.0.2:4002 \t\n[::1]:4003\t# spare\n"
-                + "gone.invalid:1\n127.0.0.1:4 site");
-            equal(new Violet(file.toString()).servers(),
-                List.of("127.0.0.1:4001", "127.0.0.2:4002", "[::1]:4003", "127.0.0.1:4"));
-            Map<String, String> wrong = new LinkedHashMap<>();
-            wrong.put("", "the server list is empty");
-            wrong.put("\ufeff\r\n# nobody\r\n", "the server list is empty");
-            wrong.put("gone.invalid:1", "line 1: \"gone.invalid:1\": cannot look up the host");
-            wrong.put("127.0.0.1:1\n\n127.0.0.1", "line 3: \"127.0.0.1\": no port");
-            wrong.put("127.0.0.1:0", "port \"0\" is not a number from 1 to 65535");
-            wrong.put("127.0.0.1:65536", "port \"65536\" is not");
-            wrong.put("127.0.0.1:+1", "port \"+1\" is not");
-            wrong.put(":4001", "no host");
-            wrong.put("::1:4001", "needs brackets");
-            wrong.put("127.0.0.1:4001 127.0.0.1:4002", "one HOST:PORT");
-            for (Map.Entry<String, String> one : wrong.entrySet()) {
-                Files.writeString(file, one.getKey());
-                says(fails(Violet.ServersException.class, () -> new Violet(file.toString())), one.getValue());
+            for (String line : Files.readAllLines(Path.of("server_lists.txt"))) {
+                String[] columns = line.split(" \\| ");
+                if (columns.length == 3) {
+                    list(file, columns[0], columns[1], columns[2]);
+                }
             }
+            list(file, "utf-8", "#".repeat((4 << 20) + 1), "error: size limit");
+            list(file, "utf-8", "gone.invalid:1", "error: line 1: \"gone.invalid:1\": cannot look up the host");
         } finally {
             Files.delete(file);
         }
-        equal(new Violet("127.0.0.1:1, localhost:2,").servers(), List.of("127.0.0.1:1", "localhost:2"));
-        says(fails(Violet.ServersException.class, () -> new Violet("no-such-file")), "neither an existing file");
-        says(fails(Violet.ServersException.class, () -> new Violet("")), "the server list is empty");
+        equal(new Violet("127.0.0.1:1, gone.invalid:1,localhost:2").servers(), List.of("127.0.0.1:1", "localhost:2"));
         says(fails(Violet.ServersException.class, () -> new Violet(List.of())), "the server list is empty");
+    }
+
+    private static void list(Path file, String form, String escaped, String expected) throws Exception {
+        String text = Pattern.compile("<(\\w+)>").matcher(escaped)
+            .replaceAll(hex -> Character.toString(Integer.parseInt(hex.group(1), 16)));
+        String given = form.equals("inline") ? text : Files.write(file, text.getBytes(form)).toString();
+        if (expected.startsWith("error: ")) {
+            says(fails(Violet.ServersException.class, () -> new Violet(given)), expected.substring(7));
+            return;
+        }
+        List<String> found = new ArrayList<>();
+        for (Violet.Server server : new Violet(given).servers) {
+            String host = server.address.getAddress().getHostAddress().replace("0:0:0:0:0:0:0:1", "[::1]");
+            found.add(host + ":" + server.address.getPort());
+        }
+        equal(String.join(" ", found), expected);
     }
 
     // A real cluster
@@ -508,11 +642,32 @@ final class VioletTest {
         Arrays.fill(waits, Duration.ofSeconds(5));
         waits[0] = Duration.ofMillis(150);
         waits[1] = Duration.ofMillis(450);
-        try (Violet violet = new Violet(servers, waits)) {
+        Path key = Path.of(servers).resolveSibling("client.key");
+        Violet.Options options = new Violet.Options().waits(waits);
+        if (Files.exists(key)) {
+            try (Violet keyless = new Violet(servers, options);
+                    Violet wrong = new Violet(servers, options.clientKey(new byte[16]))) {
+                says(fails(Violet.RefusedException.class, () -> keyless.put("k", "")), "client key is required");
+                says(fails(Violet.SomeFailedException.class, () -> wrong.getMany("a", "b")), "wrong client key");
+            }
+            options.clientKeyFile(key);
+        }
+        try (Violet violet = new Violet(servers, options)) {
+            commandLine(violet, key);
             values(violet);
             many(violet);
             death(violet, Path.of(servers).resolveSibling("pids.txt"));
         }
+    }
+
+    private static void commandLine(Violet violet, Path key) throws Exception {
+        violet.put("from a shell", "value");
+        ProcessBuilder command = new ProcessBuilder(Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+            "-cp", System.getProperty("java.class.path"), "Violet", "get", "from a shell");
+        command.environment().put("VIOLET_CLIENT_KEY_FILE", Files.exists(key) ? key.toString() : "");
+        Process process = command.redirectError(ProcessBuilder.Redirect.INHERIT).start();
+        equal(new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8), "value");
+        equal(process.waitFor(), 0);
     }
 
     private static void values(Violet violet) {

@@ -6,6 +6,7 @@ and kills its first node.
 
 import ast
 import contextlib
+import errno
 import os
 import pickle
 import re
@@ -23,6 +24,7 @@ import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Dict, NamedTuple, Optional
+from unittest import mock
 
 HERE = Path(__file__).resolve().parent
 CLIENT = HERE.parent.parent
@@ -31,6 +33,10 @@ sys.path.insert(0, str(CLIENT / "python"))
 import violet  # noqa: E402
 
 SERVERS = os.environ.pop("VIOLET_SERVERS", None)
+# The real nodes require this key, if it exists.
+KEY_FILE = Path(SERVERS).with_name("client.key") if SERVERS else None
+KEY_FILE = KEY_FILE if KEY_FILE and KEY_FILE.exists() else None
+KEY = b"0123456789abcdef"
 # Waits so long that a busy machine does not reach them, where a test is not about them.
 PATIENT = (20.0,)
 
@@ -228,9 +234,22 @@ def batch_reply(datagram, replies):
     return reply(datagram, value=b"".join(parts))
 
 
+def unsealed(datagram: bytes) -> bytes:
+    return datagram[49:] if datagram.startswith(b"\xf5VAuth") else datagram
+
+
+def verifying(datagram: bytes) -> list:
+    """The script of a node with verify-source that splits batch replies into one padded part per request."""
+    request = unsealed(datagram)
+    if request == datagram:
+        return [reply(request, 0x30, os.urandom(16))]
+    entries = [struct.pack("<BH", place, 31) + reply(one) for place, one in enumerate(batched(request) or [])]
+    return [reply(request, value=entry + b"\xff" * 5) for entry in entries] or [reply(request)]
+
+
 class Scripted(unittest.TestCase):
-    def client(self, *servers, waits=PATIENT):
-        client = violet.Client([server.address for server in servers], waits)
+    def client(self, *servers, waits=PATIENT, **options):
+        client = violet.Client([server.address for server in servers], waits, **options)
         self.addCleanup(client.close)
         return client
 
@@ -248,19 +267,127 @@ class Scripted(unittest.TestCase):
             self.assertEqual([client.get("a"), client.get("b")], [b"right", b"right"])
             self.assertEqual(len(server.received), 2)
 
-    def test_a_repeat_has_the_same_bytes_and_goes_to_another_server(self):
-        gate = threading.Lock()
-        first = []
+    def test_the_first_retry_goes_to_the_same_server(self) -> None:
+        sent = []
+        with mock.patch.object(violet._Channel, "send", lambda _, datagram, to, now: sent.append((to, datagram))):
+            for waits, expected in [((0.001,) * 5, [0, 0, 2, 3, 0]), ((0.001,) * 2, [0, 0, 2])]:
+                sent.clear()
+                with violet.Client("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", waits) as client:
+                    self.assertRaises(violet.TimedOut, client.get, "key")
+                self.assertEqual([sent.index(one) for one in sent], expected)
+                self.assertEqual(len({datagram for _, datagram in sent}), 1)
 
-        def script(request):
-            with gate:
-                first.append(request)
-                return [reply(request)] if 1 < len(first) else []
+    def test_a_silent_batch_is_followed_by_single_requests_to_the_same_server(self) -> None:
+        def script(request: bytes) -> list:
+            return [] if batched(request) else [reply(request)]
 
         with Server(script) as one, Server(script) as other:
-            self.client(one, other, waits=(0.02, 20.0)).put("key", "value")
-            self.assertEqual(one.received, other.received)
-            self.assertEqual(len(one.received), 1)
+            client = self.client(one, other, waits=(0.02, 20.0, 20.0))
+            client.remove_many(["a", "b"])
+            self.assertIn([], (one.received, other.received))
+            batch, *singles = one.received or other.received
+            self.assertEqual(set(batched(batch)), set(singles))
+            client.remove_many(["a", "b"])
+            self.assertEqual([request for request in one.received + other.received if batched(request)], [batch])
+
+    def test_the_seal_is_that_of_the_protocol_page(self) -> None:
+        example = "f5564175746806 01 00000001 00000002 2a 03*16 ce7c7dd61cd960ad53de4239f0564076 72657175657374"
+        self.assertEqual(violet._seal(KEY, 1, 2, b"\x03" * 16, b"request"), unhex(example))
+
+    def test_refusals_are_answered_three_times_at_most_and_name_their_cause(self) -> None:
+        for status, key, count, cause in [
+            (0x30, None, 4, "not verified"),
+            (0x31, KEY, 4, "client key is required"),
+            (0x31, None, 1, "client key is required"),
+            (0x33, KEY, 1, "allow-clients"),
+            (0x34, KEY, 1, "wrong client key"),
+        ]:
+            with Server(lambda request: [reply(unsealed(request), status, bytes(16))]) as server:
+                self.assertRaisesRegex(violet.Refused, cause, self.client(server, client_key=key).get, "key")
+                seals = [struct.unpack_from(">BI", datagram, 7) for datagram in server.received[1:]]
+                self.assertEqual(seals, [(key is not None, counter) for counter in range(1, count)])
+
+    def test_a_cookie_is_dropped_when_it_is_old_or_unsupported(self) -> None:
+        with Server(verifying) as server:
+            client = self.client(server)
+            client.get("key")
+            client._idle[0].grants[server.address].received_at -= 60
+            client.get("key")
+            server.script = lambda request: [request[:16] + b"\x05"] * (request[0] == 0xF5) + [reply(unsealed(request))]
+            client.get("key")
+            client.get("key")
+            self.assertEqual([request[0] == 0xF5 for request in server.received], [0, 1, 0, 1, 1, 0])
+
+    def test_editors_do_not_change_a_key_and_its_length_is_bounded(self) -> None:
+        self.assertEqual(violet._client_key(None, b"\xef\xbb\xbf " + KEY + b"\v \t\f\r\n"), b" " + KEY + b"\v")
+        self.assertEqual(violet._client_key(None, "x" * 4096), b"x" * 4096)
+        for path, key, why in [
+            (None, KEY[1:], "has 15 bytes; allowed: 16 to 4096"),
+            (None, bytes(4097), "has 4097 bytes"),
+            ("no-such-file", None, "cannot read client key no-such-file"),
+            (__file__, None, "size limit"),
+            (__file__, KEY, "not both"),
+        ]:
+            self.assertRaisesRegex(violet.ClientKeyError, why, violet._client_key, path, key)
+
+    def test_sealed_batches_need_no_fragments_off_loopback(self) -> None:
+        with Server(verifying) as server:
+            client = self.client(server)
+            client._servers = [one._replace(is_loopback=False) for one in client._servers]
+            self.assertEqual(client.remove_many(map(str, range(100))), [True] * 100)
+            self.assertEqual(len(server.received), 2 * 4)
+            self.assertLessEqual(max(map(len, server.received)), 1232)
+            self.assertEqual(id_of(server.received[0])[:8], b"\xf5VBtch" + struct.pack(">H", 1232))
+            for options in [{"datagram_bytes": 511}, {"datagram_bytes": 59_001}, {"deadline": 0}, {"waits": ()}]:
+                self.assertRaises(ValueError, self.client, server, **options)
+
+    def test_the_window_follows_the_receive_buffer(self) -> None:
+        sent = []
+        with mock.patch.object(violet._Channel, "send", lambda _, datagram, to, now: sent.append(datagram)):
+            for granted, expected in [(1 << 16, 2), (1 << 22, 12)]:
+                sent.clear()
+                with mock.patch.object(socket.socket, "getsockopt", return_value=granted):
+                    with violet.Client("127.0.0.1:1") as client:
+                        channel = client._take_channel()
+                requests = [violet._Request(violet._PUT, bytes([key]), bytes(10_000)) for key in range(50)]
+                violet._Call(client, channel, requests).transmit()
+                channel.socket.close()
+                self.assertEqual(len(sent), expected)
+
+    def test_a_datagram_that_the_system_refuses_fails_at_once(self) -> None:
+        with mock.patch.object(violet._Channel, "send", side_effect=OSError(errno.EMSGSIZE, "too long")) as send:
+            with violet.Client("127.0.0.1:1", PATIENT) as client:
+                self.assertRaisesRegex(violet.SomeFailed, "cannot send .*: too long", client.get_many, ["a", "b"])
+            self.assertEqual(send.call_count, 3)
+
+    def test_a_write_is_not_resent_after_the_reply_window(self) -> None:
+        with mock.patch.object(violet, "_RESEND_AGE_MAX", 0.01), Server(lambda request: []) as server:
+            client = self.client(server, waits=(0.02,) * 3)
+            self.assertRaisesRegex(violet.TimedOut, "after 1 attempt", client.remove, "key")
+            self.assertRaisesRegex(violet.TimedOut, "after 3 attempts", client.get, "key")
+        with mock.patch.object(violet, "_RESEND_AGE_MAX", 4), Server(lambda one: [reply(one, 3, wait=5000)]) as server:
+            self.assertRaises(violet.Overloaded, self.client(server).remove, "key")
+            self.assertEqual(len(server.received), 1)
+
+    def test_a_call_has_one_deadline(self) -> None:
+        with Server(lambda request: []) as server:
+            limited = self.client(server, deadline=0.02)
+            self.assertRaisesRegex(violet.TimedOut, "deadline of 0.02 s", limited.get, "key")
+            self.assertRaisesRegex(violet.SomeFailed, "deadline of 0.02 s", limited.get_many, ["a", "b"])
+            with self.assertRaises(violet.SomeFailed) as raised:
+                self.client(server, waits=(0.02, 0.02)).remove_many(map(str, range(10_000)))
+            self.assertEqual(str(raised.exception.errors[9_999]), "no server replied for 0.06 s")
+            self.assertLess(len(server.received), 600)
+
+    def test_a_mixed_list_fails_over_between_address_families(self) -> None:
+        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent, Server(lambda one: [reply(one)]) as server:
+            try:
+                silent.bind(("::1", 0))
+            except OSError:
+                self.skipTest("no IPv6 loopback")
+            with violet.Client([silent.getsockname()[:2], server.address], (0.01, 20.0)) as client:
+                client._turns = lambda: client._servers
+                client.get("key")
 
     def test_a_silent_server_is_asked_last(self):
         with Server(lambda request: []) as silent, Server(lambda request: [reply(request)]) as good:
@@ -314,7 +441,7 @@ class Scripted(unittest.TestCase):
             self.assertRaises(violet.Overloaded, self.client(server).put, "key", "value")
             self.assertEqual(len(set(server.received)), 11)
 
-    def test_session_ids_acknowledge_earlier_windows(self) -> None:
+    def test_session_ids_acknowledge_earlier_replies(self) -> None:
         ids = []
 
         def script(request: bytes) -> list:
@@ -325,18 +452,37 @@ class Scripted(unittest.TestCase):
         with Server(script) as server:
             self.client(server).remove_many(str(number) for number in range(4098))
         session = b"\xf5VS" + ids[0][0][3:]
-        self.assertEqual(sorted(ids), [(session, number, number % 4096) for number in range(4098)])
+        self.assertEqual([id[:2] for id in ids], [(session, number) for number in range(4098)])
+        # The lag covers the request's own batch, and no more than the window.
+        self.assertTrue(all(number % 64 <= lag < 1024 for _, number, lag in ids))
+
+    def test_the_window_slides_past_an_unanswered_request_without_acknowledging_it(self) -> None:
+        ids = []
+
+        def script(request: bytes) -> list:
+            requests = batched(request) or [request]
+            ids.extend(struct.unpack(">10sIH", id_of(one))[1:] for one in requests)
+            replies = [reply(one) for one in requests]
+            if len(server.received) == 1:
+                held.append(replies[0])
+                return [batch_reply(request, list(enumerate(replies))[1:])]
+            return replies + (held if len(ids) == 2000 else [])
+
+        held: list = []
+        with Server(script) as server:
+            self.client(server, datagram_bytes=512).remove_many(map(str, range(2000)))
+        self.assertEqual(ids, [(number, number) for number in range(2000)])
 
     def test_a_wrap_a_concurrent_call_and_a_fork_get_new_sessions(self) -> None:
         with Server(lambda request: [reply(request)]) as server:
             client = self.client(server)
             client.remove("first")
-            client._sessions[0].sequence = (1 << 32) - 1
+            client._idle[0].session.sequence = (1 << 32) - 1
             client.remove("last")
             client.remove("wrapped")
-            with client._in_session([violet._Request(violet._REMOVE, b"slow")]):
+            with client._take_channel().socket:
                 client.remove("concurrent")
-            client._sessions[-1].process += 1
+            client._idle[-1].process += 1
             client.remove("forked")
             sessions = [id_of(request)[:10] for request in server.received]
             self.assertEqual([sessions.index(session) for session in sessions], [0, 0, 2, 3, 4])
@@ -439,11 +585,20 @@ class Lists(unittest.TestCase):
                 self.assertEqual(client.servers, same.servers)
                 return client.servers
 
-    def test_files_of_all_kinds(self):
-        text = "\ufeff# é\r\n127.0.0.1:4001\r\n\r\n  127.0.0.2:4002 \t\n[::1]:4003\t# spare\n127.0.0.1:4 site"
-        wanted = ["127.0.0.1:4001", "127.0.0.2:4002", "[::1]:4003", "127.0.0.1:4"]
-        self.assertEqual(self.servers(text.encode()), wanted)
-        self.assertEqual(self.servers(b"# \xff\n127.0.0.1:1"), ["127.0.0.1:1"])
+    def test_the_shared_cases(self) -> None:
+        cases = [line.split(" | ") for line in (HERE / "server_lists.txt").read_text().splitlines() if " | " in line]
+        for form, escaped, expected in [*cases, ("utf-8", "#" * ((4 << 20) + 1), "error: size limit")]:
+            text = re.sub(r"<(\w+)>", lambda found: chr(int(found[1], 16)), escaped)
+            with self.subTest(escaped[:60]), tempfile.TemporaryDirectory() as folder, warnings.catch_warnings():
+                warnings.simplefilter("ignore")
+                path = Path(folder) / "servers.txt"
+                path.write_bytes(b"" if form == "inline" else text.encode(form))
+                given = text if form == "inline" else path
+                if expected.startswith("error: "):
+                    self.assertRaisesRegex(violet.ServersError, re.escape(expected[7:]), violet.Client, given)
+                else:
+                    found = [violet._joined(*server.address[:2]) for server in violet._find_servers(given)]
+                    self.assertEqual(" ".join(found), expected)
 
     def test_lists_of_all_kinds(self):
         texts, pairs = ["127.0.0.1:1", "localhost:2"], [("127.0.0.1", 1), ("localhost", 2)]
@@ -469,19 +624,6 @@ class Lists(unittest.TestCase):
         self.assertRegex(why, "^violet.py: the key has 33 bytes")
 
     def test_what_is_no_list_is_named(self):
-        for text, why in [
-            (b"", "the server list is empty"),
-            (b"\xef\xbb\xbf\r\n# nobody\r\n", "the server list is empty"),
-            (b"127.0.0.1:1\n\n127.0.0.1", 'line 3: "127.0.0.1": no port'),
-            (b"127.0.0.1:0", 'port "0" is not a number from 1 to 65535'),
-            (b"127.0.0.1:65536", 'port "65536" is not'),
-            (b"127.0.0.1:+1", 'port "\\+1" is not'),
-            (b":4001", "no host"),
-            (b"::1:4001", "needs brackets"),
-            (b"a b:4001", "one HOST:PORT"),
-            (b"127.0.0.1:4001 127.0.0.1:4002", "one HOST:PORT"),
-        ]:
-            self.assertRaisesRegex(violet.ServersError, why, self.servers, text)
         self.assertRaisesRegex(violet.ServersError, "neither an existing file", violet.Client, "no-such-file")
         for nobody in ["", []]:
             self.assertRaisesRegex(violet.ServersError, "the server list is empty", violet.Client, nobody)
@@ -493,6 +635,7 @@ class Cluster(unittest.TestCase):
     """Real nodes. The parts run in this order, because the last one kills a node."""
 
     def test_it_goes_on_when_a_node_is_killed(self):
+        self.access_control()
         self.values_and_keys_of_all_kinds()
         self.many_keys()
         self.the_command_line()
@@ -500,8 +643,14 @@ class Cluster(unittest.TestCase):
 
     def setUp(self):
         # Many times as patient as usual: on a busy machine nodes stand aside.
-        self.client = violet.Client(SERVERS, violet.WAITS + (5.0,) * 8)
+        self.client = violet.Client(SERVERS, violet.WAITS + (5.0,) * 8, client_key_file=KEY_FILE)
         self.addCleanup(self.client.close)
+
+    def access_control(self) -> None:
+        for key, cause in [(None, "client key is required"), (KEY, "wrong client key")] if KEY_FILE else []:
+            with violet.Client(SERVERS, self.client._waits, client_key=key) as client:
+                self.assertRaisesRegex(violet.Refused, cause, client.put, "k", "refused")
+                self.assertRaisesRegex(violet.SomeFailed, cause, client.put_many, {"k": "refused", "l": ""})
 
     def values_and_keys_of_all_kinds(self):
         keys = ["k", "schlüssel 鍵 🔑", b"\x00\xff\n", "x" * 32, b"\x00" * 32]
@@ -522,11 +671,12 @@ class Cluster(unittest.TestCase):
         self.assertEqual(self.client.get_many([*values, "none", "twice"]), [*values.values(), None, b"last"])
         self.assertEqual(self.client.remove_many(["twice", "none", "twice"]), [True, False, False])
         # It knew batches, or the test was about something else.
-        self.assertTrue(self.client._takes_batches)
+        self.assertLess(self.client._batches_from, float("inf"))
 
     def the_command_line(self):
         def run(*arguments, given=b""):
             command = [sys.executable, str(CLIENT / "python" / "violet.py"), "--servers", SERVERS, *arguments]
+            command += ["--client-key-file", str(KEY_FILE)] if KEY_FILE else []
             done = subprocess.run(command, input=given, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
             return done.returncode, done.stdout
 
