@@ -473,6 +473,14 @@ class Scripted(unittest.TestCase):
             self.client(server, datagram_bytes=512).remove_many(map(str, range(2000)))
         self.assertEqual(ids, [(number, number) for number in range(2000)])
 
+    def test_the_window_stops_before_the_lag_overflows(self) -> None:
+        def script(request: bytes) -> list:
+            return [reply(one) for one in batched(request) or [request] if id_of(one)[10:14] != bytes(4)]
+
+        with mock.patch.object(violet, "_LAG_MAX", 128), Server(script) as server:
+            self.assertRaises(violet.SomeFailed, self.client(server, deadline=0.1).remove_many, map(str, range(300)))
+            self.assertLessEqual(sum(len(batched(request) or [request]) for request in server.received), 128)
+
     def test_a_wrap_a_concurrent_call_and_a_fork_get_new_sessions(self) -> None:
         with Server(lambda request: [reply(request)]) as server:
             client = self.client(server)
