@@ -1073,8 +1073,11 @@ public final class Violet implements AutoCloseable {
             // Any member may reply on behalf of the server that was asked.
             SocketAddress asked = flight != null && flight.isBatch() ? flight.server.address : sender;
             for (SocketAddress address : List.of(sender, asked)) {
-                silent.remove(address);
                 unresponsive.remove(address);
+                // A server that needed a retry stays last. Behind NAT, this favours those that relay replies already.
+                if (request == null || request.timeouts == 0) {
+                    silent.remove(address);
+                }
             }
             if (REFUSALS.containsKey(reply.status)) {
                 if (flight != null) {

@@ -253,7 +253,7 @@ class Client:
         if datagram_bytes is not None and datagram_bytes not in range(_BATCH_BYTES_MIN, _BATCH_BYTES_MAX + 1):
             allowed = "allowed: %d to %d" % (_BATCH_BYTES_MIN, _BATCH_BYTES_MAX)
             raise ValueError("datagram_bytes is %r; %s" % (datagram_bytes, allowed))
-        self._deadline = deadline
+        self._deadline = deadline or math.inf
         self._datagram_bytes = int(datagram_bytes or 0)
         self._client_key = _client_key(client_key_file, client_key)
         self._servers = _in_one_family(_find_servers(servers))
@@ -536,7 +536,7 @@ class _Call:
         # No flight or pause ends before this.
         self.timer = math.inf
         self.answered_at = time.monotonic()
-        self.deadline = self.answered_at + (client._deadline or math.inf)
+        self.deadline = self.answered_at + client._deadline
         # The time for one batch and one retry schedule. A lone request ends by itself.
         self.patience = client._waits[0] + sum(client._waits) if 1 < len(requests) else math.inf
         last: Dict[bytes, _Request] = {}
@@ -683,16 +683,18 @@ class _Call:
         reply = _decode_reply(datagram, _joined(sender[0].replace("::ffff:", ""), sender[1]))
         if reply is None:
             return True
-        flight = self.flights.get(reply.id)
+        flight, request = self.flights.get(reply.id), self.pending.get(reply.id)
         # Any member may reply on behalf of the server that was asked.
         for address in [sender, flight.server.address] if flight and flight.is_batch else [sender]:
-            self.client._silent.pop(address, None)
             self.unresponsive.discard(address)
+            # A server that needed a retry stays last. Behind NAT, this favours those that relay replies already.
+            if request is None or request.timeouts == 0:
+                self.client._silent.pop(address, None)
         if reply.status in _REFUSALS:
             if flight is not None:
                 self.on_refusal(flight, reply, sender)
-        elif reply.id in self.pending:
-            self.on_single_reply(self.pending[reply.id], reply)
+        elif request is not None:
+            self.on_single_reply(request, reply)
         elif reply.id.startswith(_SPLIT_MAGIC):
             self.on_batch_reply(flight, reply)
         return True

@@ -17,6 +17,8 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -52,6 +54,7 @@ final class VioletTest {
         tests.put("damaged and foreign replies are passed over", VioletTest::foreignReplies);
         tests.put("the first retry goes to the same server", VioletTest::repeats);
         tests.put("a refusal with a cookie is answered with a seal", VioletTest::seals);
+        tests.put("a server that answers only retries is asked last", VioletTest::nat);
         tests.put("client keys", VioletTest::keys);
         tests.put("batches fit the datagram limit, and replies may be split", VioletTest::datagramLimit);
         tests.put("a server that ignores batches gets single requests", VioletTest::silentBatches);
@@ -325,6 +328,18 @@ final class VioletTest {
                 equal(one.received.size() * other.received.size(), 2);
                 equal(all.stream().distinct().count(), 1L);
             }
+        }
+    }
+
+    private static void nat() throws Exception {
+        Set<String> seen = ConcurrentHashMap.newKeySet();
+        try (Server behindNat = new Server(one -> seen.add(id(one)) ? List.of() : List.of(reply(one, "")));
+                Server good = new Server(one -> List.of(reply(one, "")));
+                Violet violet = new Violet(List.of(behindNat.address(), good.address()),
+                    Duration.ofMillis(100), PATIENT, PATIENT)) {
+            numbers(60).forEach(violet::remove);
+            // Once, unless the machine is busy. By chance it would be 30 times.
+            equal(seen.size() < 15, true);
         }
     }
 

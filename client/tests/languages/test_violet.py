@@ -397,6 +397,15 @@ class Scripted(unittest.TestCase):
             # Once, if the machine is not so busy that the good one seems silent, too. By chance it would be 25 times.
             self.assertLess(len(silent.received), 10)
 
+    def test_a_server_that_answers_only_retries_is_asked_last(self) -> None:
+        behind_nat = Server(lambda request: [reply(request)] * (behind_nat.received.count(request) - 1))
+        with behind_nat, Server(lambda request: [reply(request)]) as good:
+            client = self.client(behind_nat, good, waits=(0.1, 20.0, 20.0))
+            for _ in range(60):
+                client.put("key", "value")
+            # Once, unless the machine is busy. By chance it would be 30 times.
+            self.assertLess(len(set(behind_nat.received)), 15)
+
     def test_any_member_may_answer(self):
         with contextlib.closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as another:
             with Server(lambda request: [reply(request, value=b"from another")]) as server:
