@@ -103,7 +103,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "planetlab/world/src",
         &[
-            "account control packet pcap process system",
+            "account control packet pcap process system unsupported",
             "link made oversize",
             "machines namespaces",
             "router",

@@ -11,6 +11,7 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     names.filter(|name| name.as_encoded_bytes().starts_with(b"VIOLET_")).for_each(|name| {
         command.env_remove(name);
     });
+    #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
     command
 }

@@ -7,27 +7,47 @@
 //! [`Session`] is a world that is up; [`made`] removes what a killed program left. Deliberately not here: what runs in
 //! the world, and commands for users.
 
+#[cfg(target_os = "linux")]
 #[macro_use]
 extern crate violet_cli_support;
 
+#[cfg(target_os = "linux")]
 mod account;
+#[cfg(target_os = "linux")]
 pub mod control;
+#[cfg(target_os = "linux")]
 mod link;
+#[cfg(target_os = "linux")]
 mod machines;
+#[cfg(target_os = "linux")]
 pub mod made;
+#[cfg(target_os = "linux")]
 pub mod namespaces;
+#[cfg(target_os = "linux")]
 mod oversize;
 pub mod packet;
+#[cfg(target_os = "linux")]
 mod pcap;
+#[cfg(target_os = "linux")]
 pub mod process;
+#[cfg(target_os = "linux")]
 mod router;
+#[cfg(target_os = "linux")]
 pub mod session;
+#[cfg(target_os = "linux")]
 mod system;
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests;
+#[cfg(not(target_os = "linux"))]
+mod unsupported;
 
-pub use account::{Account, Report, Spread};
-pub use link::Links;
-pub use router::{TICK, processor_time};
-pub use session::{DESCRIPTION, Place, Session, needs_root};
-pub use system::{force_receive_buffer, take_highest_niceness};
+#[cfg(not(target_os = "linux"))]
+pub use unsupported::*;
+#[cfg(target_os = "linux")]
+pub use {
+    account::{Account, Report, Spread},
+    link::Links,
+    router::{TICK, processor_time},
+    session::{DESCRIPTION, Place, Session, needs_root},
+    system::{force_receive_buffer, take_highest_niceness},
+};
