@@ -7,8 +7,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixDatagram;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -35,7 +33,7 @@ pub struct Call<T> {
 #[derive(Debug)]
 struct Handle {
     state: Arc<Mutex<State>>,
-    interrupt: UnixDatagram,
+    interrupt: Arc<mio::Waker>,
 }
 
 #[derive(Debug, Default)]
@@ -68,14 +66,17 @@ impl AsyncClient {
     /// [`io::ErrorKind::InvalidInput`] for the errors of [`Pipeline::new`], or the system's error.
     pub fn new(servers: &[SocketAddr], options: Options) -> io::Result<Self> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
-        let pipeline = Pipeline::new(servers, options).map_err(invalid)?;
-        let (sender, interrupt) = UnixDatagram::pair()?;
-        sender.set_nonblocking(true)?;
-        interrupt.set_nonblocking(true)?;
+        let mut pipeline = Pipeline::new(servers, options).map_err(invalid)?;
+        let interrupt = Arc::new(pipeline.waker()?);
         let state = Arc::default();
-        let driver = Driver { pipeline, state: Arc::clone(&state), interrupt, numbers: HashMap::new() };
+        let driver = Driver {
+            pipeline,
+            state: Arc::clone(&state),
+            _interrupt: Arc::clone(&interrupt),
+            numbers: HashMap::new(),
+        };
         std::thread::Builder::new().name("violet-client".into()).spawn(|| driver.run())?;
-        Ok(Self(Arc::new(Handle { state, interrupt: sender })))
+        Ok(Self(Arc::new(Handle { state, interrupt })))
     }
 
     /// Returns the value of a key, or `None` if the key does not exist.
@@ -131,8 +132,8 @@ impl<T> Drop for Call<T> {
 
 impl Handle {
     fn interrupt(&self) {
-        // If the socket is full, the thread is about to wake anyway.
-        let _ = self.interrupt.send(&[0]);
+        // It fails only after the thread has exited.
+        let _ = self.interrupt.wake();
     }
 }
 
@@ -155,7 +156,8 @@ impl State {
 struct Driver {
     pipeline: Pipeline,
     state: Arc<Mutex<State>>,
-    interrupt: UnixDatagram,
+    /// Closing the waker would discard the last wakeup, which tells this thread to exit.
+    _interrupt: Arc<mio::Waker>,
     /// The call number of each submitted operation.
     numbers: HashMap<Ticket, u64>,
 }
@@ -164,8 +166,7 @@ impl Driver {
     fn run(mut self) {
         while let Some(wakers) = self.synchronize() {
             wakers.into_iter().for_each(Waker::wake);
-            self.pipeline.run_once(Duration::MAX, Some(self.interrupt.as_fd()));
-            let _ = self.interrupt.recv(&mut [0]);
+            self.pipeline.run_once(Duration::MAX);
         }
     }
 
@@ -283,5 +284,19 @@ mod tests {
         block_on(first).unwrap();
         assert_eq!(block_on(read).unwrap().unwrap().bytes, b"kept");
         assert!(lock(&state).is_closed);
+    }
+
+    #[test]
+    fn an_idle_thread_exits_with_its_client() {
+        let (client, serve) = connect(1);
+        serve();
+        block_on(client.get(b"key")).unwrap();
+        let state = Arc::downgrade(&client.0.state);
+        drop(client);
+        let has_exited = |_| {
+            std::thread::sleep(Duration::from_millis(1));
+            state.strong_count() == 0
+        };
+        assert!((0..30_000).any(has_exited));
     }
 }

@@ -553,4 +553,22 @@ mod tests {
         assert_ne!(draw(&mut client).session, first.session);
         let _: &(dyn Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwindSafe) = &client;
     }
+
+    #[test]
+    fn failover_does_not_resend_a_mutation_after_a_long_first_round() {
+        let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let servers = vec![server.local_addr().unwrap()];
+        let key = parse_key(b"key").unwrap();
+        for (operation, rounds) in [(Operation::Remove { key }, 1), (Operation::Get { key }, 2)] {
+            let policy = RetryPolicy::once(Duration::from_millis(1));
+            let mut client = Client::new(servers.clone()).unwrap().with_policy(policy);
+            let mut first = client.ask_in_turn(servers.clone(), None, operation);
+            // Marks the result of the first round, and moves the client's clock forward.
+            first.asked.clear();
+            client.sockets.started -= crate::exchange::RESEND_AGE_MAX;
+            let second = client.ask_in_turn(servers.clone(), Some(first), operation);
+            assert_eq!(1 + second.asked.len(), rounds);
+            assert!(matches!(second.result, Err(Error::TimedOut { attempts: 1, .. })));
+        }
+    }
 }

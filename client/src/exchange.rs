@@ -273,7 +273,7 @@ impl Exchange {
     }
 
     /// Keeps the ID after an overload reply, so that a delayed copy of the request cannot execute as well. The server
-    /// must not cache overload replies; Violet does not.
+    /// must not cache overload replies; Violet does not. [`RESEND_AGE_MAX`] then also limits the backoff of a mutation.
     #[must_use]
     pub fn keeping_id(mut self) -> Self {
         self.keeps_id = true;
@@ -315,12 +315,15 @@ impl Exchange {
             }
             State::Waiting { deadline, .. } => Step::WaitUntil(deadline),
             State::Pausing { until } if until <= now => {
-                if !self.has_timed_out {
-                    self.first_sent_at = None;
-                }
                 if !self.keeps_id {
                     self.id = successor(self.id);
                     wire::replace_id(self.format, &mut self.datagram, self.id);
+                    // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
+                    self.first_sent_at = self.first_sent_at.filter(|_| self.has_timed_out);
+                }
+                if !self.has_timed_out && !self.may_send(now) {
+                    self.state = State::Done(Outcome::Overloaded);
+                    return Step::Done;
                 }
                 self.send_attempt(0, now)
             }
@@ -833,5 +836,58 @@ mod tests {
         assert_eq!(millis(3600), [600, 1000, 2000]);
         assert_eq!(millis(10_000), [600, 1000, 8400]);
         assert_eq!(millis(0), [0]);
+    }
+
+    /// Runs an exchange to its end, and returns the longest time between two sends of the same datagram. The server
+    /// answers with overload from `overload_from` on, and the caller oversleeps each wait by `pause`.
+    fn resend_age(mut exchange: Exchange, overload_from: Duration, pause: Duration) -> Duration {
+        let (mut now, mut age, mut first_sent) =
+            (Duration::ZERO, Duration::ZERO, std::collections::BTreeMap::new());
+        loop {
+            match exchange.poll(now) {
+                Step::Send => {
+                    // A new ID starts a new request only if no earlier attempt went unanswered.
+                    let request = overload_from.is_zero().then_some(exchange.id());
+                    age = age.max(now - *first_sent.entry(request).or_insert(now));
+                    if overload_from <= now {
+                        exchange
+                            .on_datagram(now, &reply(&exchange, Format::Protobuf, "overload", Some(&"2500")));
+                    }
+                }
+                Step::WaitUntil(time) => now = time + pause,
+                Step::Done => return age,
+            }
+        }
+    }
+
+    #[test]
+    fn a_mutation_is_never_resent_late_under_any_policy_backoff_or_pause() {
+        let (seconds, format) = (Duration::from_secs, Format::Protobuf);
+        let slow = RetryPolicy { waits: vec![seconds(3); 20], ..RetryPolicy::default() };
+        let wipeout = Request { operation: Operation::Wipeout, ..put(format) };
+        for policy in
+            [RetryPolicy::course_2016(), RetryPolicy::default().lasting(seconds(3_600)), slow.clone()]
+        {
+            let new = Exchange::new(&put(format), &policy);
+            for exchange in
+                [new.clone().keeping_id(), new.clone().patient(), new, Exchange::new(&wipeout, &policy)]
+            {
+                for overload_from in [Duration::ZERO, seconds(1), Duration::MAX] {
+                    for pause in [0, 4, 60] {
+                        let age = resend_age(exchange.clone(), overload_from, seconds(pause));
+                        assert!(age <= RESEND_AGE_MAX, "{age:?} {overload_from:?} {pause} {policy:?}");
+                    }
+                }
+            }
+        }
+        let get = Request { operation: Operation::Get { key: Key::parse(b"key").unwrap() }, ..put(format) };
+        assert_eq!(resend_age(Exchange::new(&get, &slow), Duration::MAX, Duration::ZERO), seconds(57));
+    }
+
+    #[test]
+    fn a_second_round_inherits_the_age_of_the_first() {
+        let next = Exchange::new(&put(Format::Raw), &RetryPolicy::default()).continuing(Some(Duration::ZERO));
+        assert_eq!(next.clone().poll(RESEND_AGE_MAX), Step::Send);
+        assert_eq!(next.clone().poll(RESEND_AGE_MAX + Duration::from_nanos(1)), Step::Done);
     }
 }

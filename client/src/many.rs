@@ -3,6 +3,7 @@
 //! These operations are not atomic: some requests may succeed while others fail.
 
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use crate::blocking::{Client, Error, Stored};
 use crate::pipeline::{Command, Completion, Options, OptionsError, Output, Pipeline, SubmitError};
@@ -71,6 +72,7 @@ impl Client {
         let record = |results: &mut [_], positions: &[usize], Completion { ticket, result }| {
             results[positions[(ticket.0 - first.0) as usize]] = Some(result.map(&convert));
         };
+        let is_late = |pipeline: &Pipeline| deadline < Duration::MAX && deadline <= pipeline.now();
         for command in commands {
             while pipeline.is_full()
                 && let Some(completion) = pipeline.wait_until(deadline)
@@ -81,17 +83,23 @@ impl Client {
                 results.push(Some(command.check(self.options.format).and(Err(outage.error(0)))));
                 continue;
             }
+            if is_late(&pipeline) {
+                results.push(command.check(self.options.format).err().map(Err));
+                continue;
+            }
             match pipeline.submit(command) {
                 Ok(_) => {
                     positions.push(results.len());
                     results.push(None);
                 }
                 Err(SubmitError::Invalid(error)) => results.push(Some(Err(error))),
-                // The deadline has passed.
+                // `wait_until` gives up only at the deadline.
                 Err(SubmitError::Full) => results.push(None),
             }
         }
-        pipeline.flush();
+        if !is_late(&pipeline) {
+            pipeline.flush();
+        }
         while let Some(completion) = pipeline.wait_until(deadline) {
             record(&mut results, &positions, completion);
         }

@@ -27,6 +27,7 @@
 
 mod engine;
 mod key_order;
+mod receive_buffer;
 mod router;
 mod sockets;
 #[cfg(test)]
@@ -35,7 +36,6 @@ mod types;
 mod window;
 
 use std::net::SocketAddr;
-use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
 use crate::ids::random_number;
@@ -57,17 +57,23 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Creates a pipeline. Sockets are opened on first use.
+    /// Creates a pipeline. Socket errors are reported by the operations that they affect.
     ///
     /// # Errors
     /// [`OptionsError`] if the list is empty or an option is out of range.
     pub fn new(servers: &[SocketAddr], options: Options) -> Result<Self, OptionsError> {
-        Ok(Self {
-            engine: Engine::new(servers, options, random_number())?,
-            sockets: Sockets::new(),
-            datagrams: Datagrams::default(),
-            started: Instant::now(),
-        })
+        let (mut engine, mut sockets) = (Engine::new(servers, options, random_number())?, Sockets::new());
+        // Both address families have the same limits.
+        if let Some((receive, send)) = servers.iter().find_map(|&server| sockets.buffer_bytes(server).ok()) {
+            engine.set_socket_buffers(receive, send);
+        }
+        Ok(Self { engine, sockets, datagrams: Datagrams::default(), started: Instant::now() })
+    }
+
+    /// Creates the handle with which another thread interrupts [`Self::run_once`].
+    #[cfg(any(feature = "async", test))]
+    pub(crate) fn waker(&mut self) -> std::io::Result<mio::Waker> {
+        self.sockets.waker()
     }
 
     /// Queues an operation without blocking. Full batches may be sent at once; the rest leave on
@@ -108,7 +114,7 @@ impl Pipeline {
         self.engine.next_completion().or_else(|| {
             let until = self.now().saturating_add(timeout);
             while 0 < self.pending() {
-                self.run_once(until, None);
+                self.run_once(until);
                 if self.engine.has_completion() || until <= self.now() {
                     break;
                 }
@@ -129,12 +135,12 @@ impl Pipeline {
         self.engine.next_completion().or_else(|| self.poll(deadline.checked_sub(self.now())?))
     }
 
-    /// Sends, then waits for a datagram, a timer, `until` or a readable `interrupt`, and handles what arrived.
-    pub(crate) fn run_once(&mut self, until: Duration, interrupt: Option<BorrowedFd<'_>>) {
+    /// Sends, then waits for a datagram, a timer, `until` or the waker, and handles what arrived.
+    pub(crate) fn run_once(&mut self, until: Duration) {
         self.send(Flush::Due);
         if !self.engine.has_completion() {
             let until = self.engine.deadline().map_or(until, |deadline| deadline.min(until));
-            self.sockets.wait(until.saturating_sub(self.now()), interrupt);
+            self.sockets.wait(until.saturating_sub(self.now()));
         }
         self.receive();
         // Replies come first: after a long gap between polls they are in the socket, not lost.
@@ -154,8 +160,9 @@ impl Pipeline {
     fn send(&mut self, flush: Flush) {
         let now = self.now();
         while let Some(to) = self.engine.transmit(now, flush, &mut self.datagrams) {
-            if let Err(error) = self.sockets.send(to, &self.datagrams) {
-                self.engine.on_send_error(now, to, &error);
+            match self.sockets.send(to, &self.datagrams) {
+                Ok(too_large) => (0..too_large).for_each(|_| self.engine.on_too_large(to)),
+                Err(error) => self.engine.on_send_error(now, to, &error),
             }
         }
     }

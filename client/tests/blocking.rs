@@ -154,15 +154,19 @@ fn a_second_server_is_asked_the_same() {
 /// A dead server must not cost all the patience that there is.
 #[test]
 fn a_silent_server_is_asked_twice_before_another_takes_turns_with_it() {
-    const GETS: usize = 16;
+    const GETS: usize = 32;
     let (silent, server) = (Server::open(), Server::open());
     let addresses = [silent.address(), server.address()];
     let script = Script::play(move || {
-        for _ in 0..GETS {
-            server.answer_value(&server.receive(), b"here", 0);
+        let mut answered = std::collections::BTreeSet::new();
+        while answered.len() < GETS {
+            let request = server.receive();
+            answered.insert(request.id());
+            server.answer_value(&request, b"here", 0);
         }
     });
-    let policy = RetryPolicy { waits: vec![Duration::from_millis(30); 20], ..RetryPolicy::default() };
+    let waits = [1, 1, 60_000].map(Duration::from_millis).to_vec();
+    let policy = RetryPolicy { waits, ..RetryPolicy::default() };
     let mut client = client(&addresses, policy);
     let mut asked = Vec::new();
     for _ in 0..GETS {
@@ -171,9 +175,11 @@ fn a_silent_server_is_asked_twice_before_another_takes_turns_with_it() {
     }
     script.end();
     let silent_first = asked.iter().filter(|asked| **asked == addresses).count();
-    assert!(0 < silent_first && asked.iter().all(|asked| asked.len() == 1 || *asked == addresses));
+    // A slow reply lets the third attempt reach the silent server.
+    let silent_second = asked.iter().filter(|asked| asked.get(1) == Some(&addresses[0])).count();
+    assert!(0 < silent_first);
     let heard = std::iter::from_fn(|| silent.receive_soon()).count();
-    assert_eq!(heard, silent_first * 2);
+    assert_eq!(heard, silent_first * 2 + silent_second);
 }
 
 /// The first is asked again, and then each try goes to one that was not asked, as long as there is one.
@@ -429,4 +435,44 @@ fn what_cannot_be_sent_is_refused_before_it_is() {
     let just_fits = client.put_with_context(b"key", &[0; 8_998], 0, &[0; 1_000]);
     assert!(matches!(just_fits, Err(Error::Io { .. })));
     assert!(matches!(Client::new(Vec::new()), Err(Error::NoServers)));
+}
+
+#[test]
+fn a_deadline_ends_calls_that_would_wait_for_an_hour() {
+    let servers = [Server::open(), Server::open()];
+    let addresses = servers.each_ref().map(Server::address);
+    let new = || {
+        client(&addresses, RetryPolicy::once(Duration::from_secs(3_600)))
+            .with_deadline(Duration::from_millis(10))
+    };
+    for mut client in [new(), new().with_zero_hop()] {
+        assert!(matches!(client.put(b"key", b"value", 0), Err(Error::TimedOut { .. })));
+        assert!(matches!(client.stats(addresses[0]), Err(Error::TimedOut { .. })));
+        let removed = client.remove_many(&vec![&b"key"[..]; 3_000]);
+        assert!(
+            removed.len() == 3_000 && removed.iter().all(|one| matches!(one, Err(Error::TimedOut { .. })))
+        );
+    }
+}
+
+#[test]
+fn nothing_is_sent_after_the_deadline() {
+    let server = Server::open();
+    let mut client = client(&[server.address()], patient()).with_deadline(Duration::ZERO);
+    assert!(matches!(client.remove(b"key"), Err(Error::TimedOut { .. })));
+    assert!(matches!(
+        client.remove_many(&[b"key", b""])[..],
+        [Err(Error::TimedOut { .. }), Err(Error::KeyLength(0))]
+    ));
+    assert!(server.receive_soon().is_none());
+}
+
+#[test]
+fn a_datagram_that_the_system_cannot_send_fails_at_once() {
+    let servers = [Server::open(), Server::open()];
+    let policy = RetryPolicy::once(Duration::from_secs(3_600));
+    let (key, value) = (Key::parse(b"key").unwrap(), Value { bytes: &[0; 66_000], version: 0 });
+    let result =
+        client(&servers.each_ref().map(Server::address), policy).ask_any(Operation::Put { key, value });
+    assert!(result.unwrap_err().to_string().contains("exceeds this system's UDP datagram limit"));
 }

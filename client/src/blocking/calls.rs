@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::Error;
 use crate::cookies::{CHALLENGES_MAX, Cookies};
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
-use crate::udp::{is_passing, open};
+use crate::udp::{is_passing, is_too_large, open, too_large};
 use crate::wire::access::{self, RefusalReply};
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
 
@@ -89,6 +89,9 @@ impl Call {
                 Ok(_) => return self.unsent = None,
                 // A datagram that the system could not take now is as good as lost; the retries see to it.
                 Err(error) if is_passing(&error) => return self.unsent = None,
+                Err(error) if is_too_large(&error) => {
+                    return self.failure = Some(too_large(self.exchange.datagram().len()));
+                }
                 Err(error) if self.servers.len() == 1 => self.failure = Some(error),
                 Err(error) => self.unsent = Some(error),
             }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::key_order::KeyOrder;
+use super::receive_buffer::ReceiveBuffer;
 use super::router::Router;
 use super::window::Window;
 use super::{Command, Completion, Datagrams, Error, Options, OptionsError, Output, SubmitError, Ticket};
@@ -81,6 +82,9 @@ pub struct Engine {
     in_flight_bytes_max: usize,
     /// A decaying maximum of the size of GET replies.
     reply_bytes: usize,
+    /// A GET has been answered, so `reply_bytes` is more than a guess.
+    has_read: bool,
+    receive_buffer: ReceiveBuffer,
 }
 
 /// What is known about the servers' support for batches.
@@ -123,8 +127,8 @@ struct Attempts {
     single_timeouts: u32,
     /// Refusals that were answered by resending with a cookie.
     challenges: u32,
-    /// An attempt got no reply, so it may have executed.
-    has_timed_out: bool,
+    /// An attempt ended without a result or a refusal, so it may have executed.
+    may_have_executed: bool,
     /// When the oldest attempt that may have executed was due.
     started_at: Option<Duration>,
     /// [`Engine::answered`] at the first attempt.
@@ -144,6 +148,9 @@ struct Flight {
     /// A bit for each request whose reply the server omitted.
     omitted: u64,
     bytes: usize,
+    request_bytes: usize,
+    /// The space reserved in the receive buffer.
+    charge: usize,
     sent_at: Duration,
     deadline: Duration,
 }
@@ -196,8 +203,18 @@ impl Engine {
             in_flight_bytes: 0,
             in_flight_bytes_max: options.in_flight_bytes,
             reply_bytes: FIRST_REPLY_BYTES,
+            has_read: false,
+            receive_buffer: ReceiveBuffer::new(),
             options,
         })
+    }
+
+    /// Limits the data in flight to what the socket can hold. Pass `SO_RCVBUF` and `SO_SNDBUF` as the system reports them.
+    pub fn set_socket_buffers(&mut self, receive_bytes: usize, send_bytes: usize) {
+        self.receive_buffer.resize(receive_bytes);
+        // The kernel charges a fragmented request about 1.6 times its size.
+        self.options.in_flight_bytes = self.options.in_flight_bytes.min(send_bytes / 8 * 5).max(1);
+        self.in_flight_bytes_max = self.in_flight_bytes_max.min(self.options.in_flight_bytes);
     }
 
     /// Queues an operation.
@@ -287,7 +304,11 @@ impl Engine {
     fn enqueue(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         let is_new = slot.attempts.sent == 0;
-        if is_new || self.options.failover {
+        // Behind NAT only the node that was asked can reply, and it takes a retry to make it proxy the reply.
+        let stays = slot.attempts.single_timeouts == 1
+            && !self.router.is_routing()
+            && self.links[slot.server].send_error.is_none();
+        if is_new || (self.options.failover && !stays) {
             let spread = slot.sequence as usize / REQUESTS_MAX;
             slot.server = self.router.route(slot.hash, spread, slot.attempts.retries as usize);
         }
@@ -311,6 +332,7 @@ impl Engine {
         flight.open -= 1;
         if flight.open == 0 {
             self.in_flight_bytes -= flight.bytes;
+            self.receive_buffer.release(flight.charge);
             self.links[flight.server].flights -= 1;
             self.free_flights.push(number);
         }

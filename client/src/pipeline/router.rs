@@ -106,6 +106,11 @@ impl Router {
         })
     }
 
+    /// Whether operations go to their replicas rather than to any listed server.
+    pub(super) fn is_routing(&self) -> bool {
+        !self.members.is_empty()
+    }
+
     pub(super) fn has_several(&self) -> bool {
         1 < self.servers.len()
     }

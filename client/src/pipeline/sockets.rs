@@ -3,16 +3,15 @@
 //! GSO takes a run of datagrams through the network stack once. `sendmmsg` would save only the system call.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{setsockopt, sockopt};
+use mio::net::UdpSocket;
+use mio::{Events, Interest, Poll, Token};
+use socket2::SockRef;
 
-use super::{Datagrams, IN_FLIGHT_BYTES_MAX};
-use crate::udp::{is_passing, open};
+use super::Datagrams;
+use crate::udp::{self, is_passing, is_too_large};
 use crate::wire::DATAGRAM_BYTES_MAX;
 
 /// The limit of older kernels on the segments in one send.
@@ -20,10 +19,17 @@ const SEGMENTS_MAX: usize = 64;
 /// Room for any datagram or GRO train.
 const RECEIVE_BYTES: usize = 1 << 16;
 
+/// The longest single wait. The system's timeouts are 32-bit milliseconds.
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
 #[derive(Debug)]
 pub(super) struct Sockets {
     /// IPv4 and IPv6.
     sockets: [Option<UdpSocket>; 2],
+    poll: Option<Poll>,
+    events: Events,
+    /// The last receive emptied the sockets. Readiness is edge-triggered, so only then may `wait` block.
+    is_drained: bool,
     buffer: Vec<u8>,
     /// GSO failed for segments of this size: they exceed the MTU, or the system has no support.
     refused_segment_bytes: usize,
@@ -31,66 +37,106 @@ pub(super) struct Sockets {
 
 impl Sockets {
     pub(super) fn new() -> Self {
-        Self { sockets: [None, None], buffer: vec![0; RECEIVE_BYTES], refused_segment_bytes: usize::MAX }
+        Self {
+            sockets: [None, None],
+            poll: None,
+            // Two sockets and a waker.
+            events: Events::with_capacity(3),
+            is_drained: true,
+            buffer: vec![0; RECEIVE_BYTES],
+            refused_segment_bytes: usize::MAX,
+        }
     }
 
-    pub(super) fn send(&mut self, to: SocketAddr, datagrams: &Datagrams) -> io::Result<()> {
-        let socket = match &mut self.sockets[usize::from(to.is_ipv6())] {
-            Some(socket) => socket,
-            unopened => unopened.insert(open_tuned(to)?),
-        };
-        let (mut bytes, mut lengths) = (&datagrams.bytes[..], &datagrams.lengths[..]);
+    fn poll(&mut self) -> io::Result<&Poll> {
+        match &mut self.poll {
+            Some(poll) => Ok(poll),
+            unopened => Ok(unopened.insert(Poll::new()?)),
+        }
+    }
+
+    /// Creates the handle with which another thread interrupts [`Self::wait`].
+    #[cfg(any(feature = "async", test))]
+    pub(super) fn waker(&mut self) -> io::Result<mio::Waker> {
+        let token = Token(self.sockets.len());
+        mio::Waker::new(self.poll()?.registry(), token)
+    }
+
+    /// The socket for a destination, opened if necessary.
+    fn socket(&mut self, to: SocketAddr) -> io::Result<&UdpSocket> {
+        let family = usize::from(to.is_ipv6());
+        if self.sockets[family].is_none() {
+            let socket = udp::open(to)?;
+            socket.set_nonblocking(true)?;
+            let mut socket = UdpSocket::from_std(socket);
+            offload::enable(&socket);
+            self.poll()?.registry().register(&mut socket, Token(family), Interest::READABLE)?;
+            self.sockets[family] = Some(socket);
+        }
+        Ok(self.sockets[family].as_ref().expect("it was just opened"))
+    }
+
+    /// The receive and send buffer sizes that the system granted.
+    pub(super) fn buffer_bytes(&mut self, to: SocketAddr) -> io::Result<(usize, usize)> {
+        let socket = SockRef::from(self.socket(to)?);
+        Ok((socket.recv_buffer_size()?, socket.send_buffer_size()?))
+    }
+
+    /// Sends datagrams and returns how many of them were too large. Any other lasting error ends the call.
+    pub(super) fn send(&mut self, to: SocketAddr, datagrams: &Datagrams) -> io::Result<usize> {
+        let (mut bytes, mut lengths, mut too_large) = (&datagrams.bytes[..], &datagrams.lengths[..], 0);
         while let Some(&segment) = lengths.first() {
             let count = if segment < self.refused_segment_bytes { run_length(lengths) } else { 1 };
             let run = &bytes[..lengths[..count].iter().sum()];
             (bytes, lengths) = (&bytes[run.len()..], &lengths[count..]);
+            let socket = self.socket(to)?;
             if 1 < count && ignore_loss(offload::send(socket, to, run, segment as u16)).is_ok() {
                 continue;
             }
-            run.chunks(segment).try_for_each(|datagram| ignore_loss(socket.send_to(datagram, to)))?;
+            for datagram in run.chunks(segment) {
+                match ignore_loss(socket.send_to(datagram, to)) {
+                    Err(error) if is_too_large(&error) => too_large += 1,
+                    result => result?,
+                }
+            }
             if 1 < count {
                 self.refused_segment_bytes = segment;
             }
         }
-        Ok(())
+        Ok(too_large)
     }
 
-    /// Reads each socket once. Returns whether anything arrived. Errors count as packet loss.
+    /// Reads each socket once. Returns whether more may be queued. Errors count as packet loss.
     pub(super) fn receive(&mut self, handle: &mut impl FnMut(SocketAddr, &[u8])) -> bool {
-        let mut has_received = false;
+        self.is_drained = true;
         for socket in self.sockets.iter().flatten() {
-            if let Some((from, length, segment)) = offload::receive(socket, &mut self.buffer) {
-                self.buffer[..length].chunks(segment.max(1)).for_each(|datagram| handle(from, datagram));
-                has_received = true;
+            match offload::receive(socket, &mut self.buffer) {
+                Ok((from, length, segment)) => {
+                    self.buffer[..length].chunks(segment.max(1)).for_each(|datagram| handle(from, datagram));
+                    self.is_drained = false;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // Windows reports ICMP errors here, with datagrams queued behind them.
+                Err(error) => self.is_drained &= !is_passing(&error),
             }
         }
-        has_received
+        !self.is_drained
     }
 
-    /// Blocks until a socket or `interrupt` is readable. It may return early.
-    pub(super) fn wait(&self, timeout: Duration, interrupt: Option<BorrowedFd<'_>>) {
-        let all = self.sockets.iter().flatten().map(AsFd::as_fd).chain(interrupt);
-        let mut all: Vec<PollFd<'_>> = all.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        let timeout = PollTimeout::try_from(timeout.as_nanos().div_ceil(1_000_000));
-        let _ = poll(&mut all, timeout.unwrap_or(PollTimeout::MAX));
+    /// Blocks until a socket is readable or the waker is used. It may return early.
+    pub(super) fn wait(&mut self, timeout: Duration) {
+        match &mut self.poll {
+            Some(poll) if self.is_drained => _ = poll.poll(&mut self.events, Some(timeout.min(WAIT_MAX))),
+            Some(_) => {}
+            None => std::thread::sleep(timeout.min(WAIT_MAX)),
+        }
     }
-}
-
-fn open_tuned(to: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = open(to)?;
-    socket.set_nonblocking(true)?;
-    // These only affect speed.
-    let _ = setsockopt(&socket, sockopt::RcvBuf, &IN_FLIGHT_BYTES_MAX);
-    let _ = setsockopt(&socket, sockopt::SndBuf, &IN_FLIGHT_BYTES_MAX);
-    #[cfg(target_os = "linux")]
-    let _ = setsockopt(&socket, sockopt::UdpGroSegment, &true);
-    Ok(socket)
 }
 
 /// How many datagrams one GSO send can take: equal ones, and then one that is shorter.
 fn run_length(lengths: &[usize]) -> usize {
     let segment = lengths[0];
-    let lengths = &lengths[..lengths.len().min(SEGMENTS_MAX).min(DATAGRAM_BYTES_MAX / segment)];
+    let lengths = &lengths[..lengths.len().min(SEGMENTS_MAX).min(DATAGRAM_BYTES_MAX / segment).max(1)];
     let equal = lengths.iter().take_while(|&&length| length == segment).count();
     equal + usize::from(lengths.get(equal).is_some_and(|&length| length < segment))
 }
@@ -98,9 +144,7 @@ fn run_length(lengths: &[usize]) -> usize {
 /// Treats a transient send error as packet loss, which retries repair.
 fn ignore_loss(result: io::Result<usize>) -> io::Result<()> {
     match result {
-        Err(error) if !is_passing(&error) && error.raw_os_error() != Some(Errno::ENOBUFS as i32) => {
-            Err(error)
-        }
+        Err(error) if !is_passing(&error) => Err(error),
         _ => Ok(()),
     }
 }
@@ -108,16 +152,22 @@ fn ignore_loss(result: io::Result<usize>) -> io::Result<()> {
 #[cfg(target_os = "linux")]
 mod offload {
     use std::io::{self, IoSlice, IoSliceMut};
-    use std::net::{SocketAddr, UdpSocket};
+    use std::net::SocketAddr;
     use std::os::fd::AsRawFd;
 
+    use mio::net::UdpSocket;
     use nix::sys::socket::{
-        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg,
+        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
     };
 
     /// Room for the GRO control message, aligned like its header.
     #[repr(align(8))]
     struct Control([u8; 32]);
+
+    /// Turns on GRO, which only affects speed.
+    pub(super) fn enable(socket: &UdpSocket) {
+        let _ = setsockopt(socket, sockopt::UdpGroSegment, &true);
+    }
 
     pub(super) fn send(socket: &UdpSocket, to: SocketAddr, run: &[u8], segment: u16) -> io::Result<usize> {
         let (control, to) = ([ControlMessage::UdpGsoSegments(&segment)], SockaddrStorage::from(to));
@@ -125,34 +175,37 @@ mod offload {
     }
 
     /// Returns the sender, the total length and the length of each datagram.
-    pub(super) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(SocketAddr, usize, usize)> {
+    pub(super) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
         let (mut buffers, mut control) = ([IoSliceMut::new(buffer)], Control([0; 32]));
-        let message =
-            recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control.0), MsgFlags::empty()).ok()?;
-        let from: SockaddrStorage = message.address?;
+        let message = recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control.0), MsgFlags::empty())?;
+        let from: SockaddrStorage = message.address.ok_or(io::ErrorKind::InvalidData)?;
         let from = match from.as_sockaddr_in() {
             Some(&from) => from.into(),
-            None => (*from.as_sockaddr_in6()?).into(),
+            None => (*from.as_sockaddr_in6().ok_or(io::ErrorKind::InvalidData)?).into(),
         };
-        let segment = message.cmsgs().ok()?.find_map(|control| match control {
+        let segment = message.cmsgs()?.find_map(|control| match control {
             ControlMessageOwned::UdpGroSegments(bytes) => usize::try_from(bytes).ok(),
             _ => None,
         });
-        Some((from, message.bytes, segment.unwrap_or(message.bytes)))
+        Ok((from, message.bytes, segment.unwrap_or(message.bytes)))
     }
 }
 
 #[cfg(not(target_os = "linux"))]
 mod offload {
     use std::io;
-    use std::net::{SocketAddr, UdpSocket};
+    use std::net::SocketAddr;
+
+    use mio::net::UdpSocket;
+
+    pub(super) fn enable(_: &UdpSocket) {}
 
     pub(super) fn send(_: &UdpSocket, _: SocketAddr, _: &[u8], _: u16) -> io::Result<usize> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(SocketAddr, usize, usize)> {
-        socket.recv_from(buffer).ok().map(|(length, from)| (from, length, length))
+    pub(super) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
+        socket.recv_from(buffer).map(|(length, from)| (from, length, length))
     }
 }
 
@@ -164,19 +217,31 @@ mod tests {
     fn datagram_boundaries_survive_gso_and_gro() {
         let mut sockets = Sockets::new();
         let mut to = SocketAddr::from(([127, 0, 0, 1], 0));
-        to.set_port(sockets.sockets[0].insert(open_tuned(to).unwrap()).local_addr().unwrap().port());
+        to.set_port(sockets.socket(to).unwrap().local_addr().unwrap().port());
         let mut datagrams = Datagrams::default();
         let lengths = [&[100; SEGMENTS_MAX + 1][..], &[40, 40, 700], &[8_000; 9]].concat();
         for (byte, length) in (0..).zip(lengths) {
             datagrams.push(|out| out.resize(out.len() + length, byte));
         }
-        sockets.send(to, &datagrams).unwrap();
+        assert_eq!(sockets.send(to, &datagrams).unwrap(), 0);
         let mut received = Vec::new();
         while received.len() < datagrams.lengths.len() {
-            sockets.wait(Duration::from_secs(30), None);
+            sockets.wait(Duration::from_secs(30));
             assert!(sockets.receive(&mut |_, bytes| received.push(bytes.to_vec())));
         }
         received.sort();
         assert!(datagrams.iter().eq(received));
+    }
+
+    #[test]
+    fn a_datagram_that_is_too_large_does_not_hold_back_the_others() {
+        let (mut sockets, mut datagrams) = (Sockets::new(), Datagrams::default());
+        let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        for length in [70_000, 5] {
+            datagrams.push(|out| out.resize(out.len() + length, 0));
+        }
+        assert_eq!(sockets.send(server.local_addr().unwrap(), &datagrams).unwrap(), 1);
+        assert_eq!(server.recv(&mut [0; 64]).unwrap(), 5);
     }
 }

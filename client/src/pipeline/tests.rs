@@ -1,6 +1,9 @@
 //! Deterministic tests of the engine. Every result is compared with sequential execution.
 
+mod access;
 pub(crate) mod cluster;
+mod guard;
+mod network;
 mod world;
 
 use super::*;

@@ -38,8 +38,8 @@ pub struct Options {
     pub new_id_after_overload: bool,
     /// The limit on pending operations, 1 to [`WINDOW_MAX`]. Default: 1,024.
     pub window: usize,
-    /// Sending pauses at this many bytes of unanswered requests or expected replies. The default, 256 KiB,
-    /// fits the receive buffer that an untuned Linux grants.
+    /// Sending pauses at this many bytes of unanswered requests or expected replies, or sooner if the socket's
+    /// buffers are too small for that. Default: 256 KiB.
     pub in_flight_bytes: usize,
     /// The size limit of batches and their replies, 512 to 59,000. A larger request is sent alone. Default:
     /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination.

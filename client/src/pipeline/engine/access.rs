@@ -7,7 +7,7 @@ use super::Engine;
 use crate::cookies::CHALLENGES_MAX;
 use crate::pipeline::Datagrams;
 use crate::results::Error;
-use crate::wire::access::{HEADER_BYTES, RefusalReply};
+use crate::wire::access::{HEADER_BYTES, Refusal, RefusalReply};
 
 impl Engine {
     /// Resends the operations of a refused flight with the cookie, or fails them if that cannot help.
@@ -20,8 +20,8 @@ impl Engine {
         reply: &RefusalReply,
     ) {
         // A single request may have moved on to another server since.
-        let server = self.router.index(from).unwrap_or(self.flights[number].server);
-        let server = self.router.address(server);
+        let link = self.router.index(from).unwrap_or(self.flights[number].server);
+        let server = self.router.address(link);
         let resends = self.cookies.accept(now, server, reply);
         for index in self.slots_in(number, u64::MAX) {
             let attempts = &mut self.slots[index].attempts;
@@ -30,6 +30,14 @@ impl Engine {
                 self.requeue(index);
             } else {
                 self.complete(index, Err(Error::Refused { server, status: reply.refusal.status() }));
+            }
+        }
+        // The cookie is gone, so queued operations would start over and use up their challenges on the same key.
+        if matches!(reply.refusal, Refusal::WrongClientKey | Refusal::WrongClusterKey) {
+            while let Some(sequence) = self.links.get_mut(link).and_then(|link| link.queue.pop_front()) {
+                if let Some(index) = self.window.slot(sequence) {
+                    self.complete(index, Err(Error::Refused { server, status: reply.refusal.status() }));
+                }
             }
         }
     }

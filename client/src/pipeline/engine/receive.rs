@@ -110,6 +110,7 @@ impl Engine {
             if flight.omitted != 0 && flight.open < flight.sequences.len() {
                 let omitted = std::mem::take(&mut flight.omitted);
                 for index in self.slots_in(number, omitted) {
+                    self.slots[index].attempts.may_have_executed = true;
                     self.requeue(index);
                 }
             }
@@ -151,6 +152,7 @@ impl Engine {
         // Some servers omit an empty value.
         let value = response.value.unwrap_or_default();
         if slot.kind == Kind::Get {
+            self.has_read = true;
             let decayed = self.reply_bytes - self.reply_bytes / DECAY_DIVISOR;
             self.reply_bytes = decayed.max(super::REPLY_OVERHEAD_BYTES + value.bytes.len());
         }

@@ -8,6 +8,7 @@ use super::{Batching, Engine, Flight, Kind};
 use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
 use crate::results::Error;
+use crate::udp;
 use crate::wire::{self, Status};
 
 /// Consecutive failures that indicate an outage while other operations are still being retried.
@@ -45,7 +46,8 @@ impl Engine {
         }
         let expired = self.open_flights(|flight| flight.deadline <= now);
         if !expired.is_empty() {
-            self.in_flight_bytes_max = (self.in_flight_bytes_max / 2).max(IN_FLIGHT_BYTES_MIN);
+            self.in_flight_bytes_max =
+                (self.in_flight_bytes_max / 2).max(IN_FLIGHT_BYTES_MIN).min(self.options.in_flight_bytes);
         }
         for number in expired {
             self.on_flight_timeout(now, number);
@@ -54,8 +56,12 @@ impl Engine {
         self.timeout_at = deadlines.min().unwrap_or(Duration::MAX);
     }
 
-    /// Reports that the system cannot send to a server. Treat a full send buffer as packet loss instead.
+    /// Reports that the system cannot send to a server. Treat a full send buffer as packet loss instead. Report
+    /// `EMSGSIZE` once for each datagram that caused it, and send the others.
     pub fn on_send_error(&mut self, now: Duration, to: SocketAddr, error: &io::Error) {
+        if udp::is_too_large(error) {
+            return self.on_too_large(to);
+        }
         let Some(server) = self.router.index(to) else { return };
         self.router.suspect(now, server);
         let Some(link) = self.links.get_mut(server) else { return };
@@ -66,8 +72,29 @@ impl Engine {
                 if is_final {
                     self.time_out(index);
                 } else if self.router.has_healthy_listed() {
+                    // Its flight may have left before the error.
+                    self.slots[index].attempts.may_have_executed = true;
                     self.requeue(index);
                 }
+            }
+        }
+    }
+
+    /// The system rejected a datagram for its size, so the largest flight cannot have left. A batch is split up, and a single
+    /// request fails.
+    #[cold]
+    pub(crate) fn on_too_large(&mut self, to: SocketAddr) {
+        let flights = self.open_flights(|flight| self.router.address(flight.server) == to);
+        let Some(number) = flights.into_iter().max_by_key(|&number| self.flights[number].request_bytes)
+        else {
+            return;
+        };
+        for index in self.slots_in(number, u64::MAX) {
+            if self.flights[number].batch_id.is_some() {
+                self.requeue_alone(index);
+            } else {
+                let source = udp::too_large(self.slots[index].datagram.len());
+                self.complete(index, Err(Error::Io { server: to, source }));
             }
         }
     }
@@ -89,7 +116,7 @@ impl Engine {
         for index in self.slots_in(number, u64::MAX) {
             let attempts = &mut self.slots[index].attempts;
             attempts.retries += 1;
-            attempts.has_timed_out = true;
+            attempts.may_have_executed = true;
             match batch_id {
                 Some(_) => attempts.batch_timeouts += 1,
                 None => attempts.single_timeouts += 1,
@@ -153,9 +180,6 @@ impl Engine {
         let attempts = &mut slot.attempts;
         (attempts.batch_timeouts, attempts.single_timeouts) = (0, 0);
         attempts.retries += 1;
-        if !attempts.has_timed_out {
-            attempts.started_at = Some(ended_at);
-        }
         // Servers other than Violet may have cached the overload reply under the old ID.
         let needs_new_id = self.options.new_id_after_overload
             || match self.batching {
@@ -167,6 +191,14 @@ impl Engine {
             self.window.close(slot.sequence);
             (slot.sequence, slot.id) = self.window.open(index);
             wire::replace_id(self.options.format, &mut slot.datagram, slot.id);
+            // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
+            if !slot.attempts.may_have_executed {
+                slot.attempts.started_at = Some(ended_at);
+            }
+        }
+        let (server, may_have_executed) = (self.router.address(slot.server), slot.attempts.may_have_executed);
+        if !may_have_executed && self.is_expired(ended_at, index) {
+            return self.give_up(index, Error::Overloaded(server));
         }
         self.enqueue(index);
     }

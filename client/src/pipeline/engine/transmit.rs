@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Batching, Engine, Flight, Kind, REPLY_OVERHEAD_BYTES};
 use crate::pipeline::Datagrams;
+use crate::pipeline::receive_buffer::{self, DATAGRAM_OVERHEAD_BYTES};
 use crate::wire::MessageId;
 use crate::wire::batch::{self, LENGTH_BYTES, OVERHEAD_BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
 
@@ -13,8 +14,6 @@ use crate::wire::batch::{self, LENGTH_BYTES, OVERHEAD_BYTES_MAX, REPLY_HEAD_BYTE
 const LINGER: Duration = Duration::from_millis(1);
 /// A partial batch lingers only behind this many flights, which keep its server busy.
 const LINGER_FLIGHTS: usize = 2;
-/// About what the kernel charges a socket buffer per datagram, beyond the payload.
-const DATAGRAM_OVERHEAD_BYTES: usize = 1_024;
 /// Requests in flight to servers without batches, which tend to have small queues.
 const SINGLES_MAX: usize = 64;
 /// The placement is not worth fetching for this many operations or fewer.
@@ -99,7 +98,10 @@ impl Engine {
                 return;
             }
             let flights = self.flights.len() - self.free_flights.len();
-            if self.in_flight_bytes_max <= self.in_flight_bytes || (!may_batch && SINGLES_MAX <= flights) {
+            if self.in_flight_bytes_max <= self.in_flight_bytes
+                || self.receive_buffer.is_full()
+                || (!may_batch && SINGLES_MAX <= flights)
+            {
                 return;
             }
             let selection = self.select(now, server, may_batch);
@@ -107,8 +109,12 @@ impl Engine {
                 self.linger_until = self.linger_until.min(due_at);
                 return;
             }
+            let charge = self.reply_charge(server, &selection);
+            if !self.receive_buffer.reserve(charge) {
+                return;
+            }
             self.links[server].queue.drain(..selection.entries);
-            let batch_id = self.launch(now, server, &selection);
+            let batch_id = self.launch(now, server, &selection, charge);
             out.push(|out| match batch_id {
                 Some(id) => self.encode_batch(self.request_bytes_max(now, server), id, &selection, out),
                 None => out.extend_from_slice(&self.slots[selection.slots[0]].datagram),
@@ -120,6 +126,7 @@ impl Engine {
         let link = &self.links[server];
         let request_bytes_max = self.request_bytes_max(now, server) - OVERHEAD_BYTES_MAX;
         let reply_bytes_max = if link.ignores_reply_limit { request_bytes_max } else { batch::BYTES_MAX };
+        let reply_bytes_max = reply_bytes_max.min(self.receive_buffer.batch_bytes_max());
         let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
         let mut slots = [0; REQUESTS_MAX];
         let (mut count, mut entries, mut request_bytes, mut reply_bytes) = (0, 0, 0, 0);
@@ -150,8 +157,25 @@ impl Engine {
         Selection { slots, count, entries, request_bytes, reply_bytes, is_full }
     }
 
+    /// The receive buffer space that the replies may need. Until a GET is answered, it assumes large values.
+    fn reply_charge(&self, server: usize, selection: &Selection) -> usize {
+        let mut bytes = selection.reply_bytes;
+        if !self.has_read {
+            let slots = selection.slots[..selection.count].iter();
+            let reads = slots.filter(|&&index| self.slots[index].kind == Kind::Get).count();
+            bytes = batch::BYTES_MAX.min(bytes + reads * self.options.format.value_bytes_max());
+        }
+        receive_buffer::charge(selection.count, bytes, self.router.datagram_bytes(server))
+    }
+
     /// Records a flight and returns its ID if it is a batch.
-    fn launch(&mut self, now: Duration, server: usize, selection: &Selection) -> Option<MessageId> {
+    fn launch(
+        &mut self,
+        now: Duration,
+        server: usize,
+        selection: &Selection,
+        charge: usize,
+    ) -> Option<MessageId> {
         let number = self.free_flights.pop().unwrap_or_else(|| {
             self.flights.push(Flight::default());
             self.flights.len() - 1
@@ -177,9 +201,20 @@ impl Engine {
         let attempts = &self.slots[selection.slots[0]].attempts;
         let attempt = if 1 < open { attempts.batch_timeouts } else { attempts.single_timeouts };
         let deadline = now.saturating_add(self.options.policy.waits[attempt as usize]);
+        let request_bytes = selection.request_bytes + if 1 < open { OVERHEAD_BYTES_MAX } else { 0 };
         let bytes = selection.request_bytes.max(selection.reply_bytes) + DATAGRAM_OVERHEAD_BYTES;
-        self.flights[number] =
-            Flight { batch_id, server, sequences, open, omitted: 0, bytes, sent_at: now, deadline };
+        self.flights[number] = Flight {
+            batch_id,
+            server,
+            sequences,
+            open,
+            omitted: 0,
+            bytes,
+            request_bytes,
+            charge,
+            sent_at: now,
+            deadline,
+        };
         self.in_flight_bytes += bytes;
         self.timeout_at = self.timeout_at.min(deadline);
         let link = &mut self.links[server];

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::cluster::Cluster;
+use super::guard::Guard;
 use crate::pipeline::{Command, Datagrams, Engine, Flush, Options, Output, Ticket};
 use crate::{Error, Stored};
 
@@ -16,14 +17,20 @@ pub(super) fn node(number: u8) -> SocketAddr {
 pub(super) struct World {
     pub(super) engine: Engine,
     pub(super) cluster: Cluster,
+    pub(super) guard: Guard,
     pub(super) now: Duration,
     pub(super) delay: Duration,
     /// The chance of loss, of duplication and of a delay of up to 400 ms, each.
     pub(super) fault_percent: u64,
     pub(super) dead: Vec<SocketAddr>,
     pub(super) unroutable: Vec<SocketAddr>,
-    /// The destination and length of each request datagram.
-    pub(super) sent: Vec<(SocketAddr, usize)>,
+    /// Sending a larger datagram fails with `EMSGSIZE`.
+    pub(super) datagram_bytes_max: usize,
+    /// The most receive buffer space that Linux would have needed for the replies in transit.
+    pub(super) buffered_max: usize,
+    buffered: usize,
+    /// The destination, length and time of each request datagram.
+    pub(super) sent: Vec<(SocketAddr, usize, Duration)>,
     pub(super) longest_reply: usize,
     pub(super) errors: Vec<Error>,
     /// By arrival time: the node, whether it is the receiver, and the datagram.
@@ -46,6 +53,10 @@ impl World {
             fault_percent: 0,
             dead: Vec::new(),
             unroutable: Vec::new(),
+            guard: Guard::default(),
+            datagram_bytes_max: usize::MAX,
+            buffered_max: 0,
+            buffered: 0,
             sent: Vec::new(),
             longest_reply: 0,
             errors: Vec::new(),
@@ -124,7 +135,15 @@ impl World {
                 continue;
             }
             for datagram in datagrams.iter() {
-                self.sent.push((to, datagram.len()));
+                if self.datagram_bytes_max < datagram.len() {
+                    self.engine.on_send_error(
+                        self.now,
+                        to,
+                        &std::io::Error::from_raw_os_error(crate::udp::EMSGSIZE),
+                    );
+                    continue;
+                }
+                self.sent.push((to, datagram.len(), self.now));
                 self.carry(to, true, datagram);
             }
         }
@@ -139,10 +158,12 @@ impl World {
         }
         let (_, (node, is_request, datagram)) = self.network.pop_first().unwrap();
         if !is_request {
+            self.buffered -= truesize(&datagram);
             self.longest_reply = self.longest_reply.max(datagram.len());
             return self.engine.on_datagram(self.now, node, &datagram);
         }
-        for reply in self.cluster.handle(node, &datagram) {
+        let admitted = self.guard.admit(node, &datagram);
+        for reply in admitted.map_or_else(|refusal| refusal, |request| self.cluster.handle(node, request)) {
             self.carry(node, false, &reply);
         }
     }
@@ -155,10 +176,17 @@ impl World {
             let jitter = if self.is_faulty() { 400_000 } else { 50 };
             let time = self.now + self.delay + Duration::from_micros(self.cluster.below(jitter));
             self.network.insert((time, self.cluster.random), (node, is_request, datagram.into()));
+            self.buffered += if is_request { 0 } else { truesize(datagram) };
+            self.buffered_max = self.buffered_max.max(self.buffered);
         }
     }
 
     fn is_faulty(&mut self) -> bool {
         self.cluster.below(100) < self.fault_percent
     }
+}
+
+/// What Linux charges a receive buffer for a datagram at MTU 1,500.
+fn truesize(datagram: &[u8]) -> usize {
+    datagram.chunks(1_472).map(|fragment| (fragment.len() + 384).next_power_of_two() + 256).sum()
 }
