@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use super::dump::{DumpArguments, KeyFile, LoadArguments};
@@ -241,8 +242,11 @@ pub struct KeyArguments {
 #[derive(Debug, Args)]
 pub struct KeysArguments {
     /// The keys, each 1 to 32 bytes
-    #[arg(required = true, allow_negative_numbers = true, value_name = "KEY")]
+    #[arg(required_unless_present = "file", allow_negative_numbers = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
+    /// Read the keys from the output of 'dump --keys' or 'dump'; `-` is standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["keys", "key_hex"])]
+    pub file: Option<PathBuf>,
     /// The keys are hex-encoded
     #[arg(long)]
     pub key_hex: bool,
@@ -284,6 +288,22 @@ pub enum PolicyName {
 }
 
 impl Arguments {
+    /// Parses the command line. For a command of Redis or memcached, the error suggests the equivalent here.
+    pub fn read() -> Result<Self, clap::Error> {
+        Self::try_parse().map_err(|mut error| {
+            let typed = error.get(ContextKind::InvalidSubcommand).map(|name| name.to_string().to_lowercase());
+            let meant = match typed.as_deref() {
+                Some("set") => "put",
+                Some("del" | "delete" | "rm") => "remove",
+                Some("mget") => "get-many",
+                Some("mset") => "put-many",
+                _ => return error,
+            };
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.into()));
+            error
+        })
+    }
+
     /// The retries that were asked for.
     pub fn retry_policy(&self) -> RetryPolicy {
         let policy = match self.policy {

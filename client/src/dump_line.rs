@@ -13,12 +13,15 @@ mod reader;
 
 pub use reader::{BadLine, Reader};
 use serde_json::{Map, Value as Json};
+use violet_cli_support::text::{has_controls, json_shown};
 use violet_client::members::Version;
 use violet_client::members::questions::Copied;
 use violet_client::wire::{Key, Value};
 
 /// The form that is written, and the newest that is read.
 const FORM: u64 = 1;
+const EXPECTED_KEY: &str =
+    r#"expected {"key":"NAME"}, as 'dump --keys' prints it; pass plain keys as arguments"#;
 
 /// What a line says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +98,9 @@ fn push_version(version: i32, out: &mut Vec<u8>) {
 fn push_bytes(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
     let Ok(text) = std::str::from_utf8(bytes) else { return push_hex(name, bytes, out) };
     out.extend_from_slice(format!("\"{name}\":").as_bytes());
+    if has_controls(text) {
+        return out.extend_from_slice(json_shown(&Json::from(text).to_string()).as_bytes());
+    }
     serde_json::to_writer(out, text).expect("memory takes any text");
 }
 
@@ -112,10 +118,22 @@ fn push_hex(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
 /// # Errors
 /// What is wrong with it.
 pub fn parse(line: &[u8]) -> Result<Line, String> {
+    parse_with(line, Values::Required)
+}
+
+/// Whether a record must have a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    Required,
+    /// As in the output of `dump --keys`. A missing value reads as empty.
+    Optional,
+}
+
+fn parse_with(line: &[u8], values: Values) -> Result<Line, String> {
     let text = std::str::from_utf8(line).map_err(|error| {
         format!("byte {} is not valid UTF-8; save the file as UTF-8", error.valid_up_to() + 1)
     })?;
-    parse_plain(text).map_or_else(|| parse_json(text), |record| Ok(Line::Record(Box::new(record))))
+    parse_plain(text).map_or_else(|| parse_json(text, values), |record| Ok(Line::Record(Box::new(record))))
 }
 
 /// The fast path, because one thread parses a whole load: a valid record as [`push`] writes it, without escapes.
@@ -155,15 +173,22 @@ fn parse_plain(text: &str) -> Option<Record> {
     })
 }
 
-fn parse_json(text: &str) -> Result<Line, String> {
+fn parse_json(text: &str, values: Values) -> Result<Line, String> {
     if text.trim_start().starts_with('[') {
         return Err("it is a JSON array; write one object per line, for example with jq -c '.[]'".into());
     }
     let json: Json = serde_json::from_str(text).map_err(|error| match error.classify() {
+        serde_json::error::Category::Eof if text.trim_end().ends_with(['{', ',']) => {
+            "the JSON object does not end on this line; write one object per line, for example with jq -c ."
+                .into()
+        }
         serde_json::error::Category::Eof => "truncated JSON".to_owned(),
+        _ if values == Values::Optional && !text.trim_start().starts_with('{') => EXPECTED_KEY.into(),
         _ => format!("invalid JSON at column {}", error.column()),
     })?;
-    let Json::Object(fields) = json else { return Err("expected a JSON object".into()) };
+    let Json::Object(fields) = json else {
+        return Err(if values == Values::Optional { EXPECTED_KEY } else { "expected a JSON object" }.into());
+    };
     let is_record = ["key", "key_hex", "value", "value_hex", "siblings_hex"]
         .iter()
         .any(|name| fields.contains_key(*name));
@@ -210,6 +235,7 @@ fn parse_json(text: &str) -> Result<Line, String> {
         }
     }
     let key = Key::parse(&key.ok_or("it has no key")?).map_err(|_| "key: must be 1 to 32 bytes")?;
+    let content = content.or_else(|| (values == Values::Optional).then(Default::default));
     let (value, is_set) = content.ok_or("it has no value")?;
     let value_bytes_max = if is_set { SET_BYTES_MAX } else { violet_client::wire::VALUE_BYTES_MAX };
     if value_bytes_max < value.len() {
@@ -274,6 +300,7 @@ mod tests {
             (&b"color"[..], &b"violet \"\n\0"[..], 7, false),
             (b"\xff\0", b"\xfe", -1, false),
             (b"k", b"", 0, false),
+            ("\u{9b}".as_bytes(), "\u{7f}\u{202e}".as_bytes(), 0, false),
             (b"k", b"a set", 0, true),
         ] {
             let record = Record {
@@ -286,6 +313,7 @@ mod tests {
             let mut line = Vec::new();
             push(&record.copied(3, written), false, &mut line);
             assert_eq!(line.iter().filter(|byte| **byte == b'\n').count(), 1);
+            assert!(!has_controls(std::str::from_utf8(line.trim_ascii_end()).unwrap()));
             assert_eq!(parse(&line), Ok(Line::Record(Box::new(record))));
         }
         let mut line = Vec::new();
@@ -303,7 +331,7 @@ mod tests {
         for index in 0..line.len() {
             for (byte, removed) in (0..128).flat_map(|byte| [(byte, 0), (byte, 1)]) {
                 let changed = format!("{}{}{}", &line[..index], char::from(byte), &line[index + removed..]);
-                assert_eq!(parse(changed.as_bytes()), parse_json(&changed), "{changed}");
+                assert_eq!(parse(changed.as_bytes()), parse_json(&changed, Values::Required), "{changed}");
             }
         }
     }
@@ -324,6 +352,9 @@ mod tests {
             (br#"{"key":"a","value":"b","written":"1"}"#, "written: expected"),
             (b"5", "expected a JSON object"),
             (b"[", "it is a JSON array"),
+            (b"{\n", "the JSON object does not end on this line"),
+            (br#"{"violet_dump":1.5}"#, "violet_dump: expected"),
+            (br#"{"key":"a","value":"b","version":"1"}"#, "version: expected"),
             (br#"{"violet_dump":"1"}"#, "violet_dump: expected"),
         ] {
             let said = parse(line).expect_err("it is wrong");

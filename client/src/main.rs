@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach};
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use report::{Failure, Report};
 use top::TopArguments;
 use violet_cli_support::{text, usage};
@@ -31,7 +31,7 @@ use violet_client::{AccessKey, Client, Error, Format, Operation, Server, Servers
 const VALUE_FILE_BYTES_MAX: usize = 1024 * 1024;
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Arguments::read() {
         Ok(arguments) => arguments,
         Err(error) => return usage::end("violet-client", &error),
     };
@@ -66,8 +66,9 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     if arguments.zero_hop {
         client = client.with_zero_hop();
     }
-    if let Some(millis) = arguments.deadline_ms {
-        client = client.with_deadline(Duration::from_millis(millis));
+    let limit = arguments.deadline_ms.map(Duration::from_millis);
+    if let Some(limit) = limit {
+        client = client.with_deadline(limit);
     }
     if let Some(path) = &arguments.client_key_file {
         let key = AccessKey::read_client(path).map_err(|why| Failure::Usage(format!("client key: {why}")))?;
@@ -83,7 +84,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     if !arguments.command.asks_each() {
         unknown.iter().for_each(|error| report.hint(&format!("{error}; skipping this server")));
     }
-    let mut session = Session { client, format: arguments.format, servers, unknown, report };
+    let mut session = Session { client, format: arguments.format, servers, unknown, report, limit };
     match arguments.command {
         Command::Put { key, value, file, version, context: None } => session.put(&key, value, file, version),
         Command::Put { key, value, file, version, context: Some(context) } => {
@@ -92,17 +93,13 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Siblings { key } => session.siblings(&key),
         Command::Get { key } => session.get(&key),
         Command::Remove { key } => session.remove(&key),
-        Command::GetMany(keys) => {
-            many_keys::get(&mut session.client, session.report, &bytes_of_keys(&keys)?);
-            Ok(())
-        }
+        Command::GetMany(keys) => bytes_of_keys(&keys).map(|keys| session.many().get(&keys)),
         Command::PutMany { file } => {
-            many_keys::put(&mut session.client, session.report, file, arguments.format.into())
+            let records =
+                many_keys::read_records(&file.unwrap_or_else(|| "-".into()), arguments.format.into());
+            records.map(|records| session.many().put(&records))
         }
-        Command::RemoveMany(keys) => {
-            many_keys::remove(&mut session.client, session.report, &bytes_of_keys(&keys)?);
-            Ok(())
-        }
+        Command::RemoveMany(keys) => bytes_of_keys(&keys).map(|keys| session.many().remove(&keys)),
         Command::Alive(reach) => session.each(&reach, Operation::IsAlive),
         Command::Pid(reach) => session.each(&reach, Operation::GetPid),
         Command::Members(reach) => session.each(&reach, Operation::GetMembershipCount),
@@ -133,9 +130,15 @@ struct Session<'a> {
     /// Servers of the list whose hosts have no address.
     unknown: Vec<ServersError>,
     report: &'a mut Report,
+    /// The value of `--deadline-ms`.
+    limit: Option<Duration>,
 }
 
-impl Session<'_> {
+impl<'a> Session<'a> {
+    fn many(self) -> many_keys::Run<'a> {
+        many_keys::Run { client: self.client, report: self.report, limit: self.limit }
+    }
+
     fn put(
         &mut self,
         key: &KeyArguments,
@@ -173,17 +176,18 @@ impl Session<'_> {
 
     fn get(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
+        let started = Instant::now();
         match self.ask(|client| client.get(&key))? {
             Some(found) => self.report.found(&key, &found),
             None => {
-                self.look_under_the_other_format(&key);
+                self.look_under_the_other_format(&key, started);
                 Err(Failure::NoSuchKey(key))
             }
         }
     }
 
     /// Raw keys have 32 bytes, so the same word is another key in each format. Who mixes them up is told.
-    fn look_under_the_other_format(&mut self, key: &[u8]) {
+    fn look_under_the_other_format(&mut self, key: &[u8], started: Instant) {
         let is_padded = |key: &&[u8]| key.len() == KEY_BYTES_MAX && key.ends_with(b"\0");
         let bare = key.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let mut padded = key.to_vec();
@@ -194,9 +198,10 @@ impl Session<'_> {
             FormatName::Protobuf => (Format::Protobuf, &padded[..], true),
         };
         let servers = self.client.servers().to_vec();
+        let time_left = self.limit.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
         let found = Client::new(servers)
             .map(|client| client.with_format(format).with_keys(self.client.keys().clone()))
-            .and_then(|mut client| client.get(other));
+            .and_then(|client| client.with_deadline(time_left).get(other));
         if matches!(found, Ok(Some(_))) {
             let name = if is_raw { "raw" } else { "protobuf" };
             self.report.hint(&format!("the key exists in the other wire format; use --format {name}"));
@@ -299,7 +304,10 @@ fn key_bytes(key: &KeyArguments) -> Result<Vec<u8>, Failure> {
 }
 
 fn bytes_of_keys(keys: &KeysArguments) -> Result<Vec<Vec<u8>>, Failure> {
-    keys.keys.iter().map(|key| bytes_of_key(key, keys.key_hex)).collect()
+    match &keys.file {
+        Some(path) => many_keys::read_keys(path),
+        None => keys.keys.iter().map(|key| bytes_of_key(key, keys.key_hex)).collect(),
+    }
 }
 
 fn bytes_of_key(key: &OsStr, is_hex: bool) -> Result<Vec<u8>, Failure> {

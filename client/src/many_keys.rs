@@ -1,68 +1,108 @@
 //! `violet-client get-many`, `put-many` and `remove-many`: many keys in few datagrams.
 //!
-//! What is found is printed as lines of a dump ([`super::dump_line`]), and `put-many` reads such lines. Unlike `load` it stores
-//! them as any client does, so it needs no key of the cluster, and they replace what is there.
+//! Results are printed as [dump lines](super::dump_line), and input files have the same format. Unlike `load`, `put-many` writes
+//! as an ordinary client: it needs no cluster key and overwrites existing values.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::{Duration, Instant};
 
-use super::dump_line::{Reader, Record};
+use super::dump_line::{BadLine, Reader, Record};
 use super::report::{Failure, Report};
 use violet_cli_support::text;
 use violet_client::{Client, Error, Format};
 
-/// Longest file that `put-many` takes. Longer ones are for `load`, which reads as it goes.
+/// The largest input file. Use `load` for larger ones, because it streams.
 const FILE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Keys that are asked for at once, before anything of them is printed.
+/// The keys of one call. Their results are printed before the next call.
 const KEYS_MAX: usize = 10_000;
 
-/// Prints what stands under these keys.
-pub fn get(client: &mut Client, report: &mut Report, keys: &[Vec<u8>]) {
-    for keys in keys.chunks(KEYS_MAX) {
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let found = asked(report, || client.get_many(&keys));
-        say_each(report, &keys, found, |report, key, found| match found {
-            Some(found) => report.found_among(key, &found),
-            None => Err(Failure::NoSuchKey(key.to_vec())),
-        });
-    }
+/// One multi-key command.
+pub struct Run<'a> {
+    pub client: Client,
+    pub report: &'a mut Report,
+    /// The time limit for all keys together.
+    pub limit: Option<Duration>,
 }
 
-/// Removes these keys.
-pub fn remove(client: &mut Client, report: &mut Report, keys: &[Vec<u8>]) {
-    for keys in keys.chunks(KEYS_MAX) {
+impl Run<'_> {
+    /// Prints the values of these keys.
+    pub fn get(self, keys: &[Vec<u8>]) {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let removed = asked(report, || client.remove_many(&keys));
-        say_each(report, &keys, removed, |report, key, was_there| match was_there {
-            true => report.done(key),
-            false => Err(Failure::NoSuchKey(key.to_vec())),
-        });
+        self.each(
+            &keys,
+            |key| key,
+            Client::get_many,
+            |report, key, found| match found {
+                Some(found) => report.found_among(key, &found),
+                None => Err(Failure::NoSuchKey(key.to_vec())),
+            },
+        );
     }
-}
 
-/// Stores what the lines of a file say, if all of them can be read; nothing or `-` is standard input.
-pub fn put(
-    client: &mut Client,
-    report: &mut Report,
-    file: Option<PathBuf>,
-    format: Format,
-) -> Result<(), Failure> {
-    let path = file.unwrap_or_else(|| PathBuf::from("-"));
-    let records = read(&path, format)?;
-    for records in records.chunks(KEYS_MAX) {
+    /// Removes these keys.
+    pub fn remove(self, keys: &[Vec<u8>]) {
+        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        self.each(
+            &keys,
+            |key| key,
+            Client::remove_many,
+            |report, key, existed| match existed {
+                true => report.done(key),
+                false => Err(Failure::NoSuchKey(key.to_vec())),
+            },
+        );
+    }
+
+    /// Stores these records.
+    pub fn put(self, records: &[Record]) {
         let values: Vec<(&[u8], &[u8], i32)> =
             records.iter().map(|record| (record.key.as_bytes(), &record.value[..], record.version)).collect();
-        let stored = asked(report, || client.put_many(&values));
-        let keys: Vec<&[u8]> = values.iter().map(|(key, ..)| *key).collect();
-        say_each(report, &keys, stored, |report, key, ()| report.done(key));
+        self.each(&values, |value| value.0, Client::put_many, |report, key, ()| report.done(key));
     }
-    Ok(())
+
+    /// Runs `call` on each chunk and reports every result. A failed key does not stop the others.
+    fn each<Item, T>(
+        self,
+        items: &[Item],
+        key_of: impl Fn(&Item) -> &[u8],
+        call: impl Fn(&mut Client, &[Item]) -> Vec<Result<T, Error>>,
+        say: impl Fn(&Report, &[u8], T) -> Result<(), Failure>,
+    ) {
+        let (Self { mut client, report, limit }, started) = (self, Instant::now());
+        for items in items.chunks(KEYS_MAX) {
+            if let Some(limit) = limit {
+                client = client.with_deadline(limit.saturating_sub(started.elapsed()));
+            }
+            let waiting = report.waiting();
+            let results = call(&mut client, items);
+            drop(waiting);
+            for (key, result) in items.iter().map(&key_of).zip(results) {
+                if let Err(failure) =
+                    result.map_err(Failure::from).and_then(|result| say(report, key, result))
+                {
+                    report.failure_among(key, &failure);
+                }
+            }
+        }
+        report.refusals();
+    }
 }
 
-fn read(path: &Path, format: Format) -> Result<Vec<Record>, Failure> {
-    let name = if text::is_input(path) { "standard input".into() } else { path.display().to_string() };
+/// Reads the keys of a dump, or of the output of `dump --keys`.
+pub fn read_keys(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     let text = text::read(path, FILE_BYTES_MAX).map_err(Failure::Usage)?;
-    let wrong =
-        |number: u64, why: &str| Failure::Usage(format!("{name} line {number}: {why}. Nothing was stored"));
+    let (mut reader, mut keys) = (Reader::of_keys(text.as_bytes()), Vec::new());
+    let wrong = |bad: BadLine| bad_line(path, bad.number, &bad.reason, "Nothing was sent");
+    while let Some((_, record)) = reader.next_record().map_err(wrong)? {
+        keys.push(record.key.as_bytes().to_vec());
+    }
+    Ok(keys)
+}
+
+/// Reads the records for `put-many`, and checks that this format can store them all.
+pub fn read_records(path: &Path, format: Format) -> Result<Vec<Record>, Failure> {
+    let text = text::read(path, FILE_BYTES_MAX).map_err(Failure::Usage)?;
+    let wrong = |number: u64, why: &str| bad_line(path, number, why, "Nothing was stored");
     let (mut reader, mut records) = (Reader::new(text.as_bytes()), Vec::new());
     while let Some((number, record)) = reader.next_record().map_err(|bad| wrong(bad.number, &bad.reason))? {
         if record.is_set {
@@ -79,23 +119,7 @@ fn read(path: &Path, format: Format) -> Result<Vec<Record>, Failure> {
     Ok(records)
 }
 
-/// Reports what came of each key. What went wrong with one does not keep the others back.
-fn say_each<T>(
-    report: &mut Report,
-    keys: &[&[u8]],
-    results: Vec<Result<T, Error>>,
-    say: impl Fn(&Report, &[u8], T) -> Result<(), Failure>,
-) {
-    for (key, result) in keys.iter().zip(results) {
-        let said = result.map_err(Failure::from).and_then(|result| say(report, key, result));
-        if let Err(failure) = said {
-            report.failure_among(key, &failure);
-        }
-    }
-}
-
-/// Says so when it takes long.
-fn asked<T>(report: &Report, request: impl FnOnce() -> T) -> T {
-    let _waiting = report.waiting();
-    request()
+fn bad_line(path: &Path, number: u64, why: &str, effect: &str) -> Failure {
+    let name = if text::is_input(path) { "standard input".into() } else { path.display().to_string() };
+    Failure::Usage(format!("{name} line {number}: {why}. {effect}"))
 }

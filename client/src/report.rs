@@ -1,8 +1,10 @@
 //! What the command line prints and the exit code it ends with.
 //!
 //! Results go to standard output, failures to standard error, each in one line. With `--json` both are
-//! objects on standard output, one a line, each with an `outcome`.
+//! objects on standard output, one a line, each with an `outcome`. Control characters are always escaped, except in a value
+//! that `get` writes to a pipe or file.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use super::dump_line;
 use serde_json::{Map, Value, json};
-use violet_cli_support::text::{lines_shown, shown as in_one_line};
+use violet_cli_support::text::{bytes_shown, json_shown, lines_shown, shown as in_one_line};
 use violet_client::{Error, Operation, Refusal, Reply, ServersError, SiblingValues, Status, Stored};
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
@@ -133,11 +135,13 @@ fn exit_code(error: &Error) -> u8 {
 pub struct Report {
     is_json: bool,
     exit_code: u8,
+    /// By status code: the first message of an access refusal, and the number of keys that it affected.
+    refusals: BTreeMap<u32, (String, u64)>,
 }
 
 impl Report {
     pub fn new(is_json: bool) -> Self {
-        Self { is_json, exit_code: 0 }
+        Self { is_json, exit_code: 0, refusals: BTreeMap::new() }
     }
 
     /// The code for the worst that was reported. A time-out outweighs a refusal: asking again may help.
@@ -150,7 +154,7 @@ impl Report {
         self.line("", || with_bytes(json!({ "outcome": "success" }), "key", key))
     }
 
-    /// The bare bytes of a value, so that they can go into a file; a terminal gets a line's end as well.
+    /// Prints a value: escaped and with a line end on a terminal, byte for byte anywhere else.
     pub fn found(&self, key: &[u8], found: &Stored) -> Result<(), Failure> {
         if self.is_json {
             return self.line("", || {
@@ -158,8 +162,10 @@ impl Report {
                 with_bytes(with_bytes(object, "key", key), "value", &found.bytes)
             });
         }
-        let end: &[u8] = if io::stdout().is_terminal() { b"\n" } else { b"" };
-        print(&[&found.bytes, end])
+        if io::stdout().is_terminal() {
+            return print(&[bytes_shown(&found.bytes).as_bytes(), b"\n"]);
+        }
+        print(&[&found.bytes])
     }
 
     /// What was found under one key of many: a line as in a dump.
@@ -177,12 +183,23 @@ impl Report {
         if self.is_json {
             let failure = with_bytes(self.failed(failure), "key", key);
             // When this fails, only the exit code is left to tell it.
-            let _ = print(&[format!("{failure}\n").as_bytes()]);
+            let _ = print_json(&failure);
+        } else if let Failure::Server(Error::Refused { status, .. }) = failure
+            && let Some(refusal) = Refusal::of(*status)
+        {
+            self.failed(failure);
+            self.refusals.entry(refusal as u32).or_insert_with(|| (failure.message(), 0)).1 += 1;
         } else {
             self.failed(failure);
             let key = String::from_utf8(key.to_vec()).unwrap_or_else(|_| hex(key));
-            // A line end in a key would begin a line that looks like one of this program.
-            complain(&format!("{}: {}", in_one_line(&key), failure.message()));
+            complain(&format!("{key}: {}", failure.message()));
+        }
+    }
+
+    /// Reports the access refusals that [`Self::failure_among`] has collected, one line per cause.
+    pub fn refusals(&mut self) {
+        for (message, keys) in std::mem::take(&mut self.refusals).into_values() {
+            complain(&format!("{keys} {} refused: {message}", if keys == 1 { "key" } else { "keys" }));
         }
     }
 
@@ -326,15 +343,15 @@ impl Report {
             object = with_bytes(object, "key", key);
         }
         // When this fails, only the exit code is left to tell it.
-        let _ = print(&[format!("{object}\n").as_bytes()]);
+        let _ = print_json(&object);
     }
 
     /// Prints a line of text, unless it is empty, or the object that says the same.
     fn line(&self, text: &str, object: impl FnOnce() -> Value) -> Result<(), Failure> {
         match (self.is_json, text) {
-            (true, _) => print(&[format!("{}\n", object()).as_bytes()]),
+            (true, _) => print_json(&object()),
             (false, "") => Ok(()),
-            (false, text) => print(&[for_reader(text, io::stdout().is_terminal()).as_bytes(), b"\n"]),
+            (false, text) => print(&[lines_shown(text).as_bytes(), b"\n"]),
         }
     }
 }
@@ -358,7 +375,7 @@ fn shown(
         Operation::GetStats => {
             let text = successful(address, reply, Reply::text)?;
             let stats = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(text.as_str()));
-            (text.trim_end().replace('\n', " "), Some(("stats", stats)))
+            (json_shown(text.trim_end()), Some(("stats", stats)))
         }
         Operation::Wipeout => (successful(address, reply, |_| Some("wiped out"))?.into(), None),
         Operation::Shutdown => (successful(address, reply, |_| Some("shut down"))?.into(), None),
@@ -410,9 +427,8 @@ fn sibling_line(value: &Stored) -> String {
     }
 }
 
-/// What a server said, as it is for programs. It could have commands for a terminal in it, so that gets them written out.
-fn for_reader(text: &str, is_terminal: bool) -> String {
-    if is_terminal { lines_shown(text) } else { text.to_owned() }
+fn print_json(object: &Value) -> Result<(), Failure> {
+    print(&[json_shown(&object.to_string()).as_bytes(), b"\n"])
 }
 
 /// Writes to standard output. A reader that has gone away wants no more, which is no failure.
@@ -429,17 +445,5 @@ fn print(parts: &[&[u8]]) -> Result<(), Failure> {
 
 /// One line on standard error. A failed write changes no exit code.
 fn complain(message: &str) {
-    let _ = writeln!(io::stderr(), "violet-client: {}", lines_shown(message));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_server_has_no_power_over_a_terminal() {
-        let said = "127.0.0.1:1 \u{1b}[31malive\n127.0.0.1:2 alive";
-        assert_eq!(for_reader(said, false), said);
-        assert_eq!(for_reader(said, true), "127.0.0.1:1 \\u{1b}[31malive\n127.0.0.1:2 alive");
-    }
+    let _ = writeln!(io::stderr(), "violet-client: {}", in_one_line(message));
 }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::report::Failure;
 use serde_json::json;
+use violet_cli_support::text::json_shown;
 use violet_client::Client;
 use violet_client::overview::{Cluster, Health, Watcher};
 
@@ -73,7 +74,7 @@ fn wait_since(looked_at: Instant) {
 fn object(cluster: &Cluster, health: &Health) -> String {
     let mut object = health.to_json(cluster);
     object["outcome"] = json!("success");
-    format!("{object}\n")
+    json_shown(&object.to_string()) + "\n"
 }
 
 fn plain(cluster: &Cluster, health: &Health, follows_another: bool) -> String {

@@ -87,28 +87,58 @@ fn decode_utf8(bytes: Vec<u8>) -> Result<String, String> {
     Ok(text)
 }
 
-/// Text of a user's, for a terminal: control characters would change colours, or write over other lines.
+/// Escapes untrusted text for one line of a terminal, where control characters could change colours or overwrite lines.
 #[must_use]
 pub fn shown(text: &str) -> String {
-    let is_harmless = |character: char| !character.is_control() && !is_reversing(character);
-    if text.chars().all(is_harmless) {
-        return text.to_owned();
-    }
-    let one = |character: char| {
-        if is_harmless(character) { character.to_string() } else { character.escape_default().to_string() }
-    };
-    text.chars().map(one).collect()
+    escaped(text, |character| character.escape_default().to_string())
 }
 
-/// The same for text of several lines.
+/// Like [`shown`], but keeps line feeds.
 #[must_use]
 pub fn lines_shown(text: &str) -> String {
     text.split('\n').map(shown).collect::<Vec<_>>().join("\n")
 }
 
-/// Marks that make what follows run the other way.
-fn is_reversing(character: char) -> bool {
-    matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// Escapes a line of JSON without changing its meaning. JSON itself allows DEL, C1 and bidi controls in strings.
+#[must_use]
+pub fn json_shown(json: &str) -> String {
+    escaped(json, |character| match character {
+        // These can only stand between tokens.
+        '\t' | '\n' | '\r' => " ".into(),
+        _ => format!("\\u{:04x}", u32::from(character)),
+    })
+}
+
+/// Like [`lines_shown`] for arbitrary bytes. It also keeps tabs, and writes invalid UTF-8 as `\xNN`.
+#[must_use]
+pub fn bytes_shown(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text += &chunk.valid().split('\t').map(lines_shown).collect::<Vec<_>>().join("\t");
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    text
+}
+
+/// Whether text has a C0 or C1 control character, DEL, or a bidi embedding, override or isolate.
+#[must_use]
+#[inline]
+pub fn has_controls(text: &str) -> bool {
+    // The first test vectorises, and settles printable ASCII.
+    text.bytes().fold(false, |found, byte| found | !matches!(byte, b' '..=b'~')) && text.contains(is_control)
+}
+
+fn escaped(text: &str, escape: impl Fn(char) -> String) -> String {
+    if !has_controls(text) {
+        return text.to_owned();
+    }
+    text.chars()
+        .map(|character| if is_control(character) { escape(character) } else { character.into() })
+        .collect()
+}
+
+fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn size(bytes: usize) -> String {
@@ -164,5 +194,11 @@ mod tests {
         assert_eq!(shown("näme 名"), "näme 名");
         assert_eq!(lines_shown("a\nb\u{7}"), "a\nb\\u{7}");
         assert_eq!(shown("a\u{1b}[31mb\n\u{202e}"), "a\\u{1b}[31mb\\n\\u{202e}");
+    }
+
+    #[test]
+    fn json_and_raw_bytes_are_escaped_too() {
+        assert_eq!(json_shown("{\"ä\":\n\"\u{7f}\u{9b}\u{2066}\"}"), r#"{"ä": "\u007f\u009b\u2066"}"#);
+        assert_eq!(bytes_shown(b"a\tb\n\x1b\r\x9b\xc2\x9b"), "a\tb\n\\u{1b}\\r\\x9b\\u{9b}");
     }
 }

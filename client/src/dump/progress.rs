@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use violet_cli_support::text::shown;
+
 /// Counts the keys that all threads have processed.
 pub struct Progress {
     rate: Option<u64>,
@@ -55,7 +57,7 @@ pub fn grouped(number: u64) -> String {
 
 /// Prints a line to standard error. A failed write does not change the exit code.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "violet-client: {line}");
+    let _ = writeln!(io::stderr(), "violet-client: {}", shown(line));
 }
 
 #[cfg(test)]

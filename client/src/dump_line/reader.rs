@@ -1,10 +1,10 @@
-//! Reads the records of a file for `load` and `put-many`, and checks that every dump in it is complete.
+//! Reads the records of a file for `load` and the `*-many` commands, and checks that every dump in it is complete.
 //!
 //! A file may hold several dumps, and hand-written lines before, between and after them.
 
 use std::io::{BufRead, Read};
 
-use super::{Line, Record, parse};
+use super::{Line, Record, Values, parse, parse_with};
 use violet_client::members::sibling_set::SiblingSet;
 
 /// The longest line. The largest sibling set in hex takes half of it.
@@ -27,11 +27,17 @@ pub struct Reader<R> {
     records: u64,
     expects_trailer: bool,
     is_empty: bool,
+    parse: fn(&[u8]) -> Result<Line, String>,
 }
 
 impl<R: BufRead> Reader<R> {
     pub fn new(input: R) -> Self {
-        Self { input, line: Vec::new(), number: 0, records: 0, expects_trailer: false, is_empty: true }
+        Self { input, line: Vec::new(), number: 0, records: 0, expects_trailer: false, is_empty: true, parse }
+    }
+
+    /// A reader that also accepts records without a value.
+    pub fn of_keys(input: R) -> Self {
+        Self { parse: |line| parse_with(line, Values::Optional), ..Self::new(input) }
     }
 
     /// The next record with its line number; `None` at the end of a valid file.
@@ -95,9 +101,11 @@ impl<R: BufRead> Reader<R> {
             }
             let line = self.line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.line);
             if !line.trim_ascii().is_empty() {
-                return parse(line).map(Some).map_err(|reason| match line.trim_ascii().contains(&b'\r') {
-                    true => "lines end with CR alone; save the file with LF or CRLF".into(),
-                    false => reason,
+                return (self.parse)(line).map(Some).map_err(|reason| {
+                    match line.trim_ascii().contains(&b'\r') {
+                        true => "lines end with CR alone; save the file with LF or CRLF".into(),
+                        false => reason,
+                    }
                 });
             }
         }

@@ -73,6 +73,10 @@ pub fn lines(cluster: &Cluster, health: &Health, width: usize) -> Vec<Line> {
 }
 
 /// What happened last, the newest first: a line each, no wider than this.
+#[cfg_attr(
+    not(all(unix, feature = "screen")),
+    allow(dead_code, reason = "only the full screen shows events")
+)]
 pub fn events(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line> {
     let unix = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let line = |event: &Event| {
@@ -88,7 +92,7 @@ pub fn events(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line> {
 /// One line per current warning, cut to this width.
 pub fn warnings(health: &Health, width: usize) -> Vec<Line> {
     let line = |warning: &Warning| Line {
-        text: cut(&format!("{}: {}", warning.level.name(), warning.text), width),
+        text: cut(&format!("{}: {}", warning.level.name(), shown(&warning.text)), width),
         tone: level_tone(warning.level),
     };
     health.warnings().iter().map(line).collect()

@@ -2,6 +2,7 @@
 //! exit code out.
 
 mod keys;
+mod many;
 #[path = "../scripted/mod.rs"]
 mod scripted;
 mod servers;
@@ -216,4 +217,36 @@ fn the_list_may_come_from_the_environment() {
         .unwrap();
     script.end();
     assert_eq!(output.status.code(), Some(0));
+}
+
+#[test]
+fn the_commands_of_other_stores_get_the_right_tip() {
+    for (typed, meant) in [("set", "put"), ("SET", "put"), ("del", "remove"), ("delete", "remove")] {
+        let said = run("none", &[typed, "key"], b"");
+        assert!(said.contains(&format!("exists: '{meant}' (see")) && said.ends_with("exit: 2\n"), "{said}");
+    }
+}
+
+#[test]
+fn control_characters_from_a_server_are_escaped() {
+    let hostile = "\"a\u{1b}\u{7f}\u{9b}\u{202e}\"".as_bytes();
+    for command in [
+        &["list"][..],
+        &["stats"],
+        &["where", "k"],
+        &["get-many", "k"],
+        &["get", "k", "--json"],
+        &["stats", "--json"],
+    ] {
+        let server = Server::open();
+        let mut program = Command::new(env!("CARGO_BIN_EXE_violet-client"));
+        program.args(["--timeout-ms", "60000", "--servers", &server.address().to_string()]).args(command);
+        let script = Script::play(move || server.answer_value(&server.receive(), hostile, 0));
+        let out = String::from_utf8(program.output().unwrap().stdout).unwrap();
+        script.end();
+        assert!(
+            out.contains("202e") && out.trim_end().bytes().all(|byte| (b' '..=b'~').contains(&byte)),
+            "{out:?}"
+        );
+    }
 }
