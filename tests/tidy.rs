@@ -113,6 +113,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "planetlab/src",
         &[
+            "print",
             "when",
             "inventory",
             "remote",

@@ -5,7 +5,7 @@
 //! 2 bad input, told in one line on stderr. It knows violet's programs only as processes.
 
 #[macro_use]
-extern crate violet_cli_support;
+mod print;
 
 mod campaign;
 mod deploy;

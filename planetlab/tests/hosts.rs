@@ -416,10 +416,22 @@ fn restarting(world: &World) {
     let said = String::from_utf8(cut_off.output().unwrap().stderr).unwrap();
     has(&said, &["incomplete request, so nothing was done"]);
     assert_eq!(pids(), before);
-    let said = world.good(&["restart", "--rolling"]);
+    // From here on the nodes refuse every client without the cluster key, the hosts included.
+    let said = world.good(&[
+        "restart",
+        "--rolling",
+        "--locked",
+        "--set",
+        "replicas=2",
+        "--set",
+        "allow-clients=127.0.99.1",
+    ]);
     has(&said, &["good1: restarted, in sync after", "good3: restarted, in sync after"]);
     let after = pids();
     assert!(before.iter().all(|pid| !after.contains(pid)), "{before:?} {after:?}");
+    let arguments = fs::read_to_string(format!("/proc/{}/cmdline", after[0])).unwrap();
+    has(&arguments, &["--admin-commands=key", "--verify-source=on"]);
+    has(&fs::read_to_string(world.at("local/settings.json")).unwrap(), &["\"locked\":true"]);
 }
 
 /// Runs of a test client that only waits.

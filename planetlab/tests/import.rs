@@ -39,3 +39,12 @@ fn the_login_is_that_of_the_user() {
     assert_eq!((status, inventory.contains("user")), (Some(0), false));
     assert_eq!(said, "file: n: user not set: found logins for chief, me; choose one with --user\n");
 }
+
+#[test]
+fn control_characters_of_a_file_are_escaped() {
+    let text = "name,host,region,x\u{1b}[2J\na\u{9b}1m,h,r\u{7}\u{202e}\u{9b},y\n";
+    let (_, inventory, said) = import("csv", text, &[]);
+    let is_raw = |character: char| character != '\n' && (character.is_control() || character == '\u{202e}');
+    assert!(!inventory.contains(is_raw) && !said.contains(is_raw), "{inventory:?} {said:?}");
+    assert!(inventory.contains("\\u009b"), "{inventory:?} {said:?}");
+}

@@ -94,6 +94,10 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
             let value = match value {
                 Value::String(text) => text.clone(),
                 Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => value.to_string(),
+                // An empty list would allow all clients.
+                Value::Array(list) if name == "allow-clients" && !list.is_empty() => {
+                    texts(&place, name, value)?.join(",")
+                }
                 Value::Array(_) | Value::Table(_) | Value::Datetime(_) => {
                     return Err(format!(
                         "{place}: {name}: expected a string or a number; see 'violet serve --help'"

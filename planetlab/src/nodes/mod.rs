@@ -28,6 +28,9 @@ pub use on_host::LogLine;
 /// Settings that are set for each node and cannot be given.
 const OWN_SETTINGS: [&str; 5] = ["listen", "advertise", "servers", "cluster-key-file", "site"];
 
+/// What `--locked` sets, as `violet print config --locked` does.
+const LOCKED_SETTINGS: [(&str, &str); 2] = [("admin-commands", "key"), ("verify-source", "on")];
+
 /// Where, in this machine's directory, what was given to the last start is kept.
 const GIVEN_FILE: &str = "settings.json";
 
@@ -82,8 +85,15 @@ pub fn restart_command() -> Command {
         )
 }
 
-fn node_args() -> [Arg; 2] {
+fn node_args() -> [Arg; 3] {
     [
+        Arg::new("locked")
+            .long("locked")
+            .help(
+                "Set admin-commands=key and verify-source=on, overriding the inventory. Persists across \
+                 restarts. List course clients and the test client in allow-clients.",
+            )
+            .action(ArgAction::SetTrue),
         Arg::new("set")
             .long("set")
             .value_name("name=value")
@@ -140,12 +150,8 @@ pub fn restart(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let (plan, fleet) = (Plan::of(matches)?, Fleet::new()?);
     if matches.get_flag("rolling") {
         let seconds = matches.get_one::<u64>("settle-seconds").expect("the flag has a default");
-        return Ok(rolling::restart(
-            &plan,
-            &fleet,
-            std::time::Duration::from_secs(*seconds),
-            at_once(matches),
-        ));
+        let settle_time_max = std::time::Duration::from_secs(*seconds);
+        return rolling::restart(&plan, &fleet, settle_time_max, at_once(matches), &local_dir(matches));
     }
     let results = fleet.on_all(&plan.inventory.all(), at_once(matches), |host| plan.restart(&fleet, host));
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
@@ -254,6 +260,9 @@ impl Plan {
         let members: Vec<String> = whole.hosts.iter().filter_map(member).collect();
         let mut settings = inventory.settings.clone();
         let given = Given::of(matches)?;
+        if given.locked {
+            settings.extend(LOCKED_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
         settings.extend(given.settings.clone());
         if let Some(gossip) = inventory.gossip.as_ref() {
             settings.entry("gossip".into()).or_insert_with(|| gossip.clone());
@@ -309,17 +318,18 @@ fn member(host: &Host) -> Option<String> {
     })
 }
 
-/// What `--set` and `--gossip` said. It is kept, because a node that is started again alone or in turn has to fit the
-/// others: many settings are to be the same on all members.
+/// The values of `--set`, `--gossip` and `--locked`. They are saved so that a restarted node matches the others.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Given {
     settings: BTreeMap<String, String>,
+    #[serde(default)]
+    locked: bool,
 }
 
 impl Given {
     /// The options given now. If there are none on a restart, or on a start of some hosts only, those given last.
     fn of(matches: &ArgMatches) -> Result<Self, Failure> {
-        let mut given = Self::default();
+        let mut given = Self { locked: matches.get_flag("locked"), ..Self::default() };
         for text in matches.get_many::<String>("set").into_iter().flatten() {
             let (name, value) = text
                 .split_once('=')
@@ -339,8 +349,16 @@ impl Given {
         // Only `start` has no flag --rolling.
         let is_restart = matches.try_contains_id("rolling").is_ok();
         let is_part = is_restart || matches.contains_id("only");
-        if given.settings.is_empty() && is_part {
-            return Self::read(&local_dir(matches).join(GIVEN_FILE));
+        if is_part {
+            let saved = Self::read(&local_dir(matches).join(GIVEN_FILE))?;
+            if given.settings.is_empty() {
+                given.settings = saved.settings;
+                // A new `--locked` overrides an earlier `--set`.
+                let is_replaced = |name: &str| LOCKED_SETTINGS.iter().any(|(locked, _)| *locked == name);
+                given.settings.retain(|name, _| !(given.locked && is_replaced(name)));
+            }
+            // Changing another setting must not open the cluster.
+            given.locked |= saved.locked;
         }
         Ok(given)
     }
@@ -463,6 +481,26 @@ mod tests {
         assert_eq!(member(&host).as_deref(), Some("10.0.0.1:4410"));
         host.site = Some("fra".into());
         assert_eq!(member(&host).as_deref(), Some("10.0.0.1:4410 fra"));
+    }
+
+    #[test]
+    fn locked_persists_until_a_full_start_without_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let inventory = dir.path().join("inventory.toml");
+        let text = "[node.settings]\nadmin-commands = 'open'\nallow-clients = ['127.0.0.1', '::1']\n\
+                    [[host]]\nname = 'a'\nhost = '127.0.0.1'";
+        std::fs::write(&inventory, text).unwrap();
+        let check = |command: Command, flags: &[&str]| {
+            let common = ["x", "-i", inventory.to_str().unwrap(), "--dir", dir.path().to_str().unwrap()];
+            let plan = Plan::of(&command.get_matches_from([&common, flags].concat())).unwrap();
+            plan.given.keep(dir.path()).unwrap();
+            plan.settings.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(check(start_command(), &["--set", "verify-source=off"]), "open 127.0.0.1,::1 off");
+        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 on");
+        assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 2 on");
+        assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 2 on");
+        assert_eq!(check(start_command(), &[]), "open 127.0.0.1,::1");
     }
 
     #[test]

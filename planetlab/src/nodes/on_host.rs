@@ -10,11 +10,13 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use std::io::{Read, Seek, SeekFrom};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
+use violet_client::members::key;
+use violet_client::{Client, Format, RetryPolicy};
 
 /// How long a node may take to say that it is ready.
 const READY_TIME_MAX: Duration = Duration::from_secs(15);
@@ -318,7 +320,7 @@ fn status(dir: &Path) -> Result<Status, Failure> {
         status.uptime_seconds = Some(now() - file.since);
         status.memory_mib = resident_mib(file.node.pid);
         if let Ok(address) = file.listen.parse() {
-            ask(address, &mut status);
+            ask(address, &paths, &mut status);
         }
     }
     Ok(status)
@@ -343,15 +345,28 @@ fn resident_mib(pid: i32) -> Option<f64> {
     Some(kib / 1024.0)
 }
 
-/// Asks the node itself: for its members (private command 0x22) and its counts (0x23), in the raw format of the course.
-fn ask(address: SocketAddr, status: &mut Status) {
-    if let Some(members) = question(address, 0x22) {
-        let members = String::from_utf8_lossy(&members).into_owned();
+/// Asks the node for its members and counters. The cluster key passes every access check.
+fn ask(mut address: SocketAddr, paths: &Paths, status: &mut Status) {
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    let policy =
+        RetryPolicy { waits: vec![ANSWER_TIME_MAX; QUESTIONS], ..RetryPolicy::once(ANSWER_TIME_MAX) };
+    let client = Client::new(vec![address]).expect("the list has a server");
+    let mut client = client.with_format(Format::Raw).with_policy(policy);
+    if let Ok(key) = key::read(&paths.key()) {
+        client = client.with_cluster_key(&key);
+    }
+    if let Ok(members) = client.membership_list(address) {
         status.members = Some(members.lines().count());
         status.members_alive = Some(members.lines().filter(|line| line.ends_with(" alive")).count());
     }
     let stats =
-        question(address, 0x23).and_then(|text| serde_json::from_slice::<serde_json::Value>(&text).ok());
+        client.stats(address).ok().and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
     if let Some(stats) = stats {
         let count = |pointer: &str| stats.pointer(pointer).and_then(serde_json::Value::as_u64);
         let requests =
@@ -364,29 +379,6 @@ fn ask(address: SocketAddr, status: &mut Status) {
                 && count("/repair/unsettled") == Some(0),
         );
     }
-}
-
-/// One question: 16 bytes of id and the command; the answer is the id, a code and the value after its length.
-fn question(address: SocketAddr, command: u8) -> Option<Vec<u8>> {
-    let any: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
-    let socket = UdpSocket::bind(any).ok()?;
-    socket.connect(address).ok()?;
-    socket.set_read_timeout(Some(ANSWER_TIME_MAX)).ok()?;
-    let mut request = [0; 17];
-    // An id must differ from those of the last seconds, from whatever process they were.
-    let unique = format!("{}{:.9}{command}", std::process::id(), now());
-    request[..16].copy_from_slice(&blake3::hash(unique.as_bytes()).as_bytes()[..16]);
-    request[16] = command;
-    let mut answer = vec![0; 65_536];
-    for _ in 0..QUESTIONS {
-        socket.send(&request).ok()?;
-        let Ok(length) = socket.recv(&mut answer) else { continue };
-        let (head, value) = answer[..length].split_at_checked(19)?;
-        if head[..16] == request[..16] && head[16] == 0 {
-            return Some(value.to_vec());
-        }
-    }
-    None
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@
 //! on would take a second node away from a cluster that misses one.
 
 use super::{Plan, status_of, statuses};
+use crate::Failure;
 use crate::inventory::Host;
 use crate::remote::{Fleet, HostError, tell_failures};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -15,22 +17,31 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often it has to be settled in a row.
 const TIMES_IN_A_ROW: usize = 3;
 
-/// Restarts all nodes of the plan, one after the other.
-pub fn restart(plan: &Plan, fleet: &Fleet, settle_time_max: Duration, at_once: usize) -> ExitCode {
+/// Restarts all nodes of the plan, one after the other. Saves its settings in `dir` once a node runs with them.
+pub fn restart(
+    plan: &Plan,
+    fleet: &Fleet,
+    settle_time_max: Duration,
+    at_once: usize,
+    dir: &Path,
+) -> Result<ExitCode, Failure> {
     let before = statuses(fleet, &plan.inventory.all(), at_once);
     if !tell_failures(&before) {
         eprintln!(
             "nothing was restarted: a rolling restart needs the status of every host; fix the errors above"
         );
-        return ExitCode::from(1);
+        return Ok(ExitCode::from(1));
     }
     // As many as the nodes themselves count, which may be more than this run works on.
     let counted = before.iter().filter_map(|(_, result)| result.as_ref().ok()?.members_alive);
     let members = counted.max().unwrap_or(0);
     for host in &plan.inventory.hosts {
         let begun = Instant::now();
-        let settled =
-            plan.restart(fleet, host).and_then(|_| await_settled(fleet, host, members, settle_time_max));
+        let started = plan.restart(fleet, host);
+        if started.is_ok() {
+            plan.given.keep(dir)?;
+        }
+        let settled = started.and_then(|_| await_settled(fleet, host, members, settle_time_max));
         match settled {
             Ok(()) => {
                 println!("{}: restarted, in sync after {:.1} s", host.name, begun.elapsed().as_secs_f64())
@@ -38,11 +49,11 @@ pub fn restart(plan: &Plan, fleet: &Fleet, settle_time_max: Duration, at_once: u
             Err(error) => {
                 eprintln!("{}: {error}", host.name);
                 eprintln!("the hosts after {} were not restarted", host.name);
-                return ExitCode::from(1);
+                return Ok(ExitCode::from(1));
             }
         }
     }
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }
 
 fn await_settled(fleet: &Fleet, host: &Host, members: usize, time_max: Duration) -> Result<(), HostError> {
