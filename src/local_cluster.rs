@@ -142,7 +142,9 @@ fn format(plan: &Plan) -> Result<Format, ClusterError> {
     let set = |name: &str| {
         plan.settings.iter().rev().find(|(known, _)| known == name).map(|(_, value)| value.clone())
     };
-    let config = Config::load(None, |name| std::env::var(name).ok(), set)?;
+    // Each node gets its own `--listen`, so a host name in the variable is never resolved.
+    let environment = |name: &str| std::env::var(name).ok().filter(|_| name != "VIOLET_LISTEN");
+    let config = Config::load(None, environment, set)?;
     Ok(match config.protocol {
         Protocol::Raw => Format::Raw,
         Protocol::Auto | Protocol::Protobuf => Format::Protobuf,
@@ -348,7 +350,7 @@ fn last_lines(path: &Path, count: usize) -> String {
     let Ok(file) = File::open(path) else { return String::new() };
     let mut lines = VecDeque::with_capacity(count + 1);
     for line in BufReader::new(file).lines().map_while(Result::ok) {
-        lines.push_back(format!("  {line}\n"));
+        lines.push_back(format!("  {}\n", violet_cli_support::text::shown(&line)));
         if count < lines.len() {
             lines.pop_front();
         }

@@ -3,17 +3,16 @@
 //! Invariant: every startup error is a [`Failure`], reported as one line on stderr and exit status 2.
 
 #[macro_use]
-extern crate violet_cli_support;
-
 mod cli;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cli::failure::Failure;
-use cli::{log_command, notify, print_command, recorded};
+use cli::notify::{self, Phase, Startup};
+use cli::settings::{self, TEXT_BYTES_MAX};
+use cli::{home, log_command, print_command, recorded};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use std::env::VarError;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -25,13 +24,13 @@ use violet::admin::access::{self, Token};
 use violet::admin::{Admin, Options, profile as profiles};
 use violet::config::{Config, SETTINGS, Setting};
 use violet::local_cluster;
-use violet::node::Admission;
+use violet::node::{Admission, Node};
 use violet::server::logging::{log_format, request_log, stderr};
 use violet::server::{Clock, IS_LOADING, Server, huge_pages, startup};
 use violet::sim::timeline::Timeline;
 use violet::sim::{command, many, message_count, report, script};
 use violet_cli_support::signals::heeded;
-use violet_cli_support::{text, usage, words};
+use violet_cli_support::{text, usage};
 
 /// Puts values on huge pages, the largest single performance gain here.
 #[global_allocator]
@@ -41,9 +40,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const ORPHAN_TIME_MAX: Duration = Duration::from_secs(12);
 /// How often a node with `--exit-with-parent` looks for its parent.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Longest file of settings, and longest script or scenario.
-const TEXT_BYTES_MAX: usize = 4 << 20;
 
 /// A node whose seeds are silent for this long assumes that it is the first.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
@@ -57,7 +53,9 @@ fn main() -> ExitCode {
         Err(error) => return usage::end("violet", &error),
     };
     let result = match matches.subcommand() {
-        Some(("serve", matches)) => serve(matches),
+        Some(("serve", matches)) => {
+            serve(matches).inspect_err(|failure| notify::status(&failure.to_string()))
+        }
         Some(("cluster", matches)) => cluster(matches),
         Some(("profile", matches)) => profile(matches),
         Some(("log", matches)) => log_command::run(matches),
@@ -84,7 +82,7 @@ fn command_line() -> Command {
 }
 
 fn fail(line: &str) -> ExitCode {
-    eprintln!("violet: {}", text::shown(&line.replace('\n', " ")));
+    notice(&line.replace('\n', " "));
     ExitCode::from(usage::WRONG_USAGE)
 }
 
@@ -93,7 +91,7 @@ fn serve_command() -> Command {
         .long("config")
         .value_name("file")
         .help("TOML file with settings, NAME = VALUE. Environment and flags override it.")
-        .value_parser(value_parser!(PathBuf));
+        .value_parser(home::path());
     let parent = Arg::new("exit-with-parent")
         .long("exit-with-parent")
         .value_name("pid")
@@ -134,7 +132,16 @@ fn setting_flag(setting: &Setting) -> Arg {
 }
 
 fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
-    let mut config = load_config(matches)?;
+    // A terminal that has hung up no longer answers as one, so ask before SIGHUP can arrive.
+    let has_terminal = std::io::stdin().is_terminal() || std::io::stderr().is_terminal();
+    let is_shutdown = |signal| {
+        let is_reload = signal == SIGHUP && !has_terminal;
+        if is_reload {
+            reload(matches);
+        }
+        !is_reload
+    };
+    let mut config = settings::load(matches)?;
     config.memory_mib -= huge_pages::keep_for_values();
     stderr::install_panic_hook();
     log_format::set(config.log, config.log_level);
@@ -149,6 +156,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let mut signals = Signals::new(heeded(&[SIGINT, SIGTERM, SIGHUP]))?;
     let options = Options { token: token(config.admin_token_file.as_deref())?, data: config.data.clone() };
     let admin = config.admin.map(|address| Admin::bind(address, options)).transpose()?;
+    let progress = Startup::begin()?;
     let server = Server::start(&config, clock, boot)?;
     if let Some(admin) = &admin {
         admin.serve(server.node());
@@ -157,15 +165,15 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         exit_with_parent(*parent)?;
     }
     warn(&config, &members);
-    unknown
-        .iter()
-        .for_each(|why| eprintln!("violet: {}; the lookup will be retried", text::shown(&why.to_string())));
-    unknown_variables().for_each(|line| eprintln!("violet: {line}"));
+    unknown.iter().for_each(|why| notice(&format!("{why}; the lookup will be retried")));
+    settings::unknown_variables().for_each(|line| notice(&line));
     let silence = if startup::advertises_local_address(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
-    if await_admission(&server, silence, matches, &mut signals) {
+    let is_admitted = await_admission(&server, silence, &progress, || signals.pending().any(is_shutdown));
+    drop(progress);
+    if is_admitted {
         announce(&server, &members);
         notify::send(notify::READY);
-        await_shutdown(matches, &mut signals);
+        signals.forever().any(is_shutdown);
     }
     notify::send(notify::STOPPING);
     server.leave();
@@ -181,83 +189,41 @@ fn token(file: Option<&Path>) -> Result<Option<Token>, Failure> {
     file.map(Token::read).transpose().map_err(Failure::TokenSetting)
 }
 
-fn load_config(matches: &ArgMatches) -> Result<Config, Failure> {
-    let path = matches.get_one::<PathBuf>("config");
-    let text = path.map(|path| read_config(path)).transpose()?;
-    let file = path.map(PathBuf::as_path).zip(text.as_deref());
-    // Do not ignore an unreadable variable: the default may be the wrong key or address.
-    let is_unreadable =
-        |setting: &&Setting| matches!(std::env::var(setting.env()), Err(VarError::NotUnicode(_)));
-    if let Some(setting) = SETTINGS.iter().find(is_unreadable) {
-        return Err(Failure::NonUtf8Variable(setting.env()));
-    }
-    let environment = |name: &str| std::env::var(name).ok();
-    let flag = |name: &str| matches.get_one::<String>(name).cloned();
-    let mut config = Config::load(file, environment, flag)?;
-    if let Some(index) = matches.get_one::<usize>("index") {
-        if matches.contains_id("listen") {
-            return Err(Failure::IndexAndListen);
-        }
-        config.listen = startup::listed_at(&config, *index)?;
-    }
-    Ok(config)
-}
-
-/// Warnings about misspelt variables, which would otherwise be ignored silently.
-fn unknown_variables() -> impl Iterator<Item = String> {
-    /// Of the other programs.
-    const OTHERS: [&str; 3] = ["VIOLET_ENDING_CLUSTER", "VIOLET_INVENTORY", "VIOLET_SERVERS"];
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let is_unknown = |name: &String| {
-        name.starts_with("VIOLET_")
-            && !OTHERS.contains(&name.as_str())
-            && !SETTINGS.iter().any(|setting| setting.env() == *name)
-    };
-    names.filter(is_unknown).map(|name| {
-        let known: Vec<String> = SETTINGS.iter().map(Setting::env).collect();
-        let near = words::nearest(&name, known.iter().map(String::as_str));
-        let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-        format!("{name} is not a known setting{near}")
-    })
-}
-
-fn read_config(path: &Path) -> Result<String, Failure> {
-    text::read(path, TEXT_BYTES_MAX).map_err(|reason| Failure::ConfigFile { reason })
-}
-
 /// Waits until a seed admits this node or all have been silent for `silence`. The node is not ready while it is
 /// refused (both sides log why) or awaits members that may have newer data. Returns `false` on a shutdown signal.
-fn await_admission(server: &Server, silence: Duration, matches: &ArgMatches, signals: &mut Signals) -> bool {
-    let begun = std::time::Instant::now();
-    loop {
-        if signals.pending().any(|signal| is_shutdown(signal, matches)) {
-            return false;
-        }
-        match server.node().admission() {
-            _ if server.node().waits() => {}
+fn await_admission(
+    server: &Server,
+    silence: Duration,
+    progress: &Startup,
+    mut is_stopped: impl FnMut() -> bool,
+) -> bool {
+    let (begun, node) = (std::time::Instant::now(), server.node());
+    while !is_stopped() {
+        progress.report(|| match node.admission() {
+            _ if node.waits() => Phase::AwaitingMembers,
+            Admission::Refused => Phase::Refused(last_refusal(node)),
+            Admission::Admitted | Admission::Unheard => Phase::Joining,
+        });
+        match node.admission() {
+            _ if node.waits() => {}
             Admission::Admitted => return true,
             Admission::Unheard if silence <= begun.elapsed() => return true,
             Admission::Unheard | Admission::Refused => {}
         }
         std::thread::sleep(ADMISSION_CHECK_INTERVAL);
     }
+    false
 }
 
-/// Waits for a shutdown signal.
-fn await_shutdown(matches: &ArgMatches, signals: &mut Signals) {
-    for signal in signals.forever() {
-        if is_shutdown(signal, matches) {
-            return;
-        }
-    }
+/// The logged reason why a member last refused this node.
+fn last_refusal(node: &Node) -> Option<String> {
+    let event = node.events().to_json().into_iter().find(|event| event["event"] == "refused")?;
+    event["text"].as_str().map(str::to_owned)
 }
 
-/// Whether a signal shuts the node down. SIGHUP does on a terminal; otherwise it reloads the settings.
-fn is_shutdown(signal: i32, matches: &ArgMatches) -> bool {
-    if signal != SIGHUP || std::io::stdin().is_terminal() || std::io::stderr().is_terminal() {
-        return true;
-    }
-    match load_config(matches) {
+/// Applies the settings that can change at run time.
+fn reload(matches: &ArgMatches) {
+    match settings::load(matches) {
         Ok(config) => {
             log_format::set(config.log, config.log_level);
             request_log::set(config.log_requests);
@@ -269,7 +235,11 @@ fn is_shutdown(signal: i32, matches: &ArgMatches) -> bool {
             stderr::write(format!("violet: reload failed, settings unchanged: {}\n", text::shown(&why)));
         }
     }
-    false
+}
+
+/// Prints one line on stderr.
+fn notice(line: &str) {
+    eprintln!("violet: {}", text::shown(line));
 }
 
 /// What the user should know about the settings.
@@ -277,14 +247,14 @@ fn warn(config: &Config, members: &[SocketAddr]) {
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
-    if let Some(notice) = startup::open_access_warning(config) {
-        eprintln!("violet: {notice}");
+    if let Some(line) = startup::open_access_warning(config) {
+        notice(&line);
     }
-    if let Some(notice) = startup::unlisted(config, members) {
-        eprintln!("violet: {notice}");
+    if let Some(line) = startup::unlisted(config, members) {
+        notice(&line);
     }
-    if let Some(notice) = startup::ephemeral_port_warning(config) {
-        eprintln!("violet: {notice}");
+    if let Some(line) = startup::ephemeral_port_warning(config) {
+        notice(&line);
     }
 }
 
@@ -365,7 +335,7 @@ fn cluster_command() -> Command {
         .arg(
             flag("dir", "directory", "Directory for the server list, cluster key, PIDs and logs.")
                 .default_value(".violet")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(home::path()),
         )
         .arg(
             Arg::new("data")
@@ -444,7 +414,7 @@ fn profile_command() -> Command {
                 .long("admin-token-file")
                 .value_name("file")
                 .help("File with the admin token, if the node requires one.")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(home::path()),
         )
         .arg(
             Arg::new("system")
@@ -458,7 +428,7 @@ fn profile_command() -> Command {
                 .value_name("file")
                 .help("Output file.")
                 .default_value("flamegraph.svg")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(home::path()),
         )
 }
 
@@ -474,8 +444,7 @@ fn profile(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 
 /// Runs the simulator: status 0 when every claim was kept, 1 when not.
 fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
-    // The reader may have closed the pipe, as `head` does; the exit status still tells.
-    let print = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
+    let print = |text: &str| print!("{text}");
     if command::wants_count(matches) {
         print(&message_count::table());
         return Ok(ExitCode::SUCCESS);
@@ -494,7 +463,8 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = request.threads.unwrap_or_else(cores);
     if let Some(file) = command::record(matches) {
-        return Ok(ExitCode::from(u8::from(0 < recorded::run(file, &request, threads)?)));
+        let file = home::expand(file).map_err(|error| Failure::Home(file.to_owned(), error))?;
+        return Ok(ExitCode::from(u8::from(0 < recorded::run(&file, &request, threads)?)));
     }
     let command::Request { options, seeds, .. } = request;
     let clock = Clock::start();

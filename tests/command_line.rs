@@ -1,6 +1,8 @@
 //! The binary's exit codes and messages: a bad start is status 2 and one line, a good one says so.
 
 mod ports;
+#[path = "command_line/settings.rs"]
+mod settings;
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};

@@ -1,5 +1,6 @@
 //! The top-level error of the `violet` binary. `main` prints it as one line and exits with status 2.
 
+use super::home::HomeError;
 use rand::rngs::SysError;
 use std::io;
 use std::path::PathBuf;
@@ -40,6 +41,8 @@ pub(crate) enum Failure {
     Io(#[from] io::Error),
     #[error("{0}: {1}")]
     File(PathBuf, #[source] io::Error),
+    #[error("{0}: {1}")]
+    Home(PathBuf, #[source] HomeError),
     #[error("admin-token-file: {0}")]
     TokenSetting(#[source] TokenError),
     #[error("config: {reason}")]

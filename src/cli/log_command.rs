@@ -1,7 +1,7 @@
 //! `violet log`: offline inspection, verification and salvage of a data directory, which it never modifies.
 
 use crate::Failure;
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub fn command() -> Command {
             Arg::new("directory")
                 .help("Data directory of a stopped node, or a copy.")
                 .required(true)
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(super::home::path()),
         )
         .arg(
             Arg::new("accept-loss")
@@ -37,7 +37,7 @@ pub fn command() -> Command {
                      not modified.",
                 )
                 .conflicts_with("key")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(super::home::path()),
         )
         .arg(Arg::new("key").long("key").value_name("key").help("Print the history of this key instead."))
         .arg(

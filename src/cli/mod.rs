@@ -1,7 +1,12 @@
 //! Subcommands and process integration that only the `violet` binary needs.
 
+#[macro_use]
+pub mod print;
+
 pub mod failure;
+pub mod home;
 pub mod log_command;
 pub mod notify;
 pub mod print_command;
 pub mod recorded;
+pub mod settings;

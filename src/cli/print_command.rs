@@ -1,7 +1,7 @@
 //! `violet print`: deployment files, embedded in the binary so that they always match its version.
 
 use crate::{Failure, command_line};
-use clap::{ArgMatches, Command, FromArgMatches as _, Subcommand as _};
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, Subcommand as _};
 use std::process::ExitCode;
 use violet::admin::print as printed;
 use violet_cli_support::manual::{self, Page};
@@ -9,13 +9,15 @@ use violet_cli_support::manual::{self, Page};
 /// Name, description and generator of a file.
 type EmbeddedFile = (&'static str, &'static str, fn() -> String);
 
+const CONFIG: &str = include_str!("../packaging/violet.toml");
+/// The commented lines of [`CONFIG`] that `--locked` enables.
+const LOCKED: [&str; 2] = ["admin-commands = \"key\"", "verify-source = \"on\""];
+
 const FILES: [EmbeddedFile; 6] = [
     ("systemd", "systemd unit, /etc/systemd/system/violet.service", || {
         include_str!("../packaging/violet.service").to_owned()
     }),
-    ("config", "Settings for that unit, /etc/violet/violet.toml", || {
-        include_str!("../packaging/violet.toml").to_owned()
-    }),
+    ("config", "Settings for that unit, /etc/violet/violet.toml", || CONFIG.to_owned()),
     ("sysctl", "Larger socket buffers, /etc/sysctl.d/10-violet.conf", || {
         include_str!("../packaging/sysctl.conf").to_owned()
     }),
@@ -29,7 +31,12 @@ const FILES: [EmbeddedFile; 6] = [
 /// The subcommand's definition.
 pub fn command() -> Command {
     let files = FILES.iter().map(|(name, about, _)| Command::new(*name).about(*about));
+    let locked = Arg::new("locked")
+        .long("locked")
+        .help("Require the cluster key for admin commands, and verify client addresses.")
+        .action(ArgAction::SetTrue);
     Page::augment_subcommands(Command::new("print").subcommands(files))
+        .mut_subcommands(|file| if file.get_name() == "config" { file.arg(&locked) } else { file })
         .about("Print a configuration file, shell completions or the man page; without arguments, list them")
         .disable_help_subcommand(true)
 }
@@ -38,11 +45,17 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let name = matches.subcommand_name();
     let file = FILES.iter().find(|(file, ..)| Some(*file) == name);
+    let is_locked = matches.subcommand_matches("config").is_some_and(|config| config.get_flag("locked"));
     let text = match (name, file) {
+        _ if is_locked => locked_config().into_bytes(),
         (None, _) => manual::list(command_line()),
         (Some(_), Some((_, _, text))) => text().into_bytes(),
         (Some(_), None) => Page::from_arg_matches(matches)?.about(command_line()),
     };
     manual::write_out(&text).map_err(|reason| Failure::Stdout { reason })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn locked_config() -> String {
+    LOCKED.iter().fold(CONFIG.to_owned(), |config, line| config.replace(&format!("# {line}"), line))
 }

@@ -5,7 +5,7 @@
 
 use crate::Failure;
 use std::fs::{self, File, TryLockError};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use violet::sim::command::Request;
@@ -14,8 +14,7 @@ use violet::sim::{many, report};
 
 /// Runs the seeds that the record lacks. Returns the number of failed seeds, including earlier ones.
 pub fn run(file: &Path, request: &Request, threads: NonZeroUsize) -> Result<usize, Failure> {
-    // Keep recording even if stdout is closed.
-    let print = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
+    let print = |text: &str| print!("{text}");
     let _lock = lock(file)?;
     let mut record = read(file, &build()?)?;
     let all = request.runs().count();

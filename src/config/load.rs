@@ -4,6 +4,7 @@
 
 use super::{Config, SETTINGS, Setting, UnknownSetting};
 use std::path::{Path, PathBuf};
+use toml::Value;
 
 /// Why the settings cannot be loaded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +18,15 @@ pub enum ConfigError {
     Unknown { origin: String, source: UnknownSetting },
     #[error("{origin}: '{value}' is not allowed; allowed: {allowed} ({unit})")]
     Invalid { origin: String, value: String, allowed: String, unit: &'static str },
+    #[error("{origin}: '{value}': {reason}")]
+    Unusable { origin: String, value: String, reason: String },
+}
+
+/// One value of one layer.
+struct Given {
+    setting: &'static Setting,
+    text: String,
+    origin: String,
 }
 
 impl Config {
@@ -29,42 +39,44 @@ impl Config {
         env: impl Fn(&str) -> Option<String>,
         flag: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let mut config = Self::default();
-        if let Some((path, text)) = file {
-            config.apply_file(path, text)?;
-        }
+        Self::load_resolving(file, env, flag, |_, text| Ok(text.to_owned()))
+    }
+
+    /// Like [`Self::load`], but passes each value that takes effect through `resolve`, which may do I/O.
+    ///
+    /// # Errors
+    /// As [`Self::load`], or the reason that `resolve` gives.
+    pub fn load_resolving(
+        file: Option<(&Path, &str)>,
+        env: impl Fn(&str) -> Option<String>,
+        flag: impl Fn(&str) -> Option<String>,
+        resolve: impl Fn(&Setting, &str) -> Result<String, String>,
+    ) -> Result<Self, ConfigError> {
+        let mut values = file.map_or(Ok(Vec::new()), |(path, text)| read_file(path, text))?;
         for setting in SETTINGS {
-            if let Some(text) = env(&setting.env()) {
-                config.apply(setting, &text, &setting.env())?;
-            }
-            if let Some(text) = flag(setting.name) {
-                config.apply(setting, &text, &format!("--{}", setting.name))?;
+            values.extend(env(&setting.env()).map(|text| Given { setting, text, origin: setting.env() }));
+            let origin = format!("--{}", setting.name);
+            values.extend(flag(setting.name).map(|text| Given { setting, text, origin }));
+        }
+        let mut config = Self::default();
+        for (index, Given { setting, text, origin }) in values.iter().enumerate() {
+            let is_overridden = values[index + 1..].iter().any(|later| later.setting.name == setting.name);
+            if !is_overridden {
+                let resolved = resolve(setting, text).map_err(|reason| unusable(origin, text, &reason))?;
+                config.apply(setting, &resolved, origin)?;
+            } else if !setting.needs_lookup(text) {
+                config.apply(setting, text, origin)?;
             }
         }
         Ok(config)
     }
 
-    fn apply_file(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
-        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-            let at = error.span().map_or(0, |span| span.start);
-            let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
-            let (path, source) = (path.to_owned(), Box::new(error));
-            match text.lines().nth(line - 1).and_then(quoted) {
-                Some(corrected) => ConfigError::Unquoted { path, line, corrected, source },
-                None => ConfigError::Syntax { path, line, source },
-            }
-        })?;
-        for (name, value) in &table {
-            let origin = format!("{}: {name}", path.display());
-            let setting = Setting::named(name)
-                .map_err(|source| ConfigError::Unknown { origin: origin.clone(), source })?;
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            self.apply(setting, &text, &origin)?;
-        }
-        Ok(())
-    }
-
     fn apply(&mut self, setting: &Setting, text: &str, origin: &str) -> Result<(), ConfigError> {
+        let text = match (setting.unit, text) {
+            ("switch", "true") => "on",
+            ("switch", "false") => "off",
+            _ => text,
+        };
         if (setting.set)(self, text) {
             return Ok(());
         }
@@ -76,6 +88,81 @@ impl Config {
             unit: setting.unit,
         })
     }
+}
+
+impl Setting {
+    /// Whether the value names a file or directory.
+    #[must_use]
+    pub fn is_path(&self) -> bool {
+        matches!(self.unit, "file" | "directory")
+    }
+
+    /// Whether this value is a host name that must be resolved before it is parsed.
+    #[must_use]
+    pub fn needs_lookup(&self, text: &str) -> bool {
+        self.name == "listen" && is_named_address(text)
+    }
+}
+
+/// Whether this is `NAME:PORT`. A malformed IP address is not, because resolvers read `127.1` and `0177.0.0.1` as numbers.
+fn is_named_address(text: &str) -> bool {
+    let Some((host, port)) = text.split_once(':') else { return false };
+    let is_number = |label: &str| {
+        label.bytes().all(|byte| byte.is_ascii_digit()) || label.to_ascii_lowercase().starts_with("0x")
+    };
+    port.parse::<u16>().is_ok()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        && !host.split('.').all(is_number)
+}
+
+fn read_file(path: &Path, text: &str) -> Result<Vec<Given>, ConfigError> {
+    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        let at = error.span().map_or(0, |span| span.start);
+        let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+        let (path, source) = (path.to_owned(), Box::new(error));
+        match text.lines().nth(line - 1).and_then(quoted) {
+            Some(corrected) => ConfigError::Unquoted { path, line, corrected, source },
+            None => ConfigError::Syntax { path, line, source },
+        }
+    })?;
+    let given = |(name, value): (&String, &Value)| {
+        let origin = format!("{}: {name}", path.display());
+        let setting =
+            Setting::named(name).map_err(|source| ConfigError::Unknown { origin: origin.clone(), source })?;
+        let text = text_of(setting, value).map_err(|reason| unusable(&origin, &value.to_string(), reason))?;
+        Ok(Given { setting, text, origin })
+    };
+    table.iter().map(given).collect()
+}
+
+/// A TOML value as the text that a flag would have.
+fn text_of(setting: &Setting, value: &Value) -> Result<String, &'static str> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Array(entries) if ["servers", "allow-clients"].contains(&setting.name) => {
+            list_of(setting, entries)
+        }
+        Value::Array(_) | Value::Table(_) => Err("expected a single value, not an array or table"),
+        Value::Integer(_) | Value::Float(_) | Value::Boolean(_) | Value::Datetime(_) => Ok(value.to_string()),
+    }
+}
+
+fn list_of(setting: &Setting, entries: &[Value]) -> Result<String, &'static str> {
+    let entries = entries.iter().map(|entry| entry.as_str().map(str::trim).filter(|entry| !entry.is_empty()));
+    let entries: Vec<&str> = entries.collect::<Option<_>>().ok_or("each entry must be a non-empty string")?;
+    match setting.name {
+        // An empty array reads as "nobody", but an empty setting means "everybody".
+        "allow-clients" if entries.is_empty() => {
+            Err("the array is empty; list at least one network, or remove the setting to allow all clients")
+        }
+        // Without a port, a single entry would be taken for a file name.
+        "servers" if entries.iter().any(|entry| !entry.contains(':')) => Err("each entry must be HOST:PORT"),
+        _ => Ok(entries.join(",")),
+    }
+}
+
+fn unusable(origin: &str, value: &str, reason: &str) -> ConfigError {
+    ConfigError::Unusable { origin: origin.to_owned(), value: value.to_owned(), reason: reason.to_owned() }
 }
 
 /// The corrected TOML line, if quoting its value makes it valid.

@@ -50,6 +50,45 @@ fn errors_name_the_source_and_the_allowed_range() {
 }
 
 #[test]
+fn arrays_and_booleans_equal_their_text_forms() {
+    let loaded = |file| format!("{:?}", check(file, &[], &[]).expect(file));
+    for (form, text) in [
+        ("servers = [\n 'a:1', # first\n '[::1]:2',\n]", "servers = 'a:1,[::1]:2'"),
+        ("servers = []", ""),
+        ("allow-clients = ['10.0.0.0/8', '::1']", "allow-clients = '10.0.0.0/8,::1'"),
+        ("log-requests = true\nsend-segments = false", "log-requests = 'on'\nsend-segments = 'off'"),
+    ] {
+        assert_eq!(loaded(form), loaded(text));
+    }
+    for (file, expected) in [
+        ("allow-clients = []", "the array is empty"),
+        ("allow-clients = ['']", "non-empty string"),
+        ("allow-clients = [',']", "is not allowed"),
+        ("allow-clients = false", "is not allowed"),
+        ("servers = [4410]", "non-empty string"),
+        ("servers = ['servers.txt']", "must be HOST:PORT"),
+        ("data = ['/srv']", "expected a single value"),
+        ("[data]\npath = '/srv'", "expected a single value"),
+    ] {
+        let error = check(file, &[], &[]).expect_err(file).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn only_host_names_that_take_effect_are_resolved() {
+    let is_named_address = |text| Setting::named("listen").expect("a setting").needs_lookup(text);
+    for name in ["localhost:0", "node-1.example.org.:4410", "3f2a9c:4410"] {
+        assert!(is_named_address(name), "{name}");
+    }
+    for other in ["127.0.0.010:1", "127.1:1", "0x7f.1:1", ":1", "host", "host:65536", "[::1]:1", "a b:1"] {
+        assert!(!is_named_address(other), "{other}");
+    }
+    assert!(check("listen = 'elsewhere:1'", &[], &[("listen", "127.0.0.1:1")]).is_ok());
+    assert!(check("listen = 'elsewhere'", &[], &[("listen", "127.0.0.1:1")]).is_err());
+}
+
+#[test]
 fn shared_settings_match_their_documentation() {
     let documented: Vec<&str> = SETTINGS
         .iter()
@@ -83,6 +122,11 @@ const REFERENCE_INTRO: &str = "\
 
 An invalid value in any source fails startup with exit status 2. On a node without a terminal, SIGHUP reloads `log`,
 `log-level` and `log-requests`. Other changes need a restart.
+
+- In TOML, `servers` and `allow-clients` also take an array of strings. An empty `allow-clients` array is an error.
+- `true` and `false` mean `on` and `off`.
+- A leading `~/` in a path means `$HOME`. If the path exists as written, below a directory named `~`, the node uses that and warns.
+- A host name in `listen` is resolved once, preferring a local IPv4 address. It must give the same address at every start.
 ";
 
 #[test]

@@ -61,7 +61,7 @@ impl SettingValue for SocketAddr {
         text.parse().ok()
     }
     fn allowed(_: Limits) -> String {
-        "IP:PORT".into()
+        "IP:PORT or NAME:PORT".into()
     }
 }
 
