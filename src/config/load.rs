@@ -6,6 +6,9 @@ use super::{Config, SETTINGS, Setting, UnknownSetting};
 use std::path::{Path, PathBuf};
 use toml::Value;
 
+/// Characters that text copied from a web page has in place of spaces and quotes.
+const LOOKALIKES: [char; 5] = ['\u{a0}', '\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}'];
+
 /// Why the settings cannot be loaded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message documents its variant")]
@@ -119,8 +122,13 @@ fn read_file(path: &Path, text: &str) -> Result<Vec<Given>, ConfigError> {
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let at = error.span().map_or(0, |span| span.start);
         let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+        let written = text.lines().nth(line - 1).unwrap_or_default();
+        if written.split('#').next().is_some_and(|code| code.contains(LOOKALIKES)) {
+            let reason = "has a non-breaking space or typographic quote; retype it in ASCII";
+            return unusable(&format!("{} line {line}", path.display()), written, reason);
+        }
         let (path, source) = (path.to_owned(), Box::new(error));
-        match text.lines().nth(line - 1).and_then(quoted) {
+        match quoted(written) {
             Some(corrected) => ConfigError::Unquoted { path, line, corrected, source },
             None => ConfigError::Syntax { path, line, source },
         }

@@ -65,6 +65,8 @@ fn arrays_and_booleans_equal_their_text_forms() {
         ("allow-clients = ['']", "non-empty string"),
         ("allow-clients = [',']", "is not allowed"),
         ("allow-clients = false", "is not allowed"),
+        ("replicas\u{a0}= 2", "line 1: 'replicas\u{a0}= 2': has a non-breaking space"),
+        ("site = \u{201c}eu\u{201d}", "typographic quote"),
         ("servers = [4410]", "non-empty string"),
         ("servers = ['servers.txt']", "must be HOST:PORT"),
         ("data = ['/srv']", "expected a single value"),
