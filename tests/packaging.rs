@@ -1,6 +1,8 @@
 //! What an installation needs: files that the program prints, packages that are named after its version, and a node
 //! that tells its service manager how it stands.
 
+mod ports;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -62,6 +64,7 @@ fn the_unit_waits_for_ready_and_confines_the_node() {
     let lines: BTreeSet<&str> = unit.lines().collect();
     for line in [
         "Type=notify",
+        "TimeoutStartSec=90",
         "User=violet",
         "NoNewPrivileges=yes",
         "ProtectSystem=strict",
@@ -89,9 +92,69 @@ impl Drop for Node {
     }
 }
 
+/// The notifications that a service manager receives.
+fn messages(manager: &UnixDatagram) -> impl Iterator<Item = String> {
+    manager.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    std::iter::repeat_with(|| {
+        let mut message = [0; 8_192];
+        let length = manager.recv(&mut message).expect("a message");
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    })
+}
+
+#[test]
+fn a_service_manager_hears_why_a_node_is_not_ready() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = |name: &str| directory.path().join(name).to_str().expect("a plain name").to_owned();
+    let start = |name: &str, flags: &[&str]| {
+        let manager = UnixDatagram::bind(file(name)).expect("a socket");
+        let mut command = violet(&[&["serve"], flags].concat());
+        command.env("NOTIFY_SOCKET", file(name)).stdout(Stdio::null()).stderr(Stdio::null());
+        (Node(command.spawn().expect("the binary runs")), manager)
+    };
+    let first = |manager, text: &str| {
+        let found = messages(manager).take(60).find(|message| message.contains(text) || message == "READY=1");
+        found.filter(|message| message.contains(text)).unwrap_or_else(|| panic!("no '{text}'"))
+    };
+    let [seed, awaiting, refused] = [(); 3].map(|()| format!("127.0.0.1:{}", ports::free(1)));
+    // Held, so that nobody answers there.
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    let silent = silent.local_addr().expect("bound").to_string();
+    let awaiting = start("awaiting", &["--listen", &awaiting, "--servers", &silent, "--data", &file("data")]);
+    let member = start("member", &["--listen", &seed]);
+    first(&member.1, "READY=1");
+    // With data the node awaits its seed, so it cannot give up on a slow one and become ready.
+    let refused = start(
+        "refused",
+        &["--listen", &refused, "--servers", &seed, "--replicas=2", "--data", &file("other")],
+    );
+    let failed = start("failed", &["--replicas", &"9\n".repeat(5_000)]);
+
+    assert!(first(&awaiting.1, "STATUS=Waiting").contains("\nEXTEND_TIMEOUT_USEC="));
+    assert!(!first(&refused.1, "replicas is 3 there and 2 here").contains("EXTEND_TIMEOUT_USEC"));
+    let status = first(&failed.1, "STATUS=--replicas: '9");
+    assert!(status.len() < 4_096 && !status.contains('\n'), "{status}");
+}
+
+#[test]
+fn locked_settings_differ_only_in_access_control() {
+    let [open, mut locked] = [&["config"][..], &["config", "--locked"]]
+        .map(|arguments| printed(arguments).parse::<toml::Table>().expect("TOML"));
+    assert_eq!(locked.remove("admin-commands"), Some("key".into()));
+    assert_eq!(locked.remove("verify-source"), Some("on".into()));
+    assert_eq!(locked, open);
+}
+
+#[test]
+fn published_crates_carry_the_licence() {
+    let read = |path: &str| fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect(path);
+    for copy in ["client/LICENSE", "client/cli-support/LICENSE"] {
+        assert!(read(copy) == read("LICENSE"), "{copy} differs from LICENSE");
+    }
+}
+
 /// With the settings that are printed, but for what a test cannot have.
 fn node_tells(manager: &UnixDatagram, name: &str) {
-    manager.set_read_timeout(Some(PATIENCE)).expect("a socket");
     let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str| directory.path().join(name).to_str().expect("a plain name").to_owned();
     let (settings, key, data) = (file("violet.toml"), file("key"), file("data"));
@@ -101,9 +164,8 @@ fn node_tells(manager: &UnixDatagram, name: &str) {
     command.args(["--cluster-key-file", &key, "--data", &data]).env("NOTIFY_SOCKET", name);
     let mut node = Node(command.stdout(Stdio::null()).spawn().expect("the binary runs"));
     let next = || {
-        let mut message = [0; 100];
-        let length = manager.recv(&mut message).expect("a message");
-        String::from_utf8_lossy(&message[..length]).into_owned()
+        // A slow start also reports its progress.
+        messages(manager).find(|message| !message.starts_with("STATUS=")).expect("the iterator is endless")
     };
     assert_eq!(next(), "READY=1");
     let process = rustix::process::Pid::from_child(&node.0);
@@ -168,4 +230,37 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/install.md");
     let page = fs::read_to_string(page).expect("readable");
     assert!(page.contains(&format!("apt install ./{package}amd64.deb")), "the manual names another version");
+
+    let unpacked = |arguments: &[&str]| {
+        text(
+            Command::new(arguments[0])
+                .args(&arguments[1..])
+                .current_dir(&packed)
+                .output()
+                .expect("installed"),
+        )
+    };
+    let image = format!("violet-{version}-{machine}-image.tar");
+    let name = format!("\"io.containerd.image.name\":\"docker.io/library/violet:{version}\"");
+    assert!(unpacked(&["tar", "-xOf", &image, "index.json"]).contains(&name));
+    let archive = format!("violet-{version}-{machine}-linux.tar.gz");
+    let notices = unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/NOTICES"]);
+    for part in
+        ["==== glibc", "==== Rust standard", "Microsoft Corporation", "==== symbolic-common", "crates/foca/"]
+    {
+        assert!(notices.contains(part), "{part}");
+    }
+    for package in packages {
+        // A changed conffile would lock an unedited installation on upgrade, and prompt for an edited one.
+        assert!(!unpacked(&["dpkg-deb", "--contents", package]).contains("etc/violet/violet.toml"));
+        unpacked(&["dpkg-deb", "--extract", package, "root"]);
+        let template = fs::read_to_string(packed.join("root/usr/share/violet/violet.toml")).expect("packed");
+        assert_eq!(template, printed(&["config", "--locked"]));
+    }
+
+    let mut incomplete = Command::new("sh");
+    incomplete.args([&script, &programs, &packed]).env("GLIBC_NOTICES", directory.path().join("missing"));
+    let output = incomplete.output().expect("there is a shell");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains("no licence text for glibc"), "{errors}");
 }

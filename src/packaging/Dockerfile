@@ -6,6 +6,8 @@ USER 65532:65532
 # Data directory, owned by the user above.
 WORKDIR /var/lib/violet
 VOLUME /var/lib/violet
+# The default command listens on loopback, which suits --network host. To publish the port from a bridge network, run:
+#   serve --listen 0.0.0.0:4410 --advertise HOST_IP:4410 --cluster-key-file FILE
 EXPOSE 4410/udp 4410/tcp
 ENTRYPOINT ["violet"]
 CMD ["serve"]

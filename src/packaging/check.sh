@@ -1,11 +1,11 @@
 #!/bin/sh
-# Installs what dist.sh has packed, each in a folder of its own, and runs it there: check.sh PACKED PORT
+# Installs what dist.sh has packed, each in a folder of its own, and runs it there: check.sh PACKED PORT [OLD_DEB]
 #
 # What cannot be done here is named in a line. All that is started is ended, and the folders are removed.
 set -eu
 export LC_ALL=C
 
-packed=$(cd "$1" && pwd) port=$2
+packed=$(cd "$1" && pwd) port=$2 old=${3-}
 work=$(mktemp -d)
 # The process that runs, and the first one of a machine that it runs, with which all others there end.
 pid='' first=''
@@ -125,6 +125,7 @@ package() {
   apt_get install ./violet.deb
 
   settings=$debian/etc/violet/violet.toml
+  grep -qx 'admin-commands = "key"' "$settings" || { echo 'package: a first installation is not locked'; exit 1; }
   sed -i "s/:4410/:$port/" "$settings" "$debian/etc/violet/servers.txt"
   # What systemd does for the unit.
   keys=/run/credentials/violet.service
@@ -137,6 +138,7 @@ package() {
   }
   client() { within violet-client "$@"; }
   works package
+  within systemctl --quiet enable violet
   service
 
   data=$debian/var/lib/violet
@@ -150,12 +152,40 @@ package() {
   kept 'a new version'
   apt_get remove violet
   kept removal
+  [ ! -L "$debian/etc/systemd/system/multi-user.target.wants/violet.service" ] ||
+    { echo 'package: removal leaves the service enabled'; exit 1; }
   apt_get purge violet
   if [ -e "$data" ] || [ -e "$debian/etc/violet" ]; then
     echo 'package: purge leaves something'
     exit 1
   fi
   echo 'package: an upgrade and removal keep settings and data, purge removes them'
+  upgrade
+}
+
+# An upgrade must neither change the settings nor prompt, which fails without standard input.
+upgrade() {
+  [ -n "$old" ] || { skip upgrade 'no earlier package was given'; return; }
+  cp "$old" "$debian/old.deb"
+  dpkg_() { within dpkg "$@" </dev/null >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }; }
+  for edit in '' 's/^memory-mib = .*/memory-mib = 200/'; do
+    dpkg_ --install old.deb
+    sed -i "$edit" "$settings"
+    cp "$settings" "$work/settings"
+    for step in violet.deb old.deb violet.deb; do
+      dpkg_ --install "$step"
+      cmp "$settings" "$work/settings"
+    done
+    dpkg_ --purge violet
+  done
+  echo 'upgrade: edited and unedited settings survive an upgrade and a rollback'
+}
+
+policy() {
+  has lintian || { skip policy 'there is no lintian'; return; }
+  ls "$packed"/violet_*.deb >/dev/null 2>&1 || { skip policy 'there is no package'; return; }
+  lintian --allow-root --fail-on error,warning "$packed"/violet_*.deb
+  echo 'policy: lintian reports no error or warning'
 }
 
 image() {
@@ -183,5 +213,6 @@ image() {
 (cd "$packed" && sha256sum --quiet -c SHA256SUMS)
 archive
 unit
+policy
 package
 image

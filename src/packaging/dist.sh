@@ -11,6 +11,7 @@ programs=$1 to=$2
 here=$(cd "$(dirname "$0")" && pwd)
 version=$("$programs/violet" --version)
 version=${version#violet }
+maintainer=${DEB_MAINTAINER:-The Violet authors <violet@example.org>}
 machine=$(uname -m)
 case $machine in
   x86_64) arch=amd64 ;;
@@ -22,7 +23,6 @@ export SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git -C "$here" log -1 --format=
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 mkdir -p "$to"
-rm -f "$to"/violet[-_]* "$to/SHA256SUMS"
 
 # tar_of DIRECTORY OWNER NAME…: an archive on standard output.
 tar_of() {
@@ -37,20 +37,63 @@ fill_in() {
   sed "s/VERSION/$version/; s/MACHINE/$machine/; s/ARCHITECTURE/$arch/" "$1"
 }
 
-# Who passes programs on passes on the notices of what is compiled into them, too. Where there is a choice, the shorter.
+# notice TITLE SOURCE FILE…: one component with those of its licence files that exist. Fails if none does.
+notice() {
+  component=$1 found=''
+  printf '\n==== %s\nSource: %s\n' "$component" "$2"
+  shift 2
+  for file; do
+    if [ ! -f "$file" ] || [ ! -s "$file" ]; then continue; fi
+    found=yes
+    printf '\n-- %s\n\n' "${file##*/}"
+    cat "$file"
+  done
+  [ -n "$found" ] || { echo "dist: no licence text for $component; looked for: $*" >&2; exit 1; }
+}
+
+# crate_notice NAME VERSION LICENCE
+crate_notice() {
+  title="$1 $2: $3" source=https://crates.io/crates/$1/$2 crate=$1 terms=$3
+  set -- "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$1-$2"
+  directory=$1
+  case $crate in
+    # These packages omit their repository's licence file.
+    symbolic-common | symbolic-demangle) set -- "$here/notices/symbolic.txt" ;;
+    # The C library has its own copyright holders.
+    libmimalloc-sys)
+      notice "mimalloc, the C library in $title" "$source" "$directory"/c_src/mimalloc/*/LICENSE
+      set -- "$directory"/LICENSE*
+      ;;
+    *) set -- "$directory"/LICEN[CS]E* "$directory"/COPYING* "$directory"/COPYRIGHT* "$directory"/NOTICE* ;;
+  esac
+  # Where MIT is an alternative, omit the long Apache text.
+  for file; do
+    shift
+    case $terms:$file in *MIT*:*/LICENSE-A[Pp]*) [ ! -f "$directory/LICENSE-MIT" ] || continue ;; esac
+    set -- "$@" "$file"
+  done
+  notice "$title" "$source" "$@"
+}
+
+# The licences of everything that is linked into the programs.
 notices() {
-  sources=${CARGO_HOME:-$HOME/.cargo}/registry/src
+  echo 'The Violet programs are statically linked with the components below. Their sources are unmodified.'
+  echo "To relink them with another glibc, run 'make dist' in Violet's source tree."
+  if [ -n "${GLIBC_NOTICES-}" ]; then
+    set -- "$GLIBC_NOTICES"/*
+  else
+    set -- /usr/share/doc/libc6/copyright /usr/share/common-licenses/LGPL-2.1 /usr/share/licenses/glibc/*
+  fi
+  glibc=$(dpkg-query -W -f '${source:Package} ${source:Version}' "libc6:$arch" 2>/dev/null || getconf GNU_LIBC_VERSION)
+  notice "$glibc: LGPL-2.1-or-later" "https://ftp.gnu.org/gnu/glibc/ and the build host's source package" "$@"
+  notice "Rust standard library, $(rustc --version): MIT OR Apache-2.0" https://github.com/rust-lang/rust \
+    "$here/notices/rust.txt"
   cargo tree --locked --offline --manifest-path "$here/../../Cargo.toml" --package violet --package violet-client \
-    --package violet-testclient --edges normal --no-dedupe --prefix none --format '{p} {l}' | sort -u |
-    while read -r name number license; do
-      for file in "$sources"/*/"$name-${number#v}"/LICENSE-MIT* "$sources"/*/"$name-${number#v}"/LICEN[CS]E* \
-        "$sources"/*/"$name-${number#v}"/COPYING*; do
-        [ -f "$file" ] || continue
-        printf '\n==== %s %s: %s\n\n' "$name" "$number" "$license"
-        cat "$file"
-        break
-      done
-    done
+    --package violet-testclient --edges normal --no-dedupe --prefix none --format '{p} {l}' >"$stage/tree"
+  sed '/^$/d; /^violet[- ]/d; s/ (proc-macro)//' "$stage/tree" | sort -u >"$stage/crates"
+  while read -r name number license; do
+    crate_notice "$name" "${number#v}" "$license"
+  done <"$stage/crates"
 }
 
 # install_programs TO: without what only a debugger needs. A node keeps the names of its functions, for flame graphs.
@@ -87,6 +130,18 @@ archive() {
   tar_of "$stage" 0 "$name" | gzip -9n >"$to/$name.tar.gz"
 }
 
+# debian_documents DIRECTORY: the copyright file and the changelog that Debian policy requires.
+debian_documents() {
+  {
+    awk '/^=====/ && ++rules == 2 { exit } 1' "$1/LICENSE"
+    echo 'The Apache License, Version 2.0, is in /usr/share/common-licenses/Apache-2.0.'
+    echo 'The licences of the statically linked components are in /usr/share/doc/violet/NOTICES.'
+  } >"$1/copyright"
+  rm "$1/LICENSE"
+  printf 'violet (%s) unstable; urgency=medium\n\n  * See upgrades.md in this directory.\n\n -- %s  %s\n' \
+    "$version" "$maintainer" "$(date -u -R -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$1/changelog.gz"
+}
+
 debian_package() {
   if ! command -v dpkg-deb >/dev/null; then
     echo 'dist: no Debian package, because there is no dpkg-deb'
@@ -99,12 +154,16 @@ debian_package() {
   mkdir -p "$root/etc/violet" "$root/usr/lib/violet" "$root/DEBIAN"
   mv "$root/usr/bin/violet-client" "$root/usr/lib/violet/"
   install -m 755 "$here/deb/violet-client" "$root/usr/bin/"
-  mv "$root/usr/share/doc/violet/LICENSE" "$root/usr/share/doc/violet/copyright"
-  "$programs/violet" print config >"$root/etc/violet/violet.toml"
+  debian_documents "$root/usr/share/doc/violet"
+  install -D -m 644 "$here/deb/lintian-overrides" "$root/usr/share/lintian/overrides/violet"
+  # postinst copies this to /etc/violet on a first installation.
+  mkdir "$root/usr/share/violet"
+  "$programs/violet" print config --locked >"$root/usr/share/violet/violet.toml"
   echo '127.0.0.1:4410' >"$root/etc/violet/servers.txt"
   (cd "$root" && find usr -type f | sort | xargs md5sum) >"$root/DEBIAN/md5sums"
   size=$(du -sk --apparent-size "$root/usr" | cut -f 1)
-  fill_in "$here/deb/control" | sed "s/SIZE/$size/" >"$root/DEBIAN/control"
+  fill_in "$here/deb/control" | sed "s/SIZE/$size/" |
+    MAINTAINER=$maintainer awk '/^Maintainer:/ { $0 = "Maintainer: " ENVIRON["MAINTAINER"] } 1' >"$root/DEBIAN/control"
   cp "$here/deb/conffiles" "$root/DEBIAN/"
   install -m 755 "$here/deb/postinst" "$here/deb/prerm" "$here/deb/postrm" "$root/DEBIAN/"
   # Every Debian and Ubuntu unpacks xz.
@@ -155,7 +214,8 @@ END
 {"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[
 {"mediaType":"application/vnd.oci.image.manifest.v1+json","digest":"sha256:$manifest","size":$manifest_bytes,
 "platform":{"architecture":"$arch","os":"linux"},
-"annotations":{"org.opencontainers.image.ref.name":"violet:$version"}}]}
+"annotations":{"io.containerd.image.name":"docker.io/library/violet:$version",
+"org.opencontainers.image.ref.name":"violet:$version"}}]}
 END
   echo '{"imageLayoutVersion":"1.0.0"}' >"$stage/image/oci-layout"
   cat >"$stage/image/manifest.json" <<END
@@ -165,7 +225,7 @@ END
 }
 
 notices >"$stage/NOTICES"
-[ -s "$stage/NOTICES" ] || echo 'dist: NOTICES is empty, because cargo has no sources of the dependencies' >&2
+rm -f "$to"/violet[-_]* "$to/SHA256SUMS"
 archive
 debian_package
 image
