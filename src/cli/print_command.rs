@@ -38,6 +38,7 @@ pub fn command() -> Command {
     Page::augment_subcommands(Command::new("print").subcommands(files))
         .mut_subcommands(|file| if file.get_name() == "config" { file.arg(&locked) } else { file })
         .about("Print a configuration file, shell completions or the man page; without arguments, list them")
+        .after_help("Options of config:\n      --locked  Enable access control")
         .disable_help_subcommand(true)
 }
 
