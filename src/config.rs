@@ -26,6 +26,9 @@ use crate::ids::Site;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+/// The lowest allowed `memory-mib`.
+pub const MEMORY_MIB_MIN: u64 = 32;
+
 const fn range(min: u64, max: u64) -> Limits {
     Limits { min, max }
 }
@@ -116,7 +119,7 @@ settings! {
         "Time that a node with a data directory waits for the previous members when the whole cluster \
          restarts. It then serves without them, possibly with stale data. Also the time for which a \
          minority does not answer 'no such key' for data that only the lost majority had.";
-    memory_mib "memory-mib": u64, "MiB", "160", range(32, 1_048_576),
+    memory_mib "memory-mib": u64, "MiB", "160", range(MEMORY_MIB_MIN, 1_048_576),
         "Process memory limit, including values, caches and queues. At the limit, PUT returns 'out of \
          space'.";
     hint_after_ms "hint-after-ms": u64, "ms", "50", range(1, 60_000),
@@ -163,21 +166,24 @@ settings! {
         "Receive sockets: steered (the Linux kernel separates client, peer and gossip traffic) or shared \
          (one socket).";
     workers "workers": usize, "threads", "0", range(0, 256),
-        "Worker threads. 0 uses the number of cores minus one, and at least one.";
+        "Worker threads. Each after the first reserves at least 336 KiB of memory-mib. 0 uses the number of cores \
+         minus one, but at least one and no more than a sixteenth of memory-mib allows.";
     batch_datagrams "batch-datagrams": usize, "datagrams", "32", range(1, 256),
-        "Maximum datagrams received per system call and queued as one job.";
+        "Maximum datagrams received per system call and queued as one job. Each above 32 reserves 132 KiB of \
+         memory-mib.";
     job_batches "job-batches": usize, "batches", "8", range(2, 4_096),
         "Capacity of the job channel. When it is half full, the listener also processes batches, unless \
-         inline-batch is 0.";
+         inline-batch is 0. Values above 8 reserve up to 1/64 of memory-mib.";
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
         "Most datagrams of one receive call that the listener processes itself while the workers are idle; \
          16 batched operations count as one datagram. auto is 16; with one worker, any number unless more are \
          waiting; on one core, any number. 0 disables this: client traffic is then shed when the job channel is \
          half full, and peer traffic when it is full.";
     receive_buffer_kib "receive-buffer-kib": usize, "KiB", "4096", range(16, 1_048_576),
-        "Requested receive buffer (SO_RCVBUF) per socket. The granted size is printed at startup.";
+        "Requested receive buffer (SO_RCVBUF) per socket. The node warns at startup if net.core.rmem_max \
+         is lower.";
     send_buffer_kib "send-buffer-kib": usize, "KiB", "1024", range(16, 1_048_576),
-        "Requested send buffer (SO_SNDBUF) per socket.";
+        "Requested send buffer (SO_SNDBUF) per socket. The node warns at startup if net.core.wmem_max is lower.";
     send_segments "send-segments": Switch, "switch", "on", ANY,
         "Send small replies to one client with UDP GSO, and pack frames to one member into one datagram. \
          Requires Linux and steered lanes.";

@@ -12,6 +12,7 @@ mod fencing;
 mod frames;
 pub mod health;
 mod import;
+pub mod memory;
 pub mod operations;
 mod outdated;
 pub mod persisted_state;
@@ -60,7 +61,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS};
 use violet_client::{AccessKey, Status};
 
-/// Fixed memory overhead: code, stacks, tables and receive batches.
+/// Fixed memory overhead: code, tables, receive batches and the threads of a node with one worker.
 /// Measured; see "Memory budget" in docs/internals/storage.md.
 const PROCESS_BYTES: usize = 9 * 1024 * 1024;
 /// Values never get this fraction (1/n) of the memory: a full node must still deduplicate retries and store hints.
@@ -183,7 +184,8 @@ impl Node {
         let listed_site = boot.sites.get(&config.address()).copied().unwrap_or_default();
         let memory_bytes = config.memory_mib as usize * 1024 * 1024;
         let log_bytes = boot.log.as_ref().map_or(0, |log| log.limit_bytes());
-        let budget = Arc::new(Budget::new(memory_bytes - PROCESS_BYTES - log_bytes));
+        let overhead_bytes = PROCESS_BYTES + memory::reserved_bytes(config) + log_bytes;
+        let budget = Arc::new(Budget::new(memory_bytes.saturating_sub(overhead_bytes)));
         let share = |mib: u64, part: usize| (mib as usize * 1024 * 1024).min(memory_bytes / part);
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
         let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);

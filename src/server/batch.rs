@@ -1,10 +1,8 @@
-//! A fixed pool of receive buffers. Invariant: a batch has one owner at a time.
+//! Receive batches and the fixed pool of job buffers. Invariant: a batch has one owner at a time.
 //!
-//! A [`Batch`] holds a fixed number of slots, each large enough for every datagram that UDP can carry.
-//! The listener fills one, a job carries it to a worker, and dropping the [`PooledBatch`] brings it
-//! home. The thread that holds a batch owns its bytes, so no datagram can be overwritten while it is worked on. The
-//! pool never grows. Its memory is mapped at once and touched lazily, so a slot costs no more than the largest datagram
-//! it ever held; it does not come from the allocator, which would write zeros into all of it.
+//! A [`Batch`] has a fixed number of slots, each large enough for any UDP datagram. The listener receives into its own
+//! batches. What it hands to workers is packed into single-slot batches from a [`BatchPool`], so queued jobs take memory
+//! by their bytes, and the pool bounds the total. Slots are mapped directly and become resident only when written.
 
 use crate::ids::OwnAddress;
 use crate::outbox::Datagram;
@@ -23,6 +21,9 @@ pub const SLOT_BYTES: usize = 65_536;
 /// Slots start this much further apart than they are long. At a distance of exactly 65,536 bytes the
 /// first lines of all datagrams of a batch would share one set of the processor's caches.
 const STAGGER_BYTES: usize = 320;
+
+/// The most datagrams in a job buffer. GRO can deliver thousands of tiny ones, and each has an entry on the heap.
+pub(super) const PACKED_DATAGRAMS_MAX: usize = 128;
 
 /// What is known of one received datagram besides its bytes.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +76,7 @@ impl Batch {
     }
 
     /// Datagrams that it holds.
-    #[cfg(test)]
+    #[must_use]
     pub fn len(&self) -> usize {
         self.received.len()
     }
@@ -101,6 +102,25 @@ impl Batch {
     pub fn retain(&mut self, mut keep: impl FnMut(&Datagram<'_>, bool) -> bool) {
         let Self { memory, slot_bytes, received, .. } = self;
         received.retain(|one| keep(&datagram(memory, *slot_bytes, one), one.truncated));
+    }
+
+    /// Packs datagrams of `source`, starting at index `first`, into this empty batch's first slot. Returns how many fit.
+    pub(super) fn pack(&mut self, source: &Self, first: usize) -> usize {
+        self.is_of_flooders = source.is_of_flooders;
+        let mut offset = 0;
+        for received in source.received[first..].iter().take(PACKED_DATAGRAMS_MAX) {
+            let bytes = datagram(&source.memory, source.slot_bytes, received).bytes;
+            let Some(place) = self.slot_mut(0).get_mut(offset..offset + bytes.len()) else { break };
+            place.copy_from_slice(bytes);
+            self.received.push(Received { slot: 0, offset, ..*received });
+            offset += bytes.len();
+        }
+        self.received.len()
+    }
+
+    /// Forgets the first `count` datagrams.
+    pub(super) fn discard(&mut self, count: usize) {
+        self.received.drain(..count);
     }
 
     /// Where the slots are. Two batches with the same place have the same slots.
@@ -139,6 +159,7 @@ fn datagram<'a>(memory: &'a [u8], slot_bytes: usize, received: &Received) -> Dat
 #[derive(Clone, Debug)]
 pub struct BatchPool {
     idle: Arc<Mutex<Vec<Batch>>>,
+    batches: usize,
 }
 
 impl BatchPool {
@@ -148,7 +169,7 @@ impl BatchPool {
     /// When the system has no memory to map.
     pub fn new(batches: usize, slots: usize, slot_bytes: usize) -> io::Result<Self> {
         let idle = (0..batches).map(|_| Batch::new(slots, slot_bytes)).collect::<io::Result<_>>()?;
-        Ok(Self { idle: Arc::new(Mutex::new(idle)) })
+        Ok(Self { idle: Arc::new(Mutex::new(idle)), batches })
     }
 
     /// An empty batch; `None` when all are in use.
@@ -156,6 +177,12 @@ impl BatchPool {
     pub fn take(&self) -> Option<PooledBatch> {
         let batch = self.idle.lock().pop()?;
         Some(PooledBatch { batch: Some(batch), home: self.clone() })
+    }
+
+    /// Whether at least half of the batches are in use.
+    #[must_use]
+    pub fn is_half_used(&self) -> bool {
+        2 * self.idle.lock().len() <= self.batches
     }
 
     /// Batches that are not in use.
@@ -240,6 +267,24 @@ mod tests {
             batch.push(Received { from, to, received_at, slot: 1, offset, bytes, truncated });
         }
         assert_eq!(texts(&batch), ["abc", "def", "gh"]);
+    }
+
+    #[test]
+    fn packing_keeps_the_order_and_stops_at_either_limit() {
+        let mut source = Batch::new(4, 8).expect("memory");
+        fill(&mut source, &["abc", "", "defg", "hi"]);
+        source.is_of_flooders = true;
+        let pack = |source: &Batch, first| {
+            let mut buffer = Batch::new(1, 8).expect("memory");
+            assert_eq!(buffer.pack(source, first), buffer.len());
+            assert_eq!(buffer.is_of_flooders, source.is_of_flooders);
+            texts(&buffer)
+        };
+        assert_eq!(pack(&source, 0), ["abc", "", "defg"]);
+        assert_eq!(pack(&source, 3), ["hi"]);
+        let mut source = Batch::new(PACKED_DATAGRAMS_MAX + 1, 8).expect("memory");
+        fill(&mut source, &[""; PACKED_DATAGRAMS_MAX + 1]);
+        assert_eq!(pack(&source, 0).len(), PACKED_DATAGRAMS_MAX);
     }
 
     #[test]

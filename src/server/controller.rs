@@ -4,7 +4,7 @@
 //! it checks deadlines, so a suspicion cannot expire while its refutation is buffered. A panic exits the process,
 //! because a node must not serve without membership.
 
-use super::batch::PooledBatch;
+use super::batch::Batch;
 use super::bulk::BulkLine;
 use super::is_gossip;
 use super::job::{JobInlet, Runner, Shared};
@@ -23,7 +23,9 @@ use std::sync::Arc;
 /// Longest sleep of the controller.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Most batches read before deadlines get their turn, so that a flood cannot stop the clock.
-const BATCHES_A_ROUND_MAX: usize = 64;
+const BATCHES_A_ROUND_MAX: usize = 512;
+/// Slots of the gossip batch. Gossip is rare, and each slot can take 64 KiB.
+pub(super) const BATCH_SLOTS: usize = 4;
 /// How long a leaving node keeps telling the others.
 const LEAVE_TIME: Duration = Duration::from_millis(300);
 /// Frames on their way from the listener to the controller when the lane is shared.
@@ -94,7 +96,7 @@ pub(super) struct Controller {
     pub(super) bulk: BulkLine,
     /// Bulk requests that could not even be handed over; their outcome is still to be told.
     pub(super) bulk_refused: Vec<u64>,
-    pub(super) batch: PooledBatch,
+    pub(super) batch: Batch,
     /// Where frames go that the kernel has packed behind gossip of the same member.
     pub(super) inlet: JobInlet,
     pub(super) shared: Arc<Shared>,

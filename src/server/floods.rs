@@ -1,236 +1,229 @@
-//! Heavy-hitter detection, which isolates flooding clients in a separate receive buffer.
+//! Flood isolation: decides which clients are steered to a separate receive buffer.
 //!
-//! Clients share one receive buffer, so one sender that fills it starves the rest. While the kernel drops datagrams,
-//! the listener counts traffic per sender; heavy senders are steered to a second buffer, and the two are served in
-//! turn. A sender is an address and port, because many clients may share an address. Invariant: an address range is
-//! isolated only if no single sender stands out.
+//! Clients share one receive buffer and one write burst, so a heavy sender starves the rest. Under overload the listener
+//! counts datagrams per socket, host and address range. The heavy senders are isolated at the narrowest of these levels
+//! that separates them from a much lighter one. See "Flooding clients" in docs/internals/networking.md.
 //!
-//! Deliberately not here: sockets. This only counts and decides.
+//! An overflowing buffer may drop all of the lighter traffic. Heavy senders that seem to be alone are therefore steered
+//! aside too, but keep a full-size buffer and the whole burst.
+//!
+//! Invariants: nobody is throttled unless there is other traffic to protect. Every isolation expires, and only overload
+//! that is seen after that starts the next one. This file does no I/O.
+
+mod tally;
+#[cfg(test)]
+mod tests;
 
 use crate::time::{Duration, Instant};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use tally::Tally;
 
-/// How long is counted before anybody is taken for a flooder.
-const WINDOW: Duration = Duration::from_millis(50);
-/// Nobody is counted any more when the kernel has dropped nothing for so long. It makes room in a full buffer by the
-/// quarter, and drops nothing meanwhile.
-const COUNT_FOR: Duration = Duration::from_millis(500);
-/// Fewer datagrams say nothing.
-const COUNTED_MIN: u32 = 256;
-/// A sender with at least one part in so many stands out.
-const SENDER_PART: u32 = 8;
-/// A range of addresses with at least one part in so many floods as a whole.
-const RANGE_PART: u32 = 2;
-/// Most flooders at a time.
-pub(super) const FLOODERS_MAX: usize = 16;
-/// They share the others' buffer again when their own has not been full for so long.
-const CALM: Duration = Duration::from_secs(2);
+/// The time between two attempts to find flooders.
+const DECIDE_EVERY: Duration = Duration::from_millis(50);
+/// Counts are discarded at this age, so that they describe the current traffic.
+const WINDOW_MAX: Duration = Duration::from_secs(1);
+/// Overload counts as over this long after its last sign, once the backlog is gone.
+const OVERLOAD_LASTS: Duration = Duration::from_millis(500);
+/// The smallest sample for a decision.
+const COUNTED_MIN: u32 = 1_024;
+/// Without other traffic in a sample of this size, or in a whole window, it may be hidden by drops.
+const COUNTED_ALONE_MIN: u32 = 4 * COUNTED_MIN;
+/// Senders are isolated only if together they have this fraction (1/n) of all traffic, isolated or not.
+const FLOOD_SHARE: u32 = 8;
+/// The most sockets that are isolated at a time.
+pub(super) const SOCKETS_MAX: usize = 128;
+/// The most addresses that the kernel compares: hosts, ranges and the hosts of isolated sockets.
+pub(super) const ADDRESSES_MAX: usize = 64;
+/// How long an isolation lasts. This doubles while the flood returns within [`LEASE_MIN`] of each release, because every
+/// release delays the other clients.
+const LEASE_MIN: Duration = Duration::from_secs(2);
+const LEASE_MAX: Duration = Duration::from_secs(8);
 
-/// Whose datagrams go to the buffer of flooders.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A source whose datagrams go to the flooders' buffer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum Flooder {
-    /// One sender.
+    /// One socket.
     Sender(SocketAddr),
-    /// All whose address begins as this one: 24 bits of IPv4, 64 of IPv6.
+    /// All ports of one address.
+    Host(IpAddr),
+    /// An IPv4 /24 or IPv6 /64.
     Range(IpAddr),
 }
 
 impl Flooder {
-    fn covers(self, sender: SocketAddr) -> bool {
-        match self {
-            Self::Sender(one) => one == sender,
-            Self::Range(range) => range == range_of(sender.ip()),
-        }
+    /// The sources that include a sender, the narrowest first.
+    fn levels(sender: SocketAddr) -> [Self; 3] {
+        let range = match sender.ip() {
+            IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & !0xff).into(),
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & !u128::from(u64::MAX)).into(),
+        };
+        [Self::Sender(sender), Self::Host(sender.ip()), Self::Range(range)]
+    }
+
+    /// Whether the kernel compares the same address for both.
+    pub(super) fn shares_address(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::Sender(one), Self::Sender(other)) if one.ip() == other.ip())
     }
 }
 
-/// Counts senders while there is too much, and names the flooders.
+/// Counts senders during overload and names the flooders.
 #[derive(Debug, Default)]
 pub(super) struct Floods {
-    /// Those that the kernel keeps apart now.
+    /// Sorted, so the sockets of one host are adjacent.
     flooders: Vec<Flooder>,
-    senders: Tally<SocketAddr>,
-    ranges: Tally<IpAddr>,
+    /// The senders that are not isolated, at each of [`Flooder::levels`].
+    tallies: [Tally<Flooder>; 3],
+    /// Datagrams in this window, including those of flooders.
     counted: u32,
-    began_at: Instant,
-    is_counting: bool,
-    /// When the kernel last dropped something of the others.
-    dropped_at: Instant,
-    /// When the kernel last dropped something of the flooders.
-    full_at: Instant,
+    window_began_at: Instant,
+    decided_at: Instant,
+    overloaded_until: Instant,
+    /// The common buffer has not been emptied since it overflowed.
+    has_backlog: bool,
+    /// The flooders get the small buffer and the reduced write burst.
+    is_throttling: bool,
+    /// When the current isolation ends, or the last one ended.
+    release_at: Instant,
+    lease: Duration,
+    /// The last sender that the current isolation protected.
+    protected: Option<SocketAddr>,
 }
 
 impl Floods {
-    /// Whether there are any flooders.
+    /// Whether anybody is isolated.
     pub(super) fn is_any(&self) -> bool {
         !self.flooders.is_empty()
     }
 
-    /// The kernel has dropped datagrams of the common buffer, or the node can hardly remember more requests: from now on
-    /// senders are counted.
-    pub(super) fn on_drops(&mut self, now: Instant) {
-        if !self.is_counting {
-            self.begin(now);
+    /// Whether the flooders get the small buffer and the reduced write burst.
+    pub(super) fn is_throttling(&self) -> bool {
+        self.is_throttling
+    }
+
+    /// The isolated sources, sorted.
+    pub(super) fn flooders(&self) -> &[Flooder] {
+        &self.flooders
+    }
+
+    fn is_overloaded(&self, now: Instant) -> bool {
+        self.has_backlog || now < self.overloaded_until
+    }
+
+    /// Whether an isolation ended so recently that the flood may be about to fill the common buffer again.
+    pub(super) fn is_probing(&self, now: Instant) -> bool {
+        !self.is_any() && !self.lease.is_zero() && now < self.release_at + LEASE_MIN
+    }
+
+    /// Whether traffic must be reported to [`Self::count`] and [`Self::count_isolated`].
+    pub(super) fn is_counting(&self, now: Instant) -> bool {
+        self.is_any() || self.is_overloaded(now) || self.is_probing(now)
+    }
+
+    /// The common buffer overflows, or is about to.
+    pub(super) fn on_overflow(&mut self, now: Instant) {
+        self.on_overload(now);
+        self.has_backlog = true;
+    }
+
+    /// The common buffer is empty.
+    pub(super) fn on_drained(&mut self) {
+        self.has_backlog = false;
+    }
+
+    /// Half of the write burst is spent.
+    pub(super) fn on_overload(&mut self, now: Instant) {
+        if !self.is_counting(now) {
+            self.begin_window(now);
         }
-        (self.is_counting, self.dropped_at) = (true, now);
+        self.overloaded_until = now + OVERLOAD_LASTS;
     }
 
-    /// The kernel has dropped datagrams of flooders.
-    pub(super) fn on_drops_of_flooders(&mut self, now: Instant) {
-        self.full_at = now;
+    /// Counts datagrams from the flooders' buffer.
+    pub(super) fn count_isolated(&mut self, datagrams: usize) {
+        self.counted = self.counted.saturating_add(datagrams as u32);
     }
 
-    /// Whether [`Self::count`] wants to know who has sent what.
-    pub(super) fn is_counting(&self) -> bool {
-        self.is_counting
-    }
-
-    /// Datagrams of these senders came through. Returns all flooders, if there are more than before.
-    pub(super) fn count(
-        &mut self,
-        now: Instant,
-        senders: impl Iterator<Item = SocketAddr>,
-    ) -> Option<&[Flooder]> {
-        self.is_counting = now.since(self.dropped_at) <= COUNT_FOR;
-        for sender in senders {
-            // What it had sent before is still in the common buffer.
-            if self.flooders.iter().any(|flooder| flooder.covers(sender)) {
-                continue;
+    /// Counts datagrams from the common buffer. Returns whether the flooders have changed.
+    pub(super) fn count(&mut self, now: Instant, senders: impl Iterator<Item = SocketAddr>) -> bool {
+        let mut senders = senders.peekable();
+        while let Some(sender) = senders.next() {
+            let mut datagrams = 1;
+            while senders.next_if_eq(&sender).is_some() {
+                datagrams += 1;
             }
-            self.senders.count(sender);
-            self.ranges.count(range_of(sender.ip()));
-            self.counted += 1;
+            self.count_sender(sender, datagrams);
         }
-        if now.since(self.began_at) < WINDOW || self.counted < COUNTED_MIN {
-            return None;
+        if self.counted < COUNTED_MIN || now.since(self.decided_at) < DECIDE_EVERY {
+            return false;
         }
-        let before = self.flooders.len();
-        self.flooders.extend(self.senders.with(self.counted / SENDER_PART).map(Flooder::Sender));
-        if self.flooders.len() == before {
-            self.flooders.extend(self.ranges.with(self.counted / RANGE_PART).next().map(Flooder::Range));
+        self.decided_at = now;
+        let is_window_over = WINDOW_MAX <= now.since(self.window_began_at);
+        let may_hide_others =
+            self.has_backlog && !self.is_any() && (is_window_over || COUNTED_ALONE_MIN <= self.counted);
+        let find = |must_stand_out| Some((self.find_flooders(must_stand_out)?, must_stand_out));
+        let found = self.is_overloaded(now).then(|| find(true)).flatten();
+        let found = found.or_else(|| may_hide_others.then(|| find(false)).flatten());
+        if found.is_some() || is_window_over {
+            self.begin_window(now);
         }
-        self.flooders.truncate(FLOODERS_MAX);
-        self.begin(now);
-        self.full_at = now;
-        (before < self.flooders.len()).then_some(&self.flooders)
+        let Some((flooders, is_throttling)) = found else { return false };
+        self.isolate(now, flooders, is_throttling);
+        true
     }
 
-    /// Whether the flooders have calmed down; from then on there are none.
-    pub(super) fn ends(&mut self, now: Instant) -> bool {
-        let is_over = self.is_any() && CALM < now.since(self.full_at);
-        if is_over {
-            self.flooders.clear();
+    /// Releases all flooders if their lease has expired, and returns whether it did.
+    pub(super) fn release(&mut self, now: Instant) -> bool {
+        if !self.is_any() || now < self.release_at {
+            return false;
         }
-        is_over
-    }
-
-    fn begin(&mut self, now: Instant) {
-        self.senders.0.clear();
-        self.ranges.0.clear();
-        (self.counted, self.began_at) = (0, now);
-    }
-}
-
-/// The beginning of an address that neighbours share.
-fn range_of(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & !0xff).into(),
-        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & !u128::from(u64::MAX)).into(),
-    }
-}
-
-/// Counts what comes often in little memory: whoever has more than one part in [`Tally::PLACES`] of all is in it (Misra and
-/// Gries, 1982). The counts may be too low by such a part.
-#[derive(Debug)]
-struct Tally<K>(Vec<(K, u32)>);
-
-impl<K> Default for Tally<K> {
-    fn default() -> Self {
-        Self(Vec::with_capacity(Self::PLACES))
-    }
-}
-
-impl<K> Tally<K> {
-    const PLACES: usize = 32;
-}
-
-impl<K: Copy + PartialEq> Tally<K> {
-    fn count(&mut self, key: K) {
-        if let Some((_, count)) = self.0.iter_mut().find(|(known, _)| *known == key) {
-            *count += 1;
-        } else if self.0.len() < Self::PLACES {
-            self.0.push((key, 1));
-        } else {
-            self.0.retain_mut(|(_, count)| {
-                *count -= 1;
-                0 < *count
-            });
+        self.flooders.clear();
+        (self.is_throttling, self.has_backlog) = (false, false);
+        (self.release_at, self.overloaded_until) = (now, now);
+        self.begin_window(now);
+        // A quiet client need not lose a request to prove that it is still there.
+        if let Some(protected) = self.protected.take() {
+            self.count_sender(protected, 1);
         }
+        true
     }
 
-    /// Those that were counted at least so often, the most frequent first.
-    fn with(&mut self, least: u32) -> impl Iterator<Item = K> + '_ {
-        self.0.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        self.0.iter().take_while(move |(_, count)| least <= *count).map(|(key, _)| *key)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(millis: u64) -> Instant {
-        Instant::from_nanos(millis * 1_000_000)
-    }
-
-    fn sender(range: u8, host: u8, port: u16) -> SocketAddr {
-        SocketAddr::from(([10, 0, range, host], port))
-    }
-
-    /// Who floods when `senders` come in turn for 100 ms, all of it in batches of 32.
-    fn after(senders: &[SocketAddr]) -> Vec<Flooder> {
-        let mut floods = Floods::default();
-        let mut all = senders.iter().copied().cycle();
-        for millis in 1_000..1_100 {
-            floods.on_drops(at(millis));
-            floods.count(at(millis), all.by_ref().take(32));
+    fn count_sender(&mut self, sender: SocketAddr, datagrams: u32) {
+        self.counted = self.counted.saturating_add(datagrams);
+        let levels = Flooder::levels(sender);
+        // What a flooder sent before its isolation is still in the common buffer.
+        if levels.iter().any(|source| self.flooders.binary_search(source).is_ok()) {
+            return;
         }
-        floods.flooders
+        if self.is_any() {
+            self.protected = Some(sender);
+        }
+        self.tallies.iter_mut().zip(levels).for_each(|(tally, source)| tally.add(source, datagrams));
     }
 
-    #[test]
-    fn one_sender_floods_and_not_the_class_behind_its_address() {
-        let mut senders = vec![sender(1, 1, 5_000); 300];
-        senders.extend((0..100).map(|port| sender(1, 1, 6_000 + port)));
-        assert_eq!(after(&senders), [Flooder::Sender(sender(1, 1, 5_000))]);
+    /// The current flooders plus the heavy senders of the narrowest level that has any and fits the limits.
+    fn find_flooders(&self, must_stand_out: bool) -> Option<Vec<Flooder>> {
+        self.tallies.iter().find_map(|tally| {
+            let heavy = tally.heavy(self.counted / FLOOD_SHARE)?;
+            let mut flooders = (heavy.stands_out || !must_stand_out).then_some(heavy.keys)?;
+            flooders.extend(&self.flooders);
+            flooders.sort_unstable();
+            let sockets = flooders.iter().filter(|flooder| matches!(flooder, Flooder::Sender(_))).count();
+            let addresses = flooders.chunk_by(Flooder::shares_address).count();
+            (sockets <= SOCKETS_MAX && addresses <= ADDRESSES_MAX).then_some(flooders)
+        })
     }
 
-    #[test]
-    fn a_flood_from_many_ports_comes_from_a_range() {
-        let mut senders: Vec<SocketAddr> =
-            (0..900).map(|one| sender(1, (one % 250) as u8, 5_000 + one)).collect();
-        senders.extend((0..100).map(|one| sender(one as u8 + 2, 1, 5_000)));
-        assert_eq!(after(&senders), [Flooder::Range(sender(1, 0, 0).ip())]);
+    fn isolate(&mut self, now: Instant, flooders: Vec<Flooder>, is_throttling: bool) {
+        if !self.is_any() {
+            let has_returned = is_throttling && self.is_probing(now);
+            self.lease = if has_returned { (2 * self.lease).min(LEASE_MAX) } else { LEASE_MIN };
+            self.release_at = now + self.lease;
+        }
+        (self.flooders, self.is_throttling) = (flooders, is_throttling);
     }
 
-    #[test]
-    fn nobody_floods_where_all_ask_alike() {
-        let senders: Vec<SocketAddr> = (0..200).map(|range| sender(range, 1, 5_000)).collect();
-        assert_eq!(after(&senders), []);
-    }
-
-    #[test]
-    fn who_has_calmed_down_is_with_the_others_again() {
-        let mut floods = Floods::default();
-        let flood = || std::iter::repeat_n(sender(1, 1, 1), 300);
-        assert!(!floods.is_counting());
-        floods.on_drops(at(1_000));
-        assert_eq!(floods.count(at(1_000), flood()), None, "one moment is no flood");
-        assert!(floods.count(at(1_060), flood()).is_some() && floods.is_any());
-        floods.count(at(1_600), flood());
-        assert!(!floods.is_counting(), "nothing was dropped for long");
-        floods.on_drops_of_flooders(at(2_000));
-        assert!(!floods.ends(at(3_900)) && floods.ends(at(4_001)) && !floods.is_any());
-        assert!(!floods.ends(at(9_000)), "once");
+    fn begin_window(&mut self, now: Instant) {
+        self.tallies.iter_mut().for_each(Tally::clear);
+        (self.counted, self.window_began_at, self.decided_at) = (0, now, now);
     }
 }

@@ -10,10 +10,12 @@ use super::transport::Sender;
 use crate::events::Event;
 use crate::metrics::Metric;
 use crate::node::Node;
+use crate::node::memory::BUFFERS_PER_JOB_MAX;
 use crate::outbox::{Datagram, Outbox};
 use crate::time::{Duration, Instant};
-use crossbeam_channel::{Sender as JobSender, TrySendError};
+use crossbeam_channel::Sender as JobSender;
 use mio::Waker;
+use smallvec::SmallVec;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
@@ -21,7 +23,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 /// An outbox with this many datagrams is sent before the batch is done.
 const OUTBOX_SENDS_MAX: usize = 64;
 /// An outbox with this many bytes is sent before the batch is done.
-const OUTBOX_BYTES_MAX: usize = 256 * 1024;
+pub(super) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
+/// The same for each of several workers, whose outboxes must fit the memory that is reserved per worker.
+pub(super) const WORKER_OUTBOX_BYTES_MAX: usize = 48 * 1024;
 /// Deadlines are kept to about a millisecond: the poll cannot do better.
 const DEADLINE_SLACK: Duration = Duration::from_millis(1);
 /// Longest wait for the disk when a client ends the process.
@@ -70,7 +74,7 @@ impl DataPlane for Node {
 
 /// One message of the job channel.
 pub(super) struct Job {
-    pub(super) batch: PooledBatch,
+    pub(super) buffers: SmallVec<[PooledBatch; 1]>,
 }
 
 /// The way to the workers. They end when all of these are gone.
@@ -82,30 +86,31 @@ pub(super) struct JobInlet {
 }
 
 impl JobInlet {
-    /// Queues a batch as a job and leaves an empty one in its place; without room for it, leaves it and says so.
-    pub(super) fn enqueue(&self, batch: &mut PooledBatch) -> bool {
-        let Some(fresh) = self.pool.take() else { return false };
-        let full = std::mem::replace(batch, fresh);
-        self.shared.job_opened();
-        match self.jobs.try_send(Job { batch: full }) {
-            Ok(()) => true,
-            Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) => {
-                self.shared.job_closed();
-                *batch = job.batch;
-                false
-            }
+    /// Moves the first datagrams of a batch, usually all, into a job. Returns `false` if the channel or the pool has no room.
+    pub(super) fn enqueue(&self, batch: &mut Batch) -> bool {
+        let (mut job, mut packed) = (Job { buffers: SmallVec::new() }, 0);
+        while packed < batch.len() && job.buffers.len() < BUFFERS_PER_JOB_MAX {
+            let Some(mut buffer) = self.pool.take() else { break };
+            packed += buffer.pack(batch, packed);
+            job.buffers.push(buffer);
         }
+        if packed == 0 {
+            return false;
+        }
+        self.shared.job_opened();
+        if self.jobs.try_send(job).is_err() {
+            self.shared.job_closed();
+            return false;
+        }
+        batch.discard(packed);
+        true
     }
 
-    /// Queues what is in a batch, counted as it came, or sheds it where there is no room.
-    pub(super) fn pass_on(&self, batch: &mut PooledBatch, outbox: &Outbox) {
-        if batch.is_empty() {
-            return;
-        }
+    /// Counts and queues the datagrams of a batch, and sheds those that find no room.
+    pub(super) fn pass_on(&self, batch: &mut Batch, outbox: &Outbox) {
         batch.datagrams().for_each(|datagram| count_arrival(datagram.bytes, outbox));
-        if !self.enqueue(batch) {
-            shed(batch, true, outbox);
-        }
+        while self.enqueue(batch) {}
+        shed(batch, true, outbox);
     }
 }
 
@@ -200,9 +205,16 @@ pub(super) struct Runner {
     pub(super) clock: Clock,
     pub(super) outbox: Outbox,
     pub(super) sender: Sender,
+    /// The outbox is sent when it holds this many bytes.
+    pub(super) outbox_bytes_max: usize,
 }
 
 impl Runner {
+    /// Handles every datagram of a job, and returns each buffer to the pool as soon as it is done. The caller flushes.
+    pub(super) fn run_job(&mut self, plane: &impl DataPlane, job: Job) {
+        job.buffers.into_iter().for_each(|buffer| self.run_batch(plane, &buffer));
+    }
+
     /// Handles every datagram of a batch. The caller flushes.
     pub(super) fn run_batch(&mut self, plane: &impl DataPlane, batch: &Batch) {
         let (mut sends_seen, mut bytes) = (0, 0);
@@ -214,7 +226,7 @@ impl Runner {
                 .map(|send| send_bytes(&self.outbox, send))
                 .sum::<usize>();
             sends_seen = self.outbox.sends().len();
-            if OUTBOX_SENDS_MAX <= sends_seen || OUTBOX_BYTES_MAX <= bytes {
+            if OUTBOX_SENDS_MAX <= sends_seen || self.outbox_bytes_max <= bytes {
                 self.flush();
                 (sends_seen, bytes) = (0, 0);
             }

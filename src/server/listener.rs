@@ -1,7 +1,7 @@
 //! The reactor thread that receives client and peer datagrams and sheds load. Invariant: peer frames that arrived
 //! before a client batch are dispatched before it.
 //!
-//! It polls the lanes, receives a batch at a time into pooled memory, and hands each batch to the workers. What
+//! It polls the lanes, receives a batch at a time, and copies it into job buffers for the workers. What
 //! members had sent when a batch of clients was received comes before it. So work that was begun is ended before more
 //! is taken on, and no read is answered with what this node holds while a newer write waits here (see "Overload" in
 //! docs/internals/networking.md). A small batch it works off itself while the workers are idle, because waking one costs more than the
@@ -22,11 +22,12 @@
 //! gossip comes here; with steered lanes, what the kernel has packed behind a frame of the same member.
 
 use super::alarm::{ALARM, Alarm};
-use super::batch::PooledBatch;
+use super::batch::Batch;
 use super::controller::GossipInlet;
 use super::floods::Floods;
 use super::is_gossip;
 use super::job::{self, DataPlane, Job, JobInlet, Runner, Shared};
+use super::sockets::FLOODERS_SHARE;
 use super::{job_size, transport};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
@@ -84,9 +85,9 @@ pub(super) struct Listener<P> {
     /// The other end of the channel: what the workers have not got to yet.
     pub(super) waiting: Receiver<Job>,
     /// The batch to receive into next; always empty between two calls.
-    pub(super) batch: PooledBatch,
+    pub(super) batch: Batch,
     /// What clients have sent, while what members had sent before is worked off; else empty.
-    pub(super) clients: PooledBatch,
+    pub(super) clients: Batch,
     pub(super) inline_batch: usize,
     /// Larger jobs stay here too, unless the socket has more. Waking the only worker is pointless if the listener then sleeps.
     pub(super) hands_off_only_backlog: bool,
@@ -96,6 +97,8 @@ pub(super) struct Listener<P> {
     /// When it last looked at the clock, which takes longer than it seems a hundred thousand times a second.
     pub(super) now: Instant,
     pub(super) floods: Floods,
+    /// The requested size of a receive buffer.
+    pub(super) receive_bytes: usize,
     /// The last batch of clients was of flooders.
     pub(super) flooders_were_served: bool,
     /// Something has come since the lanes were last taken for ready. Were they so with nothing in any of them, each would
@@ -121,7 +124,9 @@ impl<P: DataPlane> Listener<P> {
                 }
                 // The poll is not asked again while clients' batches are full: members may have sent something since.
                 // The same goes for the two lanes of clients among each other.
-                let lanes = if self.floods.is_any() { self.lanes.len() } else { 1 };
+                // After a release, the flooders' lane may still hold datagrams.
+                let has_flooders = self.floods.is_any() || self.floods.is_probing(self.now);
+                let lanes = if has_flooders { self.lanes.len() } else { 1 };
                 self.lanes[..lanes].iter_mut().for_each(|lane| lane.is_ready = true);
             }
         }
@@ -204,7 +209,7 @@ impl<P: DataPlane> Listener<P> {
             self.ticked_at = now;
             self.runner.tick(&*self.plane);
         }
-        if self.floods.ends(now) {
+        if self.floods.release(now) {
             self.lanes[self.lanes.len() - 1].receiver.keep_apart(&[]);
         }
     }
@@ -218,47 +223,57 @@ impl<P: DataPlane> Listener<P> {
         let (more, lost) = lane.receiver.receive(&self.runner.clock, &mut self.batch);
         lane.is_ready = more;
         self.has_received |= !self.batch.is_empty();
-        self.batch.is_of_flooders = lane.intended == Intended::Flooders;
-        if 0 < lost || self.floods.is_counting() || self.plane.has_room_for_few() {
+        self.batch.is_of_flooders = lane.intended == Intended::Flooders && self.floods.is_throttling();
+        if 0 < lost || self.floods.is_counting(self.now) || self.plane.has_room_for_few() {
             self.runner.outbox.count_many(Metric::KernelDrops, lost);
-            self.watch_crowd(index, lost);
+            self.detect_floods(index, lost);
         }
         let newest = self.batch.datagrams().last().map_or(Instant::ZERO, |datagram| datagram.received_at);
         self.sort_out();
         newest
     }
 
-    /// Finds out who sends too much when this lane's buffer was full, and has the kernel keep them apart.
-    fn watch_crowd(&mut self, index: usize, lost: u64) {
-        let Self { lanes, batch, floods, runner, plane, .. } = self;
+    /// Reports the batch and any sign of overload to [`Floods`], and has the kernel isolate the flooders that it names.
+    fn detect_floods(&mut self, index: usize, lost: u64) {
+        let Self { lanes, batch, floods, runner, plane, receive_bytes, .. } = self;
         let now = runner.clock.now();
         let lane = &lanes[index];
         match lane.intended {
-            Intended::Flooders if 0 < lost || !batch.is_empty() && plane.has_room_for_few() => {
-                floods.on_drops_of_flooders(now);
-            }
+            // Drops in the flooders' small buffer say nothing about the common one.
+            Intended::Flooders => floods.count_isolated(batch.len()),
             Intended::Clients if 1 < lanes.len() => {
-                if 0 < lost || plane.has_room_for_few() {
-                    floods.on_drops(now);
+                // The kernel reports a drop only with a later datagram, which first waits through the whole buffer.
+                let is_refilling =
+                    || lane.is_ready && floods.is_probing(now) && lane.receiver.is_nearly_full();
+                if 0 < lost || is_refilling() {
+                    floods.on_overflow(now);
+                } else if plane.has_room_for_few() {
+                    floods.on_overload(now);
                 }
-                if let Some(flooders) = floods.count(now, batch.datagrams().map(|datagram| datagram.from)) {
-                    lane.receiver.keep_apart(flooders);
-                    runner.outbox.count(Metric::Floods);
+                if !lane.is_ready {
+                    floods.on_drained();
+                }
+                if floods.count(now, batch.datagrams().map(|datagram| datagram.from)) {
+                    let share = if floods.is_throttling() { FLOODERS_SHARE } else { 1 };
+                    // The flooders' lane precedes the clients'.
+                    lanes[index - 1].receiver.resize(*receive_bytes / share);
+                    lane.receiver.keep_apart(floods.flooders());
+                    runner.outbox.count_many(Metric::Floods, floods.is_throttling().into());
                 }
             }
-            Intended::Flooders | Intended::Clients | Intended::Peers => {}
+            Intended::Clients | Intended::Peers => {}
         }
     }
 
-    /// Sees that the batch is worked off.
+    /// Processes, queues or sheds the whole batch. A batch of large datagrams becomes several jobs.
     fn work_off(&mut self, intended: Intended) {
-        if self.batch.is_empty() {
-            return;
-        }
-        match self.share(intended) {
-            Share::None => self.hand_over(intended),
-            Share::This => self.run_this(),
-            Share::One => self.run_one(intended),
+        while !self.batch.is_empty() {
+            match self.share(intended) {
+                Share::None if self.inline_batch == 0 => self.enqueue_or_shed(),
+                Share::None if self.enqueue() => {}
+                Share::None | Share::One => self.run_one(intended),
+                Share::This => self.run_this(),
+            }
         }
     }
 
@@ -267,7 +282,7 @@ impl<P: DataPlane> Listener<P> {
         if self.inline_batch == 0 {
             return Share::None;
         }
-        if self.is_full_for(intended) {
+        if self.is_channel_crowded() {
             return Share::One;
         }
         let has_backlog = || self.lanes.iter().any(|lane| lane.intended == intended && lane.is_ready);
@@ -288,20 +303,15 @@ impl<P: DataPlane> Listener<P> {
     fn run_one(&mut self, intended: Intended) {
         let oldest = if intended == Intended::Peers { None } else { self.waiting.try_recv().ok() };
         let Some(oldest) = oldest else { return self.run_this() };
-        let is_queued = self.enqueue();
+        self.enqueue();
         self.runner.outbox.count(Metric::BatchesInline);
-        self.runner.run_batch(&*self.plane, &oldest.batch);
-        drop(oldest);
+        self.runner.run_job(&*self.plane, oldest);
         self.shared.job_closed();
-        if !is_queued {
-            self.run_this();
-        }
     }
 
-    /// Whether as much of the channel is taken as may wait there when this lane's next batch comes: a half, and a quarter for
-    /// flooders.
-    fn is_full_for(&self, intended: Intended) -> bool {
-        let part = if intended == Intended::Flooders { 4 } else { 2 };
+    /// Whether the channel is too full for this batch: a half, or a quarter for throttled flooders.
+    fn is_channel_crowded(&self) -> bool {
+        let part = if self.batch.is_of_flooders { 4 } else { 2 };
         let jobs = &self.inlet.jobs;
         jobs.capacity().expect("the job channel is bounded") <= jobs.len() * part
     }
@@ -325,9 +335,9 @@ impl<P: DataPlane> Listener<P> {
         });
     }
 
-    /// Queues the batch as a job, less what must be shed.
-    fn hand_over(&mut self, intended: Intended) {
-        if self.is_full_for(intended) {
+    /// Queues one job, less what must be shed. Half of the job buffers are kept for peers.
+    fn enqueue_or_shed(&mut self) {
+        if self.is_channel_crowded() || self.inlet.pool.is_half_used() {
             job::shed(&mut self.batch, false, &self.runner.outbox);
             if self.batch.is_empty() {
                 return;
@@ -338,7 +348,7 @@ impl<P: DataPlane> Listener<P> {
         }
     }
 
-    /// Queues the batch as a job; without room for it, keeps it and says so.
+    /// Queues one job; see [`JobInlet::enqueue`].
     fn enqueue(&mut self) -> bool {
         let is_queued = self.inlet.enqueue(&mut self.batch);
         self.runner.outbox.count_many(Metric::BatchesQueued, u64::from(is_queued));

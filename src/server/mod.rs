@@ -15,6 +15,7 @@
 mod alarm;
 mod batch;
 mod bulk;
+mod cgroup;
 mod clock;
 mod controller;
 pub mod data;
@@ -29,6 +30,7 @@ mod moved;
 mod names;
 mod own_addresses;
 mod portable;
+mod resources;
 mod sockets;
 pub mod startup;
 #[cfg(test)]
@@ -44,14 +46,16 @@ pub use sockets::{Granted, OpenError};
 use crate::config::{Config, Lanes, OrAuto, Switch};
 use crate::control::{Control, Planes};
 use crate::ids::MemberId;
+use crate::log::{Damage, Log, ReplayError};
 use crate::metrics::Metrics;
 use crate::node::disk::Restored;
+use crate::node::memory;
 use crate::node::{Boot, Node};
 use crate::outbox::Outbox;
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::Instant;
 use alarm::Alarm;
-use batch::{BatchPool, SLOT_BYTES};
+use batch::{Batch, BatchPool, SLOT_BYTES};
 use bulk::{Bulk, Identity, Times};
 use controller::{Command, Controller, GossipInlet};
 use disk::Disk;
@@ -66,6 +70,7 @@ use sockets::{Plan, SendSockets, Sharing, Sockets};
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
@@ -106,8 +111,17 @@ pub enum StartError {
     Bulk(SocketAddr, #[source] io::Error),
     #[error("data: {0}")]
     Data(#[from] data::DataError),
-    #[error("cannot create a thread or poller: {0}")]
-    System(#[from] io::Error),
+    #[error(transparent)]
+    System(io::Error),
+}
+
+impl From<io::Error> for StartError {
+    fn from(error: io::Error) -> Self {
+        Self::System(io::Error::new(
+            error.kind(),
+            format!("cannot create a thread, poller or buffer: {error}"),
+        ))
+    }
 }
 
 /// A running node.
@@ -135,19 +149,25 @@ impl Server {
     /// # Errors
     /// [`StartError`], most often because the port is taken.
     pub fn start(config: &Config, clock: Clock, mut boot: Boot) -> Result<Self, StartError> {
-        let workers = worker_count(config.workers);
+        let workers =
+            if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
+        memory::check(&Config { workers, ..config.clone() })
+            .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
         // With port 0 the system has chosen one, and the node must know itself by it.
         boot.members.iter_mut().filter(|member| **member == config.listen).for_each(|own| *own = address);
-        let config = &Config { listen: address, workers, ..config.clone() };
+        let mut config = Config { listen: address, workers, ..config.clone() };
+        let limit = cgroup::memory_limit(Path::new("/"));
+        resources::warnings(&config, &granted, limit.as_ref()).iter().for_each(|text| warn(text));
         let controller_senders = senders.pop().expect("the plan counts the controller");
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
-        let metrics = Arc::new(Metrics::default());
-        let Planes { node, mut control } = Control::start(config, &boot, Arc::clone(&metrics));
-        let (disk, restored) = start_disk(config, &boot, &node, clock)?.unzip();
+        let Loaded { planes: Planes { node, mut control }, metrics, disk } =
+            load_to_fit(&mut config, &mut boot, clock)?;
+        let (config, workers, (disk, restored)) = (&config, config.workers, disk.unzip());
+        senders.truncate(workers + 1);
         IS_LOADING.store(false, Ordering::SeqCst);
         if disk.is_some() {
             control.recall(clock.now());
@@ -176,8 +196,8 @@ impl Server {
             node: Arc::clone(&node),
             poll: controller_poll,
             lane: gossip
-                .map(|socket| Receiver::new(socket, config.batch_datagrams, Means::Batched, &own_addresses)),
-            batch: inlet.pool.take().expect("the pool counts the controller's"),
+                .map(|socket| Receiver::new(socket, controller::BATCH_SLOTS, Means::Batched, &own_addresses)),
+            batch: Batch::new(controller::BATCH_SLOTS, SLOT_BYTES)?,
             inlet,
             passed_on,
             commands: commands_end,
@@ -267,16 +287,48 @@ impl Server {
     }
 }
 
-fn start_disk(
-    config: &Config,
-    boot: &Boot,
-    node: &Arc<Node>,
-    clock: Clock,
-) -> Result<Option<(Disk, Restored)>, StartError> {
-    let Some((path, log)) = config.data.as_ref().zip(boot.log.as_ref()) else { return Ok(None) };
+/// Prints a startup warning, before the ready line.
+fn warn(text: &str) {
+    stderr::write(format!("violet: warning: {}\n", violet_cli_support::text::shown(text)));
+    stderr::finish();
+}
+
+/// A node with its data.
+struct Loaded {
+    planes: Planes,
+    metrics: Arc<Metrics>,
+    disk: Option<(Disk, Restored)>,
+}
+
+/// Builds the node and replays its log. If the data needs the memory that is reserved for threads, it lowers their settings.
+fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loaded, data::DataError> {
+    let reserved_mib = memory::reserved_bytes(config).div_ceil(1 << 20);
+    match load(config, boot, clock) {
+        Err(data::DataError::Damaged {
+            source: Damage::Refused { source: ReplayError::MemoryLimit, .. },
+            ..
+        }) if 0 < reserved_mib => {}
+        result => return result,
+    }
+    let wanted_workers = config.workers;
+    *config = memory::without_reservation(config);
+    boot.log = boot.log.take().map(|log| Arc::new(Log::new(log.limit_bytes(), config.partitions_log2)));
+    let loaded = load(config, boot, clock)?;
+    warn(&format!(
+        "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
+         and at most the default batch sizes; raise memory-mib by {} or delete keys, then restart it",
+        reserved_mib + reserved_mib.div_ceil(4) + 2
+    ));
+    Ok(loaded)
+}
+
+fn load(config: &Config, boot: &Boot, clock: Clock) -> Result<Loaded, data::DataError> {
+    let metrics = Arc::new(Metrics::default());
+    let planes = Control::start(config, boot, Arc::clone(&metrics));
     let flush_after = Duration::from_millis(config.flush_ms);
-    let started = Disk::start(path, node, log, (boot.seed, flush_after), clock);
-    started.map(Some).map_err(StartError::Data)
+    let start = |(path, log)| Disk::start(path, &planes.node, log, (boot.seed, flush_after), clock);
+    let disk = config.data.as_deref().zip(boot.log.as_ref()).map(start).transpose()?;
+    Ok(Loaded { planes, metrics, disk })
 }
 
 /// What the data plane's threads are made of.
@@ -341,12 +393,11 @@ fn start_data_plane<P: DataPlane>(
     let (clock, metrics) = (parts.clock, parts.metrics);
     let poll = Poll::new()?;
     let shared = Arc::new(Shared::new(Waker::new(poll.registry(), listener::WAKER)?));
-    let (jobs, jobs_end) = crossbeam_channel::bounded::<Job>(config.job_batches);
+    let buffers = memory::job_buffers(config);
+    // Every job takes at least one buffer.
+    let (jobs, jobs_end) = crossbeam_channel::bounded::<Job>(config.job_batches.min(buffers));
     let listener_senders = parts.senders.pop().expect("the plan counts the listener");
-    // Every batch that can be in use at once: in the channel, at the workers, three at the listener, two at the
-    // controller.
-    let batches = config.job_batches + parts.senders.len() + 5;
-    let pool = BatchPool::new(batches, config.batch_datagrams, parts.slot_bytes)?;
+    let pool = BatchPool::new(buffers, 1, parts.slot_bytes)?;
     let inlet = JobInlet { jobs, pool, shared: Arc::clone(&shared) };
     let listener = Listener {
         plane: Arc::clone(plane),
@@ -355,8 +406,8 @@ fn start_data_plane<P: DataPlane>(
         lanes: parts.lanes,
         gossip: parts.gossip,
         waiting: jobs_end.clone(),
-        batch: inlet.pool.take().expect("all batches are idle"),
-        clients: inlet.pool.take().expect("all but one are idle"),
+        batch: Batch::new(config.batch_datagrams, parts.slot_bytes)?,
+        clients: Batch::new(config.batch_datagrams, parts.slot_bytes)?,
         inlet: inlet.clone(),
         inline_batch: inline_batch(config.inline_batch),
         hands_off_only_backlog: matches!(config.inline_batch, OrAuto::Auto) && parts.senders.len() == 1,
@@ -365,16 +416,19 @@ fn start_data_plane<P: DataPlane>(
         ticked_at: Instant::ZERO,
         now: clock.now(),
         floods: Floods::default(),
+        receive_bytes: config.receive_buffer_kib * 1024,
         flooders_were_served: false,
         has_received: false,
     };
     let mut threads = vec![spawn("v-listener".into(), move || listener.run())?];
+    let outbox_bytes_max =
+        if config.workers == 1 { job::OUTBOX_BYTES_MAX } else { job::WORKER_OUTBOX_BYTES_MAX };
     for (index, senders) in parts.senders.into_iter().enumerate() {
         let worker = Worker {
             plane: Arc::clone(plane),
             jobs: jobs_end.clone(),
             shared: Arc::clone(&shared),
-            runner: runner(config, clock, metrics, senders),
+            runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, senders) },
         };
         let run = move || {
             worker.run();
@@ -386,7 +440,12 @@ fn start_data_plane<P: DataPlane>(
 }
 
 fn runner(config: &Config, clock: Clock, metrics: &Metrics, senders: SendSockets) -> Runner {
-    Runner { clock, outbox: Outbox::new(metrics.sheet()), sender: Sender::new(senders, send_means(config)) }
+    Runner {
+        clock,
+        outbox: Outbox::new(metrics.sheet()),
+        sender: Sender::new(senders, send_means(config)),
+        outbox_bytes_max: job::OUTBOX_BYTES_MAX,
+    }
 }
 
 /// The lanes: members' first, clients' last.
@@ -431,11 +490,6 @@ fn means(config: &Config, segments: Switch) -> Means {
 
 fn send_means(config: &Config) -> Means {
     means(config, config.send_segments)
-}
-
-/// The number of workers: as set, or one less than the cores, since the listener needs one, too.
-fn worker_count(setting: usize) -> usize {
-    if setting == 0 { cores().saturating_sub(1).max(1) } else { setting }
 }
 
 /// Up to how many datagrams the listener works off itself. On one core a worker would only take turns with it.

@@ -27,9 +27,9 @@ use std::{fmt, io};
 /// Smallest receive buffer that is still worth trying when the system refuses larger ones.
 const RECEIVE_BUFFER_BYTES_MIN: usize = 16 * 1024;
 
-/// Clients that flood the node have this part of a receive buffer. It is always full then, and the longer it is the older are
-/// the requests that come out of it: too old for an answer to be of use.
-const FLOODERS_SHARE: usize = 8;
+/// The receive buffer of throttled flooders is this fraction (1/n) of the others. It is always full, so a larger one would only make its
+/// requests too old to answer.
+pub(super) const FLOODERS_SHARE: usize = 8;
 
 /// All sockets of a node.
 #[derive(Debug)]
@@ -424,7 +424,7 @@ fn refused(attempt: &'static str, address: SocketAddr) -> impl Fn(io::Error) -> 
 }
 
 /// Asks for a receive buffer and returns what was granted.
-fn set_receive_buffer(socket: &Socket, wanted_bytes: usize) -> usize {
+pub(super) fn set_receive_buffer(socket: &Socket, wanted_bytes: usize) -> usize {
     let mut bytes = wanted_bytes;
     // Linux cuts silently, others refuse what is too much.
     while socket.set_recv_buffer_size(bytes).is_err() && RECEIVE_BUFFER_BYTES_MIN < bytes {

@@ -207,6 +207,72 @@ fn overload_sheds_clients_first_then_members_and_counts_both() {
     }
 }
 
+/// Bench slots hold one of these datagrams each, so the job buffers run out long before the channel is full.
+#[test]
+fn the_listener_takes_over_when_the_job_buffers_run_out() {
+    let config = Config { workers: 1, inline_batch: OrAuto::Number(1), ..Config::default() };
+    let (open_listener, listener_gate) = crossbeam_channel::unbounded::<()>();
+    let (open_worker, worker_gate) = crossbeam_channel::unbounded::<()>();
+    let bench = Bench::start(
+        &config,
+        Box::new(move |_, datagram, outbox| {
+            // Each gate opens when its sender is dropped.
+            if std::thread::current().name().is_some_and(|name| name.starts_with("v-worker")) {
+                let _ = worker_gate.recv_timeout(PATIENCE);
+            } else if datagram.bytes == b"gather" {
+                let _ = listener_gate.recv_timeout(PATIENCE);
+            }
+            outbox.count(Metric::Answered);
+        }),
+    );
+    let client = client(bench.address);
+    client.send(b"gather").expect("sent");
+    bench.wait_for(Metric::BatchesInline, 1);
+    for _ in 0..96 {
+        client.send(&[7; 600]).expect("sent");
+    }
+    drop(open_listener);
+    bench.wait_for(Metric::Answered, 97 - memory::job_buffers(&config) as u64);
+    drop(open_worker);
+    bench.wait_for(Metric::Answered, 97);
+    assert_eq!(bench.totals([Metric::ClientDatagrams, Metric::ShedFull, Metric::Answered]), [97, 0, 97]);
+    bench.threads.stop();
+}
+
+#[test]
+fn data_that_needs_the_memory_of_the_workers_loads_with_one_worker() {
+    use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Value};
+    let directory = tempfile::tempdir().expect("a directory");
+    let start = |workers| {
+        let (listen, data) = ("127.0.0.1:0".parse().expect("an address"), Some(directory.path().to_owned()));
+        let (config, clock) =
+            (Config { listen, data, workers, memory_mib: 32, ..Config::default() }, Clock::start());
+        Server::start(&config, clock, startup::boot(&config, clock.now()).expect("valid settings").0)
+    };
+    let server = start(1).expect("it starts");
+    let client = client(server.address());
+    client.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
+    for number in 0..700_u128 {
+        let key = Key::parse(&number.to_be_bytes()).expect("short enough");
+        let operation = Operation::Put { key, value: Value { bytes: &[1; 10_000], version: 0 } };
+        let (id, mut request) = (MessageId(number.to_be_bytes()), Vec::new());
+        wire::encode_request(&Request { format: Format::Raw, id, operation }, &mut request);
+        let success = [&id.0[..], &[0]].concat();
+        wait_until("the PUT succeeds", || {
+            client.send(&request).expect("sent");
+            let mut reply = [0; 17];
+            std::iter::from_fn(|| client.recv(&mut reply).ok().map(|_| reply == *success)).any(|is_it| is_it)
+        });
+    }
+    server.stop();
+    for (workers, started) in [(44, 1), (8, 8)] {
+        let server = start(workers).expect("it starts");
+        assert_eq!((server.workers(), server.restored().expect("it has a log").keys), (started, 700));
+        server.stop();
+    }
+    assert!(start(256).expect_err("it cannot fit").to_string().contains("raise memory-mib by"));
+}
+
 #[test]
 fn the_listener_works_too_when_the_channel_is_half_full() {
     let config = Config {

@@ -10,7 +10,7 @@ use super::floods::Flooder;
 use super::moved::{Intake, Sent};
 use super::own_addresses::OwnAddresses;
 use super::portable;
-use super::sockets::{SendSockets, SingleUse};
+use super::sockets::{SendSockets, SingleUse, set_receive_buffer};
 #[cfg(target_os = "linux")]
 use super::udp;
 use crate::outbox::{Lane, Outbox};
@@ -83,6 +83,19 @@ impl Receiver {
         let _ = udp::attach_steering(&self.socket, PEER_MAGIC, GOSSIP_MAGIC, flooders);
         #[cfg(not(target_os = "linux"))]
         let _ = flooders;
+    }
+
+    /// Requests a receive buffer of this size. Queued datagrams stay.
+    pub(super) fn resize(&self, bytes: usize) {
+        set_receive_buffer(&socket2::SockRef::from(&self.socket), bytes);
+    }
+
+    /// Whether the receive buffer is about to overflow; `false` where the system does not say.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        return udp::receive_buffer_usage(&self.socket).is_some_and(|(used, size)| size - size / 8 <= used);
+        #[cfg(not(target_os = "linux"))]
+        false
     }
 
     /// Fills an empty batch with what is waiting. Returns whether more may be waiting and how many

@@ -26,7 +26,7 @@ pub(super) use sending::{BatchSender, Segmentation};
 
 use super::batch::{Batch, Place, Received};
 use super::clock::{self, Clock, wall_nanos};
-use super::floods::Flooder;
+use super::floods::{Flooder, SOCKETS_MAX};
 use super::moved::Intake;
 use super::own_addresses::OwnAddresses;
 use std::io;
@@ -47,7 +47,8 @@ const NETWORK: u32 = (-0x10_0000_i32).cast_unsigned();
 
 /// Lets the kernel steer the group that `socket` belongs to (or will found when it is bound): payloads
 /// that start with `first` go to socket 1, with `second` to socket 2, all others, shorter ones
-/// included, to socket 0, or to socket 3 if their sender floods the node. May be called again.
+/// included, to socket 0, or to socket 3 if their sender is one of `flooders`, which must be sorted. May be
+/// called again.
 ///
 /// # Errors
 /// When the kernel has no such option.
@@ -69,7 +70,7 @@ pub(super) fn attach_steering(
         step(EQUALS, 0, 1, u32::from_be_bytes(second)),
         step(ANSWER, 0, 0, 2),
     ];
-    flooders.iter().for_each(|flooder| add_rule(&mut program, *flooder));
+    add_rules(&mut program, flooders);
     program.push(step(ANSWER, 0, 0, 0));
     let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
     set_option(socket.as_raw_fd(), libc::SO_ATTACH_REUSEPORT_CBPF, &program)
@@ -83,40 +84,71 @@ const fn step(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
-/// Sends what comes from there to the flooders' socket. The port is looked for where it is without
-/// options in the network's header, which nobody uses; with them a sender is not recognised.
-fn add_rule(program: &mut Vec<libc::sock_filter>, flooder: Flooder) {
-    let load_half = (libc::BPF_LD | libc::BPF_H | libc::BPF_ABS) as u16;
+// A jump over the ports of one host and the steps around them must fit a byte.
+const _: () = assert!(SOCKETS_MAX + 16 <= u8::MAX as usize);
+
+/// Steers these sources, which have the socket's address family, to the flooders' socket. A source port is not
+/// recognised behind IP options or extension headers.
+fn add_rules(program: &mut Vec<libc::sock_filter>, flooders: &[Flooder]) {
+    let (load, store) = ((libc::BPF_LD | libc::BPF_MEM) as u16, libc::BPF_ST as u16);
     let and = (libc::BPF_ALU | libc::BPF_AND | libc::BPF_K) as u16;
-    let (address, port) = match flooder {
-        Flooder::Sender(sender) => (sender.ip(), Some(sender.port())),
-        Flooder::Range(range) => (range, None),
+    let address_of = |flooder: Flooder| match flooder {
+        Flooder::Sender(sender) => sender.ip(),
+        Flooder::Host(address) | Flooder::Range(address) => address,
     };
-    // What is loaded, what of it counts, and what that must be.
-    let mut tests: Vec<(u16, u32, u32, u32)> = match address {
-        IpAddr::V4(ip) => {
-            let mask = if port.is_some() { u32::MAX } else { !0xff };
-            vec![(LOAD_WORD, 12, mask, ip.to_bits())]
-        }
-        IpAddr::V6(ip) => {
-            let words = if port.is_some() { 4 } else { 2 };
-            let word = |index: u32| (ip.to_bits() >> (96 - 32 * index)) as u32;
-            (0..words).map(|index| (LOAD_WORD, 8 + 4 * index, u32::MAX, word(index))).collect()
-        }
-    };
-    let transport = if address.is_ipv4() { 20 } else { 40 };
-    tests.extend(port.map(|port| (load_half, transport, u32::MAX, u32::from(port))));
-    let steps = tests.len() as u8 * 3;
-    for (index, (load, offset, mask, value)) in tests.into_iter().enumerate() {
-        // Past the answer, if this one fails.
-        let rest = steps - index as u8 * 3 - 2;
-        program.extend([
-            step(load, 0, 0, NETWORK.wrapping_add(offset)),
-            step(and, 0, 0, mask),
-            step(EQUALS, 0, rest, value),
-        ]);
+    let Some(first) = flooders.first() else { return };
+    // Packet loads are slow and expand in the kernel, so the source is copied to scratch words first.
+    let (address_at, words, port_at) = if address_of(*first).is_ipv4() { (12, 1, 20) } else { (8, 4, 40) };
+    let (port_word, range_word) = (4, 5);
+    program.extend([
+        step(LOAD_WORD, 0, 0, NETWORK + address_at),
+        step(and, 0, 0, !0xff),
+        step(store, 0, 0, range_word),
+    ]);
+    for word in 0..words {
+        program.extend([step(LOAD_WORD, 0, 0, NETWORK + address_at + 4 * word), step(store, 0, 0, word)]);
     }
-    program.push(step(ANSWER, 0, 0, FLOODERS));
+    let load_half = (libc::BPF_LD | libc::BPF_H | libc::BPF_ABS) as u16;
+    program.extend([step(load_half, 0, 0, NETWORK + port_at), step(store, 0, 0, port_word)]);
+
+    for rule in flooders.chunk_by(Flooder::shares_address) {
+        let is_range = matches!(rule[0], Flooder::Range(_));
+        // The scratch words to compare, and their values.
+        let tests: Vec<(u32, u32)> = match address_of(rule[0]) {
+            IpAddr::V4(ip) => vec![(if is_range { range_word } else { 0 }, ip.to_bits())],
+            IpAddr::V6(ip) => {
+                let test = |word: u32| (word, (ip.to_bits() >> (96 - 32 * word)) as u32);
+                (0..if is_range { 2 } else { 4 }).map(test).collect()
+            }
+        };
+        // Built backwards from the answer, so that the length so far is the jump past this rule.
+        let mut steps = vec![step(ANSWER, 0, 0, FLOODERS)];
+        for flooder in rule {
+            let Flooder::Sender(sender) = flooder else { continue };
+            let is_last = steps.len() == 1;
+            steps.push(step(EQUALS, steps.len() as u8 - 1, u8::from(is_last), sender.port().into()));
+        }
+        if 1 < steps.len() {
+            steps.push(step(load, 0, 0, port_word));
+        }
+        for (word, value) in tests {
+            steps.extend([step(EQUALS, 0, steps.len() as u8, value), step(load, 0, 0, word)]);
+        }
+        program.extend(steps.into_iter().rev());
+    }
+}
+
+/// The used and total bytes of a socket's receive buffer, by the kernel's accounting (Linux 4.12 and later).
+pub(super) fn receive_buffer_usage(socket: &impl AsRawFd) -> Option<(u32, u32)> {
+    // The kernel's array starts with `SK_MEMINFO_RMEM_ALLOC` and `SK_MEMINFO_RCVBUF`.
+    let mut info = [0_u32; 2];
+    let mut length = mem::size_of_val(&info) as libc::socklen_t;
+    // SAFETY: `info` is valid for `length` bytes during the call, and the kernel writes no more than that.
+    let result = unsafe {
+        let (socket, info) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
+        libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_MEMINFO, info, &raw mut length)
+    };
+    (result == 0).then_some((info[0], info[1]))
 }
 
 /// Asks for a time stamp and a drop count with every datagram.

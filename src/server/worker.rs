@@ -16,11 +16,8 @@ impl<P: DataPlane> Worker<P> {
     /// Works until the listener has hung up and the channel is empty.
     pub(super) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
-            self.runner.run_batch(&*self.plane, &job.batch);
+            self.runner.run_job(&*self.plane, job);
             self.runner.flush();
-            // The batch goes home before the job counts as closed, so that a closed job always means
-            // an idle batch.
-            drop(job);
             self.shared.job_closed();
             self.shared.wake_for(|| self.plane.next_deadline());
         }

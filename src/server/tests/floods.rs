@@ -1,8 +1,9 @@
 //! Clients that flood a node, and those that do not.
 
-use super::super::floods::Flooder;
+use super::super::floods::{ADDRESSES_MAX, Flooder, SOCKETS_MAX};
 use super::*;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 
 /// What has come to a socket, as text.
@@ -19,28 +20,51 @@ fn arrived(socket: &mio::net::UdpSocket) -> Vec<String> {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_kernel_sorts_out_whom_it_is_told() {
-    for (address, range_of_one) in [("127.0.0.1:0", Some("127.0.9.7:0")), ("[::1]:0", None)] {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
         let sockets = open(address, Lanes::Steered);
         let flooders = sockets.flooders.as_ref().expect("steered");
         let receiver = Receiver::new(sockets.clients, 4, Means::Batched, sockets.senders[0].own_addresses());
-        let (flooding, other) = (client(sockets.address), client(sockets.address));
-        let flooding_at = flooding.local_addr().expect("bound");
-        receiver.keep_apart(&[Flooder::Sender(flooding_at), Flooder::Range([127, 0, 9, 0].into())]);
-        for datagram in ["", "ab", "a request"] {
-            flooding.send(datagram.as_bytes()).expect("sent");
-            other.send(b"another").expect("sent");
-        }
-        flooding.send(b"VltP frame").expect("sent");
-        assert_eq!(arrived(flooders), ["", "ab", "a request"], "{address}");
-        if let Some(neighbour) = range_of_one {
-            let neighbour = UdpSocket::bind(neighbour).expect("a socket");
-            neighbour.send_to(b"neighbour", sockets.address).expect("sent");
-            assert_eq!(arrived(flooders), ["neighbour"]);
-        }
-        receiver.keep_apart(&[]);
-        flooding.send(b"calm again").expect("sent");
-        assert_eq!(arrived(flooders), Vec::<String>::new(), "{address}");
+        let senders = [(); 3].map(|()| client(sockets.address));
+        let [a, b, c] = senders.each_ref().map(|socket| socket.local_addr().expect("bound"));
+        let steered = |rules: &[Flooder]| {
+            let mut rules = rules.to_vec();
+            rules.sort_unstable();
+            receiver.keep_apart(&rules);
+            for (socket, name) in senders.iter().zip(["a", "b", "c"]) {
+                socket.send(name.as_bytes()).expect("sent");
+                socket.send(b"VltP frame").expect("sent");
+            }
+            arrived(flooders).concat()
+        };
+        // The address with this value in its last byte, or in the last byte of its range.
+        let near = |host: u8, range: u8| match a.ip() {
+            IpAddr::V4(_) => IpAddr::from([127, 0, range, host]),
+            IpAddr::V6(_) => IpAddr::from([0, 0, 0, range.into(), 0, 0, 0, u16::from(host)]),
+        };
+        assert_eq!(steered(&[Flooder::Sender(b)]), "b", "{address}");
+        assert_eq!(steered(&[Flooder::Sender(a), Flooder::Sender(c)]), "ac");
+        assert_eq!(steered(&[Flooder::Host(a.ip())]), "abc");
+        assert_eq!(steered(&[Flooder::Sender((near(2, 0), a.port()).into()), Flooder::Host(near(2, 0))]), "");
+        assert_eq!(steered(&[Flooder::Sender(a), Flooder::Range(near(0, 0))]), "abc");
+        assert_eq!(steered(&[Flooder::Range(near(0, 1))]), "");
+        let mut most: Vec<_> =
+            (1..SOCKETS_MAX as u16).map(|port| Flooder::Sender((a.ip(), port).into())).collect();
+        most.extend((1..ADDRESSES_MAX as u8).map(|host| Flooder::Host(near(host, 1))));
+        most.push(Flooder::Sender(c));
+        assert_eq!(steered(&most), "c");
+        assert_eq!(steered(&[]), "");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_kernel_reports_a_nearly_full_buffer() {
+    let sockets = open("127.0.0.1:0", Lanes::Steered);
+    let receiver = Receiver::new(sockets.clients, 4, Means::Batched, sockets.senders[0].own_addresses());
+    let client = client(sockets.address);
+    client.send(&[0; 8_000]).expect("sent");
+    assert!(!receiver.is_nearly_full());
+    wait_until("the buffer is full", || client.send(&[0; 8_000]).is_ok() && receiver.is_nearly_full());
 }
 
 /// A flood fills the buffer all the time, and each request takes long. Without a buffer of their own for those who flood,
@@ -53,7 +77,7 @@ fn a_flood_leaves_room_for_others() {
     let bench = Bench::start(
         &config,
         Box::new(|_, datagram, outbox| {
-            let until = std::time::Instant::now() + Duration::from_micros(100);
+            let until = std::time::Instant::now() + Duration::from_micros(50);
             while std::time::Instant::now() < until {}
             if datagram.bytes != b"flood" {
                 echo(datagram, outbox);
@@ -70,7 +94,19 @@ fn a_flood_leaves_room_for_others() {
             }
         }
     });
-    bench.wait_for(Metric::Floods, 1);
+    bench.wait_for(Metric::KernelDrops, 1);
+    assert_eq!(bench.metrics.total(Metric::Floods), 0, "there is nobody to protect yet");
+    let knocking = client(bench.address);
+    wait_until("the flood is throttled", || {
+        std::thread::sleep(Duration::from_millis(20));
+        knocking.send(b"flood").is_ok() && 0 < bench.metrics.total(Metric::Floods)
+    });
+    let other = client(bench.address);
+    // This reply waits behind what the flood left in the common buffer.
+    wait_until("the common buffer has drained", || {
+        other.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+        other.send(b"first").is_ok() && other.recv(&mut [0; 64]).is_ok()
+    });
     let other = client(bench.address);
     other.set_read_timeout(Some(Duration::from_millis(250))).expect("a time-out");
     let is_answered = |request: &u8| {

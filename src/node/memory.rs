@@ -1,0 +1,144 @@
+//! The division of `memory-mib` between the process, its threads and its data.
+//!
+//! One worker with the default batch settings is covered by the fixed overhead. What grows beyond that with `workers`,
+//! `job-batches` and `batch-datagrams` is taken from the data's budget. See "Memory budget" in
+//! docs/internals/storage.md.
+
+use super::{PROCESS_BYTES, RECORDS_SHARE};
+use crate::config::Config;
+
+const MIB: usize = 1024 * 1024;
+/// The stack, outbox and allocator heap of a worker under load.
+const WORKER_BYTES: usize = 256 * 1024;
+/// A job buffer: 64 KiB of datagrams, and their addresses.
+const JOB_BUFFER_BYTES: usize = 80 * 1024;
+/// Job buffers that the fixed overhead covers.
+const JOB_BUFFERS_MIN: usize = 24;
+/// The most buffers that one job takes, so that a batch of large datagrams is spread over several workers.
+pub const BUFFERS_PER_JOB_MAX: usize = 8;
+/// Job buffers beyond one per worker may take this fraction (1/n) of the memory.
+const JOB_BUFFERS_SHARE: usize = 64;
+/// One slot in each of the listener's two receive batches.
+const SLOT_PAIR_BYTES: usize = 2 * 66 * 1024;
+/// The values of `batch-datagrams` and `job-batches` that the fixed overhead covers.
+const BATCH_DATAGRAMS_COVERED: usize = 32;
+const JOB_BATCHES_COVERED: usize = 8;
+/// The default worker count reserves at most this fraction (1/n) of the memory.
+const DEFAULT_WORKERS_SHARE: usize = 16;
+/// The least memory that the reservation must leave for records: two chunks.
+const RECORD_BYTES_MIN: usize = 4 * MIB;
+
+/// The threads and their buffers would leave no memory for data.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "memory-mib is too low for workers={workers} and batch-datagrams={batch_datagrams}, which reserve {reserved_mib} MiB; \
+     raise memory-mib by {missing_mib} or lower these settings"
+)]
+pub struct TooLittleMemory {
+    workers: usize,
+    batch_datagrams: usize,
+    reserved_mib: usize,
+    missing_mib: u64,
+}
+
+/// The number of buffers that queued and running jobs share.
+#[must_use]
+pub fn job_buffers(config: &Config) -> usize {
+    let more_workers = config.workers.saturating_sub(1);
+    let wanted = more_workers * BUFFERS_PER_JOB_MAX + config.job_batches.saturating_sub(JOB_BATCHES_COVERED);
+    let affordable = config.memory_mib as usize * MIB / JOB_BUFFERS_SHARE / JOB_BUFFER_BYTES;
+    JOB_BUFFERS_MIN + wanted.min(affordable).max(more_workers)
+}
+
+/// The bytes that threads and buffers need beyond the fixed overhead.
+#[must_use]
+pub fn reserved_bytes(config: &Config) -> usize {
+    config.workers.saturating_sub(1) * WORKER_BYTES
+        + (job_buffers(config) - JOB_BUFFERS_MIN) * JOB_BUFFER_BYTES
+        + config.batch_datagrams.saturating_sub(BATCH_DATAGRAMS_COVERED) * SLOT_PAIR_BYTES
+}
+
+/// The default worker count: one less than the cores, because the listener needs one, and no more than the memory affords.
+#[must_use]
+pub fn default_workers(config: &Config, cores: usize) -> usize {
+    let share_bytes = config.memory_mib as usize * MIB / DEFAULT_WORKERS_SHARE;
+    let is_affordable =
+        |&workers: &usize| reserved_bytes(&Config { workers, ..config.clone() }) <= share_bytes;
+    (2..cores).take_while(is_affordable).last().unwrap_or(1)
+}
+
+/// The same settings, lowered until they reserve nothing.
+#[must_use]
+pub fn without_reservation(config: &Config) -> Config {
+    Config {
+        workers: 1,
+        job_batches: config.job_batches.min(JOB_BATCHES_COVERED),
+        batch_datagrams: config.batch_datagrams.min(BATCH_DATAGRAMS_COVERED),
+        ..config.clone()
+    }
+}
+
+/// Checks that the reservation leaves memory for records.
+///
+/// # Errors
+/// [`TooLittleMemory`], which names the remedy.
+pub fn check(config: &Config) -> Result<(), TooLittleMemory> {
+    let fits_with = |more_mib: &u64| {
+        let config = Config { memory_mib: config.memory_mib + more_mib, ..config.clone() };
+        let memory_bytes = config.memory_mib as usize * MIB;
+        // The log buffer takes at most as much as records leave to the caches.
+        let shares = if config.data.is_some() { 2 } else { 1 };
+        PROCESS_BYTES + reserved_bytes(&config) + shares * memory_bytes / RECORDS_SHARE + RECORD_BYTES_MIN
+            <= memory_bytes
+    };
+    match (0..).find(fits_with).expect("the reservation is bounded") {
+        0 => Ok(()),
+        missing_mib => Err(TooLittleMemory {
+            workers: config.workers,
+            batch_datagrams: config.batch_datagrams,
+            reserved_mib: reserved_bytes(config).div_ceil(MIB),
+            missing_mib,
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(memory_mib: u64, workers: usize) -> Config {
+        Config { memory_mib, workers, ..Config::default() }
+    }
+
+    #[test]
+    fn one_worker_with_default_settings_reserves_nothing() {
+        assert_eq!([0, 1].map(|workers| reserved_bytes(&config(160, workers))), [0, 0]);
+        let large = Config { job_batches: 4_096, batch_datagrams: 256, ..config(160, 63) };
+        assert_eq!(reserved_bytes(&without_reservation(&large)), 0);
+    }
+
+    #[test]
+    fn the_reservation_grows_with_each_setting() {
+        let mib = |config: Config| reserved_bytes(&config).div_ceil(MIB);
+        assert_eq!([3, 15, 63].map(|workers| mib(config(160, workers))), [2, 6, 21]);
+        assert_eq!(mib(Config { job_batches: 4_096, ..config(160, 1) }), 3);
+        assert_eq!(mib(Config { batch_datagrams: 256, ..config(160, 1) }), 29);
+    }
+
+    #[test]
+    fn memory_caps_the_default_worker_count() {
+        let workers = |memory_mib, cores| default_workers(&config(memory_mib, 0), cores);
+        assert_eq!([1, 2, 3, 16, 64].map(|cores| workers(160, cores)), [1, 1, 2, 15, 31]);
+        assert_eq!([32, 64, 1_024].map(|memory_mib| workers(memory_mib, 64)), [7, 13, 63]);
+    }
+
+    #[test]
+    fn an_impossible_combination_is_refused_with_a_remedy_that_works() {
+        assert!(check(&Config { data: Some("data".into()), ..config(64, 63) }).is_ok());
+        assert!(check(&config(160, 256)).is_ok());
+        let error = check(&config(32, 256)).expect_err("the workers alone need more");
+        assert!(error.to_string().contains(&format!("raise memory-mib by {}", error.missing_mib)));
+        assert!(check(&config(32 + error.missing_mib, 256)).is_ok());
+        assert!(check(&config(31 + error.missing_mib, 256)).is_err());
+    }
+}
