@@ -221,6 +221,72 @@ fn replies_come_from(asked: IpAddr, listen: &str, known: IpAddr, first: u16) {
     servers.into_iter().for_each(Server::stop);
 }
 
+/// The number of datagrams that this thread's network namespace has split into IP fragments.
+fn fragmented_datagrams() -> u64 {
+    let snmp = std::fs::read_to_string("/proc/thread-self/net/snmp").expect("the kernel's counters");
+    let mut lines = snmp.lines().map(str::split_whitespace);
+    let mut counters = lines.next().expect("names").zip(lines.next().expect("values"));
+    counters
+        .find(|(name, _)| *name == "FragOKs")
+        .and_then(|(_, count)| count.parse().ok())
+        .expect("a counter")
+}
+
+/// The link carries exactly 1,232 bytes of UDP payload, so the kernel fragments and counts every longer datagram.
+fn members_need_no_ip_fragments() {
+    const PAYLOAD_BYTES_MAX: usize = 1_232;
+    if let Err(why) = enter_new().and_then(|_| ip("link set lo mtu 1260 up\naddress add 10.43.0.1/32 dev lo"))
+    {
+        return eprintln!("skipped, because it makes a network, as root: {why}");
+    }
+    let members: Vec<SocketAddr> = (4410..4413).map(|port| ([10, 43, 0, 1], port).into()).collect();
+    // With two replicas, a third of the requests and their replies are forwarded.
+    let settings = [("memory-mib", "64"), ("replicas", "2"), ("reply-mode", "proxy")];
+    let start_one =
+        |member: &SocketAddr| start(&[&settings[..], &[("listen", &member.to_string())]].concat(), &members);
+    let servers: Vec<Server> = members.iter().map(start_one).collect();
+    let deadline = Instant::now() + PATIENCE;
+    while !servers.iter().all(is_settled) {
+        assert!(Instant::now() < deadline, "no cluster");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let client = UdpSocket::bind("10.43.0.1:0").expect("a socket");
+    client.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
+    let put = |number: usize, value_bytes: usize| {
+        let (id, key) = (MessageId((number as u128).to_be_bytes()), Key::parse(&number.to_be_bytes()));
+        let value = Value { bytes: &[7; 10_000][..value_bytes], version: 0 };
+        let (operation, mut datagram) =
+            (Operation::Put { key: key.expect("short enough"), value }, Vec::new());
+        wire::encode_request(&Request { format: Format::Raw, id, operation }, &mut datagram);
+        (id, datagram)
+    };
+    let value_bytes = (1_000..1_240).chain([300; 16]).chain([2_400, 10_000].repeat(4));
+    let requests: Vec<_> = value_bytes.enumerate().map(|(number, bytes)| put(number, bytes)).collect();
+    let (mut long_requests, mut reply) = (0, [0; 64]);
+    // Several at once, so that frames are coalesced and carry acknowledgements.
+    for burst in requests.chunks(8) {
+        let mut waiting = burst.to_vec();
+        while !waiting.is_empty() {
+            assert!(Instant::now() < deadline + PATIENCE, "no reply");
+            for (_, datagram) in &waiting {
+                client.send_to(datagram, members[0]).expect("sent");
+                long_requests += u64::from(PAYLOAD_BYTES_MAX < datagram.len());
+            }
+            while !waiting.is_empty() && client.recv(&mut reply).is_ok() {
+                waiting.retain(|(id, _)| !reply.starts_with(&id.0));
+            }
+        }
+    }
+    assert!(0 < total(&servers[0], &[Metric::FramesCut]));
+    assert_eq!(fragmented_datagrams(), long_requests, "only the client's requests may be fragmented");
+    servers.into_iter().for_each(Server::stop);
+}
+
+#[test]
+fn no_datagram_between_members_exceeds_1232_bytes() {
+    aside(members_need_no_ip_fragments);
+}
+
 #[test]
 fn a_reply_comes_from_the_address_that_was_asked() {
     replies_come_from([127, 0, 0, 2].into(), "0.0.0.0", [127, 0, 0, 1].into(), ports::free(3));
