@@ -250,8 +250,18 @@ dist: ## Package static binaries in DIR/dist: archive, Debian package, container
 	RUSTFLAGS='$(STATIC_FLAGS)' $(CARGO) build --release --locked --bins --target $(STATIC_TRIPLE)
 	sh src/packaging/dist.sh $(TARGET)/$(STATIC_TRIPLE)/release $(DIR)/dist
 
-dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap
-	sh src/packaging/check.sh $(DIR)/dist $(DIST_PORT)
+dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap; OLD_DEB=file also tests an upgrade
+	sh src/packaging/check.sh $(DIR)/dist $(DIST_PORT) $(OLD_DEB)
+
+.PHONY: jar portable-check
+jar: ## Build the Java client as target/violet-client.jar, in the package violet.client
+	mkdir -p $(TARGET)/java && { echo 'package violet.client;'; cat client/java/Violet.java; } >$(TARGET)/java/Violet.java
+	javac --release 11 -d $(TARGET)/java $(TARGET)/java/Violet.java
+	jar --create --file $(TARGET)/violet-client.jar --main-class violet.client.Violet -C $(TARGET)/java violet
+
+portable-check: ## Type-check the Rust client for Windows and macOS; needs their rustup targets
+	for target in x86_64-pc-windows-msvc aarch64-apple-darwin; do \
+	  $(CARGO) check --locked --target $$target -p violet-client --all-features --all-targets --features blake3/pure || exit; done
 
 build: ## Build release binaries in target/release
 	$(CARGO) build --release --locked

@@ -81,7 +81,8 @@ settings! {
         "Who may send WIPEOUT, SHUTDOWN and Leave: any admitted client (open), only holders of the cluster key (key) \
          or no client (off).";
     allow_clients "allow-clients": Networks, "networks", "", ANY,
-        "Source networks that may send requests; empty allows all. Members and holders of the cluster key are exempt.";
+        "Source networks that may send client requests; empty allows all. Peer traffic and requests sealed with the \
+         cluster key are exempt.";
     client_key_file "client-key-file": Option<PathBuf>, "file", "", ANY,
         "File with the key (16 to 4,096 bytes) with which clients must authenticate each request. Course clients \
          cannot do that.";

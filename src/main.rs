@@ -159,6 +159,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let progress = Startup::begin()?;
     let server = Server::start(&config, clock, boot)?;
     if let Some(admin) = &admin {
+        admin.set_legacy_metrics(config.legacy_metrics == violet::config::Switch::On);
         admin.serve(server.node());
     }
     if let Some(parent) = matches.get_one::<u32>("exit-with-parent") {

@@ -138,7 +138,7 @@ fn a_token_must_be_usable() {
     let token = |path: &str| refusal(&["serve", "--admin", "0.0.0.0:0", "--admin-token-file", path]);
     assert!(token("/no/such/token").starts_with("violet: admin-token-file: /no/such/token: No such file"));
     assert!(token(&file("empty", "\n", 0o600)).ends_with("/empty is empty"));
-    assert!(token(&file("open", "s3cret\n", 0o644)).contains("/open is world-readable"));
+    assert!(token(&file("words", "two words\n", 0o600)).contains("/words: allowed: one word"));
 }
 
 #[test]

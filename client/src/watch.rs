@@ -74,7 +74,7 @@ fn shown(hex: &Value) -> String {
 /// Prints a line; whether somebody still reads it.
 fn say(line: &str) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
-    is_read(writeln!(out, "{line}").and_then(|()| out.flush()))
+    is_read(writeln!(out, "{}", violet_cli_support::text::json_shown(line)).and_then(|()| out.flush()))
 }
 
 /// A reader that has gone away wants no more, which is no failure. A full disk is one: what is in the file is not all.

@@ -25,6 +25,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
+use violet_cli_support::text::shown;
 
 /// How long entries are batched before a write, normally and under load. Under load they are written while still in
 /// the CPU cache.
@@ -388,7 +389,7 @@ impl Worker {
         let text = loss.as_ref().map_or_else(|| "the files are back; writes resume".to_owned(), |loss| {
             format!("{loss}; this node is read-only. Move it back, or save the data with `violet-client dump` and restart with an empty directory")
         });
-        stderr::write(format!("violet: data: {}: {text}\n", self.directory.path.display()));
+        stderr::write(format!("violet: data: {}: {text}\n", shown(&self.directory.path.to_string_lossy())));
         self.loss = loss;
     }
 
@@ -418,7 +419,7 @@ impl Worker {
 
 fn fail_with(directory: &Directory, why: &str) -> ! {
     // A direct write could block on stderr and keep the node alive without a disk.
-    stderr::write(format!("violet: data: {}: {why}\n", directory.path.display()));
+    stderr::write(format!("violet: data: {}: {why}\n", shown(&directory.path.to_string_lossy())));
     stderr::finish();
     std::process::exit(DISK_STATUS);
 }

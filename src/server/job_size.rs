@@ -3,6 +3,7 @@
 use super::batch::Batch;
 use crate::peer::{GroupEntry, Message, frames, glance};
 use violet_client::Format;
+use violet_client::wire::access::Sealed;
 use violet_client::wire::{MESSAGE_ID_BYTES, batch};
 
 /// This many batched operations cost about as much as a single request with its own reply datagram.
@@ -29,6 +30,7 @@ fn weight(datagram: &[u8]) -> usize {
         };
         frames(datagram).map(operations_of).sum()
     } else {
+        let datagram = Sealed::decode(datagram).map_or(datagram, |sealed| sealed.request);
         let count = |format| batch::requests(format, datagram).map(Iterator::count).ok();
         let is_raw_batch = u32::from(datagram[MESSAGE_ID_BYTES]) == batch::COMMAND;
         is_raw_batch.then_some(Format::Raw).and_then(count).or_else(|| count(Format::Protobuf)).unwrap_or(1)

@@ -3,8 +3,10 @@
 use clap::{Parser, Subcommand};
 use violet_cli_support::manual::Print;
 
+#[cfg(target_os = "linux")]
+use crate::bench;
 use crate::settings::CheckArguments;
-use crate::{agents, bench, endure, flame, grid_command, load_command, plan, reports};
+use crate::{agents, endure, flame, grid_command, load_command, plan, reports};
 
 /// Conformance checker and load generator for any key-value server that speaks the UDP course protocol.
 #[derive(Debug, Parser)]

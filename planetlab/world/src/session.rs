@@ -287,7 +287,7 @@ fn narrate(event: &Event, machines: &Machines) {
         Some(outcome) => outcome.clone(),
         None => machines.obey(control).map(drop),
     };
-    let said = outcome.map_or_else(|error| error, |()| control.to_string());
+    let said = violet_cli_support::text::shown(&outcome.map_or_else(|error| error, |()| control.to_string()));
     eprintln!("violet-testbed: at {:.3} s: {said}", at.as_secs_f64());
 }
 

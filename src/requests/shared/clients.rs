@@ -2,7 +2,7 @@
 //!
 //! Connected sockets and NATs drop replies from any address but the one they sent to. The only symptom is a retry,
 //! which may also be packet loss or an at-most-once test. So each retry is answered through the front end, and a client
-//! that retries nearly all requests is proxied for a while. Counts are per socket, and per IP address for clients that
+//! that retries most requests is proxied for a while. Counts are per socket, and per IP address for clients that
 //! open a socket for each request.
 //!
 //! Invariant: memory is bounded, and a wrong guess costs only latency.
@@ -130,7 +130,8 @@ impl Clients {
         }
     }
 
-    /// Counts a retry, and proxies the client if it retries three quarters of its requests.
+    /// Counts a retry, and proxies the client if it retries half of its requests. Even behind NAT it need not retry all,
+    /// because a chain sometimes ends at the front end.
     fn note_repeat(&self, now: Instant, client: SocketAddr) {
         if batch::place_of(client).is_some() {
             return;
@@ -138,7 +139,7 @@ impl Clients {
         for (counts, client) in self.counts(now, client).into_iter().zip([client, wildcard_of(client)]) {
             let repeated = counts.repeated.fetch_add(1, Ordering::Relaxed) + 1;
             let asked = counts.asked.load(Ordering::Relaxed);
-            if REPEATS_MIN <= repeated && asked / 4 * 3 <= repeated {
+            if REPEATS_MIN <= repeated && asked / 2 <= repeated {
                 self.remember(now, client);
             }
         }
@@ -246,6 +247,12 @@ mod tests {
         assert!(check(&clients, now, 1, 1));
         assert!(!clients.needs_proxy(now, SocketAddr::from(([127, 0, 0, 2], 1))));
         assert!(!clients.needs_proxy(now + REMEMBERED_FOR, client(1)));
+    }
+
+    #[test]
+    fn a_client_behind_nat_is_proxied_although_a_third_of_its_chains_end_here() {
+        let (clients, now) = (Clients::new(1), Instant::from_nanos(1 << 60));
+        assert!(!check(&clients, now, 10, 0) && check(&clients, now, 20, 20));
     }
 
     #[test]

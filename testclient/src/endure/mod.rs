@@ -12,6 +12,7 @@ mod growth;
 mod halves;
 mod held_back;
 mod kept;
+#[cfg(target_os = "linux")]
 mod locked_down;
 mod machines;
 mod many_keys;
@@ -179,6 +180,7 @@ const SCENARIOS: &[Scenario] = &[
         layout: Layout::OneApart,
         run: bad_node::bad_node,
     },
+    #[cfg(target_os = "linux")]
     Scenario {
         name: "locked-down",
         about: "unprivileged nodes, small buffers, MTU 1280 without fragments, NAT, access control: no timeout",
