@@ -126,6 +126,8 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     roles: Roles,
     budget: Arc<Budget>,
+    /// The part of `memory-mib` that the process and its threads take.
+    overhead_bytes: usize,
     metrics: Arc<Metrics>,
     events: Recent,
     configured: timeouts::Configured,
@@ -184,8 +186,8 @@ impl Node {
         let listed_site = boot.sites.get(&config.address()).copied().unwrap_or_default();
         let memory_bytes = config.memory_mib as usize * 1024 * 1024;
         let log_bytes = boot.log.as_ref().map_or(0, |log| log.limit_bytes());
-        let overhead_bytes = PROCESS_BYTES + memory::reserved_bytes(config) + log_bytes;
-        let budget = Arc::new(Budget::new(memory_bytes.saturating_sub(overhead_bytes)));
+        let overhead_bytes = PROCESS_BYTES + memory::reserved_bytes(config);
+        let budget = Arc::new(Budget::new(memory_bytes.saturating_sub(overhead_bytes + log_bytes)));
         let share = |mib: u64, part: usize| (mib as usize * 1024 * 1024).min(memory_bytes / part);
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
         let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);
@@ -248,6 +250,7 @@ impl Node {
             anti_entropy,
             roles,
             budget,
+            overhead_bytes,
             metrics,
             events: Recent::default(),
             configured: timeouts::Configured {

@@ -283,6 +283,8 @@ fn a_node_says_when_it_is_ready_and_leaves_on_sigterm() {
         assert!(node.0.wait().expect("it ends").success());
         let mut errors = String::new();
         node.0.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
+        // Warnings about socket buffers and memory limits depend on the machine.
+        let errors: String = errors.split_inclusive('\n').filter(|line| !line.contains("warning:")).collect();
         assert_eq!(
             errors,
             "violet: no cluster-key-file: using the development key, on loopback only\n\

@@ -1,7 +1,7 @@
 //! The STATS report. Invariant: its lists are shortened so that it stays valid JSON within one datagram.
 
 use super::health::Redundancy;
-use super::{Node, PROCESS_BYTES};
+use super::Node;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
@@ -90,7 +90,7 @@ impl Node {
             "peer_lost": group(Group::PeerLost),
             "counters": group(Group::Other),
             "memory": {
-                "limit_bytes": self.budget.limit_bytes() + PROCESS_BYTES,
+                "limit_bytes": self.budget.limit_bytes() + self.overhead_bytes,
                 "budget_bytes": self.budget.limit_bytes(),
                 "used_bytes": self.used_bytes(&usage),
                 "allocated_bytes": self.budget.used_bytes(),
