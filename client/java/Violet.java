@@ -1013,6 +1013,10 @@ public final class Violet implements AutoCloseable {
                 }
             }
             send(flight, flight.server);
+            // The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
+            if (2 < first.timeouts && 1 < first.servers.size() && first.flight == flight) {
+                send(flight, first.servers.get((first.turn - 1) % first.servers.size()));
+            }
             // A schedule of two attempts would otherwise never reach a second server.
             if (waitsMs.length == 2 && first.timeouts == 1 && 1 < servers.size() && first.flight == flight) {
                 first.turn++;

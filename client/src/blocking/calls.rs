@@ -74,10 +74,25 @@ impl Call {
             match self.exchange.poll(now) {
                 Step::WaitUntil(time) => return Some(time),
                 Step::Done => return None,
-                Step::Send => self.send(now, sender),
+                Step::Send => {
+                    self.repeat_previous(now, sender);
+                    self.send(now, sender);
+                }
             }
         }
         None
+    }
+
+    /// Before an attempt moves on from a server that got the request only once, sends it there again. That server then relays
+    /// the reply itself, which gets through NAT.
+    fn repeat_previous(&self, now: Duration, sender: &mut Sender<'_>) {
+        let server_of = |attempt: usize| self.servers[attempt % self.servers.len()];
+        let Some(last) = self.sent.checked_sub(1) else { return };
+        let was_repeated = last.checked_sub(1).is_some_and(|before| server_of(before) == server_of(last));
+        if !was_repeated && server_of(last) != server_of(self.sent) {
+            // Only the attempt itself reports errors.
+            let _ = sender.send(now, server_of(last), self.exchange.datagram());
+        }
     }
 
     /// Sends to the server whose turn it is. Those that the system cannot reach lose theirs.

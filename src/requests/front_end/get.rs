@@ -133,7 +133,7 @@ impl FrontEnd {
         {
             // A retry after a direct reply suggests that the client cannot receive from other members.
             needs_proxy = true;
-        } else {
+        } else if !needs_proxy {
             self.shared.clients.note_asked(turn.now, from);
         }
         ReadOp {

@@ -120,7 +120,7 @@ impl Clients {
         counts
     }
 
-    /// Notes a request that another member is going to answer.
+    /// Notes a request that another member is going to answer directly. Proxied ones would dilute the share of retries.
     pub fn note_asked(&self, now: Instant, client: SocketAddr) {
         if batch::place_of(client).is_some() {
             return;
