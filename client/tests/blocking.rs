@@ -182,7 +182,7 @@ fn a_silent_server_is_asked_twice_before_another_takes_turns_with_it() {
     assert_eq!(heard, silent_first * 2 + silent_second);
 }
 
-/// The first is asked again, and then each try goes to one that was not asked, as long as there is one.
+/// After one retry, each attempt goes to a new server, as long as there is one. Each server gets a second copy, for NAT.
 #[test]
 fn all_servers_of_a_list_are_asked_before_any_comes_again() {
     let servers: [Server; 6] = std::array::from_fn(|_| Server::open());
@@ -195,7 +195,7 @@ fn all_servers_of_a_list_are_asked_before_any_comes_again() {
         let server = servers.iter().find(|server| server.address() == *asked).unwrap();
         heard.push(std::iter::from_fn(|| server.receive_soon()).map(|request| request.bytes).collect());
     }
-    assert_eq!(heard.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 2, 2, 1, 1]);
+    assert_eq!(heard.iter().map(Vec::len).collect::<Vec<_>>(), [2, 4, 4, 2, 2, 2]);
     assert!(heard.iter().flatten().all(|bytes| *bytes == heard[0][0]), "the id and all else stay");
 }
 

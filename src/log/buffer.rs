@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A batch is not split at the end of a segment, so this much of a segment may stay empty.
 const BATCH_BYTES_MAX: usize = SEGMENT_BYTES / 32;
+/// Room for a full batch and the entry that ends it.
+const RECYCLED_BYTES: usize = BATCH_BYTES_MAX + (64 << 10);
 /// Storage shards beyond this number share stripes.
 const STRIPES: usize = 32;
 /// The append that fills a stripe this far merges, which keeps stripes small while the writer waits for the disk.
@@ -51,6 +53,9 @@ struct Merged {
     batches: VecDeque<Batch>,
     /// Empty stripes whose allocations the next merge swaps in.
     spare: Vec<Stripe>,
+    /// Written batches' buffers. Otherwise workers would allocate what the disk thread frees, and each worker's heap would keep
+    /// about a MiB of it.
+    recycled: Vec<Vec<u8>>,
     /// The size of the last batch taken, as an estimate for the next.
     last_bytes: usize,
     end: u64,
@@ -123,7 +128,20 @@ impl Buffer {
         let epoch = self.epoch.load(Ordering::Relaxed);
         let batch = merged.batches.pop_front();
         merged.last_bytes = batch.as_ref().map_or(0, Batch::entry_bytes);
-        batch.or_else(|| must.then(|| Batch { end, latest, wiped_at, ..Batch::new(epoch, 0) }))
+        batch.or_else(|| must.then(|| Batch { end, latest, wiped_at, ..Batch::new(epoch, Vec::new()) }))
+    }
+
+    /// Keeps the buffer of a written batch for a later one, unless those kept already hold `limit_bytes`.
+    pub(super) fn recycle(&self, mut bytes: Vec<u8>, limit_bytes: usize) {
+        if RECYCLED_BYTES < bytes.len() {
+            return;
+        }
+        bytes.clear();
+        bytes.reserve_exact(RECYCLED_BYTES);
+        let recycled = &mut self.merged.lock().recycled;
+        if recycled.len() * BATCH_BYTES_MAX < limit_bytes {
+            recycled.push(bytes);
+        }
     }
 
     fn up_to_date(&self) -> MutexGuard<'_, Merged> {
@@ -153,7 +171,7 @@ impl Buffer {
 
 impl Stripe {
     fn clear(&mut self) {
-        if 2 * STRIPE_BYTES < self.bytes.capacity() {
+        if 4 * STRIPE_BYTES < self.bytes.capacity() {
             *self = Self::default();
         }
         self.bytes.clear();
@@ -187,7 +205,9 @@ impl Merged {
         }
         let has_room = |batch: &Batch| batch.epoch == epoch && batch.bytes.len() < BATCH_BYTES_MAX;
         if !self.batches.back().is_some_and(has_room) {
-            self.batches.push_back(Batch::new(epoch, self.last_bytes));
+            let bytes =
+                self.recycled.pop().unwrap_or_else(|| Vec::with_capacity(BATCH_HEAD_BYTES + self.last_bytes));
+            self.batches.push_back(Batch::new(epoch, bytes));
         }
         let batch = self.batches.back_mut().expect("there is one now");
         batch.bytes.extend_from_slice(entry);
@@ -196,8 +216,7 @@ impl Merged {
 }
 
 impl Batch {
-    fn new(epoch: u64, expected_bytes: usize) -> Self {
-        let mut bytes = Vec::with_capacity(BATCH_HEAD_BYTES + expected_bytes);
+    fn new(epoch: u64, mut bytes: Vec<u8>) -> Self {
         bytes.resize(BATCH_HEAD_BYTES, 0);
         Self { epoch, bytes, ..Self::default() }
     }
@@ -211,6 +230,16 @@ impl Batch {
 mod tests {
     use super::*;
     use crate::ids::RequestKey;
+
+    #[test]
+    fn written_buffers_are_reused_up_to_the_limit() {
+        let buffer = Buffer::default();
+        (0..5).for_each(|_| buffer.recycle(vec![7; 100], 2 * BATCH_BYTES_MAX));
+        assert_eq!(buffer.merged.lock().recycled.len(), 2);
+        buffer.append(0, &done(0, 1));
+        let batch = buffer.take(false).unwrap();
+        assert_eq!((batch.bytes.capacity(), batch.entry_bytes() as u64), (RECYCLED_BYTES, buffer.end()));
+    }
 
     fn done(thread: usize, time: u64) -> Entry<'static> {
         Entry::Done { request: RequestKey(thread as u128), time, status: 0 }

@@ -99,6 +99,11 @@ impl Log {
         }
     }
 
+    /// Takes back the buffer of a completed write.
+    pub fn recycle(&self, bytes: Vec<u8>) {
+        self.buffer.recycle(bytes, self.limit_bytes);
+    }
+
     /// Most memory for what waits for the disk.
     #[must_use]
     pub fn limit_bytes(&self) -> usize {

@@ -181,7 +181,12 @@ impl DiskPlane {
     /// The last task is done, or had no room.
     pub fn on_done(&mut self, now: Instant, task: Task, outcome: Outcome) {
         match outcome {
-            Outcome::Done => self.writer.on_done(now, &self.log, outcome),
+            Outcome::Done => {
+                self.writer.on_done(now, &self.log, outcome);
+                if let Task::Write { bytes, .. } = task {
+                    self.log.recycle(bytes);
+                }
+            }
             Outcome::NoRoom => self.writer.retry(now, &self.log, task),
         }
     }

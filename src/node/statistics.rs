@@ -1,7 +1,7 @@
 //! The STATS report. Invariant: its lists are shortened so that it stays valid JSON within one datagram.
 
-use super::health::Redundancy;
 use super::Node;
+use super::health::Redundancy;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};

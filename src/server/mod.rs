@@ -427,7 +427,6 @@ fn start_data_plane<P: DataPlane>(
         let worker = Worker {
             plane: Arc::clone(plane),
             jobs: jobs_end.clone(),
-            collects_heap: config.data.is_some() && 1 < config.workers,
             shared: Arc::clone(&shared),
             runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, senders) },
         };

@@ -13,7 +13,7 @@
 //! handed over as one message (`UDP_SEGMENT`), or that the network card has put together again,
 //! arrives as one message, too, when the socket asks for it (`UDP_GRO`): [`BatchReceiver`] cuts it.
 //!
-//! *Pages.* [`restrict_thp_to_madvise`] and [`collect_heap`] are here only because they need `unsafe`.
+//! *Pages.* [`restrict_thp_to_madvise`] is here only because it needs `unsafe`.
 //!
 //! Deliberately not here: which sockets there are (`sockets`), what other systems do instead
 //! (`portable`), `io_uring` and busy polling (measured, slower).
@@ -201,17 +201,6 @@ pub(super) fn restrict_thp_to_madvise() -> bool {
     let (on, none): (libc::c_ulong, libc::c_ulong) = (1, 0);
     // SAFETY: the call sets a mark of this process, and takes numbers only.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, EXCEPT_ADVISED, none, none) == 0 }
-}
-
-/// Returns the calling thread's empty mimalloc pages, including those that other threads have emptied, to the shared arena.
-pub(super) fn collect_heap() {
-    // Links the library also into programs that use another allocator.
-    use mimalloc as _;
-    // SAFETY: this is the signature in `mimalloc.h`, and any thread may call the function at any time.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
-    mi_collect(false);
 }
 
 fn set_option<T>(socket: RawFd, name: libc::c_int, value: &T) -> io::Result<()> {

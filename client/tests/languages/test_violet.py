@@ -270,7 +270,7 @@ class Scripted(unittest.TestCase):
     def test_the_first_retry_goes_to_the_same_server(self) -> None:
         sent = []
         with mock.patch.object(violet._Channel, "send", lambda _, datagram, to, now: sent.append((to, datagram))):
-            for waits, expected in [((0.001,) * 5, [0, 0, 2, 3, 0]), ((0.001,) * 2, [0, 0, 2])]:
+            for waits, expected in [((0.001,) * 5, [0, 0, 2, 3, 2, 0, 3]), ((0.001,) * 2, [0, 0, 2])]:
                 sent.clear()
                 with violet.Client("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", waits) as client:
                     self.assertRaises(violet.TimedOut, client.get, "key")
