@@ -112,7 +112,7 @@ impl FrontEnd {
         if self.shared.access.is_restricted() {
             return self.take_if_admitted(turn, datagram);
         }
-        self.take_request(turn, datagram, Trust::Client)
+        self.take_request_inline(turn, datagram, Trust::Client)
     }
 
     #[inline(never)]
@@ -126,8 +126,19 @@ impl FrontEnd {
     }
 
     /// A request, alone or in a batch.
-    #[inline]
+    #[inline(never)]
     pub(super) fn take_request(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+        trust: Trust,
+    ) -> Option<(Client, NodeRequest)> {
+        self.take_request_inline(turn, datagram, trust)
+    }
+
+    /// Inlined for nodes without access control, where `trust` is then a constant.
+    #[inline(always)]
+    fn take_request_inline(
         &self,
         turn: &mut Turn<'_>,
         datagram: &Datagram<'_>,
