@@ -1,6 +1,7 @@
 //! Replication health: members exchange [`Report`]s, from which each derives the under-replicated partitions.
 //!
-//! A report is sent when it has changed, and resent until it is acknowledged. An idle cluster sends none.
+//! A report is sent when it has changed, and resent until it is acknowledged. An idle cluster sends none. A node that lacks
+//! a member's report asks for it, because the member may consider it delivered.
 
 use super::Node;
 use super::sweep::is_back;
@@ -17,6 +18,8 @@ use std::sync::atomic::Ordering;
 /// The shortest interval between two reports, and the time per member that a large cluster takes instead.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const REPORT_EVERY_PER_MEMBER: Duration = Duration::from_millis(20);
+/// A report that is missing for this long is requested.
+const REQUEST_AFTER: Duration = Duration::from_secs(5);
 /// A change of the live bytes is reported when it exceeds the capacity divided by this.
 const FILL_STEPS: u64 = 200;
 /// The same without waiting for the interval, so that a capacity check right after a bulk load sees it.
@@ -37,6 +40,8 @@ struct Exchange {
     generation: Generation,
     received: Option<(u64, Report)>,
     acknowledged: u64,
+    /// When to request the report if it is still missing.
+    request_at: Option<Instant>,
 }
 
 /// Counts of partitions whose redundancy is reduced.
@@ -72,7 +77,17 @@ impl Reports {
 
     pub(super) fn on_acknowledged(&mut self, by: &Member, serial: u64) {
         let exchange = self.with(by);
-        exchange.acknowledged = exchange.acknowledged.max(serial);
+        exchange.acknowledged = if serial == 0 { 0 } else { exchange.acknowledged.max(serial) };
+    }
+
+    /// Whether to request a member's report now.
+    fn take_request(&mut self, member: &Member, now: Instant) -> bool {
+        let exchange = self.with(member);
+        let is_due = *exchange.request_at.get_or_insert(now + REQUEST_AFTER) <= now;
+        if is_due {
+            exchange.request_at = None;
+        }
+        is_due && exchange.received.is_none()
     }
 }
 
@@ -105,11 +120,13 @@ impl Node {
         let others = (0..)
             .zip(turn.view.members())
             .filter(|(index, _)| *index != turn.view.me() && turn.is_usable(*index));
-        let due = others.filter(|(_, member)| {
-            reports.with(member).acknowledged < serial && self.link.speaks(&member.peer, NOTICES_SINCE)
-        });
-        let due: Vec<u16> = due.map(|(index, _)| index).collect();
+        let (mut due, mut missing) = (Vec::new(), Vec::new());
+        for (index, member) in others.filter(|(_, member)| self.link.speaks(&member.peer, NOTICES_SINCE)) {
+            due.extend((reports.with(member).acknowledged < serial).then_some(index));
+            missing.extend(reports.take_request(member, turn.now).then_some(index));
+        }
         drop(reports);
+        missing.into_iter().for_each(|to| self.send_notice(turn, to, &Notice::ReportReceived(0)));
         due.into_iter().for_each(|to| self.send_notice(turn, to, &notice));
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub enum Notice {
     /// The sender's serial number of a report, and the report. It is resent until acknowledged.
     Report(u64, Report),
-    /// The report with this serial number has arrived.
+    /// The report with this serial number has arrived; 0 requests the current one.
     ReportReceived(u64),
     /// Asks whether the sender's data directory has missed deletes.
     CheckDirectory {

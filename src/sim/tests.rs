@@ -173,6 +173,8 @@ fn seeds_that_found_rare_faults_pass() {
         (960, FaultProfile::Busy),
         // A write that has been overwritten reaches a replica after a wipeout.
         (189, FaultProfile::Rough),
+        // After restarts with a wrong clock, a node lacks a report that its sender considers delivered.
+        (45, FaultProfile::Clocks),
     ];
     for (seed, profile) in seeds {
         let options = Options { trouble: Duration::from_secs(10), ..options(seed, Some(profile)) };
