@@ -20,8 +20,8 @@ use std::net::{SocketAddr, SocketAddrV4};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A member's stable ID: the hash of its advertised address. Placement depends on it. A restart changes only
-/// the [`Generation`].
+/// A member's stable ID, on which placement depends. It is the hash of the member's first address, unless that ID was
+/// taken or the operator chose one. A restart, also at another address, changes only the [`Generation`].
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -29,7 +29,8 @@ impl MemberId {
     /// The ID used by administrative clients.
     pub const PROGRAM: Self = Self(0);
 
-    /// The ID of the member at this address.
+    /// The ID that derives from an address. Every node answers administrative clients under the one of its current
+    /// address.
     #[must_use]
     #[inline]
     pub fn of(address: SocketAddr) -> Self {
@@ -38,6 +39,20 @@ impl MemberId {
             SocketAddr::V6(address) => xxh3_64(address.to_string().as_bytes()),
         };
         Self(hash)
+    }
+
+    /// The ID that an operator means by this text: 16 hexadecimal digits are the ID itself, and any other name is hashed.
+    #[must_use]
+    pub fn named(name: &str) -> Self {
+        let is_hex = name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let number = u64::from_str_radix(name, 16).ok().filter(|_| is_hex);
+        Self(number.unwrap_or_else(|| xxh3_64(format!("node {name}").as_bytes())))
+    }
+}
+
+impl fmt::Display for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
     }
 }
 
@@ -101,6 +116,14 @@ impl fmt::Debug for Version {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_printed_id_names_itself() {
+        let id = MemberId::named("violet-0");
+        assert_eq!(id.to_string(), "eda327e5b7f8cff4", "stored in data directories, so it must never change");
+        assert_eq!(MemberId::named(&id.to_string().to_uppercase()), id);
+        assert_ne!(MemberId::named("+00000000000000f"), MemberId(15));
+    }
 
     #[test]
     fn a_member_is_named_after_its_address_as_text() {
