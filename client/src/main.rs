@@ -11,6 +11,7 @@ mod report;
 mod top;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -237,24 +238,30 @@ impl<'a> Session<'a> {
     }
 
     fn shutdown(&mut self, all: bool) -> Result<(), Failure> {
-        let count = self.listed();
-        if !all && 1 < count {
-            return Err(Failure::Usage(format!(
-                "the list has {count} servers; name the one to shut down with --servers HOST:PORT, \
-                 or pass --all"
-            )));
+        if !all {
+            self.only_server("shut down", ", or pass --all")?;
         }
         self.each(&Reach { one: false }, Operation::Shutdown)
     }
 
     fn leave(&mut self, list: &str, arguments: &leave::LeaveArguments) -> Result<(), Failure> {
-        let ([server], true) = (&self.servers[..], self.unknown.is_empty()) else {
-            let count = self.listed();
-            return Err(Failure::Usage(format!(
-                "the list has {count} servers; name the one to decommission with --servers HOST:PORT"
-            )));
+        let server = self.only_server("decommission", "")?;
+        leave::run(&mut self.client, self.report, list, &server, arguments)
+    }
+
+    /// The server of a command that must not pick one of several.
+    fn only_server(&self, action: &str, alternative: &str) -> Result<Server, Failure> {
+        let (first, count) = (&self.servers[0], self.servers.len() + self.unknown.len());
+        if count == 1 {
+            return Ok(first.clone());
+        }
+        let (problem, form) = if self.addresses_of(&first.name).len() == count {
+            let addresses: Vec<_> = self.servers.iter().map(|server| server.address.to_string()).collect();
+            (format!("{first} has {count} addresses ({})", addresses.join(", ")), "IP:PORT")
+        } else {
+            (format!("the list has {count} servers"), "HOST:PORT")
         };
-        leave::run(&mut self.client, self.report, list, server, arguments)
+        Err(Failure::Usage(format!("{problem}; name the one to {action} with --servers {form}{alternative}")))
     }
 
     /// Asks the servers one thing, and says so when it takes long.
@@ -268,11 +275,6 @@ impl<'a> Session<'a> {
             Error::Overloaded(_) if 1 < self.client.servers().len() => Failure::NotReady,
             error => error.into(),
         })
-    }
-
-    /// How many servers the list names.
-    fn listed(&self) -> usize {
-        self.servers.len() + self.unknown.len()
     }
 
     /// Asks all servers, or one and no other, and prints a line for each.
@@ -293,9 +295,15 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// The server's name in the list, or its address if that name stands for several.
     fn name_of(&self, address: SocketAddr) -> String {
         let known = self.servers.iter().find(|server| server.address == address);
+        let known = known.filter(|server| self.addresses_of(&server.name).len() == 1);
         known.map_or_else(|| address.to_string(), |server| server.name.clone())
+    }
+
+    fn addresses_of(&self, name: &str) -> BTreeSet<SocketAddr> {
+        self.servers.iter().filter(|server| server.name == name).map(|server| server.address).collect()
     }
 }
 

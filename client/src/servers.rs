@@ -3,15 +3,17 @@
 //!
 //! If no line in a file has a port, all servers use [`DEFAULT_PORT`]. UTF-16, any line ends, trailing whitespace,
 //! blank lines and `#` comments are allowed. An invalid line is an error that gives the line number. Entries keep
-//! their order and spelling, and are not deduplicated. An IPv4 address is four decimal numbers, also with leading
+//! their order and spelling, and IP addresses are not deduplicated. An IPv4 address is four decimal numbers, also with leading
 //! zeros. The Python and Java clients follow the same rules: `tests/languages/server_lists.txt` has the shared cases.
 //!
-//! Host names are resolved once. [`find`] and [`find_in_file`] skip and report hosts that do not resolve;
-//! [`load`] and the other parsers reject the whole list.
+//! A host name stands for all of its addresses of one [`Family`], in ascending order, except those that another
+//! entry provides. [`find`] and [`find_in_file`] skip and report hosts that do not resolve; [`load`] and the other
+//! parsers reject the whole list.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
 use violet_cli_support::text;
@@ -21,7 +23,7 @@ pub const DEFAULT_PORT: u16 = 4410;
 /// Longest file: thousands of servers with long names.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// An entry in a server list.
+/// One address of an entry in a server list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
     /// The name as written in the list.
@@ -35,23 +37,45 @@ pub struct Server {
 /// A server list in which some hosts may be unresolved.
 #[derive(Debug)]
 pub struct Found {
-    /// The resolved servers; never empty.
+    /// The resolved servers. Only [`find_in_file_for`] returns none.
     pub servers: Vec<Server>,
     /// One [`ServersError::Entry`] per unresolved host.
     pub unknown: Vec<ServersError>,
 }
 
-/// Why an entry is no server.
-enum Fault {
-    /// Nobody could ask it.
-    Wrong(String),
-    /// It is well written, but its host has no address now.
-    Unknown(String),
+/// The address family to use for a host name that has both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Family {
+    /// IPv4. Clients prefer it: `localhost` is often both, and servers mostly listen on IPv4.
+    V4,
+    /// IPv6.
+    V6,
 }
 
-impl From<&str> for Fault {
-    fn from(reason: &str) -> Self {
-        Self::Wrong(reason.to_owned())
+impl Family {
+    /// Keeps the addresses of this family, or all if there is none, sorted and without duplicates.
+    fn select(self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let is_preferred = |address: &SocketAddr| address.is_ipv4() == (self == Self::V4);
+        if addresses.iter().any(is_preferred) {
+            addresses.retain(is_preferred);
+        }
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses
+    }
+}
+
+/// A well-formed `HOST:PORT`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Endpoint {
+    host: String,
+    port: u16,
+}
+
+impl Endpoint {
+    fn is_name(&self) -> bool {
+        // An IPv6 address may have a zone, which `IpAddr` does not parse.
+        !self.host.contains(':') && self.host.parse::<IpAddr>().is_err()
     }
 }
 
@@ -143,6 +167,11 @@ fn all(found: Found) -> Result<Vec<Server>, ServersError> {
     found.unknown.into_iter().next().map_or(Ok(found.servers), Err)
 }
 
+/// Refuses a list of which everything is unknown.
+fn some(mut found: Found) -> Result<Found, ServersError> {
+    if found.servers.is_empty() { Err(found.unknown.remove(0)) } else { Ok(found) }
+}
+
 /// Reads a server file. Invalid UTF-8 is replaced, so it is harmless in comments.
 ///
 /// # Errors
@@ -170,6 +199,14 @@ pub fn parse_file(path: &str, text: &str) -> Result<Vec<Server>, ServersError> {
 /// # Errors
 /// If the list is invalid or empty, or no host resolves.
 pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
+    some(find_in_file_for(path, text, Family::V4)?)
+}
+
+/// Like [`find_in_file`], but prefers addresses of `family`, and succeeds even if no host resolves.
+///
+/// # Errors
+/// If the list is invalid or empty.
+pub fn find_in_file_for(path: &str, text: &str, family: Family) -> Result<Found, ServersError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // One line without a port among others is a mistake.
     let has_ports = text.lines().any(|line| line.split('#').next().is_some_and(|entry| entry.contains(':')));
@@ -178,7 +215,7 @@ pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
         let place = || Some((path.to_owned(), index + 1));
         (!entry.is_empty()).then(|| (with_site(entry, has_ports), place(), line.trim()))
     });
-    gather(lines, Some(path))
+    gather(lines, Some(path), family, look_up)
 }
 
 /// Parses `HOST:PORT[,HOST:PORT...]`.
@@ -191,52 +228,74 @@ pub fn parse_list(text: &str) -> Result<Vec<Server>, ServersError> {
 
 fn find_in_list(text: &str) -> Result<Found, ServersError> {
     let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    gather(entries.map(|entry| (resolve(entry), None, entry)), None)
+    let parse = |name| Ok(Entry { name, endpoint: parse_endpoint(name)?, site: None });
+    some(gather(entries.map(|entry| (parse(entry), None, entry)), None, Family::V4, look_up)?)
 }
 
-/// An entry with the place where it stands, and its text.
-type Entry<'a> = (Result<Server, Fault>, Option<(String, usize)>, &'a str);
+/// A well-formed entry of a list.
+struct Entry<'a> {
+    name: &'a str,
+    endpoint: Endpoint,
+    site: Option<&'a str>,
+}
 
-fn gather<'a>(entries: impl Iterator<Item = Entry<'a>>, path: Option<&str>) -> Result<Found, ServersError> {
-    let mut found = Found { servers: Vec::new(), unknown: Vec::new() };
-    for (entry, place, text) in entries {
-        let text = text.to_owned();
-        match entry {
-            Ok(server) => found.servers.push(server),
-            Err(Fault::Wrong(reason)) => return Err(ServersError::Entry { place, text, reason }),
-            Err(Fault::Unknown(reason)) => {
-                found.unknown.push(ServersError::Entry { place, text, reason });
-            }
+/// An entry or what is wrong with it, the place where it stands, and its text.
+type Line<'a> = (Result<Entry<'a>, String>, Option<(String, usize)>, &'a str);
+
+fn gather<'a>(
+    lines: impl Iterator<Item = Line<'a>>,
+    path: Option<&str>,
+    family: Family,
+    look_up: impl Fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
+) -> Result<Found, ServersError> {
+    let (mut resolved, mut unknown) = (Vec::new(), Vec::new());
+    for (entry, place, text) in lines {
+        let error = |reason| ServersError::Entry { place: place.clone(), text: text.to_owned(), reason };
+        let entry = entry.map_err(error)?;
+        match look_up(&entry.endpoint.host, entry.endpoint.port) {
+            Ok(addresses) if addresses.is_empty() => unknown.push(error("the host has no address".into())),
+            Ok(addresses) => resolved.push((entry, family.select(addresses))),
+            Err(why) => unknown.push(error(format!("cannot look up the host: {why}"))),
         }
     }
-    match (found.servers.is_empty(), found.unknown.is_empty()) {
-        (false, _) => Ok(found),
-        (true, true) => Err(ServersError::Empty { path: path.map(str::to_owned) }),
-        (true, false) => Err(found.unknown.remove(0)),
+    if resolved.is_empty() && unknown.is_empty() {
+        return Err(ServersError::Empty { path: path.map(str::to_owned) });
     }
+    let literals = resolved.iter().filter(|(entry, _)| !entry.endpoint.is_name());
+    let mut listed: BTreeSet<SocketAddr> = literals.flat_map(|(_, addresses)| addresses).copied().collect();
+    let mut servers = Vec::new();
+    for (Entry { name, endpoint, site }, mut addresses) in resolved {
+        addresses.retain(|address| !endpoint.is_name() || listed.insert(*address));
+        let server = |address| Server { name: name.to_owned(), address, site: site.map(str::to_owned) };
+        servers.extend(addresses.into_iter().map(server));
+    }
+    Ok(Found { servers, unknown })
+}
+
+/// Asks the system's resolver.
+fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    Ok((host, port).to_socket_addrs()?.collect())
 }
 
 /// Takes a line of a file apart: `HOST:PORT`, and a site if there is a second column.
-fn with_site(line: &str, has_ports: bool) -> Result<Server, Fault> {
+fn with_site(line: &str, has_ports: bool) -> Result<Entry<'_>, String> {
     let mut columns = line.split_whitespace();
-    let (entry, site) = (columns.next().unwrap_or_default(), columns.next());
+    let (name, site) = (columns.next().unwrap_or_default(), columns.next());
     if columns.next().is_some() || site.is_some_and(|site| site.contains(':')) {
         return Err("write one HOST:PORT and at most one SITE (without a colon)".into());
     }
-    let server = match has_ports {
-        true => resolve(entry)?,
-        false => Server { name: entry.to_owned(), ..resolve(&format!("{entry}:{DEFAULT_PORT}"))? },
+    let endpoint = match has_ports {
+        true => parse_endpoint(name)?,
+        false => parse_endpoint(&format!("{name}:{DEFAULT_PORT}"))?,
     };
-    Ok(Server { site: site.map(str::to_owned), ..server })
+    Ok(Entry { name, endpoint, site })
 }
 
-/// Takes one entry apart and looks its host up. Of several addresses the first IPv4 one is taken, if
-/// there is any: `localhost` is often both, and servers mostly listen on IPv4.
-fn resolve(entry: &str) -> Result<Server, Fault> {
+fn parse_endpoint(entry: &str) -> Result<Endpoint, String> {
     let (host, port) = entry.rsplit_once(':').ok_or("no port; write HOST:PORT")?;
     let port = match port.parse::<u16>() {
         Ok(number) if 0 < number && !port.starts_with('+') => number,
-        _ => return Err(Fault::Wrong(format!("port \"{port}\" is not a number from 1 to 65535"))),
+        _ => return Err(format!("port \"{port}\" is not a number from 1 to 65535")),
     };
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = match bracketed {
@@ -248,15 +307,8 @@ fn resolve(entry: &str) -> Result<Server, Fault> {
         return Err("no host; write one HOST:PORT".into());
     }
     let advice = "write a name, or an IPv4 address as four decimal numbers";
-    let host = canonical_host(host)
-        .ok_or_else(|| Fault::Wrong(format!("\"{host}\" is not a valid host; {advice}")))?;
-    let found = (host.as_str(), port)
-        .to_socket_addrs()
-        .map_err(|error| Fault::Unknown(format!("cannot look up the host: {error}")))?;
-    let addresses: Vec<SocketAddr> = found.collect();
-    let address = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
-    let address = *address.ok_or_else(|| Fault::Unknown("the host has no address".to_owned()))?;
-    Ok(Server { name: entry.to_owned(), address, site: None })
+    let host = canonical_host(host).ok_or_else(|| format!("\"{host}\" is not a valid host; {advice}"))?;
+    Ok(Endpoint { host, port })
 }
 
 /// Drops the leading zeros of an IPv4 address, which the resolver reads as octal. Returns `None` for other numeric
@@ -333,6 +385,59 @@ mod tests {
                 localhost:4001 = 127.0.0.1:4001
             "#]],
         );
+    }
+
+    fn resolved(list: &str, family: Family) -> Result<Vec<Server>, ServersError> {
+        let lines = list.split(',').map(|text| (with_site(text, true), None, text));
+        let look_up = |host: &str, port| {
+            let ips = match host {
+                "all" => vec!["10.0.0.3", "fd00::1", "10.0.0.1", "10.0.0.2", "10.0.0.1"],
+                "one" => vec!["10.0.0.1"],
+                ip => vec![ip],
+            };
+            Ok(ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), port)).collect())
+        };
+        all(gather(lines, None, family, look_up)?)
+    }
+
+    #[test]
+    fn a_name_stands_for_all_its_addresses_that_no_other_entry_provides() {
+        check(
+            resolved("one:1,all:1,all:1,10.0.0.2:1,10.0.0.2:1,one:2", Family::V4),
+            expect![[r#"
+                one:1 = 10.0.0.1:1
+                all:1 = 10.0.0.3:1
+                10.0.0.2:1 = 10.0.0.2:1
+                10.0.0.2:1 = 10.0.0.2:1
+                one:2 = 10.0.0.1:2
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_name_yields_one_family_in_ascending_order() {
+        check(
+            resolved("all:1", Family::V4),
+            expect![[r#"
+                all:1 = 10.0.0.1:1
+                all:1 = 10.0.0.2:1
+                all:1 = 10.0.0.3:1
+            "#]],
+        );
+        check(
+            resolved("all:1,one:1", Family::V6),
+            expect![[r#"
+                all:1 = [fd00::1]:1
+                one:1 = 10.0.0.1:1
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_node_may_start_while_no_name_resolves() {
+        let found = find_in_file_for("list.txt", "gone.example.invalid:1", Family::V4).unwrap();
+        assert_eq!((found.servers.len(), found.unknown.len()), (0, 1));
+        assert!(find_in_file_for("list.txt", "# nobody", Family::V4).is_err());
     }
 
     #[test]
