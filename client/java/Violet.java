@@ -64,6 +64,9 @@ import javax.crypto.spec.SecretKeySpec;
  * <p>A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
  * server, which gets through NAT, and then at the others. A client is safe to share between threads.
  *
+ * <p>A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
+ * The JVM caches lookups for {@code networkaddress.cache.ttl} seconds, 30 by default, which delays that.
+ *
  * <p>Every call throws a {@link VioletException} when it has no result, and a NullPointerException for null.
  */
 public final class Violet implements AutoCloseable {
@@ -85,6 +88,12 @@ public final class Violet implements AutoCloseable {
      * spend 2 s in their queues.
      */
     private static final long RESEND_AGE_MS_MAX = 7_600;
+    /** The shortest time between two rounds of host name lookups. */
+    private static final long REFRESH_INTERVAL_MS = 1_000;
+    /** A long list is refreshed less often: at most 20 entries per second. */
+    private static final long REFRESH_INTERVAL_PER_HOST_MS = 50;
+    /** How often a call that waits for a silent server checks for new addresses. */
+    private static final long REFRESH_POLL_INTERVAL_MS = 50;
     private static final long NEVER = Long.MAX_VALUE;
 
     static final int PUT = 1;
@@ -152,8 +161,13 @@ public final class Violet implements AutoCloseable {
     private static final SecureRandom RANDOM = new SecureRandom();
     private static final long START = System.nanoTime();
 
-    /** Not private, for tests. */
-    final List<Server> servers;
+    /** Not private, for tests. A lookup replaces the list, and never changes it in place. */
+    volatile List<Server> servers;
+    private final List<Host> hosts;
+    private final boolean hasNames;
+    private final Resolver resolver;
+    /** When the next round of lookups may start; never while one is running. */
+    private final AtomicLong refreshFromMs = new AtomicLong();
     private final long[] waitsMs;
     private final long deadlineMs;
     private final int datagramBytes;
@@ -186,16 +200,19 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #Violet(String, Duration...)}, with more options. */
     public Violet(String servers, Options options) {
-        this(options, Servers.find(servers, Violet::warn));
+        this(options, Servers.find(servers, options.resolver, Violet::warn));
     }
 
     /** As {@link #Violet(Collection, Duration...)}, with more options. */
     public Violet(Collection<String> servers, Options options) {
-        this(options, Servers.find(servers, Violet::warn));
+        this(options, Servers.find(servers, options.resolver, Violet::warn));
     }
 
-    private Violet(Options options, List<Server> servers) {
-        this.servers = servers;
+    private Violet(Options options, List<Host> hosts) {
+        this.hosts = hosts;
+        servers = Host.serversOf(hosts);
+        hasNames = hosts.stream().anyMatch(Host::isName);
+        resolver = options.resolver;
         waitsMs = options.waitsMs;
         deadlineMs = options.deadlineMs;
         datagramBytes = options.datagramBytes;
@@ -333,6 +350,8 @@ public final class Violet implements AutoCloseable {
         private long deadlineMs = NEVER;
         private int datagramBytes;
         private byte[] clientKey;
+        /** Tests replace it. */
+        Resolver resolver = InetAddress::getAllByName;
 
         /** The defaults. */
         public Options() {}
@@ -586,6 +605,50 @@ public final class Violet implements AutoCloseable {
         return turns;
     }
 
+    /** Starts a round of lookups, unless one is running or the last began too recently. Returns its thread, or null. */
+    Thread refresh(long now) {
+        long from = refreshFromMs.get();
+        if (now < from || !refreshFromMs.compareAndSet(from, NEVER)) {
+            return null;
+        }
+        long next = now + Math.max(REFRESH_INTERVAL_MS, REFRESH_INTERVAL_PER_HOST_MS * hosts.size());
+        Thread lookup = new Thread(() -> {
+            try {
+                resolveAgain();
+            } finally {
+                refreshFromMs.set(next);
+            }
+        }, "violet-lookup");
+        lookup.setDaemon(true);
+        try {
+            lookup.start();
+        } catch (OutOfMemoryError noThread) {
+            // The next round tries again.
+            refreshFromMs.set(next);
+        }
+        return lookup;
+    }
+
+    private void resolveAgain() {
+        for (Host host : hosts) {
+            try {
+                if (host.isName()) {
+                    host.lookUp(resolver);
+                }
+            } catch (UnknownHostException failed) {
+                // The name keeps its addresses.
+            }
+        }
+        List<Server> found = Host.serversOf(hosts);
+        if (!addresses(found).equals(addresses(servers))) {
+            servers = found;
+        }
+    }
+
+    private static Set<SocketAddress> addresses(List<Server> servers) {
+        return servers.stream().map(server -> server.address).collect(Collectors.toSet());
+    }
+
     /** Gives each request its reply or an error. */
     private void run(List<Request> requests) {
         if (isClosed) {
@@ -756,6 +819,8 @@ public final class Violet implements AutoCloseable {
         long sendByMs = NEVER;
         boolean isAlone;
         boolean wasInSilentBatch;
+        /** It was resent early because the server list changed. */
+        boolean wasRedirected;
 
         Request(int command, byte[] key, byte[] value) {
             if (key.length < 1 || KEY_BYTES_MAX < key.length) {
@@ -852,6 +917,10 @@ public final class Violet implements AutoCloseable {
         private final long endMs = deadlineMs == NEVER ? NEVER : nowMs() + deadlineMs;
         /** The time for one batch and one retry schedule. */
         private final long patienceMs = waitsMs[0] + Arrays.stream(waitsMs).sum();
+        /** The client's list as this call last saw it. */
+        private List<Server> listed = servers;
+        /** The list has names, and nothing was answered since the last timeout. */
+        private boolean isStalled;
         private long answeredAtMs;
         /** No flight or pause ends before this. */
         private long timerMs = NEVER;
@@ -894,12 +963,41 @@ public final class Violet implements AutoCloseable {
                 if (timerMs <= now) {
                     onTimer(now);
                 }
+                if (listed != servers) {
+                    onNewServers();
+                }
+                if (isStalled) {
+                    refresh(now);
+                }
                 transmit();
+                long wakeMs = isStalled ? Math.min(endMs, now + REFRESH_POLL_INTERVAL_MS) : endMs;
                 // Replies that have already arrived are read before any timer runs, in case this process was paused.
                 for (int count = 0; count < DRAIN_MAX && 0 < unfinished; count++) {
-                    if (!receive(Math.min(dueMs(), endMs)) || nowMs() < dueMs() || endMs <= nowMs()) {
+                    if (!receive(Math.min(dueMs(), wakeMs)) || nowMs() < dueMs() || endMs <= nowMs()) {
                         break;
                     }
+                }
+            }
+        }
+
+        /** Moves pending requests to the new list. Those that wait for a removed or silent server are resent now. */
+        private void onNewServers() {
+            Set<SocketAddress> old = addresses(listed);
+            listed = servers;
+            Set<SocketAddress> current = addresses(listed);
+            channel.grants.keySet().retainAll(current);
+            boolean hasGained = !old.containsAll(current);
+            List<Server> turns = turns();
+            for (Request request : pending.values()) {
+                request.servers = turns;
+                request.turn = 0;
+                request.wasInSilentBatch = false;
+                Flight flight = request.flight;
+                // Resending restarts the timer, so a list that keeps changing could prevent the timeout.
+                if (flight != null && !request.wasRedirected && hasGained
+                        && (!current.contains(flight.server.address) || 0 < request.timeouts)) {
+                    request.wasRedirected = true;
+                    requeue(List.of(request), request.isAlone);
                 }
             }
         }
@@ -942,8 +1040,8 @@ public final class Violet implements AutoCloseable {
             Request first = queue.poll();
             start(first);
             first.servers = first.servers == null ? turns() : first.servers;
-            for (int turn = first.turn; turn < first.turn + servers.size(); turn++) {
-                if (!unresponsive.contains(first.servers.get(turn % servers.size()).address)) {
+            for (int turn = first.turn; turn < first.turn + first.servers.size(); turn++) {
+                if (!unresponsive.contains(first.servers.get(turn % first.servers.size()).address)) {
                     first.turn = turn;
                     break;
                 }
@@ -1144,6 +1242,7 @@ public final class Violet implements AutoCloseable {
             }
             answeredAtMs = nowMs();
             overloadedServer = null;
+            isStalled = false;
             int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
             replyBytes = Math.max(replyBytes - replyBytes / 16, bytes);
             windowBytes = Math.min(windowBytes + (request.datagram.length + bytes) / 4, channel.windowBytes);
@@ -1199,6 +1298,7 @@ public final class Violet implements AutoCloseable {
 
         private void onFlightTimeout(Flight flight, long now) {
             silent.put(flight.server.address, now + SILENT_FOR_MS);
+            isStalled = hasNames;
             List<Request> remaining = flight.remaining();
             requeue(remaining, true);
             if (flight.isBatch()) {
@@ -1451,6 +1551,60 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** Looks up the addresses of a host. */
+    interface Resolver {
+        InetAddress[] addresses(String host) throws UnknownHostException;
+    }
+
+    /** An entry of the list, and its addresses at the last successful lookup. */
+    private static final class Host {
+        private final String name;
+        private final String host;
+        private final int port;
+        private volatile List<Server> servers = List.of();
+
+        Host(String name, String host, int port) {
+            this.name = name;
+            this.host = host;
+            this.port = port;
+        }
+
+        boolean isName() {
+            return !host.contains(":") && !host.matches("[0-9.]+");
+        }
+
+        void lookUp(Resolver resolver) throws UnknownHostException {
+            // Some JDKs accept other digits than ASCII ones in an address.
+            if (host.chars().anyMatch(one -> 0x7f < one && Character.isDigit(one))) {
+                throw new UnknownHostException();
+            }
+            List<InetAddress> all = Arrays.asList(resolver.addresses(host));
+            // "localhost" is often both, and servers mostly listen on IPv4.
+            boolean hasIpv4 = all.stream().anyMatch(one -> one instanceof Inet4Address);
+            List<InetAddress> kept = all.stream().filter(one -> !hasIpv4 || one instanceof Inet4Address).distinct()
+                .sorted(Comparator.comparing(InetAddress::getAddress, Arrays::compareUnsigned))
+                .collect(Collectors.toList());
+            Function<InetAddress, Server> server =
+                one -> new Server(kept.size() == 1 ? name : Servers.joined(one, port), new InetSocketAddress(one, port));
+            servers = kept.stream().map(server).collect(Collectors.toList());
+        }
+
+        /** One server per address. A name yields only those that no IP address and no earlier name provides. */
+        static List<Server> serversOf(List<Host> hosts) {
+            Set<SocketAddress> listed = new HashSet<>();
+            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(addresses(host.servers)));
+            List<Server> servers = new ArrayList<>();
+            for (Host host : hosts) {
+                for (Server server : host.servers) {
+                    if (!host.isName() || listed.add(server.address)) {
+                        servers.add(server);
+                    }
+                }
+            }
+            return servers;
+        }
+    }
+
     /** Lists of servers. */
     private static final class Servers {
         /** The port of all servers in a file that names none. */
@@ -1460,31 +1614,36 @@ public final class Violet implements AutoCloseable {
         /** A part of what a resolver may take for an IPv4 address in decimal, octal, hex or short form. */
         private static final Pattern NUMBER = Pattern.compile("[0-9]*|0[xX][0-9a-fA-F]*");
 
-        private final List<Server> found = new ArrayList<>();
+        private final List<Host> found = new ArrayList<>();
         private final List<String> unknown = new ArrayList<>();
+        private final Resolver resolver;
 
-        static List<Server> find(String given, Consumer<String> warn) {
+        private Servers(Resolver resolver) {
+            this.resolver = resolver;
+        }
+
+        static List<Host> find(String given, Resolver resolver, Consumer<String> warn) {
             if (given.equals("-") || new File(given).exists()) {
-                return inFile(given, warn);
+                return inFile(given, resolver, warn);
             }
             if (!given.isEmpty() && !given.contains(":")) {
                 throw new ServersException("\"" + given + "\" is neither an existing file nor HOST:PORT", null);
             }
-            return find(Arrays.asList(given.split(",")), warn);
+            return find(Arrays.asList(given.split(",")), resolver, warn);
         }
 
-        static List<Server> find(Collection<String> given, Consumer<String> warn) {
-            Servers servers = new Servers();
+        static List<Host> find(Collection<String> given, Resolver resolver, Consumer<String> warn) {
+            Servers servers = new Servers(resolver);
             given.stream().map(entry -> String.join(" ", columns(entry))).filter(entry -> !entry.isEmpty())
                 .forEach(entry -> servers.add(entry, entry, "server \"" + entry + "\""));
             return servers.all("the server list is empty", warn);
         }
 
-        private static List<Server> inFile(String path, Consumer<String> warn) {
+        private static List<Host> inFile(String path, Resolver resolver, Consumer<String> warn) {
             String[] lines = text(path).split("\r\n|\r|\n");
             // One line without a port among others is a mistake.
             boolean hasPorts = Arrays.stream(lines).anyMatch(line -> line.split("#", 2)[0].contains(":"));
-            Servers servers = new Servers();
+            Servers servers = new Servers(resolver);
             for (int number = 1; number <= lines.length; number++) {
                 String[] columns = columns(lines[number - 1].split("#", 2)[0]);
                 if (columns.length == 0) {
@@ -1544,16 +1703,10 @@ public final class Violet implements AutoCloseable {
                 String advice = "write a name, or an IPv4 address as four decimal numbers";
                 throw wrong(place, "\"" + host + "\" is not a valid host; " + advice);
             }
+            Host parsed = new Host(name, canonical, Integer.parseInt(port));
+            found.add(parsed);
             try {
-                // Some JDKs accept other digits than ASCII ones in an address.
-                if (canonical.chars().anyMatch(one -> 0x7f < one && Character.isDigit(one))) {
-                    throw new UnknownHostException();
-                }
-                InetAddress[] addresses = InetAddress.getAllByName(canonical);
-                // "localhost" is often both, and servers mostly listen on IPv4.
-                InetAddress address = Arrays.stream(addresses).filter(one -> one instanceof Inet4Address).findFirst()
-                    .orElse(addresses[0]);
-                found.add(new Server(name, new InetSocketAddress(address, Integer.parseInt(port))));
+                parsed.lookUp(resolver);
             } catch (UnknownHostException error) {
                 unknown.add(place + ": cannot look up the host");
             }
@@ -1581,8 +1734,8 @@ public final class Violet implements AutoCloseable {
             return prefix + octets.stream().map(String::valueOf).collect(Collectors.joining("."));
         }
 
-        private List<Server> all(String ifEmpty, Consumer<String> warn) {
-            if (found.isEmpty()) {
+        private List<Host> all(String ifEmpty, Consumer<String> warn) {
+            if (found.size() == unknown.size()) {
                 throw new ServersException(unknown.isEmpty() ? ifEmpty : unknown.get(0), null);
             }
             unknown.forEach(text -> warn.accept("left out: " + shown(text)));
@@ -1594,8 +1747,12 @@ public final class Violet implements AutoCloseable {
         }
 
         static String joined(DatagramPacket packet) {
-            String host = packet.getAddress().getHostAddress();
-            return (host.contains(":") ? "[" + host + "]" : host) + ":" + packet.getPort();
+            return joined(packet.getAddress(), packet.getPort());
+        }
+
+        static String joined(InetAddress address, int port) {
+            String host = address.getHostAddress();
+            return (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
         }
     }
 
@@ -1638,8 +1795,8 @@ public final class Violet implements AutoCloseable {
             int inputs = Collections.frequency(flags.values(), "-") + (isPut && words.size() == 2 ? 1 : 0);
             require(inputs <= 1, "standard input can be read only once");
             byte[] key = bytes(words.get(1));
-            List<Server> servers = Servers.find(flags.get("--servers"), text -> complain(text, 0));
-            try (Violet client = new Violet(options(), servers)) {
+            List<Host> hosts = Servers.find(flags.get("--servers"), InetAddress::getAllByName, text -> complain(text, 0));
+            try (Violet client = new Violet(options(), hosts)) {
                 if (isPut) {
                     client.put(key, words.size() == 3 ? bytes(words.get(2)) : System.in.readAllBytes());
                     return 0;

@@ -29,6 +29,7 @@ import re
 import socket
 import struct
 import sys
+import threading
 import time
 import warnings
 from typing import (
@@ -80,6 +81,10 @@ _SILENT_FOR = 10.0
 # A write is never resent more than so many seconds after its first attempt. Nodes deduplicate for 10 s, and a request
 # can spend 2 s in their queues.
 _RESEND_AGE_MAX = 7.6
+# The shortest time between two rounds of host name lookups, in seconds. A long list gets 0.05 s per entry.
+_REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST = 1.0, 0.05
+# How often a call that waits for a silent server checks for new addresses.
+_REFRESH_POLL_INTERVAL = 0.05
 
 _PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
 _ID_BYTES = 16
@@ -226,6 +231,8 @@ class Client:
     "HOST:PORT,HOST:PORT", or a list of "HOST:PORT" or (host, port). A host without an address is left out, with a
     warning. `waits` are the seconds for which a reply is awaited after each attempt.
 
+    A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
+
     Nodes with a client-key-file need its path as `client_key_file`, or its contents as `client_key`. `deadline` is a
     hard limit on each call, in seconds. `datagram_bytes` limits batches and their replies (512 to 59,000); the default
     is 1,232, which needs no IP fragments, and 8,192 on loopback.
@@ -256,7 +263,12 @@ class Client:
         self._deadline = deadline or math.inf
         self._datagram_bytes = int(datagram_bytes or 0)
         self._client_key = _client_key(client_key_file, client_key)
-        self._servers = _in_one_family(_find_servers(servers))
+        self._hosts = _find_hosts(servers)
+        # A lookup replaces this list, and never changes it in place.
+        self._servers = _in_one_family(_servers_of(self._hosts))
+        self._has_names = any(host.is_name() for host in self._hosts)
+        self._refresh_from = -math.inf
+        self._lookup: Optional[threading.Thread] = None
         # When batches may be tried next; never if the servers reject them.
         self._batches_from = -math.inf
         # Addresses of servers that did not reply, and until when they are asked after the others.
@@ -353,7 +365,7 @@ class Client:
                 channel = self._idle.pop()
             except IndexError:
                 return _Channel(self._servers[0].family, self._client_key)
-            if channel.process == os.getpid():
+            if channel.process == os.getpid() and channel.family == self._servers[0].family:
                 return channel
             # A forked process must not read its parent's replies, or repeat its IDs and counters.
             channel.socket.close()
@@ -363,6 +375,52 @@ class Client:
         servers = random.sample(self._servers, len(self._servers))
         now = time.monotonic()
         return sorted(servers, key=lambda server: now < self._silent.get(server.address, 0.0))
+
+    def _refresh(self, now: float) -> None:
+        """Starts a round of lookups, unless one is running or the last began too recently."""
+        if not self._has_names or now < self._refresh_from or (self._lookup is not None and self._lookup.is_alive()):
+            return
+        self._refresh_from = now + max(_REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST * len(self._hosts))
+        self._lookup = lookup = threading.Thread(target=self._resolve_again, name="violet-lookup", daemon=True)
+        # If no thread can start, the next round tries again.
+        with contextlib.suppress(RuntimeError):
+            lookup.start()
+
+    def _resolve_again(self) -> None:
+        for host in self._hosts:
+            if host.is_name():
+                # A name whose lookup fails keeps its addresses.
+                with contextlib.suppress(OSError, UnicodeError):
+                    host.look_up()
+        servers = _in_one_family(_servers_of(self._hosts))
+        if servers != self._servers:
+            self._servers = servers
+
+
+class _Host:
+    """An entry of the list, and its addresses at the last successful lookup."""
+
+    def __init__(self, name: str, host: str, port: int) -> None:
+        self.name, self.host, self.port = name, host, port
+        self.servers: List[_Server] = []
+
+    def is_name(self) -> bool:
+        return ":" not in self.host and not _NUMERIC.fullmatch(self.host)
+
+    def look_up(self) -> None:
+        # The IDNA codec turns other digits into ASCII ones, which the resolver could read as octal.
+        if not self.host.isascii() and _NUMERIC.fullmatch(self.host.encode("idna").decode()):
+            raise UnicodeError("the address is not ASCII")
+        found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_DGRAM)
+        # `localhost` is often both, and servers mostly listen on IPv4.
+        family = socket.AF_INET if any(one[0] == socket.AF_INET for one in found) else socket.AF_INET6
+        addresses = {ipaddress.ip_address(str(one[4][0]).split("%")[0]): one[4] for one in found if one[0] == family}
+        if not addresses:
+            raise OSError("the host has no address")
+        self.servers = [
+            _Server(self.name if len(addresses) == 1 else _joined(str(ip), self.port), family, address, ip.is_loopback)
+            for ip, address in sorted(addresses.items())
+        ]
 
 
 class _Server(NamedTuple):
@@ -382,6 +440,7 @@ class _Channel:
 
     def __init__(self, family: int, client_key: Optional[bytes]) -> None:
         self.process = os.getpid()
+        self.family = family
         self.session = _Session()
         self.client_key = client_key
         self.grants: Dict[Any, _Grant] = {}
@@ -401,6 +460,9 @@ class _Channel:
 
     def send(self, datagram: bytes, server: _Server, now: float) -> None:
         """Sends a datagram, sealed if the server has issued a cookie."""
+        if server.family != self.family:
+            # A name has moved to the other family. The next call opens a socket for it.
+            raise OSError(errno.EAFNOSUPPORT, os.strerror(errno.EAFNOSUPPORT))
         grant = self.grants.get(server.address)
         if grant is not None and now - grant.received_at < _COOKIE_USED_FOR:
             grant.counter += 1
@@ -476,6 +538,8 @@ class _Request:
     send_by = math.inf
     is_alone = False
     was_in_silent_batch = False
+    # It was resent early because the server list changed.
+    was_redirected = False
 
     def __init__(self, command: int, key: bytes, value: Optional[bytes] = None) -> None:
         self.command, self.key, self.value = command, key, value
@@ -526,6 +590,10 @@ class _Call:
         self.paused: Dict[_Request, float] = {}
         # Servers that have missed a retry as well.
         self.unresponsive: Set[Any] = set()
+        # The client's list as this call last saw it.
+        self.servers = client._servers
+        # The list has names, and nothing was answered since the last timeout.
+        self.is_stalled = False
         self.in_flight_bytes = 0
         self.window_bytes = channel.window_bytes
         # A decaying maximum of the size of a reply; 0 while it is unknown.
@@ -556,14 +624,37 @@ class _Call:
                 return self.abandon(self.outage())
             if self.timer <= now:
                 self.on_timer(now)
+            if self.servers is not self.client._servers:
+                self.on_new_servers()
+            if self.is_stalled:
+                self.client._refresh(now)
             self.transmit()
             # Replies that have already arrived are read before any timer runs, in case this process was paused.
             for _ in range(_DRAIN_MAX):
                 due = min(self.timer, self.deadline, self.answered_at + self.patience)
+                if self.is_stalled:
+                    due = min(due, now + _REFRESH_POLL_INTERVAL)
                 if not self.unfinished or not self.receive(due):
                     break
                 if not min(self.timer, self.answered_at + self.patience) <= time.monotonic() < self.deadline:
                     break
+
+    def on_new_servers(self) -> None:
+        """Moves pending requests to the new list. Those that wait for a removed or silent server are resent now."""
+        old, self.servers = {server.address for server in self.servers}, self.client._servers
+        new = {server.address for server in self.servers}
+        for address in old - new:
+            self.client._silent.pop(address, None)
+            self.channel.grants.pop(address, None)
+        turns = self.client._turns()
+        for request in reversed(list(self.pending.values())):
+            request.servers, request.turn, request.was_in_silent_batch = turns, 0, False
+            flight = request.flight
+            # Resending restarts the timer, so a list that keeps changing could prevent the timeout.
+            if flight is not None and not request.was_redirected and not new <= old:
+                if flight.server.address not in new or 0 < request.timeouts:
+                    request.was_redirected = True
+                    self.requeue([request], request.is_alone)
 
     def transmit(self) -> None:
         """Sends queued requests while the window has room."""
@@ -771,6 +862,7 @@ class _Call:
 
     def on_flight_timeout(self, flight: _Flight, now: float) -> None:
         self.client._silent[flight.server.address] = now + _SILENT_FOR
+        self.is_stalled = self.client._has_names
         requests = flight.remaining()
         self.requeue(requests, is_alone=True)
         if flight.is_batch:
@@ -804,6 +896,7 @@ class _Call:
     def finish(self, request: _Request, answer: Union[_Reply, VioletError]) -> None:
         if isinstance(answer, _Reply):
             self.answered_at, self.overloaded_server = time.monotonic(), ""
+            self.is_stalled = False
             reply_bytes = _REPLY_OVERHEAD_BYTES + len(answer.value or b"")
             self.reply_bytes = max(self.reply_bytes - self.reply_bytes // 16, reply_bytes)
             growth = (len(request.datagram) + reply_bytes) // 4
@@ -1031,26 +1124,30 @@ _SPACES = re.compile(r"[^\S\x1c-\x1f]+")
 _NUMERIC = re.compile(r"([0-9]*|0[xX][0-9a-fA-F]*)(\.([0-9]*|0[xX][0-9a-fA-F]*))*")
 
 
-def _find_servers(given: object) -> List[_Server]:
-    servers: List[_Server] = []
+def _find_hosts(given: object) -> List[_Host]:
+    hosts: List[_Host] = []
     unknown: List[str] = []
     for place, name, entry in _entries(given):
-        host, port = _parted(entry, place)
+        hosts.append(_Host(name, *_parted(entry, place)))
         try:
-            # The IDNA codec turns other digits into ASCII ones, which the resolver could read as octal.
-            if not host.isascii() and _NUMERIC.fullmatch(host.encode("idna").decode()):
-                raise UnicodeError("the address is not ASCII")
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
+            hosts[-1].look_up()
         except (OSError, UnicodeError) as error:
             unknown.append("%s: cannot look up the host: %s" % (place, _shown(str(error))))
-            continue
-        # `localhost` is often both, and servers mostly listen on IPv4.
-        family, _, _, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
-        servers.append(_Server(name, family, address, ipaddress.ip_address(str(address[0]).split("%")[0]).is_loopback))
-    if not servers:
+    if len(unknown) == len(hosts):
         raise ServersError(unknown[0] if unknown else "the server list is empty")
     for text in unknown:
         warnings.warn("left out: " + text, stacklevel=3)
+    return hosts
+
+
+def _servers_of(hosts: List[_Host]) -> List[_Server]:
+    """One server per address. A name yields only those that no IP address and no earlier name provides."""
+    listed = {server.address for host in hosts if not host.is_name() for server in host.servers}
+    servers: List[_Server] = []
+    for host in hosts:
+        kept = [server for server in host.servers if not host.is_name() or server.address not in listed]
+        listed.update(server.address for server in kept)
+        servers += kept
     return servers
 
 

@@ -3,6 +3,7 @@ import java.io.IOException;
 import java.net.DatagramPacket;
 import java.net.DatagramSocket;
 import java.net.InetAddress;
+import java.net.UnknownHostException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
@@ -13,6 +14,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -68,6 +70,8 @@ final class VioletTest {
         tests.put("a server that knows no batches is asked one by one", VioletTest::noBatches);
         tests.put("wrong lengths are not sent", VioletTest::lengths);
         tests.put("lists of servers", VioletTest::lists);
+        tests.put("a name stands for all its addresses, and a failed lookup keeps them", VioletTest::names);
+        tests.put("a call follows a name to a new address", VioletTest::moves);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -309,6 +313,44 @@ final class VioletTest {
             // This time there is a late copy of the first reply.
             equal(text(violet.get("b")).get(), "right");
             equal(server.received.size(), 2);
+        }
+    }
+
+    /** Options whose resolver gives these answers in turn: addresses with spaces between them, or "" to fail. */
+    private static Violet.Options resolving(String... answers) {
+        Iterator<String> next = List.of(answers).iterator();
+        Violet.Options options = new Violet.Options();
+        options.resolver = host -> {
+            String answer = next.hasNext() ? next.next() : "";
+            if (answer.isEmpty()) {
+                throw new UnknownHostException(host);
+            }
+            List<InetAddress> addresses = new ArrayList<>();
+            for (String address : answer.split(" ")) {
+                addresses.add(InetAddress.getByName(address));
+            }
+            return addresses.toArray(new InetAddress[0]);
+        };
+        return options;
+    }
+
+    private static void names() throws Exception {
+        try (Violet violet = new Violet("violet:1", resolving("127.0.0.200 ::1 127.0.0.9 127.0.0.9", "", "127.0.0.2"))) {
+            violet.refresh(0).join();
+            equal(violet.servers(), List.of("127.0.0.9:1", "127.0.0.200:1"));
+            equal(violet.refresh(500) == null, true);
+            violet.refresh(1_000).join();
+            equal(violet.servers(), List.of("violet:1"));
+        }
+    }
+
+    private static void moves() throws Exception {
+        // The server listens on 127.0.0.1 only.
+        Violet.Options options =
+            resolving("127.0.0.2", "127.0.0.1").waits(SHORT, PATIENT.multipliedBy(2)).deadline(PATIENT);
+        try (Server server = new Server(one -> List.of(reply(one, "")));
+                Violet violet = new Violet("violet:" + server.socket.getLocalPort(), options)) {
+            equal(violet.removeMany("a", "b"), List.of(true, true));
         }
     }
 

@@ -23,7 +23,7 @@ import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Dict, NamedTuple, Optional
+from typing import ContextManager, Dict, NamedTuple, Optional
 from unittest import mock
 
 HERE = Path(__file__).resolve().parent
@@ -592,6 +592,39 @@ class Scripted(unittest.TestCase):
                     self.assertEqual(get(server, left), (0, b""))
 
 
+def resolving(*answers: object) -> ContextManager[mock.Mock]:
+    """Replaces the resolver. Each lookup gets the next list of addresses, or raises the next error."""
+
+    def result(answer: object) -> object:
+        if not isinstance(answer, list):
+            return answer
+        return [(socket.AF_INET6 if ":" in one[0] else socket.AF_INET, 0, 0, "", one) for one in answer]
+
+    return mock.patch.object(socket, "getaddrinfo", side_effect=[result(answer) for answer in answers])
+
+
+class Names(unittest.TestCase):
+    def test_a_name_stands_for_all_its_addresses_of_one_family(self) -> None:
+        with resolving([("127.0.0.10", 1), ("::1", 1, 0, 0), ("127.0.0.9", 1), ("127.0.0.9", 1)]):
+            self.assertEqual(violet.Client("violet:1").servers, ["127.0.0.9:1", "127.0.0.10:1"])
+
+    def test_a_call_follows_a_name_to_a_new_address(self) -> None:
+        for keys in (["a"], ["a", "b"]):
+            with Server(lambda _: []) as old, Server(verifying) as new, resolving([old.address], [new.address]):
+                with violet.Client("violet:1", (0.01, 60.0), deadline=30.0) as client:
+                    self.assertEqual(client.remove_many(keys), [True] * len(keys))
+            first = old.received[0]
+            self.assertLessEqual(set(batched(first) or [first]), set(new.received))
+
+    def test_lookups_are_rate_limited_and_a_failed_one_keeps_the_addresses(self) -> None:
+        with resolving([("127.0.0.1", 1)], socket.gaierror(), [("127.0.0.2", 1)]):
+            client = violet.Client("violet:1")
+            for now, expected in [(0.0, "127.0.0.1"), (0.5, "127.0.0.1"), (1.0, "127.0.0.2")]:
+                client._refresh(now)
+                client._lookup.join()
+                self.assertEqual([server.address[0] for server in client._servers], [expected])
+
+
 class Lists(unittest.TestCase):
     def servers(self, text):
         """The servers of a file with these bytes."""
@@ -614,7 +647,8 @@ class Lists(unittest.TestCase):
                 if expected.startswith("error: "):
                     self.assertRaisesRegex(violet.ServersError, re.escape(expected[7:]), violet.Client, given)
                 else:
-                    found = [violet._joined(*server.address[:2]) for server in violet._find_servers(given)]
+                    servers = violet._servers_of(violet._find_hosts(given))
+                    found = [violet._joined(*server.address[:2]) for server in servers]
                     self.assertEqual(" ".join(found), expected)
 
     def test_lists_of_all_kinds(self):
