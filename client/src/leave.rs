@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use super::dump::KeyFile;
 use super::replicas::{operate, stats_of};
 use super::report::{Failure, Report};
@@ -17,7 +19,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The options of `leave`.
 #[derive(Debug, clap::Args)]
 pub struct LeaveArguments {
-    /// Wait this many seconds for the node to exit
+    /// Wait this many seconds for the node to finish
     #[arg(long, default_value_t = 120, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     wait_seconds: u64,
     /// Cancel a leave in progress; needs the cluster key
@@ -37,7 +39,7 @@ pub fn run(
 ) -> Result<(), Failure> {
     let (name, address) = (&server.name, server.address);
     if arguments.cancel {
-        let advertised = advertised_address(client, address)?;
+        let advertised = advertised_address(&stats_of(&client.ask(address, Operation::GetStats)?));
         if !operate(advertised.unwrap_or(address), &arguments.key.read(list)?, &[CANCEL_LEAVE])? {
             return Err(Failure::Refused(format!(
                 "{name} runs a release that cannot cancel a leave; restart it instead"
@@ -52,7 +54,8 @@ pub fn run(
         ))
     };
     // Even the leave of an empty node takes longer than these two requests.
-    let advertised = advertised_address(client, address).map_err(|_| interrupted())?;
+    let stats = stats_of(&client.ask(address, Operation::GetStats).map_err(|_| interrupted())?);
+    let advertised = advertised_address(&stats);
     let placement = match advertised.map(|_| client.fetch_placement(address)) {
         Some(Err(Error::TimedOut { .. })) => return Err(interrupted()),
         result => result.and_then(Result::ok),
@@ -78,17 +81,15 @@ pub fn run(
             )));
         }
     }
-    if advertised.is_some_and(|advertised| has_failed(client, advertised, &others)) {
+    if advertised.is_some() && has_failed(client, &stats, &others) {
         return Err(interrupted());
     }
     report.left(name)
 }
 
 /// The address under which members know the node and under which it accepts bulk connections.
-fn advertised_address(client: &mut Client, node: SocketAddr) -> Result<Option<SocketAddr>, Error> {
-    Ok(stats_of(&client.ask(node, Operation::GetStats)?)["address"]
-        .as_str()
-        .and_then(|text| text.parse().ok()))
+fn advertised_address(stats: &Value) -> Option<SocketAddr> {
+    stats["address"].as_str()?.parse().ok()
 }
 
 fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
@@ -106,14 +107,14 @@ fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
 }
 
 /// Whether the other members saw a crash rather than a completed leave. Older releases do not report the difference.
-fn has_failed(client: &mut Client, node: SocketAddr, others: &[SocketAddr]) -> bool {
-    let (begun, node) = (Instant::now(), node.to_string());
+fn has_failed(client: &mut Client, node: &Value, others: &[SocketAddr]) -> bool {
+    let begun = Instant::now();
     while begun.elapsed() < CONFIRMED_WITHIN {
         let stats: Vec<_> =
             client.ask_each(others, Operation::GetStats).iter().flatten().map(stats_of).collect();
         let down = stats.iter().filter_map(|stats| stats["down"].as_array()).flatten();
         let verdicts: Vec<_> =
-            down.filter(|member| member["address"] == node).map(|member| &member["left"]).collect();
+            down.filter(|member| is_entry_of(member, node)).map(|member| &member["left"]).collect();
         if stats.is_empty() || verdicts.iter().any(|left| **left != false) {
             return false;
         }
@@ -123,4 +124,30 @@ fn has_failed(client: &mut Client, node: SocketAddr, others: &[SocketAddr]) -> b
         std::thread::sleep(POLL_EVERY);
     }
     true
+}
+
+/// Whether an entry of a member's `down` list is about the node with these statistics, rather than a dead member that had
+/// its address before. Older releases report no IDs.
+fn is_entry_of(entry: &Value, node: &Value) -> bool {
+    let id = &entry["id"];
+    if id.is_string() && node["id"].is_string() {
+        return *id == node["id"];
+    }
+    let mut known_dead = node["down"].as_array().into_iter().flatten();
+    entry["address"] == node["address"] && !(id.is_string() && known_dead.any(|dead| dead["id"] == *id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_earlier_member_at_the_same_address_is_not_the_leaving_node() {
+        let entry = |id: Option<&str>| json!({ "address": "10.0.0.1:1", "id": id });
+        for node in [entry(Some("new")), json!({ "address": "10.0.0.1:1", "down": [entry(Some("old"))] })] {
+            let matches = [Some("new"), Some("old"), None].map(|id| is_entry_of(&entry(id), &node));
+            assert_eq!(matches, [true, false, true], "{node}");
+        }
+    }
 }

@@ -100,7 +100,14 @@ impl ZeroHop {
         // Stable: among those in reach the order stays.
         replicas
             .sort_by_key(|number| !member(number).is_alive || self.is_silent(now, member(number).address));
-        replicas.iter().map(|number| member(number).address).collect()
+        let mut targets = Vec::with_capacity(replicas.len());
+        // A dead member's address may also be that of a live one.
+        for address in replicas.iter().map(|number| member(number).address) {
+            if !targets.contains(&address) {
+                targets.push(address);
+            }
+        }
+        targets
     }
 
     pub(crate) fn is_silent(&self, now: Duration, member: SocketAddr) -> bool {
@@ -126,7 +133,9 @@ impl ZeroHop {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::Pages;
     use crate::placement::tests::placement;
+    use crate::wire::placement::{Page, TableMember, TableShape, encode_page};
 
     fn at(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -177,6 +186,16 @@ mod tests {
         known.on_end(at(20), &[member(1)], None);
         known.on_end(at(30), &[member(1)], Some(member(1)));
         assert_eq!(ports(&known.targets(at(31), &key(), true, 0)), [1, 2, 3], "it was heard");
+    }
+
+    #[test]
+    fn a_live_member_wins_an_address_that_a_dead_one_has_too() {
+        let shape = TableShape { members: 3, replicas: 3, partitions_log2: 0 };
+        let entry = |number: u16| TableMember { address: member(1 + number % 2), is_alive: 0 < number };
+        let mut field = Vec::new();
+        encode_page(1, shape, 0, entry, |_, place| place as u16, &mut field).unwrap();
+        let known = knowing(Pages::default().take(&Page::decode(&field).unwrap()).unwrap().unwrap());
+        assert_eq!(ports(&known.targets(at(1), b"key", true, 0)), [2, 1]);
     }
 
     #[test]

@@ -210,8 +210,9 @@ impl Sheet {
         &mut self,
         now: Duration,
         seen_by: SocketAddr,
-        told: Vec<(Listed, Option<Answer>)>,
+        mut told: Vec<(Listed, Option<Answer>)>,
     ) -> Cluster {
+        watcher::keep_one_per_address(&mut told);
         let is_listed = |address: &SocketAddr| told.iter().any(|(listed, _)| listed.address == *address);
         self.seen.retain(|address, _| is_listed(address));
         self.meter.retain(is_listed);

@@ -32,6 +32,13 @@ fn at(seconds: u64) -> Duration {
 }
 
 #[test]
+fn the_live_member_wins_a_repeated_address() {
+    let told = vec![(listed(1, false), None), (listed(1, true), well(0)), (listed(1, false), None)];
+    let cluster = Sheet::default().add(at(1), address(1), told);
+    assert_eq!(cluster.members.iter().map(|member| member.state).collect::<Vec<_>>(), [State::Alive]);
+}
+
+#[test]
 fn rates_are_what_came_between_two_looks() {
     let mut sheet = Sheet::default();
     let mut rate = |seconds, gets| {

@@ -3,6 +3,7 @@
 //! A request to an unresponsive member times out after [`WAITS`]; members that are down are skipped. If the
 //! source of the list fails, other members supply it. If none replies, the previous list is reused.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -91,6 +92,13 @@ pub fn ask(client: &mut Client, members: &[SocketAddr]) -> Vec<Option<Answer>> {
         after: Some(after),
     };
     replies.into_iter().map(|reply| reply.map(answer)).collect()
+}
+
+/// A dead member's address may have passed to another member. The live one wins.
+pub(super) fn keep_one_per_address(told: &mut Vec<(Listed, Option<Answer>)>) {
+    let mut taken: BTreeSet<SocketAddr> =
+        told.iter().filter(|(member, _)| member.is_alive).map(|(member, _)| member.address).collect();
+    told.retain(|(member, _)| member.is_alive || taken.insert(member.address));
 }
 
 fn patience() -> RetryPolicy {
