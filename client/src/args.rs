@@ -24,6 +24,7 @@ Server selection:
   stats, wipeout
   shutdown                 the only listed server, or all of them with --all
   leave                    the only listed server
+  forget                   the listed servers in turn, except the member itself
   dump, load, replicas,    all cluster members, discovered through a listed
   top, hot, slow, follow   server
 
@@ -37,7 +38,7 @@ Exit codes:
   0  success
   1  no such key
   2  invalid arguments, server list or input, or a file I/O error
-  3  timeout or unreachable server, including a leave, dump, load or
+  3  timeout or unreachable server, including a leave, forget, dump, load or
      replication change that did not finish
   4  a server refused the request, was overloaded or sent an invalid reply";
 
@@ -167,6 +168,10 @@ pub enum Command {
     ///
     /// The node refuses if the data would not fit on the other members.
     Leave(super::leave::LeaveArguments),
+    /// Remove a dead member for good (Violet only)
+    ///
+    /// The member must be down. It needs the cluster key.
+    Forget(super::forget::ForgetArguments),
     /// Measure which keys are requested most (Violet only)
     Hot(HotArguments),
     /// Stream slow requests until Ctrl-C (Violet only)
@@ -204,6 +209,7 @@ impl Command {
             Self::Wipeout(_)
                 | Self::Shutdown { .. }
                 | Self::Leave(_)
+                | Self::Forget(_)
                 | Self::Hot(_)
                 | Self::Slow(_)
                 | Self::Follow { .. }

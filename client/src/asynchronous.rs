@@ -12,8 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::pipeline::{Command, Options, Output, Pipeline, SubmitError, Ticket};
+use crate::pipeline::{Command, Options, OptionsError, Output, Pipeline, SubmitError, Ticket};
 use crate::results::{Error, Stored};
+use crate::servers::ServerList;
 
 /// An async client. Clones share one pipeline, whose thread exits when the last clone and future are dropped.
 /// The thread does not survive a `fork`.
@@ -65,8 +66,20 @@ impl AsyncClient {
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] for the errors of [`Pipeline::new`], or the system's error.
     pub fn new(servers: &[SocketAddr], options: Options) -> io::Result<Self> {
-        let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
-        let mut pipeline = Pipeline::new(servers, options).map_err(invalid)?;
+        Self::start(Pipeline::new(servers, options))
+    }
+
+    /// Creates a client that follows the list's host names, like [`Pipeline::from_list`]. Loading the list blocks, but
+    /// later lookups block neither the executor nor other operations.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn from_list(list: ServerList, options: Options) -> io::Result<Self> {
+        Self::start(Pipeline::from_list(list, options))
+    }
+
+    fn start(pipeline: Result<Pipeline, OptionsError>) -> io::Result<Self> {
+        let mut pipeline = pipeline.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let interrupt = Arc::new(pipeline.waker()?);
         let state = Arc::default();
         let driver = Driver {
@@ -217,6 +230,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 mod tests {
     use super::*;
     use crate::pipeline::tests::cluster::Cluster;
+    use crate::servers::list::tests::moving;
     use std::net::UdpSocket;
     use std::sync::mpsc;
     use std::task::Wake;
@@ -242,6 +256,11 @@ mod tests {
 
     /// A client, and a function that starts its server.
     fn connect(window: usize) -> (AsyncClient, impl FnOnce()) {
+        let (address, serve) = server();
+        (AsyncClient::new(&[address], Options { window, ..Options::default() }).unwrap(), serve)
+    }
+
+    fn server() -> (SocketAddr, impl FnOnce()) {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let address = socket.local_addr().unwrap();
@@ -253,8 +272,15 @@ mod tests {
                 }
             }
         };
-        let client = AsyncClient::new(&[address], Options { window, ..Options::default() }).unwrap();
-        (client, || drop(std::thread::spawn(serve)))
+        (address, || drop(std::thread::spawn(serve)))
+    }
+
+    #[test]
+    fn a_call_follows_its_server_to_a_new_address() {
+        let ((old, _silent), (new, serve)) = (server(), server());
+        serve();
+        let client = AsyncClient::from_list(moving(old, new), Options::default()).unwrap();
+        block_on(client.put(b"key", b"value", 0)).unwrap();
     }
 
     #[test]

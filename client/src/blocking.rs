@@ -17,10 +17,11 @@
 //! [session IDs](crate::wire::session). A retry after an overload reply uses a new ID, as the protocol requires;
 //! see [`Client::with_same_id_after_overload`].
 //!
-//! The client has no value cache or background threads. It is cheap to create; use one per thread. After a
-//! `fork`, the child's copy switches to its own session and sockets.
+//! The client has no value cache and starts threads only to [resolve names](Client::from_list). It is cheap to create; use
+//! one per thread. After a `fork`, the child's copy switches to its own session and sockets.
 
 mod calls;
+mod names;
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -58,6 +59,8 @@ impl Stored {
 #[derive(Debug)]
 pub struct Client {
     servers: Vec<SocketAddr>,
+    /// How often `servers` has changed.
+    pub(crate) list_changes: u64,
     pub(crate) options: Options,
     /// The process that owns the IDs and sockets.
     process: u32,
@@ -101,8 +104,13 @@ impl Client {
         if servers.is_empty() {
             return Err(Error::NoServers);
         }
-        Ok(Self {
+        Ok(Self::of_addresses(servers))
+    }
+
+    fn of_addresses(servers: Vec<SocketAddr>) -> Self {
+        Self {
             servers,
+            list_changes: 0,
             options: Options::default(),
             process: std::process::id(),
             session: Session::new(random_number()),
@@ -114,7 +122,7 @@ impl Client {
             asked: Vec::new(),
             zero_hop: None,
             pipeline: None,
-        })
+        }
     }
 
     /// Sets the wire format.
@@ -194,6 +202,7 @@ impl Client {
 
     /// Runs a public call under the [deadline](Self::with_deadline). Nested calls share it.
     pub(crate) fn within_deadline<T>(&mut self, call: impl FnOnce(&mut Self) -> T) -> T {
+        self.update_servers();
         let outer = self.sockets.deadline;
         self.sockets.deadline = outer.or_else(|| Some(self.now().saturating_add(self.call_limit?)));
         let result = call(self);
@@ -208,6 +217,7 @@ impl Client {
 
     fn run(&mut self, calls: &mut [Call]) {
         self.within_deadline(|client| client.sockets.run(calls));
+        self.update_servers();
     }
 
     /// The options, for a change that also applies to later multi-key calls.
@@ -216,7 +226,7 @@ impl Client {
         &mut self.options
     }
 
-    /// The servers, as given.
+    /// The servers, as given or as last resolved.
     #[must_use]
     pub fn servers(&self) -> &[SocketAddr] {
         &self.servers
@@ -332,7 +342,7 @@ impl Client {
     }
 
     fn ask_listed(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
-        let mut others = self.turns();
+        let (mut others, list_changes) = (self.turns(), self.list_changes);
         let first = others.remove(0);
         // One lost datagram is no reason to trouble another.
         let again = (!others.is_empty()).then_some(first);
@@ -340,6 +350,9 @@ impl Client {
         let mut told = self.ask_in_turn(turns, None, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
+        if self.options.failover && self.list_changes != list_changes {
+            others = self.turns();
+        }
         match told.result {
             Err(Error::TimedOut { .. }) => others.sort_by_key(|server| self.asked.contains(server)),
             // The system can send nothing to these; asking them again would only take time.
@@ -420,12 +433,13 @@ impl Client {
         let id = earlier.as_ref().map_or_else(|| self.draw_id(&operation), |earlier| earlier.id);
         let first_sent_at = earlier.as_ref().and_then(|earlier| earlier.first_sent_at);
         let mut call = Call::of(servers, self.exchange(id, operation).continuing(first_sent_at));
+        call.follows_list = self.options.failover;
         self.run(std::slice::from_mut(&mut call));
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
             return earlier;
         }
         Told {
-            asked: call.servers.iter().copied().cycle().take(call.sent).collect(),
+            asked: call.asked(),
             answered_by: call.answered_by,
             id: call.exchange.id(),
             first_sent_at: call.exchange.first_sent_at(),
@@ -459,6 +473,8 @@ impl Client {
             (self.ids, self.session) = (MessageIds::new(), Session::new(random_number()));
             self.pipeline = None;
             self.sockets.close();
+            // A running lookup has no thread in this process.
+            self.sockets.list = self.list().cloned();
             self.sockets.cookies = Cookies::new(self.options.keys.clone());
         }
     }

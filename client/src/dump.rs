@@ -14,6 +14,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::report::Failure;
+pub use cluster::fetch_placement;
 pub use export::dump;
 pub use load::load;
 use violet_client::members::key;

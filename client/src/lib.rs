@@ -7,10 +7,10 @@
 //! also builds the `violet-client` command.
 //!
 //! ```no_run
-//! use violet_client::{Client, servers};
+//! use violet_client::{Client, ServerList};
 //!
-//! let servers = servers::load("127.0.0.1:4001,127.0.0.1:4002")?;
-//! let mut client = Client::new(servers.iter().map(|server| server.address).collect())?;
+//! let (list, _) = ServerList::find("db1.example:4410,db2.example:4410")?;
+//! let mut client = Client::from_list(list);
 //! client.put(b"colour", b"violet", 1)?;
 //! let found = client.get(b"colour")?.expect("it was just stored");
 //! assert_eq!(found.bytes, b"violet");
@@ -46,7 +46,7 @@ pub use extensions::SiblingValues;
 pub use ids::MessageIds;
 pub use pipeline::Pipeline;
 pub use placement::Placement;
-pub use servers::{Server, ServersError};
+pub use servers::{Server, ServerList, ServersError};
 pub use wire::access::{AccessKey, Refusal};
 pub use wire::{Context, Format, Key, MessageId, Operation, Request, Response, Siblings, Status, Value};
 pub use zero_hop::ZeroHop;

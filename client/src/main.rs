@@ -4,6 +4,7 @@
 mod args;
 mod dump;
 mod dump_line;
+mod forget;
 mod leave;
 mod many_keys;
 mod replicas;
@@ -24,7 +25,7 @@ use report::{Failure, Report};
 use top::TopArguments;
 use violet_cli_support::{text, usage};
 use violet_client::overview::Watcher;
-use violet_client::servers::{self, Found};
+use violet_client::servers::{Found, ServerList};
 use violet_client::wire::KEY_BYTES_MAX;
 use violet_client::{AccessKey, Client, Error, Format, Operation, Server, ServersError};
 
@@ -51,16 +52,15 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     let list = arguments.servers.as_deref().ok_or_else(|| {
         Failure::Usage("no servers; give --servers FILE or HOST:PORT[,...], or set VIOLET_SERVERS".into())
     })?;
-    let Found { servers, unknown } =
-        servers::find(list).map_err(|error| Failure::Usage(error.to_string()))?;
-    let addresses = servers.iter().map(|server| server.address).collect();
+    let (server_list, Found { servers, unknown }) =
+        ServerList::find(list).map_err(|error| Failure::Usage(error.to_string()))?;
     if let (Command::Put { version, .. }, FormatName::Raw) = (&arguments.command, arguments.format)
         && *version != 0
     {
         return Err(Failure::Usage("the raw format has no versions; omit --version".into()));
     }
     let mut client =
-        Client::new(addresses)?.with_format(arguments.format.into()).with_policy(policy).patient();
+        Client::from_list(server_list).with_format(arguments.format.into()).with_policy(policy).patient();
     if arguments.no_second_server {
         client = client.without_second_server();
     }
@@ -111,6 +111,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Wipeout(reach) => session.each(&reach, Operation::Wipeout),
         Command::Shutdown { all } => session.shutdown(all),
         Command::Leave(arguments) => session.leave(list, &arguments),
+        Command::Forget(arguments) => forget::run(&mut session.client, session.report, list, &arguments),
         Command::Hot(how) => watch::hot(&mut session.client, list, arguments.json, &how),
         Command::Slow(how) => watch::slow(&mut session.client, list, arguments.json, &how),
         Command::Follow { key, how } => {

@@ -104,6 +104,7 @@ impl Client {
             record(&mut results, &positions, completion);
         }
         pipeline.engine.outage = None;
+        self.adopt_list(pipeline.list.as_ref());
         // Operations that missed the deadline must not be resent during the next call.
         self.pipeline = (pipeline.pending() == 0).then_some(AssertUnwindSafe(pipeline));
         let timed_out = || Err(Error::TimedOut { server: self.servers()[0], attempts: 1 });
@@ -117,7 +118,9 @@ impl Client {
             // Without failover, an unreachable coordinator would fail keys that a listed server can serve.
             let routing = self.zero_hop.is_some() || (self.options.routing && self.options.failover);
             let pipeline = Pipeline::new(self.servers(), Options { routing, ..self.options.clone() });
-            Box::new(pipeline.expect("the client has checked its servers and options"))
+            let mut pipeline = pipeline.expect("the client has checked its servers and options");
+            pipeline.list = self.list().cloned();
+            Box::new(pipeline)
         });
         if let Some(placement) = self.placement() {
             pipeline.engine.seed_placement(pipeline.now(), placement);

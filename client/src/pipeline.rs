@@ -1,7 +1,7 @@
 //! A pipelined client: submit many operations, then poll for their completions.
 //!
-//! [`Pipeline`] drives the sans-I/O [`Engine`] over UDP sockets. It has no thread, so requests are sent and
-//! retried only inside its methods.
+//! [`Pipeline`] drives the sans-I/O [`Engine`] over UDP sockets. Requests are sent and retried only inside its
+//! methods; it starts threads only to [resolve names](Pipeline::from_list).
 //!
 //! ```no_run
 //! use violet_client::pipeline::{Command, Options, Pipeline};
@@ -40,6 +40,8 @@ use std::time::{Duration, Instant};
 
 use crate::ids::random_number;
 use crate::results::Error;
+use crate::servers::ServerList;
+use crate::servers::list::POLL_INTERVAL;
 pub use engine::{Engine, Flush};
 use sockets::Sockets;
 pub use types::*;
@@ -51,6 +53,8 @@ const RECEIVES_MAX: usize = WINDOW_MAX;
 #[derive(Debug)]
 pub struct Pipeline {
     pub(crate) engine: Engine,
+    /// The server list, if it has host names.
+    pub(crate) list: Option<ServerList>,
     sockets: Sockets,
     datagrams: Datagrams,
     started: Instant,
@@ -67,7 +71,16 @@ impl Pipeline {
         if let Some((receive, send)) = servers.iter().find_map(|&server| sockets.buffer_bytes(server).ok()) {
             engine.set_socket_buffers(receive, send);
         }
-        Ok(Self { engine, sockets, datagrams: Datagrams::default(), started: Instant::now() })
+        Ok(Self { engine, list: None, sockets, datagrams: Datagrams::default(), started: Instant::now() })
+    }
+
+    /// Creates a pipeline that follows the list's host names. After a timeout it resolves them again on another thread.
+    ///
+    /// # Errors
+    /// [`OptionsError`] if an option is out of range.
+    pub fn from_list(list: ServerList, options: Options) -> Result<Self, OptionsError> {
+        let pipeline = Self::new(list.addresses(), options)?;
+        Ok(Self { list: list.has_names().then_some(list), ..pipeline })
     }
 
     /// Creates the handle with which another thread interrupts [`Self::run_once`].
@@ -136,8 +149,12 @@ impl Pipeline {
     }
 
     /// Sends, then waits for a datagram, a timer, `until` or the waker, and handles what arrived.
-    pub(crate) fn run_once(&mut self, until: Duration) {
+    pub(crate) fn run_once(&mut self, mut until: Duration) {
+        self.follow_list();
         self.send(Flush::Due);
+        if self.list.is_some() && self.engine.is_stalled() {
+            until = until.min(self.now() + POLL_INTERVAL);
+        }
         if !self.engine.has_completion() {
             let until = self.engine.deadline().map_or(until, |deadline| deadline.min(until));
             self.sockets.wait(until.saturating_sub(self.now()));
@@ -145,6 +162,18 @@ impl Pipeline {
         self.receive();
         // Replies come first: after a long gap between polls they are in the socket, not lost.
         self.engine.on_timeout(self.now());
+        self.follow_list();
+    }
+
+    /// Applies the result of a finished lookup, and starts one if a server is silent.
+    fn follow_list(&mut self) {
+        let Some(list) = &mut self.list else { return };
+        if list.poll().is_some() {
+            self.engine.set_servers(self.started.elapsed(), list.addresses());
+        }
+        if self.engine.take_silence() || self.engine.is_stalled() {
+            list.refresh(Instant::now());
+        }
     }
 
     fn receive(&mut self) {

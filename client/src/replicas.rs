@@ -5,12 +5,12 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::dump::{KeyFile, not_reached};
+use super::dump::{KeyFile, fetch_placement, not_reached};
 use super::report::Failure;
 use violet_client::members::line::Line;
 use violet_client::members::operations::CHANGE_REPLICAS;
 use violet_client::members::questions::{REPLICAS, TIME};
-use violet_client::{Client, Error, Operation, Placement, Reply};
+use violet_client::{Client, Operation, Placement, Reply};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// So many looks in a row have to find all data where it belongs: right after a change no member knows of it yet.
@@ -45,7 +45,9 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
         (0..placement.partitions()).flat_map(|partition| placement.replicas_of(partition)).copied().collect();
     let down = placed
         .iter()
-        .filter(|member| !reachable.contains(&placement.members()[usize::from(**member)].address))
+        .map(|member| placement.members()[usize::from(*member)])
+        // Another member may answer at a dead one's address.
+        .filter(|member| !member.is_alive || !reachable.contains(&member.address))
         .count();
     if count < placement.replicas_of(0).len() && count <= down {
         return Err(Failure::Refused(format!(
@@ -105,31 +107,32 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
     Ok(())
 }
 
-/// The placement according to the first listed server that answers.
-fn fetch_placement(client: &mut Client, servers: &mut [SocketAddr]) -> Result<Placement, Error> {
-    let mut result = Err(Error::NoServers);
-    for _ in 0..servers.len() {
-        result = client.fetch_placement(servers[0]);
-        if result.is_ok() {
-            break;
-        }
-        servers.rotate_left(1);
-    }
-    result
-}
-
 fn live_members(placement: &Placement) -> Vec<SocketAddr> {
     placement.members().iter().filter(|member| member.is_alive).map(|member| member.address).collect()
 }
 
 /// Sends an operator command. Returns `false` if the node does not know it.
 pub fn operate(node: SocketAddr, cluster_key: &[u8; 32], request: &[u8]) -> Result<bool, Failure> {
+    match ask_operator(node, cluster_key, request)? {
+        Some(reason) if reason.is_empty() => Ok(true),
+        Some(reason) => {
+            Err(Failure::Refused(format!("{node} refused: {}", String::from_utf8_lossy(&reason))))
+        }
+        None => Ok(false),
+    }
+}
+
+/// Sends an operator command and returns the response; `None` if the node does not know the command.
+pub fn ask_operator(
+    node: SocketAddr,
+    cluster_key: &[u8; 32],
+    request: &[u8],
+) -> Result<Option<Vec<u8>>, Failure> {
     // A wrong key and an unknown request both close the connection, so the key is tried first.
     let line = Line::open(node, cluster_key).and_then(|mut line| line.ask(&TIME).map(|_| line));
     match line.map_err(|error| not_reached(&error, cluster_key))?.ask(request) {
-        Ok(reason) if reason.is_empty() => Ok(true),
-        Ok(reason) => Err(Failure::Refused(format!("{node} refused: {}", String::from_utf8_lossy(&reason)))),
-        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(false),
+        Ok(response) => Ok(Some(response)),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(None),
         Err(error) => Err(not_reached(&error, cluster_key)),
     }
 }

@@ -271,6 +271,13 @@ impl Report {
         self.line(&format!("{name} stays"), || json!({ "outcome": "success", "server": name }))
     }
 
+    /// A node has forgotten a member, and says so in `sentence`.
+    pub fn forgotten(&self, member: &str, node: SocketAddr, sentence: &str) -> Result<(), Failure> {
+        self.line(sentence, || {
+            json!({ "outcome": "success", "server": node.to_string(), "member": member, "message": sentence })
+        })
+    }
+
     /// The member list that one server gave.
     pub fn members(&mut self, name: &str, address: SocketAddr, reply: &Reply) -> Result<(), Failure> {
         let text = successful(address, reply, Reply::text)?;

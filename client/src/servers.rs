@@ -8,7 +8,9 @@
 //!
 //! A host name stands for all of its addresses of one [`Family`], in ascending order, except those that another
 //! entry provides. [`find`] and [`find_in_file`] skip and report hosts that do not resolve; [`load`] and the other
-//! parsers reject the whole list.
+//! parsers reject the whole list. They resolve names once; a [`ServerList`] keeps them for later lookups.
+
+pub(crate) mod list;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,6 +18,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
+pub use list::ServerList;
 use violet_cli_support::text;
 
 /// The port used when a server file specifies none.
@@ -153,23 +156,22 @@ pub fn load(given: &str) -> Result<Vec<Server>, ServersError> {
 /// # Errors
 /// If the list is unreadable, invalid or empty, or no host resolves.
 pub fn find(given: &str) -> Result<Found, ServersError> {
+    parse(given, &look_up)?.some()
+}
+
+fn parse(given: &str, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
     if Path::new(given).exists() || text::is_input(Path::new(given)) {
-        return find_in_file(given, &read_file(Path::new(given))?);
+        return parse_lines(given, &read_file(Path::new(given))?, Family::V4, look_up);
     }
     if !given.is_empty() && !given.contains(':') {
         return Err(ServersError::NeitherFileNorServer(given.to_owned()));
     }
-    find_in_list(given)
+    parse_inline(given, look_up)
 }
 
 /// Refuses a list of which something is unknown.
 fn all(found: Found) -> Result<Vec<Server>, ServersError> {
     found.unknown.into_iter().next().map_or(Ok(found.servers), Err)
-}
-
-/// Refuses a list of which everything is unknown.
-fn some(mut found: Found) -> Result<Found, ServersError> {
-    if found.servers.is_empty() { Err(found.unknown.remove(0)) } else { Ok(found) }
 }
 
 /// Reads a server file. Invalid UTF-8 is replaced, so it is harmless in comments.
@@ -199,7 +201,7 @@ pub fn parse_file(path: &str, text: &str) -> Result<Vec<Server>, ServersError> {
 /// # Errors
 /// If the list is invalid or empty, or no host resolves.
 pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
-    some(find_in_file_for(path, text, Family::V4)?)
+    parse_lines(path, text, Family::V4, &look_up)?.some()
 }
 
 /// Like [`find_in_file`], but prefers addresses of `family`, and succeeds even if no host resolves.
@@ -207,6 +209,10 @@ pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
 /// # Errors
 /// If the list is invalid or empty.
 pub fn find_in_file_for(path: &str, text: &str, family: Family) -> Result<Found, ServersError> {
+    Ok(parse_lines(path, text, family, &look_up)?.found())
+}
+
+fn parse_lines(path: &str, text: &str, family: Family, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // One line without a port among others is a mistake.
     let has_ports = text.lines().any(|line| line.split('#').next().is_some_and(|entry| entry.contains(':')));
@@ -223,53 +229,90 @@ pub fn find_in_file_for(path: &str, text: &str, family: Family) -> Result<Found,
 /// # Errors
 /// [`ServersError`] names the first bad entry.
 pub fn parse_list(text: &str) -> Result<Vec<Server>, ServersError> {
-    all(find_in_list(text)?)
+    all(parse_inline(text, &look_up)?.found())
 }
 
-fn find_in_list(text: &str) -> Result<Found, ServersError> {
+fn parse_inline(text: &str, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
     let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    let parse = |name| Ok(Entry { name, endpoint: parse_endpoint(name)?, site: None });
-    some(gather(entries.map(|entry| (parse(entry), None, entry)), None, Family::V4, look_up)?)
+    gather(entries.map(|entry| (Host::parse(entry, entry), None, entry)), None, Family::V4, look_up)
 }
 
 /// A well-formed entry of a list.
-struct Entry<'a> {
-    name: &'a str,
+#[derive(Clone, Debug)]
+struct Host {
+    name: String,
     endpoint: Endpoint,
-    site: Option<&'a str>,
+    site: Option<String>,
+    /// Empty until it resolves.
+    addresses: Vec<SocketAddr>,
+}
+
+impl Host {
+    fn parse(name: &str, endpoint: &str) -> Result<Self, String> {
+        Ok(Self {
+            name: name.to_owned(),
+            endpoint: parse_endpoint(endpoint)?,
+            site: None,
+            addresses: Vec::new(),
+        })
+    }
+}
+
+/// A non-empty list after its first round of lookups.
+struct Parsed {
+    hosts: Vec<Host>,
+    unknown: Vec<ServersError>,
+}
+
+impl Parsed {
+    fn found(self) -> Found {
+        Found { servers: servers_of(&self.hosts), unknown: self.unknown }
+    }
+
+    /// Refuses a list of which everything is unknown.
+    fn some(self) -> Result<Found, ServersError> {
+        let mut found = self.found();
+        if found.servers.is_empty() { Err(found.unknown.remove(0)) } else { Ok(found) }
+    }
 }
 
 /// An entry or what is wrong with it, the place where it stands, and its text.
-type Line<'a> = (Result<Entry<'a>, String>, Option<(String, usize)>, &'a str);
+type Line<'a> = (Result<Host, String>, Option<(String, usize)>, &'a str);
+type LookUp<'a> = &'a dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>>;
 
 fn gather<'a>(
     lines: impl Iterator<Item = Line<'a>>,
     path: Option<&str>,
     family: Family,
-    look_up: impl Fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
-) -> Result<Found, ServersError> {
-    let (mut resolved, mut unknown) = (Vec::new(), Vec::new());
-    for (entry, place, text) in lines {
+    look_up: LookUp<'_>,
+) -> Result<Parsed, ServersError> {
+    let (mut hosts, mut unknown) = (Vec::new(), Vec::new());
+    for (host, place, text) in lines {
         let error = |reason| ServersError::Entry { place: place.clone(), text: text.to_owned(), reason };
-        let entry = entry.map_err(error)?;
-        match look_up(&entry.endpoint.host, entry.endpoint.port) {
+        let mut host = host.map_err(error)?;
+        match look_up(&host.endpoint.host, host.endpoint.port) {
             Ok(addresses) if addresses.is_empty() => unknown.push(error("the host has no address".into())),
-            Ok(addresses) => resolved.push((entry, family.select(addresses))),
+            Ok(addresses) => host.addresses = family.select(addresses),
             Err(why) => unknown.push(error(format!("cannot look up the host: {why}"))),
         }
+        hosts.push(host);
     }
-    if resolved.is_empty() && unknown.is_empty() {
+    if hosts.is_empty() {
         return Err(ServersError::Empty { path: path.map(str::to_owned) });
     }
-    let literals = resolved.iter().filter(|(entry, _)| !entry.endpoint.is_name());
-    let mut listed: BTreeSet<SocketAddr> = literals.flat_map(|(_, addresses)| addresses).copied().collect();
+    Ok(Parsed { hosts, unknown })
+}
+
+/// One server per address. A name yields only those that no IP address and no earlier name provides.
+fn servers_of(hosts: &[Host]) -> Vec<Server> {
+    let literals = hosts.iter().filter(|host| !host.endpoint.is_name());
+    let mut listed: BTreeSet<SocketAddr> = literals.flat_map(|host| &host.addresses).copied().collect();
     let mut servers = Vec::new();
-    for (Entry { name, endpoint, site }, mut addresses) in resolved {
-        addresses.retain(|address| !endpoint.is_name() || listed.insert(*address));
-        let server = |address| Server { name: name.to_owned(), address, site: site.map(str::to_owned) };
-        servers.extend(addresses.into_iter().map(server));
+    for Host { name, endpoint, site, addresses } in hosts {
+        let kept = addresses.iter().filter(|address| !endpoint.is_name() || listed.insert(**address));
+        servers.extend(kept.map(|&address| Server { name: name.clone(), address, site: site.clone() }));
     }
-    Ok(Found { servers, unknown })
+    servers
 }
 
 /// Asks the system's resolver.
@@ -278,17 +321,17 @@ fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Takes a line of a file apart: `HOST:PORT`, and a site if there is a second column.
-fn with_site(line: &str, has_ports: bool) -> Result<Entry<'_>, String> {
+fn with_site(line: &str, has_ports: bool) -> Result<Host, String> {
     let mut columns = line.split_whitespace();
     let (name, site) = (columns.next().unwrap_or_default(), columns.next());
     if columns.next().is_some() || site.is_some_and(|site| site.contains(':')) {
         return Err("write one HOST:PORT and at most one SITE (without a colon)".into());
     }
-    let endpoint = match has_ports {
-        true => parse_endpoint(name)?,
-        false => parse_endpoint(&format!("{name}:{DEFAULT_PORT}"))?,
+    let host = match has_ports {
+        true => Host::parse(name, name)?,
+        false => Host::parse(name, &format!("{name}:{DEFAULT_PORT}"))?,
     };
-    Ok(Entry { name, endpoint, site })
+    Ok(Host { site: site.map(str::to_owned), ..host })
 }
 
 fn parse_endpoint(entry: &str) -> Result<Endpoint, String> {
@@ -397,7 +440,7 @@ mod tests {
             };
             Ok(ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), port)).collect())
         };
-        all(gather(lines, None, family, look_up)?)
+        all(gather(lines, None, family, &look_up)?.found())
     }
 
     #[test]

@@ -79,12 +79,16 @@ impl Client {
         if !self.options.failover {
             targets.truncate(1);
         }
+        let list_changes = self.list_changes;
         let mut told = self.ask_in_turn(targets.clone(), None, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
         if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
             // As every client it tries once more, with the same id, elsewhere first.
             self.note_told(&told);
+            if self.list_changes != list_changes {
+                targets = self.turns();
+            }
             targets.sort_by_key(|server| self.asked.contains(server));
             told = self.ask_in_turn(targets, Some(told), operation);
             self.note_asked(&told.asked);
@@ -112,8 +116,18 @@ impl Client {
         if !self.zero_hop.as_ref().is_some_and(|known| known.is_due(now)) {
             return;
         }
-        let tellers = self.tellers();
-        let told = tellers.into_iter().find_map(|server| self.fetch_placement(server).ok());
+        let (mut tellers, list_changes) = (self.tellers(), self.list_changes);
+        let mut told = None;
+        for turn in 0..TELLERS_MAX {
+            let Some(&server) = tellers.get(turn) else { break };
+            told = self.fetch_placement(server).ok();
+            if told.is_some() {
+                break;
+            }
+            if self.list_changes != list_changes {
+                tellers.splice(turn + 1.., self.turns());
+            }
+        }
         let now = self.now();
         match (&mut self.zero_hop, told) {
             (Some(known), Some(placement)) => known.on_learned(now, placement),

@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 use super::Error;
 use crate::cookies::{CHALLENGES_MAX, Cookies};
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
+use crate::ids::random_number;
+use crate::servers::ServerList;
+use crate::servers::list::POLL_INTERVAL;
 use crate::udp::{is_passing, is_too_large, open, too_large};
 use crate::wire::access::{self, RefusalReply};
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
@@ -21,9 +24,13 @@ const RECEIVE_WAIT_MIN: Duration = Duration::from_millis(1);
 /// One exchange, with one server or with several that take turns.
 #[derive(Debug)]
 pub(super) struct Call {
-    pub(super) servers: Vec<SocketAddr>,
-    /// Datagrams so far.
+    servers: Vec<SocketAddr>,
+    /// Datagrams since `servers` last changed.
     pub(super) sent: usize,
+    /// Where the datagrams before that went.
+    asked_earlier: Vec<SocketAddr>,
+    /// Any server may answer, so it moves to new addresses of the list.
+    pub(super) follows_list: bool,
     pub(super) exchange: Exchange,
     /// Refusals that were answered by resending with a cookie.
     challenges: u32,
@@ -53,6 +60,8 @@ impl Call {
         Self {
             servers,
             sent: 0,
+            asked_earlier: Vec::new(),
+            follows_list: false,
             exchange,
             challenges: 0,
             answered_by: None,
@@ -66,6 +75,28 @@ impl Call {
     /// The server that was asked last; before that, the one that is asked first.
     pub(super) fn server(&self) -> SocketAddr {
         self.servers[self.sent.saturating_sub(1) % self.servers.len()]
+    }
+
+    /// The destination of each attempt, in order.
+    pub(super) fn asked(&self) -> Vec<SocketAddr> {
+        self.asked_earlier.iter().chain(self.servers.iter().cycle().take(self.sent)).copied().collect()
+    }
+
+    /// Resends at once to an address that the list has gained, and skips those that it has lost from then on.
+    fn redirect(&mut self, now: Duration, old: &[SocketAddr], new: &[SocketAddr], sender: &mut Sender<'_>) {
+        let is_ipv4 = self.server().is_ipv4();
+        let mut servers = new.to_vec();
+        servers.retain(|server| server.is_ipv4() == is_ipv4 && !old.contains(server));
+        if !self.follows_list || servers.is_empty() || !self.exchange.may_send(now) {
+            return;
+        }
+        // Clients that notice together should not all pick the same server.
+        let first = random_number() as usize % servers.len();
+        servers.rotate_left(first);
+        servers.extend(self.servers.iter().filter(|server| new.contains(server) || !old.contains(server)));
+        self.asked_earlier = self.asked();
+        (self.servers, self.sent) = (servers, 0);
+        self.send(now, sender);
     }
 
     /// Sends what is due and returns when something is due next; `None` when this call is over.
@@ -124,7 +155,8 @@ impl Call {
         let reply = RefusalReply::decode(self.exchange.format(), bytes);
         let Some(reply) = reply.filter(|reply| reply.id == self.exchange.id()) else { return false };
         // A host with several addresses may reply from another one.
-        let server = if self.servers.contains(&from) { from } else { self.server() };
+        let was_asked = self.servers.contains(&from) || self.asked_earlier.contains(&from);
+        let server = if was_asked { from } else { self.server() };
         if self.exchange.outcome().is_some()
             || CHALLENGES_MAX * self.exchange.attempts() <= self.challenges
             || !sender.cookies.accept(now, server, &reply)
@@ -196,6 +228,8 @@ pub(super) struct Sockets {
     pub(super) cookies: Cookies,
     /// When the current call of the client must end, measured from `started`.
     pub(super) deadline: Option<Duration>,
+    /// The client's list, if it has host names.
+    pub(super) list: Option<ServerList>,
     ipv4: Option<UdpSocket>,
     ipv6: Option<UdpSocket>,
     buffer: Vec<u8>,
@@ -207,6 +241,7 @@ impl Sockets {
             started: Instant::now(),
             cookies: Cookies::default(),
             deadline: None,
+            list: None,
             ipv4: None,
             ipv6: None,
             buffer: vec![0; DATAGRAM_BYTES_MAX],
@@ -227,6 +262,11 @@ impl Sockets {
                 calls.iter_mut().for_each(|call| call.fail(&error));
             }
         }
+        if let Some(list) = &mut self.list
+            && calls.iter().any(|call| call.answered_by.is_none())
+        {
+            list.refresh(Instant::now());
+        }
     }
 
     fn run_family(&mut self, calls: &mut [&mut Call]) -> io::Result<()> {
@@ -245,7 +285,17 @@ impl Sockets {
                 return Ok(());
             }
             let next = calls.iter_mut().filter_map(|call| call.advance(now, &mut sender)).min();
-            let Some(next) = next else { return Ok(()) };
+            let Some(mut next) = next else { return Ok(()) };
+            if let Some(list) = &mut self.list
+                && calls.iter().any(|call| call.exchange.is_overdue())
+            {
+                if let Some(old) = list.poll() {
+                    let overdue = calls.iter_mut().filter(|call| call.exchange.is_overdue());
+                    overdue.for_each(|call| call.redirect(now, &old, list.addresses(), &mut sender));
+                }
+                list.refresh(Instant::now());
+                next = next.min(now + POLL_INTERVAL);
+            }
             let wait = next.min(deadline).saturating_sub(self.started.elapsed()).max(RECEIVE_WAIT_MIN);
             socket.set_read_timeout(Some(wait))?;
             let (bytes, from) = match socket.recv_from(&mut self.buffer) {

@@ -54,8 +54,8 @@ impl<'a> Cluster<'a> {
     /// Fetches the placement from any listed server and checks that some node accepts the cluster key.
     pub(super) fn connect(client: &'a mut Client, list: &str, options: &Options) -> Result<Self, Failure> {
         let cluster_key = options.key.read(list)?;
-        let servers = client.servers().to_vec();
-        let placement = Arc::new(fetch_placement(client, servers)?);
+        let mut servers = client.servers().to_vec();
+        let placement = Arc::new(fetch_placement(client, &mut servers)?);
         let cluster = Self {
             placement: Mutex::new((Arc::clone(&placement), Instant::now())),
             client: Mutex::new(client),
@@ -80,14 +80,15 @@ impl<'a> Cluster<'a> {
         let mut cached = lock(&self.placement);
         if PLACEMENT_AGE_MAX <= cached.1.elapsed() && !self.has_timed_out.load(Ordering::Relaxed) {
             let mut nodes: Vec<_> = live_nodes(&cached.0).collect();
-            nodes.extend(self.client().servers());
+            let listed = self.client().servers().to_vec();
+            nodes.extend(&listed);
             nodes.sort_unstable();
             nodes.dedup();
-            // A node with a working connection is the most likely to answer.
+            // A node with a working connection is the most likely to answer, and then one that a name points to.
             nodes.sort_by_cached_key(|node| {
-                lock(&self.pools).get(node).is_none_or(|pool| pool.idle.is_empty())
+                (lock(&self.pools).get(node).is_none_or(|pool| pool.idle.is_empty()), !listed.contains(node))
             });
-            let fetched = fetch_placement(&mut self.client(), nodes).ok();
+            let fetched = fetch_placement(&mut self.client(), &mut nodes).ok();
             if let Some(placement) = fetched.filter(|new| new.partitions() == cached.0.partitions()) {
                 cached.0 = Arc::new(placement);
             }
@@ -169,10 +170,24 @@ impl<'a> Cluster<'a> {
     }
 }
 
-fn fetch_placement(client: &mut Client, nodes: Vec<SocketAddr>) -> Result<Placement, Error> {
+/// The placement according to the first of `nodes` that answers, which ends up at the front. If host names resolve to
+/// new addresses meanwhile, those are asked next.
+pub fn fetch_placement(client: &mut Client, nodes: &mut Vec<SocketAddr>) -> Result<Placement, Error> {
     let mut result = Err(Error::NoServers);
-    for node in nodes {
-        result = result.or_else(|_| client.fetch_placement(node));
+    let (mut turns, mut has_moved) = (nodes.len(), false);
+    while 0 < turns {
+        result = client.fetch_placement(nodes[0]);
+        if result.is_ok() {
+            break;
+        }
+        nodes.rotate_left(1);
+        turns -= 1;
+        let new: Vec<_> = client.servers().iter().filter(|server| !nodes.contains(server)).copied().collect();
+        // Only once, so that names that keep changing cannot prolong the call.
+        if !new.is_empty() && !std::mem::replace(&mut has_moved, true) {
+            turns += new.len();
+            nodes.splice(..0, new);
+        }
     }
     result
 }

@@ -7,6 +7,7 @@
 
 mod access;
 mod receive;
+mod relist;
 mod retry;
 mod transmit;
 
@@ -67,6 +68,9 @@ pub struct Engine {
     completions: VecDeque<Completion>,
     submitted: u64,
     answered: u64,
+    /// The value of `answered` at the last timeout or send error.
+    answered_at_silence: Option<u64>,
+    has_new_silence: bool,
     consecutive_failures: usize,
     /// Set when queued operations were failed because no server answers.
     pub(crate) outage: Option<Outage>,
@@ -129,6 +133,8 @@ struct Attempts {
     challenges: u32,
     /// An attempt ended without a result or a refusal, so it may have executed.
     may_have_executed: bool,
+    /// It was resent early because the server list changed.
+    was_redirected: bool,
     /// When the oldest attempt that may have executed was due.
     started_at: Option<Duration>,
     /// [`Engine::answered`] at the first attempt.
@@ -193,6 +199,8 @@ impl Engine {
             completions: VecDeque::new(),
             submitted: 0,
             answered: 0,
+            answered_at_silence: None,
+            has_new_silence: false,
             consecutive_failures: 0,
             outage: None,
             batching: Batching::Unknown(Duration::ZERO),
@@ -307,6 +315,7 @@ impl Engine {
         // Behind NAT only the node that was asked can reply, and it takes a retry to make it proxy the reply.
         let stays = slot.attempts.single_timeouts == 1
             && !self.router.is_routing()
+            && self.router.is_listed(slot.server)
             && self.links[slot.server].send_error.is_none();
         if is_new || (self.options.failover && !stays) {
             let spread = slot.sequence as usize / REQUESTS_MAX;

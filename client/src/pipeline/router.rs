@@ -46,8 +46,8 @@ pub(super) struct Router {
     datagram_bytes: Option<usize>,
     servers: Vec<Server>,
     indices: BTreeMap<SocketAddr, usize>,
-    /// The first so many servers are the caller's list.
-    listed: usize,
+    /// The servers of the caller's list.
+    listed: Vec<usize>,
     table: ZeroHop,
     /// The server of each member in the placement, or `None` if it is down. Empty without routing.
     members: Vec<Option<usize>>,
@@ -65,7 +65,7 @@ impl Router {
             datagram_bytes: options.datagram_bytes,
             servers: Vec::new(),
             indices: BTreeMap::new(),
-            listed: 0,
+            listed: Vec::new(),
             table: ZeroHop::default(),
             members: Vec::new(),
             trusts_addresses: false,
@@ -73,13 +73,31 @@ impl Router {
             fetches: 0,
             next_id: seed,
         };
-        // Each client starts at another place in the list.
-        let (tail, head) = list.split_at(seed as usize % list.len());
-        for &address in head.iter().chain(tail) {
-            router.add(address);
-        }
-        router.listed = router.servers.len();
+        router.set_listed(Duration::ZERO, list);
         router
+    }
+
+    /// Replaces the list, which must not be empty. Servers that it loses become suspects.
+    pub(super) fn set_listed(&mut self, now: Duration, list: &[SocketAddr]) {
+        let old = std::mem::take(&mut self.listed);
+        // Each client starts at another place in the list.
+        let (tail, head) = list.split_at(self.next_id as usize % list.len());
+        for &address in head.iter().chain(tail) {
+            let server = self.add(address);
+            if !self.is_listed(server) {
+                self.listed.push(server);
+            }
+            if !old.contains(&server) {
+                self.servers[server].probe_at = None;
+            }
+        }
+        for server in old {
+            if !self.is_listed(server) {
+                self.suspect(now, server);
+                // If a listed address is gone, those in the placement may be too.
+                (self.table, self.members, self.fetch) = (ZeroHop::default(), Vec::new(), None);
+            }
+        }
     }
 
     fn add(&mut self, address: SocketAddr) -> usize {
@@ -117,10 +135,14 @@ impl Router {
 
     /// Whether [`Self::route`] can avoid suspects for every key.
     pub(super) fn has_healthy_listed(&self) -> bool {
-        (0..self.listed).any(|server| self.is_healthy(server))
+        self.listed.iter().any(|&server| self.is_healthy(server))
     }
 
-    fn is_healthy(&self, server: usize) -> bool {
+    pub(super) fn is_listed(&self, server: usize) -> bool {
+        self.listed.contains(&server)
+    }
+
+    pub(super) fn is_healthy(&self, server: usize) -> bool {
         self.servers[server].probe_at.is_none()
     }
 
@@ -141,7 +163,8 @@ impl Router {
 
     fn route_among(&self, replicas: &[u16], spread: usize, retries: usize) -> usize {
         let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
-        let all = replicas.chain((0..self.listed).map(|step| (spread + step) % self.listed));
+        let (tail, head) = self.listed.split_at(spread % self.listed.len());
+        let all = replicas.chain(head.iter().chain(tail).copied());
         let mut healthy = all.clone().filter(|&server| self.is_healthy(server));
         let choice = if retries < 2 { healthy.next() } else { healthy.cycle().nth(retries - 1) };
         choice.or_else(|| all.cycle().nth(retries)).expect("the list is not empty")
@@ -193,7 +216,7 @@ impl Router {
         if self.fetch.is_some() || !self.table.is_due(now) {
             return;
         }
-        let all = (0..self.listed).chain(self.members.iter().flatten().copied());
+        let all = self.listed.iter().chain(self.members.iter().flatten()).copied();
         let healthy: Vec<usize> = all.filter(|&server| self.is_healthy(server)).collect();
         if let Some(&server) = healthy.get(self.fetches % healthy.len().max(1)) {
             self.fetches += 1;
@@ -227,7 +250,7 @@ impl Router {
         }
         let server = (0..self.servers.len()).find(|&server| {
             self.servers[server].probe_at.is_some_and(|time| time <= now)
-                && (server < self.listed || self.members.contains(&Some(server)))
+                && (self.is_listed(server) || self.members.contains(&Some(server)))
         })?;
         let request = self.request(server, Operation::IsAlive);
         self.servers[server].probe_at = Some(now + PROBE_INTERVAL);

@@ -42,6 +42,27 @@ fn order_and_at_most_once_hold_under_loss_duplication_reordering_overload_and_a_
 }
 
 #[test]
+fn operations_in_flight_move_to_a_new_list_and_execute_once() {
+    let mut world = routed(5);
+    world.dead = world.cluster.members.clone();
+    (0..200_u8).for_each(|key| world.submit(put(&[key % 150], &[key])));
+    let started = world.now;
+    while world.now < started + 4 * FIRST_TIMEOUT {
+        world.step();
+    }
+    world.transmit();
+    assert!(world.engine.is_stalled());
+    world.cluster.members = (11..=15).map(node).collect();
+    world.engine.set_servers(world.now, &[node(11), node(12)]);
+    let moved_at = world.now;
+    world.check();
+    assert!(world.now - moved_at < FIRST_TIMEOUT);
+    world.cluster.forwarded = 0;
+    world.run(500, DISTINCT, 10);
+    assert_eq!(world.cluster.forwarded, 0, "it has the new placement");
+}
+
+#[test]
 fn batches_go_to_coordinators_stay_full_and_fit_the_mtu() {
     let mut world = routed(15);
     assert!(world.run(20_000, 10_000, 200) < FIRST_TIMEOUT);

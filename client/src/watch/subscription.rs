@@ -1,4 +1,6 @@
 //! Polls every live member for one watcher's data, and reports gaps in it on standard error.
+//!
+//! If the server list has host names, lost members may return at other addresses, so it keeps looking for them.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
@@ -11,28 +13,34 @@ use super::interrupt::Interrupt;
 use crate::dump::{KeyFile, not_reached};
 use crate::report::Failure;
 use violet_cli_support::text;
-use violet_client::Client;
 use violet_client::members::line::Line;
 use violet_client::members::questions::WATCH;
+use violet_client::{Client, overview};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to look for members at new addresses when none is left.
+const RECONNECT_WITHIN: Duration = Duration::from_secs(60);
 
 /// The members' answers to one poll.
 pub type Answers = Vec<(SocketAddr, Value)>;
 
 /// A watcher's connections to the members.
-pub struct Subscription {
+pub struct Subscription<'a> {
+    client: &'a mut Client,
     lines: Vec<(SocketAddr, Line)>,
+    /// The most members that were connected at once.
+    lines_max: usize,
+    answered_at: Instant,
     cluster_key: [u8; 32],
     question: Value,
     /// The members that stopped answering.
     lost: Vec<String>,
 }
 
-impl Subscription {
+impl<'a> Subscription<'a> {
     /// Connects to the live members. `question` holds the filters.
     pub fn open(
-        client: &mut Client,
+        client: &'a mut Client,
         list: &str,
         key_file: &KeyFile,
         mut question: Value,
@@ -45,7 +53,8 @@ impl Subscription {
         let lines: io::Result<Vec<_>> = alive.map(|member| open(member.address)).collect();
         let lines = lines.map_err(|error| not_reached(&error, &cluster_key))?;
         question["watcher"] = RandomState::new().hash_one(std::process::id()).into();
-        Ok(Self { lines, cluster_key, question, lost: Vec::new() })
+        let (lines_max, answered_at) = (lines.len(), Instant::now());
+        Ok(Self { client, lines, lines_max, answered_at, cluster_key, question, lost: Vec::new() })
     }
 
     /// Polls once a second until `seconds` have passed, a signal arrives or `print` returns `false`. `print` is told
@@ -65,6 +74,9 @@ impl Subscription {
                 Err(failure) => break print(Vec::new(), true).and(Err(failure)),
             }
             is_first = false;
+            if self.client.follows_names() && self.lines.len() < self.lines_max {
+                self.reconnect();
+            }
             is_last =
                 interrupt.sleep(POLL_INTERVAL) || seconds.is_some_and(|end| end <= begun.elapsed().as_secs());
         };
@@ -79,10 +91,33 @@ impl Subscription {
         )))
     }
 
-    /// Asks all members. One that fails is left out from then on.
-    fn poll(&mut self, is_first: bool, is_last: bool) -> Result<Answers, Failure> {
+    /// Connects to live members that have no connection. It probes first, because connecting to a dead one takes long.
+    fn reconnect(&mut self) {
+        let listed = self.client.servers().to_vec();
+        let Some(&server) = responsive(self.client, listed).first() else { return };
+        let Ok(placement) = self.client.fetch_placement(server) else { return };
+        let alive = placement.members().iter().filter(|member| member.is_alive).map(|member| member.address);
+        let missing =
+            alive.filter(|address| self.lines.iter().all(|(member, _)| member != address)).collect();
+        let question = self.question(true, false);
+        for member in responsive(self.client, missing) {
+            let Ok(mut line) = Line::open(member, &self.cluster_key) else { continue };
+            if line.ask(&question).is_ok() {
+                warn(member, "is watched from now on");
+                self.lines.push((member, line));
+            }
+        }
+        self.lines_max = self.lines_max.max(self.lines.len());
+    }
+
+    fn question(&mut self, is_first: bool, is_last: bool) -> Vec<u8> {
         (self.question["fresh"], self.question["stop"]) = (is_first.into(), is_last.into());
-        let question = [&[WATCH], self.question.to_string().as_bytes()].concat();
+        [&[WATCH], self.question.to_string().as_bytes()].concat()
+    }
+
+    /// Asks all members. One that fails is left out until it is reconnected.
+    fn poll(&mut self, is_first: bool, is_last: bool) -> Result<Answers, Failure> {
+        let question = self.question(is_first, is_last);
         let (mut answers, mut failures) = (Answers::new(), Vec::new());
         self.lines.retain_mut(|(member, line)| {
             let answer =
@@ -95,11 +130,16 @@ impl Subscription {
         for (member, error) in failures {
             if answers.is_empty() && is_first {
                 return Err(not_reached(&error, &self.cluster_key));
-            } else if answers.is_empty() {
+            } else if answers.is_empty() && !self.client.follows_names() {
                 return Err(Failure::NotReached(format!("{member} stopped answering: {error}")));
             }
             warn(member, &format!("stopped answering ({error}); continuing without it"));
             self.lost.push(member.to_string());
+        }
+        if !answers.is_empty() {
+            self.answered_at = Instant::now();
+        } else if RECONNECT_WITHIN <= self.answered_at.elapsed() {
+            return Err(Failure::NotReached(format!("{} stopped answering", self.lost.join(", "))));
         }
         for (member, answer) in &answers {
             if let Some(error) = answer["error"].as_str() {
@@ -111,6 +151,11 @@ impl Subscription {
         }
         Ok(answers)
     }
+}
+
+fn responsive(client: &mut Client, nodes: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let answers = overview::ask(client, &nodes);
+    nodes.into_iter().zip(answers).filter_map(|(node, answer)| answer.map(|_| node)).collect()
 }
 
 /// Describes the events that are missing before this answer. Older nodes report none.

@@ -1,6 +1,7 @@
 //! The command line from outside: arguments and standard input in; standard output, standard error and
 //! exit code out.
 
+mod forget;
 mod keys;
 mod many;
 #[path = "../scripted/mod.rs"]

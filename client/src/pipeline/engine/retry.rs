@@ -46,6 +46,7 @@ impl Engine {
         }
         let expired = self.open_flights(|flight| flight.deadline <= now);
         if !expired.is_empty() {
+            self.note_silence();
             self.in_flight_bytes_max =
                 (self.in_flight_bytes_max / 2).max(IN_FLIGHT_BYTES_MIN).min(self.options.in_flight_bytes);
         }
@@ -63,6 +64,7 @@ impl Engine {
             return self.on_too_large(to);
         }
         let Some(server) = self.router.index(to) else { return };
+        self.note_silence();
         self.router.suspect(now, server);
         let Some(link) = self.links.get_mut(server) else { return };
         link.send_error = Some(copy_error(error));
@@ -99,7 +101,7 @@ impl Engine {
         }
     }
 
-    fn open_flights(&self, matches: impl Fn(&Flight) -> bool) -> Vec<usize> {
+    pub(super) fn open_flights(&self, matches: impl Fn(&Flight) -> bool) -> Vec<usize> {
         let flights = self.flights.iter().enumerate();
         flights.filter(|(_, flight)| 0 < flight.open && matches(flight)).map(|(number, _)| number).collect()
     }

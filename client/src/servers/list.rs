@@ -1,0 +1,174 @@
+//! A server list that keeps its host names, so that a client can follow nodes to new addresses.
+//!
+//! A client calls [`ServerList::refresh`] when a server is silent, and [`ServerList::poll`] to take the result. Neither
+//! blocks: each round of lookups runs on a short-lived thread. They share no lock, so a `fork` cannot leave one held.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::{Family, Found, Host, ServersError, look_up, parse, servers_of};
+
+/// The shortest time between two rounds of lookups.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// A long list is refreshed less often: at most 20 names per second.
+const REFRESH_INTERVAL_PER_NAME: Duration = Duration::from_millis(50);
+/// How often a client that waits for a silent server checks for new addresses.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+type Resolver = dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+
+/// A server list whose host names are resolved again after timeouts. Pass it to the `from_list` constructor of a client.
+pub struct ServerList {
+    hosts: Vec<Host>,
+    addresses: Vec<SocketAddr>,
+    /// Keeps the clients unwind-safe. After construction, it is called only on other threads.
+    resolver: AssertUnwindSafe<Arc<Resolver>>,
+    refreshed_at: Option<Instant>,
+    /// Where the running round of lookups leaves its result.
+    lookup: Option<Arc<OnceLock<Vec<Host>>>>,
+}
+
+impl ServerList {
+    /// Loads a list like [`find`](super::find), and also returns what that does. Hosts that do not resolve now stay on
+    /// the list.
+    ///
+    /// # Errors
+    /// If the list is unreadable, invalid or empty, or no host resolves.
+    pub fn find(given: &str) -> Result<(Self, Found), ServersError> {
+        Self::find_with(given, look_up)
+    }
+
+    /// Like [`Self::find`], with another resolver than the system's. It gets each host and port, including IP addresses.
+    ///
+    /// # Errors
+    /// As for [`Self::find`].
+    pub fn find_with(
+        given: &str,
+        resolver: impl Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
+    ) -> Result<(Self, Found), ServersError> {
+        let parsed = parse(given, &resolver)?;
+        let hosts = parsed.hosts.clone();
+        let found = parsed.some()?;
+        let addresses = found.servers.iter().map(|server| server.address).collect();
+        let resolver = AssertUnwindSafe(Arc::new(resolver) as Arc<Resolver>);
+        Ok((Self { hosts, addresses, resolver, refreshed_at: None, lookup: None }, found))
+    }
+
+    /// The current addresses; never empty.
+    #[must_use]
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    /// Whether any entry is a host name rather than an IP address.
+    #[must_use]
+    pub fn has_names(&self) -> bool {
+        self.hosts.iter().any(|host| host.endpoint.is_name())
+    }
+
+    /// Starts a round of lookups, unless one is running or the last began too recently.
+    pub(crate) fn refresh(&mut self, now: Instant) {
+        let interval = REFRESH_INTERVAL.max(REFRESH_INTERVAL_PER_NAME * self.hosts.len() as u32);
+        if self.lookup.is_some() || self.refreshed_at.is_some_and(|then| now < then + interval) {
+            return;
+        }
+        self.refreshed_at = Some(now);
+        let (hosts, resolver) = (self.hosts.clone(), Arc::clone(&self.resolver.0));
+        let result = Arc::new(OnceLock::new());
+        let slot = Arc::clone(&result);
+        let run = move || _ = slot.set(resolve_again(hosts, &*resolver));
+        // If no thread can start, the next round tries again.
+        self.lookup =
+            std::thread::Builder::new().name("violet-lookup".into()).spawn(run).ok().map(|_| result);
+    }
+
+    /// Takes the result of a finished round. Returns the previous addresses if they have changed.
+    pub(crate) fn poll(&mut self) -> Option<Vec<SocketAddr>> {
+        // The thread drops its reference when it ends, even by a panic.
+        let finished = self.lookup.take_if(|lookup| Arc::get_mut(lookup).is_some())?;
+        self.hosts = Arc::into_inner(finished)?.into_inner()?;
+        let addresses: Vec<_> = servers_of(&self.hosts).iter().map(|server| server.address).collect();
+        (addresses != self.addresses).then(|| std::mem::replace(&mut self.addresses, addresses))
+    }
+}
+
+impl Clone for ServerList {
+    /// The clone refreshes independently, and does not wait for a running lookup.
+    fn clone(&self) -> Self {
+        Self {
+            hosts: self.hosts.clone(),
+            addresses: self.addresses.clone(),
+            resolver: AssertUnwindSafe(Arc::clone(&self.resolver.0)),
+            refreshed_at: self.refreshed_at,
+            lookup: None,
+        }
+    }
+}
+
+impl fmt::Debug for ServerList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerList").field("hosts", &self.hosts).finish_non_exhaustive()
+    }
+}
+
+/// A name whose lookup fails keeps its addresses.
+fn resolve_again(mut hosts: Vec<Host>, resolver: &Resolver) -> Vec<Host> {
+    for host in hosts.iter_mut().filter(|host| host.endpoint.is_name()) {
+        let found = resolver(&host.endpoint.host, host.endpoint.port).unwrap_or_default();
+        if !found.is_empty() {
+            host.addresses = Family::V4.select(found);
+        }
+    }
+    hosts
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use std::sync::{Mutex, mpsc};
+
+    /// A list of one name that resolves to `old` at first, and to `new` from then on.
+    pub(crate) fn moving(old: SocketAddr, new: SocketAddr) -> ServerList {
+        let next = Mutex::new(old);
+        let resolver = move |_: &str, _| Ok(vec![std::mem::replace(&mut *next.lock().unwrap(), new)]);
+        ServerList::find_with("violet:1", resolver).unwrap().0
+    }
+
+    #[test]
+    fn lookups_do_not_block_are_rate_limited_and_keep_addresses_on_failure() {
+        let (answer, answers) = mpsc::channel::<Option<u8>>();
+        let answers = Mutex::new(answers);
+        let address = |last| SocketAddr::from(([10, 0, 0, last], 1));
+        let resolver = move |_: &str, _| {
+            let last = answers.lock().unwrap().recv().unwrap();
+            last.map(|last| vec![address(last)]).ok_or_else(|| io::Error::other("no answer"))
+        };
+        let reply = |first, second| [first, second].map(|last| answer.send(last).unwrap());
+        let finish = |list: &mut ServerList| {
+            while list.lookup.is_some() {
+                list.poll();
+                std::thread::yield_now();
+            }
+            list.addresses().to_vec()
+        };
+        reply(Some(1), None);
+        let (mut list, found) = ServerList::find_with("a:1,b:1", resolver).unwrap();
+        assert_eq!((list.addresses(), found.unknown.len()), (&[address(1)][..], 1));
+
+        let now = Instant::now();
+        list.refresh(now);
+        assert_eq!(list.poll(), None, "the resolver has not answered");
+        reply(None, Some(2));
+        assert_eq!(finish(&mut list), [1, 2].map(address));
+
+        list.refresh(now + REFRESH_INTERVAL / 2);
+        assert!(list.lookup.is_none());
+        list.refresh(now + REFRESH_INTERVAL);
+        reply(Some(3), Some(4));
+        assert_eq!(finish(&mut list), [3, 4].map(address));
+    }
+}
