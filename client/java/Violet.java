@@ -1112,7 +1112,7 @@ public final class Violet implements AutoCloseable {
             }
             send(flight, flight.server);
             // The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
-            if (2 < first.timeouts && 1 < first.servers.size() && first.flight == flight) {
+            if (2 < first.timeouts && 0 < first.turn && 1 < first.servers.size() && first.flight == flight) {
                 send(flight, first.servers.get((first.turn - 1) % first.servers.size()));
             }
             // A schedule of two attempts would otherwise never reach a second server.
@@ -1584,8 +1584,8 @@ public final class Violet implements AutoCloseable {
             List<InetAddress> kept = all.stream().filter(one -> !hasIpv4 || one instanceof Inet4Address).distinct()
                 .sorted(Comparator.comparing(InetAddress::getAddress, Arrays::compareUnsigned))
                 .collect(Collectors.toList());
-            Function<InetAddress, Server> server =
-                one -> new Server(kept.size() == 1 ? name : Servers.joined(one, port), new InetSocketAddress(one, port));
+            Function<InetAddress, Server> server = one ->
+                new Server(kept.size() == 1 ? name : Servers.joined(one, port), new InetSocketAddress(one, port));
             servers = kept.stream().map(server).collect(Collectors.toList());
         }
 
@@ -1795,7 +1795,8 @@ public final class Violet implements AutoCloseable {
             int inputs = Collections.frequency(flags.values(), "-") + (isPut && words.size() == 2 ? 1 : 0);
             require(inputs <= 1, "standard input can be read only once");
             byte[] key = bytes(words.get(1));
-            List<Host> hosts = Servers.find(flags.get("--servers"), InetAddress::getAllByName, text -> complain(text, 0));
+            List<Host> hosts =
+                Servers.find(flags.get("--servers"), InetAddress::getAllByName, text -> complain(text, 0));
             try (Violet client = new Violet(options(), hosts)) {
                 if (isPut) {
                     client.put(key, words.size() == 3 ? bytes(words.get(2)) : System.in.readAllBytes());

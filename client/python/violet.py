@@ -737,7 +737,7 @@ class _Call:
                 request.send_by = now + _RESEND_AGE_MAX
         self.send(flight, flight.server)
         # The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
-        if 2 < first.timeouts and 1 < len(first.servers) and first.flight is flight:
+        if 2 < first.timeouts and 0 < first.turn and 1 < len(first.servers) and first.flight is flight:
             self.send(flight, first.servers[(first.turn - 1) % len(first.servers)])
         # A schedule of two attempts would otherwise never reach a second server.
         if len(waits) == 2 and first.timeouts == 1 and 1 < len(first.servers) and first.flight is flight:

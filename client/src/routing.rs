@@ -86,8 +86,8 @@ impl ZeroHop {
         self.asked_at = Some(now);
     }
 
-    /// The replicas to try for a key in its stored form ([`stored_key`]), in order; empty without a
-    /// placement. `draw` is a random number that balances reads.
+    /// The replicas to try for a key in its stored form ([`crate::placement::stored_key`]), in order; empty
+    /// without a placement. `draw` is a random number that balances reads.
     #[must_use]
     pub fn targets(&self, now: Duration, key: &[u8], is_write: bool, draw: usize) -> Vec<SocketAddr> {
         let Some(placement) = &self.placement else { return Vec::new() };

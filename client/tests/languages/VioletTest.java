@@ -20,6 +20,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutorService;
@@ -335,7 +336,8 @@ final class VioletTest {
     }
 
     private static void names() throws Exception {
-        try (Violet violet = new Violet("violet:1", resolving("127.0.0.200 ::1 127.0.0.9 127.0.0.9", "", "127.0.0.2"))) {
+        Violet.Options options = resolving("127.0.0.200 ::1 127.0.0.9 127.0.0.9", "", "127.0.0.2");
+        try (Violet violet = new Violet("violet:1", options)) {
             violet.refresh(0).join();
             equal(violet.servers(), List.of("127.0.0.9:1", "127.0.0.200:1"));
             equal(violet.refresh(500) == null, true);
@@ -345,12 +347,34 @@ final class VioletTest {
     }
 
     private static void moves() throws Exception {
-        // The server listens on 127.0.0.1 only.
-        Violet.Options options =
-            resolving("127.0.0.2", "127.0.0.1").waits(SHORT, PATIENT.multipliedBy(2)).deadline(PATIENT);
+        InetAddress silent = InetAddress.getByName("127.0.0.2");
         try (Server server = new Server(one -> List.of(reply(one, "")));
-                Violet violet = new Violet("violet:" + server.socket.getLocalPort(), options)) {
-            equal(violet.removeMany("a", "b"), List.of(true, true));
+                DatagramSocket old = new DatagramSocket(server.socket.getLocalPort(), silent)) {
+            Violet.Options options = resolving("127.0.0.2", "127.0.0.1 127.0.0.2")
+                .waits(SHORT, SHORT, SHORT, PATIENT.multipliedBy(2)).deadline(PATIENT);
+            Violet.Resolver resolver = options.resolver;
+            CompletableFuture<Void> lastAttempt = CompletableFuture.runAsync(() -> receive(old, 4));
+            Thread caller = Thread.currentThread();
+            // The second lookup is slow: it ends only after the last attempt has reached the old address.
+            options.resolver = host -> {
+                if (Thread.currentThread() != caller) {
+                    lastAttempt.join();
+                }
+                return resolver.addresses(host);
+            };
+            try (Violet violet = new Violet("violet:" + old.getLocalPort(), options)) {
+                equal(violet.remove("a"), true);
+            }
+        }
+    }
+
+    private static void receive(DatagramSocket socket, int datagrams) {
+        try {
+            for (int count = 0; count < datagrams; count++) {
+                socket.receive(new DatagramPacket(new byte[1], 1));
+            }
+        } catch (IOException closed) {
+            // The test is over.
         }
     }
 
