@@ -40,8 +40,8 @@ CLUSTER = $(VIOLET) cluster --nodes $(NODES) --port $(PORT) --dir $(DIR)
 # A stage of a test and the seconds that it takes: $(call stage,NAME,COMMAND).
 stage = @echo "== $(1)"; begun=$$(date +%s); ($(2)); status=$$?; \
   echo "== $(1): $$(($$(date +%s) - begun)) s, status $$status"; exit $$status
-# Clippy compiles, too, when it stands in for the compiler, so that a check by itself would be the same work once more.
-LINTED = RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
+# tests/compile lints each crate and chooses its optimisation. Incremental compilation would change the instruction counts.
+LINTED = CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/tests/compile' CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
 TESTS = $(LINTED) $(CARGO) test --workspace --locked
 INSTRUCTIONS_DEBUG = $(LINTED) $(CARGO) bench --workspace --locked --profile test --bench instructions
 # Builds a test program and links it to DIR/test: $(call keep_program,WHAT CARGO CALLS IT,NAME).
