@@ -43,6 +43,8 @@ stage = @echo "== $(1)"; begun=$$(date +%s); ($(2)); status=$$?; \
 # tests/compile lints each crate and chooses its optimisation. Incremental compilation would change the instruction counts.
 LINTED = CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/tests/compile' CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
 TESTS = $(LINTED) $(CARGO) test --workspace --locked
+# Cargo starts the longest job, the server's unit tests, only when nothing else is queued. Spare slots let it start early.
+BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 14)))
 INSTRUCTIONS_DEBUG = $(LINTED) $(CARGO) bench --workspace --locked --profile test --bench instructions
 # Builds a test program and links it to DIR/test: $(call keep_program,WHAT CARGO CALLS IT,NAME).
 keep_program = ln -sf "$$($(TESTS) --no-run $(1) --message-format json-render-diagnostics | \
@@ -65,22 +67,26 @@ run: build ## Build, start NODES nodes, run the conformance check and the S/R lo
 test: ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	$(call stage,format,$(CARGO) fmt --all --check)
 	@mkdir -p $(DIR)/test
-	$(call stage,lint and build,$(TESTS) --no-run --bins --bench instructions --test '*' \
+	$(call stage,lint and build,$(TESTS) --no-run --jobs $(BUILD_JOBS) --lib --bins --bench instructions --test '*' \
 	  --message-format json-render-diagnostics >$(DIR)/test/programs.json)
 	@$(IDLE) $(MAKE) --no-print-directory test-computing >$(DIR)/test/computing.log 2>&1 & computing=$$!; \
 	  trap 'kill $$computing 2>/dev/null' INT TERM; \
 	  $(MAKE) --no-print-directory test-waiting; waiting=$$?; \
 	  wait $$computing; computing=$$?; cat $(DIR)/test/computing.log; exit $$((waiting | computing))
 
-# Simulated time and counted instructions are the same however long they take. Cargo runs one command at a time, so these
-# programs are started without it.
+# These results are the same however long they take. Cargo runs one command at a time, so the programs are started
+# without it.
 test-computing:
-	$(call stage,lint and build of unit tests,$(call keep_program,--lib,violet) && $(call keep_program,--bench instructions,instructions))
-	@$(MAKE) --no-print-directory -j2 --output-sync test-simulator test-instructions
+	@$(call keep_program,--lib,violet) && $(call keep_program,--lib,violet_results) && \
+	  $(call keep_program,--bench instructions,instructions)
+	@$(MAKE) --no-print-directory -j3 --output-sync test-simulator test-reports test-instructions
 
-.PHONY: test-simulator test-instructions
+.PHONY: test-simulator test-reports test-instructions
 test-simulator:
 	$(call stage,simulator,$(DIR)/test/violet sim::)
+
+test-reports:
+	$(call stage,results and reports,cd testclient/results && $(abspath $(DIR))/test/violet_results)
 
 test-instructions:
 	$(call stage,instructions,$(call with_valgrind,$(DIR)/test/instructions --bench))
@@ -95,7 +101,7 @@ test-waiting:
 	$(call stage,hot path,$(FLAME_CHECK))
 	$(call stage,hot path with a planted fault,$(FLAME_CHECK) --planted)
 	$(call stage,programs,tests/run-programs $(DIR)/test/programs.json $(DIR)/test/programs --test-threads 6)
-	$(call stage,libraries,$(TESTS) --lib -- --skip sim::)
+	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- --skip sim::)
 	$(call stage,examples in the documentation,$(TESTS) --doc)
 	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
 
