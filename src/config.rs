@@ -13,13 +13,13 @@ mod tests;
 mod value;
 
 pub use choices::{
-    AdminCommands, BatchExecution, CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes, LogFormat,
-    Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
+    AdminCommands, AfterLeave, BatchExecution, CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes,
+    LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
 };
 pub use load::ConfigError;
 pub use networks::Networks;
 pub use setting::{Setting, UnknownSetting};
-pub use value::{Limits, OrAuto, SettingValue};
+pub use value::{Label, Limits, OrAuto, SettingValue};
 
 use crate::events::Level;
 use crate::ids::Site;
@@ -65,10 +65,23 @@ settings! {
     listen "listen": SocketAddr, "address", "127.0.0.1:4410", ANY,
         "UDP address of this node; clients, members and gossip share the port.";
     advertise "advertise": Option<SocketAddr>, "address", "", ANY,
-        "Address that members and clients use to reach this node, if it differs from listen.";
+        "Address that members and clients use to reach this node, if it differs from listen. A host name \
+         is resolved at startup.";
     servers "servers": Option<PathBuf>, "file", "", ANY,
         "Seed members: a file with one HOST:PORT per line, or an inline HOST:PORT[,HOST:PORT...] list. \
-         Host names are resolved again while a member is missing.";
+         A host name stands for all of its addresses, and is resolved again while a member is missing.";
+    node_id "node-id": Label, "name", "", range(1, 253),
+        "Member ID of this node: a name, or an ID of 16 hexadecimal digits. If empty, the ID is the one stored in \
+         the data directory, or derives from the address.";
+    bootstrap_expect "bootstrap-expect": usize, "nodes", "0", range(0, 4_096),
+        "A node without stored cluster state stays unready until it reaches a running cluster, or until this many \
+         nodes, itself included, reach each other. With 0 or 1 it may start a cluster alone.";
+    separate_cluster "separate-cluster": Label, "name", "", range(1, 32),
+        "Run as part of a separate cluster of this name, which never contacts the cluster that the data directory \
+         was copied from. The directory remembers the name; this cannot be undone.";
+    after_leave "after-leave": AfterLeave, "action", "exit", ANY,
+        "What the process does after a planned leave: exit, or wait unready for a signal, so that a supervisor does \
+         not restart it into the cluster.";
     site "site": Site, "name", "", ANY,
         "Failure domain of this node, such as a rack or data center. Replicas of a key go to different \
          sites if there are enough. Defaults to the second column of this node's line in servers.";

@@ -7,9 +7,15 @@
 
 mod admission;
 mod awaiting;
+pub mod claim;
+mod duplicates;
 mod event_log;
+mod gossip;
+mod identity;
 mod layouts;
 mod replica_count;
+#[cfg(test)]
+mod tests;
 mod tick;
 mod timekeeping;
 mod warnings;
@@ -18,20 +24,23 @@ use crate::cluster::admission::Applicants;
 use crate::cluster::ejection;
 use crate::cluster::isolation;
 use crate::cluster::layout::{Layout, Layouts};
-use crate::cluster::membership::Membership;
-use crate::cluster::membership::cluster_id::ClusterTag;
-use crate::cluster::{FrameLane, Member, MemberState, Peer, Turn};
+use crate::cluster::membership::{Known, Membership, Name};
+use crate::cluster::{Member, MemberState, Peer, Turn};
 use crate::config::Config;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
+use crate::node::identity::Identity;
 use crate::node::{Boot, Node};
-use crate::outbox::{Datagram, Lane, Outbox};
-use crate::peer::{Envelope, FrameKey, MemberStatus, Message};
+use crate::outbox::Outbox;
+use crate::peer::greeting::IdMode;
+use crate::peer::{FrameKey, MemberStatus, Message};
 use crate::replica::anti_entropy::Verdict;
 use crate::replica::state::catch_up::Progress;
 use crate::replica::state::{Join, SyncReason};
 use crate::time::{Duration, Instant};
 use awaiting::Awaited;
+use claim::Refusal;
+use duplicates::Challenges;
 use event_log::EventLog;
 use layouts::{site_numbers, view_of};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,12 +68,20 @@ pub struct Control {
     key: FrameKey,
     me: Member,
     generation: u64,
+    /// Its mode is kept up to date.
+    identity: Identity,
+    /// The ID comes from the `node-id` setting.
+    has_chosen_id: bool,
+    /// The last gossip sequence number. One counter serves all receivers, because several IDs may share an address.
+    sequence: u64,
+    challenges: Challenges,
+    refusal: Option<Refusal>,
     membership: Membership,
     applicants: Applicants,
     /// The generation of each member that passed the cluster id check.
     admitted: BTreeMap<MemberId, Generation>,
-    peers: BTreeMap<SocketAddr, Arc<Peer>>,
-    published: BTreeMap<SocketAddr, MemberState>,
+    peers: BTreeMap<MemberId, Arc<Peer>>,
+    published: BTreeMap<MemberId, Known>,
     layouts: Layouts,
     /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
     unplaced: BTreeSet<MemberId>,
@@ -123,41 +140,36 @@ impl Control {
         let address = config.address();
         let listed = boot.sites.get(&address).copied().unwrap_or_default();
         let site = if config.site.is_none() { listed } else { config.site };
-        let mut membership = Membership::new(
-            address,
-            boot.generation(),
-            site,
-            &boot.members,
-            config.gossip,
-            boot.seed,
-            boot.now,
-        );
-        let others = boot.sites.iter().filter(|(other, _)| **other != address);
-        membership.place_on_sites(others.map(|(other, site)| (*other, *site)));
-        let me =
-            Member { id: MemberId::of(address), address, state: MemberState::Alive, peer: Arc::default() };
+        let name = Name { id: boot.id(config), address, generation: boot.generation(), site };
+        let mut membership = Membership::new(name, &boot.members, config.gossip, boot.seed, boot.now);
+        membership.place_on_sites(&boot.sites);
+        let me = Member { id: name.id, address, state: MemberState::Alive, peer: Arc::default() };
         let mut peers = BTreeMap::new();
-        let known = membership.known().keys().map(|address| MemberId::of(*address));
-        let placed = known.chain([me.id]).collect();
+        let placed = membership.known().keys().copied().chain([me.id]).collect();
         let sites = site_numbers(&membership);
         let layouts = Layouts::new(Layout::on_sites(placed, &sites, config.replicas, config.partitions_log2));
         let view = view_of(&me, &membership, &mut peers, &layouts);
         let mut node = Node::new(config, boot, view, metrics);
         change(&mut node);
         let node = Arc::new(node);
-        let control = Self {
+        let mut control = Self {
             node: Arc::clone(&node),
             key: FrameKey::gossip(&boot.accord),
             admitted: BTreeMap::new(),
-            applicants: Applicants::new(boot.accord.clone(), address, boot.generation(), boot.seed),
+            applicants: Applicants::new(boot.accord.clone(), (me.id, address), boot.generation(), boot.seed),
             me,
             generation: boot.generation(),
+            identity: boot.identity.clone(),
+            has_chosen_id: config.node_id.get().is_some(),
+            sequence: 0,
+            challenges: Challenges::default(),
+            refusal: None,
             published: membership.known().clone(),
             membership,
             peers,
             layouts,
             unplaced: BTreeSet::new(),
-            awaited: Awaited::default(),
+            awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),
             isolated_until: (Instant::ZERO, 0),
             learned_after: 0,
@@ -178,57 +190,19 @@ impl Control {
             timekeeping: Timekeeping::default(),
             warnings: Warnings::default(),
         };
+        if boot.identity.mode == IdMode::InUse {
+            control.use_own_ids();
+        }
+        if control.is_bootstrapping() {
+            control.node.states().advance_join(Join::Bootstrapping);
+        }
         control.node.link().say(control.member_status(boot.now, false));
         Planes { node, control }
     }
 
-    /// Handles one datagram of the gossip lane.
-    pub fn handle(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
-        self.node.detect_pause(now, outbox);
-        if datagram.received_at < self.node.states().fenced_at() {
-            return outbox.count(Metric::PeerFenced);
-        }
-        let Some((envelope, packet)) = self.key.open(self.me.id, datagram.bytes) else {
-            return self.on_unauthenticated(now, datagram, outbox);
-        };
-        let Some((theirs, packet)) = ClusterTag::split(packet) else {
-            return outbox.count(Metric::GossipRejected);
-        };
-        if !self.is_proven(now, datagram, &envelope, packet, outbox)
-            || !self.is_same_cluster(now, datagram, &envelope, theirs, packet, outbox)
-        {
-            return outbox.count(Metric::PeerUnknown);
-        }
-        // Frames of unknown members go straight to gossip, which decides whether they join.
-        let view = self.node.view();
-        if let Some(from) = view.index_of(envelope.sender) {
-            let peer = &view.member(from).peer;
-            let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
-            let accepted =
-                peer.accept(FrameLane::Gossip, &envelope, || true, received_at, now, self.stale_after);
-            if let Err(metric) = accepted {
-                self.node.answer_stale(now, &view, from, metric, outbox);
-                return outbox.count(metric);
-            }
-            self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
-            if self.node.ends_partition(peer, envelope.member_status) {
-                // The gossip payload is still valid.
-                self.node.rejoin(now, heard_at, outbox);
-            }
-        }
-        self.applicants.clear_refusal(datagram.from);
-        self.membership.merge_cluster_id(theirs.cluster);
-        self.node.hear_replicas(theirs.replicas);
-        let mut sends = Vec::new();
-        if !self.membership.handle(now, packet, &mut sends) {
-            outbox.count(Metric::GossipRejected);
-        }
-        self.send(now, sends, outbox);
-    }
-
-    /// Adds seed addresses, after the seed host names were resolved again.
-    pub fn add_seeds(&mut self, addresses: &[SocketAddr]) {
-        self.membership.add_seeds(addresses);
+    /// Takes the addresses that the seed list resolves to now; `is_complete` unless a name has failed.
+    pub fn update_seeds(&mut self, now: Instant, addresses: &[SocketAddr], is_complete: bool) {
+        self.membership.update_seeds(now, addresses, is_complete);
     }
 
     /// Handles the result of [`Outbox::ask_bulk`], exactly once per ticket. `None` means failure: an unreachable member, a
@@ -354,6 +328,8 @@ impl Control {
         let condition = self.node.states().condition();
         let join = if !condition.has_joined() && self.is_refused(now) {
             Join::Refused
+        } else if self.is_bootstrapping() {
+            Join::Bootstrapping
         } else if self.others_await(now) {
             Join::AwaitingMembers
         } else if verdict.counting && !condition.is_fenced() && !condition.is_unverified() {
@@ -428,33 +404,12 @@ impl Control {
         self.send(now, sends, outbox);
     }
 
-    fn send(&mut self, now: Instant, sends: Vec<(SocketAddr, Vec<u8>)>, outbox: &mut Outbox) {
-        let member_status = self.node.link().member_status();
-        for (to, packet) in sends {
-            let peer = self.peers.entry(to).or_default();
-            let envelope = Envelope {
-                sender: self.me.id,
-                generation: self.generation,
-                sequence: peer.next_sequence(FrameLane::Gossip),
-                sent_at: now,
-                member_status,
-                newest: self.key.newest(),
-            };
-            let newest = peer.newest_frames();
-            let replicas = self.node.replicas_change();
-            let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
-            let key = &self.key;
-            outbox.send(Lane::Gossip, to, |out| {
-                key.seal((MemberId::of(to), newest), &envelope, out, |out| {
-                    out.extend_from_slice(&cluster_tag);
-                    out.extend_from_slice(&packet);
-                });
-            });
-        }
-    }
-
     /// While fenced, polls every live member until none has hints for this node.
     fn catch_up(&mut self, now: Instant, outbox: &mut Outbox) {
+        // A catch-up that ended early would not cover the cluster that this node is waiting for.
+        if self.is_bootstrapping() {
+            return self.ping_unheard(now, outbox);
+        }
         let view = self.node.view();
         // Ignore silence: to a paused or slow node all peers seem silent.
         let others = (0..view.members().len() as u16).filter(|index| *index != view.me());

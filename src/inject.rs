@@ -185,4 +185,28 @@ pub struct Bugs {
     pub any_clock_is_followed: bool,
     /// Tombstone GC uses the local clock instead of cluster time.
     pub gc_uses_local_time: bool,
+    /// A node that returns on a new address takes the ID of that address.
+    pub moved_nodes_get_new_ids: bool,
+    /// A new node takes the ID of its address although a member that moved away has it.
+    pub reused_addresses_reuse_ids: bool,
+    /// A moved node keeps its ID although a member runs an older release.
+    pub ids_diverge_in_mixed_clusters: bool,
+    /// A node of an older release is admitted after IDs have diverged.
+    pub old_releases_are_admitted: bool,
+    /// A copy of a running member's directory is opened.
+    pub claims_ignore_clones: bool,
+    /// A process with a live member's ID is admitted without asking that member.
+    pub newcomers_displace_members: bool,
+    /// A separate cluster contacts the addresses in its copied directories.
+    pub separate_clusters_recall_members: bool,
+    /// A node forms a cluster before `bootstrap-expect` is met.
+    pub bootstrap_expect_is_ignored: bool,
+    /// `forget` accepts a member that is alive.
+    pub live_members_are_forgotten: bool,
+    /// A restarted node counts a forgotten member on its seed list again.
+    pub tombstones_are_not_persisted: bool,
+    /// Tombstone GC keeps waiting for a forgotten member.
+    pub forgotten_members_hold_gc: bool,
+    /// Only nodes that saw a member leave know that it is not down.
+    pub leaves_are_not_gossiped: bool,
 }

@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cli::failure::Failure;
 use cli::notify::{self, Phase, Startup};
 use cli::settings::{self, TEXT_BYTES_MAX};
-use cli::{home, log_command, print_command, recorded};
+use cli::{home, log_command, print_command, recorded, resolve};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal;
@@ -22,7 +22,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use violet::admin::access::{self, Token};
 use violet::admin::{Admin, Options, profile as profiles};
-use violet::config::{Config, SETTINGS, Setting};
+use violet::config::{AfterLeave, Config, SETTINGS, Setting};
 use violet::local_cluster;
 use violet::node::{Admission, Node};
 use violet::server::logging::{log_format, request_log, stderr};
@@ -46,6 +46,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// The same if the advertised address is not local and may be wrong. Peers have validated it by then.
 const DOUBTFUL_SILENCE_MAX: Duration = Duration::from_secs(6);
 const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 fn main() -> ExitCode {
     let matches = match command_line().try_get_matches() {
@@ -141,14 +142,13 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         }
         !is_reload
     };
-    let mut config = settings::load(matches)?;
+    let (mut config, _) = settings::load(matches)?;
     config.memory_mib -= huge_pages::keep_for_values();
     stderr::install_panic_hook();
     log_format::set(config.log, config.log_level);
     request_log::set(config.log_requests);
     let clock = Clock::start();
-    let (boot, unknown) = startup::boot(&config, clock.now())?;
-    let members = boot.members.clone();
+    let mut booted = resolve::try_boot(matches, &mut config, clock)?;
     for signal in heeded(&[SIGINT, SIGTERM]) {
         signal_hook::flag::register_conditional_shutdown(signal, 0, &IS_LOADING)?;
     }
@@ -157,13 +157,27 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let options = Options { token: token(config.admin_token_file.as_deref())?, data: config.data.clone() };
     let admin = config.admin.map(|address| Admin::bind(address, options)).transpose()?;
     let progress = Startup::begin()?;
+    if let Some(parent) = matches.get_one::<u32>("exit-with-parent") {
+        exit_with_parent(*parent)?;
+    }
+    let mut backoff = resolve::Backoff::default();
+    let (boot, unknown) = loop {
+        admin.iter().for_each(|admin| admin.set_resolving(booted.is_err()));
+        match booted {
+            Ok(booted) => break booted,
+            Err(why) => backoff.wait(&why, &progress),
+        }
+        if signals.pending().any(is_shutdown) {
+            return Ok(ExitCode::SUCCESS);
+        }
+        booted = resolve::try_boot(matches, &mut config, clock)?;
+    };
+    progress.enter(Phase::Loading);
+    let members = boot.members.clone();
     let server = Server::start(&config, clock, boot)?;
     if let Some(admin) = &admin {
         admin.set_legacy_metrics(config.legacy_metrics == violet::config::Switch::On);
         admin.serve(server.node());
-    }
-    if let Some(parent) = matches.get_one::<u32>("exit-with-parent") {
-        exit_with_parent(*parent)?;
     }
     warn(&config, &members);
     unknown.iter().for_each(|why| notice(&format!("{why}; the lookup will be retried")));
@@ -174,7 +188,14 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if is_admitted {
         announce(&server, &members);
         notify::send(notify::READY);
-        signals.forever().any(is_shutdown);
+        if config.after_leave == AfterLeave::Exit {
+            signals.forever().any(is_shutdown);
+        } else if await_leave(&server, || signals.pending().any(is_shutdown)) {
+            server.stop();
+            notice("left the cluster; waiting for a signal, because after-leave is wait");
+            signals.forever().any(is_shutdown);
+            return Ok(ExitCode::SUCCESS);
+        }
     }
     notify::send(notify::STOPPING);
     server.leave();
@@ -203,17 +224,29 @@ fn await_admission(
         progress.report(|| match node.admission() {
             _ if node.waits() => Phase::AwaitingMembers,
             Admission::Refused => Phase::Refused(last_refusal(node)),
+            Admission::Bootstrapping => Phase::Bootstrapping,
             Admission::Admitted | Admission::Unheard => Phase::Joining,
         });
         match node.admission() {
             _ if node.waits() => {}
             Admission::Admitted => return true,
             Admission::Unheard if silence <= begun.elapsed() => return true,
-            Admission::Unheard | Admission::Refused => {}
+            Admission::Unheard | Admission::Refused | Admission::Bootstrapping => {}
         }
         std::thread::sleep(ADMISSION_CHECK_INTERVAL);
     }
     false
+}
+
+/// Waits until a planned leave is complete. Returns `false` on a shutdown signal.
+fn await_leave(server: &Server, mut is_stopped: impl FnMut() -> bool) -> bool {
+    while !server.has_left() {
+        if is_stopped() {
+            return false;
+        }
+        std::thread::sleep(LEAVE_CHECK_INTERVAL);
+    }
+    true
 }
 
 /// The logged reason why a member last refused this node.
@@ -225,7 +258,7 @@ fn last_refusal(node: &Node) -> Option<String> {
 /// Applies the settings that can change at run time.
 fn reload(matches: &ArgMatches) {
     match settings::load(matches) {
-        Ok(config) => {
+        Ok((config, _)) => {
             log_format::set(config.log, config.log_level);
             request_log::set(config.log_requests);
             let line = "violet: settings reloaded: applied log, log-level and log-requests\n";

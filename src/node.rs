@@ -11,6 +11,7 @@ pub mod disk;
 mod fencing;
 mod frames;
 pub mod health;
+pub mod identity;
 mod import;
 pub mod memory;
 pub mod operations;
@@ -50,15 +51,16 @@ use crate::storage::ram::Ram;
 use crate::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use health::Reports;
+use identity::Identity;
 use operations::Refusal;
 use outdated::DirectoryCheck;
 use parking_lot::Mutex;
 use persisted_state::PersistedState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS};
+use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
 use violet_client::{AccessKey, Status};
 
 /// Fixed memory overhead: code, tables, receive batches and the threads of a node with one worker.
@@ -81,6 +83,8 @@ pub struct Boot {
     pub pid: u32,
     /// Random seed, new at every start.
     pub seed: u64,
+    /// Which member it is.
+    pub identity: Identity,
     /// The key and settings that all members must share.
     pub accord: Accord,
     /// The keys that clients must authenticate with; empty if they need none.
@@ -96,6 +100,18 @@ pub struct Boot {
 }
 
 impl Boot {
+    /// Applies the outcome of a claim.
+    pub fn set_identity(&mut self, identity: Identity) {
+        self.accord = self.accord.clone().separated(&identity.separate_cluster);
+        self.identity = identity;
+    }
+
+    /// The member ID of this process.
+    #[must_use]
+    pub fn id(&self, config: &Config) -> MemberId {
+        self.identity.id.unwrap_or_else(|| MemberId::of(config.address()))
+    }
+
     /// Identifies this process among the restarts of its member.
     #[must_use]
     pub fn generation(&self) -> Generation {
@@ -110,6 +126,8 @@ pub enum Admission {
     Admitted,
     /// No member has answered yet.
     Unheard,
+    /// It waits for `bootstrap-expect`.
+    Bootstrapping,
     /// A member has refused it, and none has admitted it.
     Refused,
 }
@@ -156,6 +174,10 @@ pub struct Node {
     failover_fits: AtomicBool,
     /// Locked before the engine and the log.
     persisted: Mutex<PersistedState>,
+    /// [`Node::needs_own_ids`].
+    needs_own_ids: AtomicBool,
+    /// Members that the controller is to forget. A leaf lock.
+    to_forget: Mutex<BTreeSet<MemberId>>,
     /// [`Node::replicas_change`].
     replicas: AtomicU64,
     /// Layouts of other members that the controller has not seen yet. A leaf lock.
@@ -182,7 +204,7 @@ impl Node {
     /// An empty node. [`crate::control::Control::start`] builds its first view.
     #[must_use]
     pub fn new(config: &Config, boot: &Boot, view: ClusterView, metrics: Arc<Metrics>) -> Self {
-        let me = MemberId::of(config.address());
+        let me = boot.id(config);
         let listed_site = boot.sites.get(&config.address()).copied().unwrap_or_default();
         let memory_bytes = config.memory_mib as usize * 1024 * 1024;
         let log_bytes = boot.log.as_ref().map_or(0, |log| log.limit_bytes());
@@ -273,6 +295,8 @@ impl Node {
             last_plan: Mutex::default(),
             failover_fits: AtomicBool::new(true),
             persisted: Mutex::default(),
+            needs_own_ids: AtomicBool::new(false),
+            to_forget: Mutex::default(),
             replicas: AtomicU64::new(0),
             received_layouts: Mutex::default(),
             reassembly: Mutex::default(),
@@ -333,6 +357,8 @@ impl Node {
         let is_heard = || view.members().iter().any(|member| Instant::ZERO < member.peer.heard_at());
         if self.states.condition().join == Join::Refused {
             Admission::Refused
+        } else if self.states.condition().join == Join::Bootstrapping {
+            Admission::Bootstrapping
         } else if view.members().len() == 1 || is_heard() {
             Admission::Admitted
         } else {
@@ -361,6 +387,13 @@ impl Node {
         };
         if let Some(result) = operation {
             response.extend(result.err().map_or_else(Vec::new, |refusal| refusal.to_string().into_bytes()));
+            return true;
+        }
+        if let Some(member) = request.strip_prefix(&[FORGET]) {
+            let Ok(member) = std::str::from_utf8(member) else { return false };
+            let (code, text) = self.forget(member);
+            response.push(code);
+            response.extend_from_slice(text.as_bytes());
             return true;
         }
         if let Some(question) = request.strip_prefix(&[WATCH]) {

@@ -1,6 +1,8 @@
 //! A node with a data directory: what the next process finds there, and what is said when the directory cannot be used.
 #![cfg(target_os = "linux")]
 
+#[path = "kept_data/identity.rs"]
+mod identity;
 mod ports;
 
 use std::collections::BTreeMap;

@@ -92,6 +92,7 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
     let config = Config::load(None, |_| None, flag).expect("all of these are allowed");
     let clock = Clock::start();
     let boot = Boot {
+        identity: Default::default(),
         client_keys: Vec::new(),
         now: clock.now(),
         pid: std::process::id(),

@@ -25,6 +25,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
     let start_one = |(index, listen): (usize, &SocketAddr)| {
         let clock = Clock::start();
         let boot = Boot {
+            identity: Default::default(),
             client_keys: Vec::new(),
             now: clock.now(),
             pid: std::process::id(),

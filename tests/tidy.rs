@@ -43,7 +43,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     (
         "control",
-        &["cluster", "config", "events", "ids", "metrics", "node", "outbox", "peer", "replica", "time"],
+        &[
+            "cluster", "config", "events", "ids", "inject", "metrics", "node", "outbox", "peer", "replica",
+            "time",
+        ],
     ),
     ("sim", &["*"]),
     ("server", &["config", "control", "events", "ids", "log", "metrics", "node", "outbox", "peer", "time"]),

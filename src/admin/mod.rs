@@ -70,6 +70,8 @@ struct Shared {
     options: Options,
     /// Empty until there is a node.
     routes: OnceLock<Routes>,
+    /// See [`Admin::set_resolving`].
+    is_resolving: AtomicBool,
     has_legacy_metrics: AtomicBool,
     closer: Closer,
     stop: AtomicBool,
@@ -105,6 +107,7 @@ impl Admin {
         let shared = Arc::new(Shared {
             options,
             routes: OnceLock::new(),
+            is_resolving: AtomicBool::new(false),
             has_legacy_metrics: AtomicBool::new(true),
             closer,
             stop: AtomicBool::new(false),
@@ -127,6 +130,11 @@ impl Admin {
     pub fn serve(&self, node: &Arc<Node>) {
         // There is only one node in a process.
         let _ = self.shared.routes.set(Routes::new(Arc::clone(node), self.shared.options.data.clone()));
+    }
+
+    /// Sets whether the node, which does not exist yet, waits for DNS rather than for its data.
+    pub fn set_resolving(&self, is_resolving: bool) {
+        self.shared.is_resolving.store(is_resolving, Ordering::Relaxed);
     }
 
     /// Sets whether `/metrics` includes the counters without `_total`, as it does by default.
@@ -184,6 +192,9 @@ impl Shared {
         let response = match self.routes.get() {
             Some(routes) => routes.answer(&request, self.has_legacy_metrics.load(Ordering::Relaxed)),
             None if request.path == "/healthz" => Response::text(200, "ok\n"),
+            None if self.is_resolving.load(Ordering::Relaxed) => {
+                Response::text(503, "waiting for host names to resolve\n")
+            }
             None => Response::text(503, "loading its data\n"),
         };
         Response { is_head: request.is_head, ..response }
@@ -209,6 +220,7 @@ mod tests {
 
     pub(super) fn node(log: Option<Arc<Log>>) -> Arc<Node> {
         let boot = Boot {
+            identity: Default::default(),
             client_keys: Vec::new(),
             now: crate::time::Instant::ZERO,
             pid: 1,

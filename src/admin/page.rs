@@ -174,6 +174,7 @@ mod tests {
         let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
         let address = silent.local_addr().expect("its address");
         let boot = Boot {
+            identity: Default::default(),
             client_keys: Vec::new(),
             now: crate::time::Instant::ZERO,
             pid: 1,

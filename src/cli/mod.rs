@@ -9,4 +9,5 @@ pub mod log_command;
 pub mod notify;
 pub mod print_command;
 pub mod recorded;
+pub mod resolve;
 pub mod settings;

@@ -25,7 +25,10 @@ const STATUS_CHARACTERS_MAX: usize = 1_000;
 
 /// Why the node is not ready yet.
 pub enum Phase {
+    /// With the failed lookup.
+    Resolving(String),
     Loading,
+    Bootstrapping,
     AwaitingMembers,
     Joining,
     /// With the reason, if it is known.
@@ -40,6 +43,8 @@ impl Phase {
             Self::AwaitingMembers => {
                 extended("Waiting up to await-members-s for members that may have newer data")
             }
+            Self::Resolving(why) => status_line(&format!("Waiting for DNS: {why}")),
+            Self::Bootstrapping => status_line("Waiting for a running cluster or bootstrap-expect nodes"),
             Self::Joining => status_line("Joining the cluster"),
             Self::Refused(why) => {
                 status_line(&format!("Refused by the cluster: {}", why.as_deref().unwrap_or("see the log")))
@@ -66,6 +71,14 @@ impl Startup {
                 .map(|thread| (sender, thread))
         };
         Ok(Self { reporter: socket_name().map(spawn).transpose()?, next_update: Cell::new(Instant::now()) })
+    }
+
+    /// Sets the phase, for a caller that will not repeat it.
+    pub fn enter(&self, phase: Phase) {
+        if let Some((sender, _)) = &self.reporter {
+            // It fails only if the reporter has ended.
+            let _ = sender.send(phase);
+        }
     }
 
     /// Updates the phase. Calls `phase` only a few times per report.

@@ -3,6 +3,7 @@
 use super::home;
 use crate::Failure;
 use clap::ArgMatches;
+use std::cell::Cell;
 use std::env::VarError;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -13,8 +14,9 @@ use violet_cli_support::{text, words};
 /// Longest file of settings, and longest script or scenario.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
 
-/// Loads the settings of `violet serve`.
-pub fn load(matches: &ArgMatches) -> Result<Config, Failure> {
+/// Loads the settings of `violet serve`. If the host name of `advertise` or `--index` does not resolve, it returns the reason
+/// as well, and the node's address is not valid.
+pub fn load(matches: &ArgMatches) -> Result<(Config, Option<String>), Failure> {
     let path = matches.get_one::<PathBuf>("config");
     let text = path.map(|path| text::read(path, TEXT_BYTES_MAX)).transpose();
     let text = text.map_err(|reason| Failure::ConfigFile { reason })?;
@@ -27,17 +29,28 @@ pub fn load(matches: &ArgMatches) -> Result<Config, Failure> {
     }
     let environment = |name: &str| std::env::var(name).ok();
     let flag = |name: &str| matches.get_one::<String>(name).cloned();
-    let mut config = Config::load_resolving(file, environment, flag, resolve)?;
+    let unresolved = Cell::new(None);
+    let resolve_or_defer = |setting: &Setting, value: &str| match resolve(setting, value) {
+        Err(why) if setting.name == "advertise" => {
+            unresolved.set(Some(format!("advertise: {value}: {why}")));
+            Ok(String::new())
+        }
+        result => result,
+    };
+    let mut config = Config::load_resolving(file, environment, flag, resolve_or_defer)?;
     if let Some(index) = matches.get_one::<usize>("index") {
         if matches.contains_id("listen") {
             return Err(Failure::IndexAndListen);
         }
-        config.listen = startup::listed_at(&config, *index)?;
+        match startup::listed_at(&config, *index) {
+            Err(error) if error.is_unresolved() => unresolved.set(Some(error.to_string())),
+            listen => config.listen = listen?,
+        }
     }
-    Ok(config)
+    Ok((config, unresolved.take()))
 }
 
-/// Expands `~` in a path and looks up a host name in `listen`.
+/// Expands `~` in a path and looks up a host name in `listen` or `advertise`.
 fn resolve(setting: &Setting, value: &str) -> Result<String, String> {
     if setting.needs_lookup(value) {
         return look_up(value).map(|address| address.to_string());

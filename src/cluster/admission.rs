@@ -8,7 +8,8 @@
 //!
 //! A starting node checks [`Applicants::is_refused_by`]. This module sends nothing and is not on the request path.
 
-use crate::ids::Generation;
+use crate::ids::{Generation, MemberId};
+use crate::peer::FrameVersions;
 use crate::peer::greeting::{Accord, Greeting};
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -38,6 +39,7 @@ const TRACKED_MAX: usize = 1_024;
 pub struct Applicants {
     accord: Accord,
     me: SocketAddr,
+    id: MemberId,
     start: Generation,
     seed: u64,
     /// Keyed by source address.
@@ -84,16 +86,22 @@ pub struct Outcome {
 }
 
 impl Applicants {
-    /// Creates empty tables for generation `start` of the member at `me`.
+    /// Creates empty tables for generation `start` of the member `id` at `me`.
     #[must_use]
-    pub fn new(accord: Accord, me: SocketAddr, start: Generation, seed: u64) -> Self {
-        Self { accord, me, start, seed, refused: BTreeMap::new(), claims: BTreeMap::new() }
+    pub fn new(accord: Accord, (id, me): (MemberId, SocketAddr), start: Generation, seed: u64) -> Self {
+        Self { accord, me, id, start, seed, refused: BTreeMap::new(), claims: BTreeMap::new() }
     }
 
     /// The keys and settings that members must share.
     #[must_use]
     pub fn accord(&self) -> &Accord {
         &self.accord
+    }
+
+    /// Refuses processes that do not support this frame version, from now on.
+    pub fn require_frames(&mut self, oldest: u8) {
+        let versions = FrameVersions { oldest, ..self.accord.frame_versions() };
+        self.accord = self.accord.clone().speaking(versions);
     }
 
     /// Handles a frame that claims generation `start` and failed authentication. Returns a greeting, if one is due.
@@ -242,12 +250,15 @@ impl Applicants {
         Some(self.refused.entry(from).or_default())
     }
 
-    fn greeting(&self) -> Greeting {
-        Greeting::new(self.me, self.start)
+    /// A greeting that only names this process.
+    #[must_use]
+    pub fn greeting(&self) -> Greeting {
+        Greeting { id: self.id, ..Greeting::new(self.me, self.start) }
     }
 
     /// An unpredictable, nonzero nonce.
-    fn nonce_for(&self, now: Instant, address: SocketAddr) -> u64 {
+    #[must_use]
+    pub fn nonce_for(&self, now: Instant, address: SocketAddr) -> u64 {
         xxh3_64(format!("{} {} {address}", self.seed, now.as_nanos()).as_bytes()) | 1
     }
 }
@@ -266,7 +277,7 @@ mod tests {
 
     fn node(port: u16, replicas: &str) -> Applicants {
         let accord = Accord::new([1; 32], vec![("replicas", replicas.into())]);
-        Applicants::new(accord, address(port), port.into(), 7)
+        Applicants::new(accord, (MemberId::of(address(port)), address(port)), port.into(), 7)
     }
 
     /// Delivers a greeting that `from` sent from `port`.

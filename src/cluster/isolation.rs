@@ -178,7 +178,7 @@ mod tests {
         let envelope = Envelope {
             sender: view.member(member).id,
             generation,
-            sequence: peer.next_sequence(super::super::FrameLane::Peer),
+            sequence: peer.next_sequence(),
             sent_at: now,
             ..Envelope::default()
         };

@@ -243,11 +243,14 @@ impl Layouts {
         let old = std::mem::replace(&mut self.current, layout);
         self.all_full = false;
         match self.heard_at.take() {
+            // Peers name only the members of a layout. Until the join, other sites correct a guess; no member used the old ones.
+            heard_at if !self.founded && old.list == self.current.list => self.heard_at = heard_at,
             Some(place) if !self.founded => self.keep(place, old),
             _ if self.founded => self.keep(self.previous.len(), old),
             _ => {}
         }
-        self.previous.retain(|layout| layout.hash != self.current.hash);
+        let is_guess = |layout: &Layout| !self.founded && layout.list == self.current.list;
+        self.previous.retain(|layout| layout.hash != self.current.hash && !is_guess(layout));
         self.retired.retain(|layout| layout.hash != self.current.hash);
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every frame, including each fragment, has its own sequence number and MAC, and carries this node's status.
 
-use super::{ClusterView, FrameLane, Member, Peer, Turn};
+use super::{ClusterView, Member, Peer, Turn};
 use crate::config::CutFrames;
 use crate::ids::{Generation, MemberId, Token};
 use crate::metrics::Metric;
@@ -204,7 +204,7 @@ impl Link {
         let envelope = Envelope {
             sender: self.me,
             generation: self.generation,
-            sequence: member.peer.next_sequence(FrameLane::Peer),
+            sequence: member.peer.next_sequence(),
             sent_at: now,
             member_status: self.member_status(),
             newest: self.key.newest(),
@@ -218,7 +218,7 @@ impl Link {
 #[inline(never)]
 fn fragment_bodies(peer: &Peer, whole: &[u8]) -> Vec<Vec<u8>> {
     let mut bodies = Vec::new();
-    fragments::cut(peer.next_sequence(FrameLane::Peer), whole, |fragment| {
+    fragments::cut(peer.next_sequence(), whole, |fragment| {
         let mut body = Vec::with_capacity(JOINED_BYTES_MAX);
         push_answered(&mut body, [].into_iter());
         Message::Fragment(fragment).encode(&mut body);

@@ -57,12 +57,13 @@ pub struct Member {
 }
 
 impl Member {
-    /// Whether it announced a completed handoff before going down. A member that crashed or paused earlier in its leave may
+    /// Whether it announced a completed handoff before going down, or was forgotten. A member that crashed or paused earlier in its leave may
     /// return with data.
     #[must_use]
     pub fn has_left(&self) -> bool {
         let member_status = self.peer.member_status();
-        self.state != MemberState::Alive && member_status.leaving && !member_status.joined
+        self.state != MemberState::Alive
+            && (self.peer.is_gone() || (member_status.leaving && !member_status.joined))
     }
 }
 
@@ -136,7 +137,7 @@ impl Holders {
 }
 
 impl ClusterView {
-    /// A view of these members (in any order, each address once), one of which is `me`.
+    /// A view of these members (in any order, each ID once), one of which is `me`.
     ///
     /// # Panics
     /// When `me` is not among them: every node is a member of its own view.

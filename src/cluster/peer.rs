@@ -24,9 +24,8 @@ const FAR_FROM: Duration = Duration::from_millis(2);
 /// What this process knows of a member, changed with every frame.
 #[derive(Debug, Default)]
 pub struct Peer {
-    /// The last sequence number sent, per lane.
-    next_peer: AtomicU64,
-    next_gossip: AtomicU64,
+    /// The last sequence number sent on the peer lane.
+    sequence: AtomicU64,
     heard_at: AtomicU64,
     /// When its latest ejection was first seen.
     ejected_at: AtomicU64,
@@ -40,6 +39,8 @@ pub struct Peer {
     unreachable_since: AtomicU64,
     /// It fell silent together with the majority and has sent nothing since ([`super::isolation`]).
     lost: AtomicBool,
+    /// See [`Peer::set_gone`].
+    gone: AtomicBool,
     reads_in_flight: AtomicI64,
     writes_in_flight: AtomicI64,
     /// 0 until its current process has reported it.
@@ -104,13 +105,20 @@ impl Peer {
         self.inbound.lock().clock_offset()
     }
 
-    /// The next sequence number for a frame to this member; the first is 1.
-    pub fn next_sequence(&self, lane: FrameLane) -> u64 {
-        let counter = match lane {
-            FrameLane::Peer => &self.next_peer,
-            FrameLane::Gossip => &self.next_gossip,
-        };
-        counter.fetch_add(1, Ordering::Relaxed) + 1
+    /// The next sequence number for a peer-lane frame to this member; the first is 1.
+    pub fn next_sequence(&self) -> u64 {
+        self.sequence.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Records whether the member list says that it is gone for good.
+    pub fn set_gone(&self, is_gone: bool) {
+        self.gone.store(is_gone, Ordering::Relaxed);
+    }
+
+    /// See [`Peer::set_gone`].
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Relaxed)
     }
 
     /// Accepts frames of this generation, which has passed address validation.
@@ -482,7 +490,7 @@ mod tests {
     fn a_new_generation_needs_a_matching_or_validated_address() {
         let peer = Peer::default();
         let hear = |generation: u64, is_home: bool| {
-            let sequence = peer.next_sequence(FrameLane::Peer);
+            let sequence = peer.next_sequence();
             let envelope = Envelope { generation, sequence, sent_at: at(100), ..Envelope::default() };
             let stale_after = Duration::from_millis(1_000);
             let accepted = peer.accept(FrameLane::Peer, &envelope, || is_home, at(101), at(101), stale_after);

@@ -29,6 +29,13 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
+    /// What a process does after a planned leave.
+    AfterLeave {
+        /// It exits with status 0.
+        Exit "exit"
+        /// It closes its sockets and waits for a signal.
+        Wait "wait"
+    }
     /// How a GET decides which version it returns.
     ReadRule {
         /// The first replica that has the key answers.

@@ -103,7 +103,7 @@ impl Setting {
     /// Whether this value is a host name that must be resolved before it is parsed.
     #[must_use]
     pub fn needs_lookup(&self, text: &str) -> bool {
-        self.name == "listen" && is_named_address(text)
+        matches!(self.name, "listen" | "advertise") && is_named_address(text)
     }
 }
 

@@ -32,7 +32,8 @@ impl Setting {
     /// What is allowed, as text.
     #[must_use]
     pub fn allowed(&self) -> String {
-        (self.allowed)()
+        // The other optional address, `admin`, takes no name.
+        if self.name == "advertise" { "IP:PORT, NAME:PORT, or empty".into() } else { (self.allowed)() }
     }
 
     /// The setting's heading and position in `--help`.
@@ -43,6 +44,11 @@ impl Setting {
         let place = places.position(|(_, name)| *name == self.name);
         let group = GROUPS.iter().find(|(_, names)| names.contains(&self.name));
         (group.map_or("Tuning", |(group, _)| group), place.unwrap_or(usize::MAX))
+    }
+
+    /// Sets it in `config`; `false` if the value is not allowed.
+    pub fn apply(&self, config: &mut super::Config, value: &str) -> bool {
+        (self.set)(config, value)
     }
 
     /// The environment variable of this setting.
@@ -76,6 +82,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "log-requests",
         ],
     ),
+    ("Membership", &["node-id", "bootstrap-expect", "separate-cluster", "after-leave"]),
     (
         "Access control",
         &["admin-commands", "allow-clients", "client-key-file", "accepted-client-key-file", "verify-source"],

@@ -128,7 +128,7 @@ An invalid value in any source fails startup with exit status 2. On a node witho
 - In TOML, `servers` and `allow-clients` also take an array of strings. An empty `allow-clients` array is an error.
 - `true` and `false` mean `on` and `off`.
 - A leading `~/` in a path means `$HOME`. If the path exists as written, below a directory named `~`, the node uses that and warns.
-- A host name in `listen` is resolved once, preferring a local IPv4 address. It must give the same address at every start.
+- A host name in `listen` or `advertise` is resolved at startup, preferring a local IPv4 address.
 ";
 
 #[test]

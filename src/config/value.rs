@@ -56,6 +56,28 @@ impl SettingValue for OrAuto {
     }
 }
 
+/// An optional name that is safe to log and to send in a greeting. The limits apply to its length.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Label(String);
+
+impl Label {
+    /// The name, if one is set.
+    #[must_use]
+    pub fn get(&self) -> Option<&str> {
+        (!self.0.is_empty()).then_some(&self.0)
+    }
+}
+
+impl SettingValue for Label {
+    fn parse(text: &str, limits: Limits) -> Option<Self> {
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        (is_plain && text.len() as u64 <= limits.max).then(|| Self(text.to_owned()))
+    }
+    fn allowed(limits: Limits) -> String {
+        format!("up to {} letters, digits, dots, hyphens and underscores, or empty", limits.max)
+    }
+}
+
 impl SettingValue for SocketAddr {
     fn parse(text: &str, _: Limits) -> Option<Self> {
         text.parse().ok()

@@ -4,14 +4,14 @@
 
 use super::Control;
 use crate::cluster::admission::Outcome;
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::Name;
 use crate::cluster::membership::cluster_id::ClusterTag;
 use crate::events::Level;
-use crate::ids::MemberId;
+use crate::ids::Generation;
 use crate::metrics::Metric;
 use crate::outbox::{AMPLIFICATION_MAX, Datagram, Lane, Outbox};
+use crate::peer::claimed_start;
 use crate::peer::greeting::Greeting;
-use crate::peer::{Envelope, claimed_start};
 use crate::time::Instant;
 use std::net::SocketAddr;
 
@@ -30,6 +30,10 @@ impl Control {
         let Some(greeting) = Greeting::open(self.applicants.accord(), datagram.bytes) else {
             return outbox.count(Metric::GossipRejected);
         };
+        let is_member = greeting.is_signed && self.applicants.accord().separation(&greeting).is_none();
+        if is_member && self.on_id_greeting(datagram.from, &greeting, outbox) {
+            return;
+        }
         if self.reconcile_replica_count(now, datagram.from, &greeting, outbox) {
             return;
         }
@@ -41,7 +45,7 @@ impl Control {
                 .drain(..)
                 .for_each(|(_, response)| self.greet_unverified(datagram, &response, outbox));
         }
-        if let Some(peer) = self.peers.get(&greeting.address).filter(|_| !outcome.is_refused) {
+        if let Some(peer) = self.peers.get(&greeting.id).filter(|_| !outcome.is_refused) {
             // The peer may have restarted with an older release, which cannot decode newer frames.
             peer.note_newest_frames(greeting.frame_versions.newest);
         }
@@ -51,7 +55,7 @@ impl Control {
         }
         let is_believed = !inject!(self.node.replica(), lower_generations_are_rejected);
         if let Some((address, start)) = outcome.proven.filter(|_| is_believed) {
-            self.peers.entry(address).or_default().prove(start);
+            self.peers.entry(greeting.id).or_default().prove(start);
             // Its gossip has been dropped until now.
             self.membership.announce_to(now, address, &mut sends);
         }
@@ -59,32 +63,41 @@ impl Control {
         self.send(now, sends, outbox);
     }
 
-    /// Whether an authentic frame's sender sends from its advertised address or has answered a challenge there.
-    /// Challenges it otherwise.
-    pub(super) fn is_proven(
+    /// Whether to accept gossip from generation `start` of a sender whose frame is authentic.
+    pub(super) fn admit(
         &mut self,
         now: Instant,
         datagram: &Datagram<'_>,
-        envelope: &Envelope,
-        packet: &[u8],
+        (sender, start): (Name, Generation),
+        theirs: ClusterTag,
         outbox: &mut Outbox,
     ) -> bool {
-        let view = self.node.view();
-        let known = view.index_of(envelope.sender).map(|index| view.member(index).peer.generation());
-        if known == Some(envelope.generation) {
-            return true;
-        }
-        let address =
-            Membership::sender_of(packet).filter(|address| MemberId::of(*address) == envelope.sender);
-        let Some(address) = address.filter(|address| *address != self.me.address) else { return false };
-        let start = envelope.generation;
+        // A process of another cluster may share a member's ID without being a duplicate.
+        let is_foreign =
+            self.has_moved(sender) && !self.membership.is_same_cluster(now, sender.address, start, theirs);
+        (sender.id != self.me.id && sender.address != self.me.address)
+            && (is_foreign || self.has_no_incumbent(now, sender, start, outbox))
+            && (is_foreign || self.is_proven(now, datagram, (sender, start), outbox))
+            && self.is_same_cluster(now, datagram, (sender, start), theirs, outbox)
+            && self.may_have_own_id(sender, start, outbox)
+    }
+
+    /// Whether the sender sends from its advertised address or has answered a challenge there. Challenges it otherwise.
+    fn is_proven(
+        &mut self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        (sender, start): (Name, Generation),
+        outbox: &mut Outbox,
+    ) -> bool {
+        let address = sender.address;
         let is_at_address = || self.node.is_at(address, datagram);
-        let is_known = match self.peers.get(&address) {
+        let is_known = match self.peers.get(&sender.id) {
             Some(peer) => peer.knows(start, is_at_address),
             None => is_at_address(),
         };
         if !is_known {
-            let knows = self.membership.latest_start_of(address);
+            let knows = self.membership.latest_start_of(sender.id);
             let outcome = self.applicants.doubt(now, datagram.from, (address, start), knows);
             self.apply_admission(now, datagram.from, outcome, outbox);
         }
@@ -92,23 +105,21 @@ impl Control {
     }
 
     /// Whether the sender belongs to this cluster, rather than to one that reuses a member's address.
-    pub(super) fn is_same_cluster(
+    fn is_same_cluster(
         &mut self,
         now: Instant,
         datagram: &Datagram<'_>,
-        envelope: &Envelope,
+        (sender, start): (Name, Generation),
         theirs: ClusterTag,
-        packet: &[u8],
         outbox: &mut Outbox,
     ) -> bool {
-        if self.admitted.get(&envelope.sender) == Some(&envelope.generation) {
+        if self.admitted.get(&sender.id) == Some(&start) {
             return true;
         }
-        let Some(address) = Membership::sender_of(packet) else { return false };
-        let is_same_cluster = self.membership.is_same_cluster(now, address, envelope.generation, theirs)
+        let is_same_cluster = self.membership.is_same_cluster(now, sender.address, start, theirs)
             || inject!(self.node.replica(), addresses_make_members);
         if is_same_cluster {
-            self.admitted.insert(envelope.sender, envelope.generation);
+            self.admitted.insert(sender.id, start);
         } else {
             let outcome = self.applicants.refuse_foreign(now, datagram.from);
             self.apply_admission(now, datagram.from, outcome, outbox);
@@ -144,7 +155,9 @@ impl Control {
     /// unresponsive, the node starts alone.
     pub(super) fn is_refused(&self, now: Instant) -> bool {
         let is_heard = || self.peers.values().any(|peer| Instant::ZERO < peer.heard_at());
-        let is_listed = |address: &SocketAddr| self.membership.known().contains_key(address);
+        let is_listed = |address: &SocketAddr| {
+            self.membership.is_listed(*address) || self.membership.id_at(*address).is_some()
+        };
         self.applicants.is_refused_by(now, is_listed) && !is_heard()
     }
 }

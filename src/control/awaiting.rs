@@ -1,4 +1,4 @@
-//! The startup barrier after a full cluster restart.
+//! The startup barriers: after a full cluster restart, and `bootstrap-expect` for a new node.
 //!
 //! A member that stopped first and restarts first has stale data. Invariant: it joins only when all members of its last
 //! layouts have answered, a peer has already joined, or `await-members-s` has expired. Waiting nodes answer polls, so the
@@ -6,18 +6,21 @@
 
 use super::Control;
 use crate::cluster::layout::{Layout, replicas_in};
+use crate::cluster::membership::Standing;
 use crate::cluster::{MemberState, Turn};
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::node::persisted_state::PersistedState;
 use crate::outbox::Outbox;
+use crate::peer::Message;
+use crate::peer::greeting::IdMode;
 use crate::replica::state::Join;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
 /// The members that a process waits for before it joins.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) members: BTreeSet<MemberId>,
     until: Instant,
@@ -25,6 +28,24 @@ pub(super) struct Awaited {
     has_data: bool,
     /// When to log the missing members.
     log_wait_at: Instant,
+    /// `bootstrap-expect`; 0 once it is met, or if the process continues a stored cluster.
+    expected: usize,
+    /// When to log that it is not met.
+    log_bootstrap_at: Instant,
+}
+
+impl Awaited {
+    pub(super) fn new(expected: usize, now: Instant) -> Self {
+        let log_at = now + LOG_WAIT_AFTER;
+        Self {
+            members: BTreeSet::new(),
+            until: Instant::ZERO,
+            has_data: false,
+            log_wait_at: log_at,
+            expected,
+            log_bootstrap_at: log_at,
+        }
+    }
 }
 
 /// A wait is logged only after this long, and only if this much of it remains.
@@ -36,7 +57,7 @@ impl Control {
     pub fn recall(&mut self, now: Instant) {
         let persisted = self.node.persisted();
         let layouts = persisted.layouts();
-        let listed = || self.membership.known().keys().map(|address| MemberId::of(*address)).collect();
+        let listed = || self.membership.known().keys().copied().collect();
         let mut members: BTreeSet<MemberId> =
             if layouts.is_empty() { listed() } else { layouts.into_iter().flatten().collect() };
         self.recall_replica_count(&persisted);
@@ -46,16 +67,64 @@ impl Control {
         if inject!(self.node.replica(), startup_barrier_is_skipped) {
             members.clear();
         }
-        let (until, log_wait_at) = (now + self.await_for, now + LOG_WAIT_AFTER);
+        let has_data = persisted != PersistedState::default();
+        let expected = if has_data && !self.identity.is_split_off { 0 } else { self.awaited.expected };
         self.awaited =
-            Awaited { members, until, has_data: persisted != PersistedState::default(), log_wait_at };
-        if !self.awaited.members.is_empty() {
-            self.node.states().advance_join(Join::AwaitingMembers);
-        }
-        if persisted != PersistedState::default() {
+            Awaited { members, until: now + self.await_for, has_data, ..Awaited::new(expected, now) };
+        self.node.states().advance_join(match self.awaited.members.is_empty() {
+            _ if self.is_bootstrapping() => Join::Bootstrapping,
+            true => Join::Discovering,
+            false => Join::AwaitingMembers,
+        });
+        if has_data {
             self.membership.merge_cluster_id(persisted.cluster);
-            self.membership.add_seeds(&persisted.addresses().collect::<Vec<_>>());
-            self.node.recall(now);
+            self.recall_members(now, &persisted);
+            self.node.recall(now, self.identity_to_store());
+        }
+    }
+
+    fn recall_members(&mut self, now: Instant, persisted: &PersistedState) {
+        if !self.identity.is_split_off || inject!(self.node.replica(), separate_clusters_recall_members) {
+            persisted.members().into_iter().for_each(|name| self.membership.recall(now, name));
+            for name in persisted.forgotten() {
+                self.membership.apply_tombstone(now, name, Standing::Forgotten, &mut Vec::new());
+            }
+        }
+        if self.identity.mode == IdMode::InUse {
+            self.membership.withdraw_seeds(now, |_| true);
+        }
+    }
+
+    /// Whether `bootstrap-expect` keeps this node from joining.
+    pub(super) fn is_bootstrapping(&self) -> bool {
+        1 < self.awaited.expected && !inject!(self.node.replica(), bootstrap_expect_is_ignored)
+    }
+
+    /// Ends the bootstrap once a running cluster or enough nodes have answered.
+    fn follow_bootstrap(&mut self, now: Instant, outbox: &mut Outbox) {
+        let view = self.node.view();
+        let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
+        let heard: Vec<_> = alive.filter(|member| Instant::ZERO < member.peer.heard_at()).collect();
+        let (reached, expected) = (heard.len() + 1, self.awaited.expected);
+        if expected <= reached || heard.iter().any(|member| member.peer.member_status().joined) {
+            self.awaited.expected = 0;
+        } else if self.awaited.log_bootstrap_at <= now {
+            self.awaited.log_bootstrap_at = Instant::FAR;
+            let text = format!(
+                "bootstrap-expect: waiting for a running cluster or {expected} nodes; {reached} so far"
+            );
+            outbox.say(Level::Info, "bootstrap", text);
+        }
+    }
+
+    /// Asks the members that gossip has named for their status.
+    pub(super) fn ping_unheard(&self, now: Instant, outbox: &mut Outbox) {
+        let view = self.node.view();
+        for (index, member) in (0..).zip(view.members()).filter(|(index, _)| *index != view.me()) {
+            let is_unheard = member.state == MemberState::Alive && member.peer.heard_at() == Instant::ZERO;
+            if is_unheard && member.peer.take_ping(now, super::ASK_STATUS_EVERY) {
+                self.node.link().send(now, &view, index, &Message::Ping, outbox);
+            }
         }
     }
 
@@ -63,14 +132,21 @@ impl Control {
     pub(super) fn note_cluster(&mut self, now: Instant) {
         if self.node.states().condition().has_joined() {
             self.persisted_at = now;
-            let alive = self.membership.known().iter().filter(|(_, state)| **state == MemberState::Alive);
-            let addresses: Vec<String> = alive.map(|(address, _)| address.to_string()).collect();
-            self.node.note_cluster(now, self.membership.name(), self.replicas, addresses.join("\n"));
+            self.node.note_cluster(now, self.membership.name(), self.replicas, self.identity_to_store());
         }
     }
 
     /// Ends the wait when the cluster is running or the timeout expires.
     pub(super) fn follow_awaited(&mut self, now: Instant, outbox: &mut Outbox) {
+        if self.is_bootstrapping() {
+            return self.follow_bootstrap(now, outbox);
+        }
+        // A withdrawn seed may still be a member of the stored layouts, at another address.
+        let (known, has_data) = (self.membership.known(), self.awaited.has_data);
+        self.awaited.members.retain(|id| match known.get(id).map(|known| known.standing) {
+            Some(Standing::Withdrawn) => has_data,
+            standing => !standing.is_some_and(Standing::is_gone),
+        });
         if self.awaited.members.is_empty() {
             return;
         }
@@ -82,9 +158,17 @@ impl Control {
             is_living |= member.peer.member_status().joined;
             missing.remove(&member.id);
         }
+        // The original cluster's other members never come to a separate one.
+        let has_all_copies = self.identity.is_split_off
+            && self.membership.has_reached_seeds()
+            && view.members().iter().all(|member| {
+                member.id == self.me.id
+                    || member.state != MemberState::Alive
+                    || Instant::ZERO < member.peer.heard_at()
+            });
         if is_living || !self.node.states().condition().is_fenced() {
             self.awaited.members.clear();
-        } else if self.awaited.until <= now {
+        } else if self.awaited.until <= now || has_all_copies {
             self.awaited.members.clear();
             if !missing.is_empty() {
                 self.note_orphans(now, &missing);
@@ -172,9 +256,18 @@ impl Control {
 
     fn names_of(&self, missing: &BTreeSet<MemberId>) -> String {
         const NAMED_MAX: usize = 5;
-        let known = self.membership.known().keys();
-        let known = known.filter(|address| missing.contains(&MemberId::of(**address)));
-        let addresses: Vec<String> = known.take(NAMED_MAX).map(ToString::to_string).collect();
+        let name = |id: &MemberId| match self
+            .membership
+            .known()
+            .get(id)
+            .filter(|known| !known.standing.is_removed())
+        {
+            Some(known) => known.name.address.to_string(),
+            None => id.to_string(),
+        };
+        let mut addresses: Vec<String> = missing.iter().map(name).collect();
+        addresses.sort_unstable();
+        addresses.truncate(NAMED_MAX);
         let (count, plural) = (missing.len(), if missing.len() == 1 { "" } else { "s" });
         let more = if addresses.len() < count { " …" } else { "" };
         format!("{count} member{plural} ({}{more})", addresses.join(", "))

@@ -6,12 +6,13 @@
 
 use super::Control;
 use crate::cluster::MemberState;
+use crate::cluster::membership::{Known, Name, Standing};
 use crate::events::Level;
+use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 /// Membership changes of one kind within this window share a line.
 const COALESCE_WINDOW: Duration = Duration::from_secs(1);
@@ -32,6 +33,8 @@ enum MemberChange {
     Evicted,
     Back,
     Left,
+    Moved,
+    Forgotten,
     Ejected,
     Readmitted,
 }
@@ -50,6 +53,8 @@ impl MemberChange {
             ),
             Self::Back => (Level::Info, "member-back", "is back", "are back"),
             Self::Left => (Level::Info, "member-left", "has left the cluster", "have left the cluster"),
+            Self::Moved => (Level::Info, "member-moved", "has a new address", "have new addresses"),
+            Self::Forgotten => (Level::Info, "member-forgotten", "was forgotten", "were forgotten"),
             Self::Ejected => (
                 Level::Warn,
                 "member-late",
@@ -64,8 +69,10 @@ impl MemberChange {
 }
 
 /// A member's state at the last poll.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct MemberSnapshot {
+    name: Name,
+    is_forgotten: bool,
     is_down: bool,
     is_evicted: bool,
     is_leaving: bool,
@@ -85,7 +92,7 @@ struct CatchUp {
 /// The last snapshot and the events that wait to be logged.
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
-    members: BTreeMap<SocketAddr, MemberSnapshot>,
+    members: BTreeMap<MemberId, MemberSnapshot>,
     /// Per kind of change: when it was last logged, and the members still to log.
     pending: BTreeMap<MemberChange, (Instant, Vec<String>)>,
     has_joined: bool,
@@ -136,42 +143,48 @@ impl Control {
 
     /// Members that are alive, and all that are known, this node included.
     fn count_alive(&self) -> (usize, usize) {
-        let known = self.membership.known();
-        let alive = known.values().filter(|state| **state == MemberState::Alive).count();
-        (alive + 1, known.len() + 1)
+        let known = self.membership.known().values().filter(|known| !known.standing.is_removed());
+        (known.clone().filter(|known| known.state == MemberState::Alive).count() + 1, known.count() + 1)
     }
 
-    fn members_now(&self, now: Instant) -> BTreeMap<SocketAddr, MemberSnapshot> {
-        let snapshot = |(address, state): (&SocketAddr, &MemberState)| {
-            let status = self.peers.get(address).map(|peer| peer.member_status()).unwrap_or_default();
-            let is_evicted = match state {
-                MemberState::Alive => false,
-                MemberState::Down(since) => self.forget_after < now.since(*since),
+    fn members_now(&self, now: Instant) -> BTreeMap<MemberId, MemberSnapshot> {
+        let snapshot = |&Known { name, state, standing }: &Known| {
+            let status = self.peers.get(&name.id).map(|peer| peer.member_status()).unwrap_or_default();
+            let snapshot = MemberSnapshot {
+                name,
+                is_forgotten: standing == Standing::Forgotten,
+                is_down: state != MemberState::Alive,
+                is_evicted: matches!(state, MemberState::Down(since) if self.forget_after < now.since(since)),
+                is_leaving: status.leaving || standing.is_gone(),
+                is_ejected: status.ejected,
             };
-            let is_down = *state != MemberState::Alive;
-            (
-                *address,
-                MemberSnapshot {
-                    is_down,
-                    is_evicted,
-                    is_leaving: status.leaving,
-                    is_ejected: status.ejected,
-                },
-            )
+            (name.id, snapshot)
         };
-        self.membership.known().iter().map(snapshot).collect()
+        self.membership
+            .known()
+            .values()
+            .filter(|known| known.standing != Standing::Withdrawn)
+            .map(snapshot)
+            .collect()
     }
 
     fn compare_members(&self, now: Instant, event_log: &mut EventLog) {
         let current = self.members_now(now);
-        for (address, is) in &current {
-            let Some(was) = event_log.members.get(address).copied() else {
+        for (id, is) in &current {
+            let Some(was) = event_log.members.get(id).copied() else {
                 if !is.is_down {
-                    event_log.enqueue(MemberChange::Joined, self.name_of(*address));
+                    event_log.enqueue(MemberChange::Joined, label(is.name));
                 }
                 continue;
             };
+            if was.name.address != is.name.address {
+                event_log
+                    .enqueue(MemberChange::Moved, format!("{} (was {})", is.name.address, was.name.address));
+            }
             let change = match (was, *is) {
+                (MemberSnapshot { is_forgotten: false, .. }, MemberSnapshot { is_forgotten: true, .. }) => {
+                    MemberChange::Forgotten
+                }
                 (
                     MemberSnapshot { is_down: false, .. },
                     MemberSnapshot { is_down: true, is_leaving: true, .. },
@@ -196,17 +209,9 @@ impl Control {
                 ) => MemberChange::Readmitted,
                 _ => continue,
             };
-            event_log.enqueue(change, self.name_of(*address));
+            event_log.enqueue(change, label(is.name));
         }
         event_log.members = current;
-    }
-
-    /// A member's address, and its site if it has one.
-    fn name_of(&self, address: SocketAddr) -> String {
-        match self.membership.sites().get(&address).filter(|site| !site.is_none()) {
-            Some(site) => format!("{address} ({site})"),
-            None => address.to_string(),
-        }
     }
 
     fn compare_self(&self, now: Instant, event_log: &mut EventLog, outbox: &mut Outbox) {
@@ -253,6 +258,11 @@ impl Control {
     }
 }
 
+/// A member's address, and its site if it has one.
+fn label(Name { address, site, .. }: Name) -> String {
+    if site.is_none() { address.to_string() } else { format!("{address} ({site})") }
+}
+
 impl EventLog {
     fn enqueue(&mut self, change: MemberChange, member: String) {
         self.pending.entry(change).or_default().1.push(member);
@@ -286,6 +296,7 @@ impl EventLog {
                 continue;
             }
             let (level, name, one, several) = change.description();
+            members.sort_unstable();
             let more = members.len().saturating_sub(NAMED_MAX);
             let named = members[..members.len() - more].join(", ");
             let text = match members.len() {

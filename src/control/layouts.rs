@@ -4,14 +4,13 @@
 
 use super::Control;
 use crate::cluster::layout::{Layout, Layouts, replicas_as_id};
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Known, Membership};
 use crate::cluster::{ClusterView, Member, MemberState, Peer};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl Control {
@@ -22,17 +21,18 @@ impl Control {
         self.followed = self.membership.changes();
         let mut has_changed = is_news && self.published != *known;
         if has_changed {
-            let was_alive = |address: &SocketAddr| self.published.get(address) == Some(&MemberState::Alive);
-            let is_lost = |(address, state): &(&SocketAddr, &MemberState)| {
-                matches!(state, MemberState::Down(_)) && was_alive(address)
+            let was_alive =
+                |id| self.published.get(id).is_some_and(|known| known.state == MemberState::Alive);
+            let is_lost = |(id, known): &(_, &Known)| {
+                known.state != MemberState::Alive && !known.standing.is_removed() && was_alive(*id)
             };
             outbox.count_many(Metric::MembersLost, known.iter().filter(is_lost).count() as u64);
         }
         has_changed |= self.adopt_received_layouts(now);
         if !self.unplaced.is_empty() {
             let gap_at = self.node.states().resumed_at();
-            for (address, _) in self.peers.iter().filter(|(_, peer)| gap_at < peer.heard_at()) {
-                self.unplaced.remove(&MemberId::of(*address));
+            for (id, _) in self.peers.iter().filter(|(_, peer)| gap_at < peer.heard_at()) {
+                self.unplaced.remove(id);
             }
         }
         // Computing all member ids and lists costs more than the rest of a tick, so do it only after a change.
@@ -56,18 +56,15 @@ impl Control {
     /// Whether to place each known member, and lastly this node. Excludes members that are leaving, have left or have been
     /// down for too long.
     fn which_hold_data(&self, now: Instant) -> Vec<bool> {
-        let is_placed = |(address, state): (&SocketAddr, &MemberState)| {
-            let peer = self.peers.get(address);
-            let is_gone = match state {
+        let is_placed = |(id, known): (&MemberId, &Known)| {
+            let is_evicted = match known.state {
                 MemberState::Alive => false,
-                MemberState::Down(since) => self.forget_after < now.since(*since),
+                MemberState::Down(since) => self.forget_after < now.since(since),
             };
-            let is_unplaced = !self.unplaced.is_empty() && self.unplaced.contains(&MemberId::of(*address));
-            let is_awaited =
-                || !self.awaited.members.is_empty() && self.awaited.members.contains(&MemberId::of(*address));
-            (!is_gone || is_awaited())
-                && !is_unplaced
-                && !peer.is_some_and(|peer| peer.member_status().leaving)
+            (!is_evicted || self.awaited.members.contains(id))
+                && !known.standing.is_gone()
+                && !self.unplaced.contains(id)
+                && !self.peers.get(id).is_some_and(|peer| peer.member_status().leaving)
         };
         let known = self.membership.known().iter().map(is_placed);
         known.chain(std::iter::once(!self.node.is_leaving())).collect()
@@ -77,7 +74,7 @@ impl Control {
     fn placed(&self) -> BTreeSet<MemberId> {
         let known =
             self.membership.known().keys().zip(&self.held_data).filter(|(_, holds_data)| **holds_data);
-        let mut placed: BTreeSet<MemberId> = known.map(|(address, _)| MemberId::of(*address)).collect();
+        let mut placed: BTreeSet<MemberId> = known.map(|(id, _)| *id).collect();
         if placed.is_empty() && self.announce_leave_until.is_none() {
             // All other members want to leave as well, or are gone: one must keep the data.
             let _ = self.node.cancel_leave();
@@ -151,7 +148,7 @@ impl Control {
 
     /// Excludes the members that a better-informed peer does not place.
     fn unplace_others(&mut self, placed: &[MemberId]) {
-        let known = self.membership.known().keys().map(|address| MemberId::of(*address));
+        let known = self.membership.known().keys().copied();
         self.unplaced.extend(known.filter(|id| !placed.contains(id)));
     }
 
@@ -182,22 +179,25 @@ impl Control {
 }
 
 pub(super) fn site_numbers(membership: &Membership) -> BTreeMap<MemberId, u64> {
-    let sites = membership.sites().iter();
-    sites.map(|(address, site)| (MemberId::of(*address), site.number())).collect()
+    let names = membership.known().values().map(|known| known.name).chain([membership.own_name()]);
+    names.filter(|name| !name.site.is_none()).map(|name| (name.id, name.site.number())).collect()
 }
 
 pub(super) fn view_of(
     me: &Member,
     membership: &Membership,
-    peers: &mut BTreeMap<SocketAddr, Arc<Peer>>,
+    peers: &mut BTreeMap<MemberId, Arc<Peer>>,
     layouts: &Layouts,
 ) -> ClusterView {
     let mut members = vec![me.clone()];
-    members.extend(membership.known().iter().map(|(address, state)| Member {
-        id: MemberId::of(*address),
-        address: *address,
-        state: *state,
-        peer: Arc::clone(peers.entry(*address).or_default()),
-    }));
+    // A table that names an unknown member would take the next one for its replica.
+    let in_use = || [layouts.current()].into_iter().chain(layouts.previous()).chain(layouts.retired());
+    for (id, known) in membership.known() {
+        if !known.standing.is_removed() || in_use().any(|layout| layout.ids().contains(id)) {
+            let peer = Arc::clone(peers.entry(*id).or_default());
+            peer.set_gone(known.standing.is_gone());
+            members.push(Member { id: *id, address: known.name.address, state: known.state, peer });
+        }
+    }
     ClusterView::new(members, me.id, layouts)
 }

@@ -53,8 +53,7 @@ impl Control {
         }
         let will_adopt = count_of(self.node.replicas_change()) == theirs && greeting.asks != 0;
         if will_adopt {
-            let answer =
-                Greeting { answers: greeting.asks, ..Greeting::new(self.me.address, self.generation) };
+            let answer = Greeting { answers: greeting.asks, ..self.applicants.greeting() };
             self.greet(from, &answer, outbox);
         }
         will_adopt

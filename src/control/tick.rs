@@ -55,7 +55,10 @@ impl Control {
                 self.ticked_at = now;
                 self.note_unreachable(now, outbox);
                 self.note_isolation(now, outbox);
+                self.follow_id_mode(now, outbox);
                 self.follow_awaited(now, outbox);
+                self.review_challenges(now, outbox);
+                self.bury_members(now, outbox);
                 Step::CatchUp
             }
             Step::CatchUp => {

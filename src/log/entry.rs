@@ -16,6 +16,8 @@ const GONE: u8 = 2;
 const FORGOTTEN: u8 = 3;
 const DONE: u8 = 4;
 const CLUSTER: u8 = 5;
+/// The same fields, in an entry that release `5895255` must not skip.
+const CLUSTER_WITH_OWN_IDS: u8 = 6;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
@@ -81,6 +83,8 @@ pub enum Entry<'a> {
         incomplete: &'a [u8],
         /// More state, encoded by the node; empty in logs of release `5895255`.
         extension: &'a [u8],
+        /// Member IDs differ from addresses, so release `5895255` must refuse the log.
+        has_own_ids: bool,
     },
 }
 
@@ -138,6 +142,7 @@ impl<'a> Entry<'a> {
                 swept,
                 incomplete,
                 extension,
+                has_own_ids,
             } => {
                 out.extend_from_slice(&name.to_le_bytes());
                 out.extend_from_slice(&me.to_le_bytes());
@@ -147,7 +152,7 @@ impl<'a> Entry<'a> {
                     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
                     out.extend_from_slice(bytes);
                 }
-                (CLUSTER, OPTIONAL | EXTENDED)
+                if has_own_ids { (CLUSTER_WITH_OWN_IDS, EXTENDED) } else { (CLUSTER, OPTIONAL | EXTENDED) }
             }
         };
         let units = (out.len() - start).div_ceil(UNIT_BYTES);
@@ -172,7 +177,7 @@ impl<'a> Entry<'a> {
             GONE => take_key(&mut fields).map(|key| Self::Gone { key }),
             FORGOTTEN => Self::decode_forgotten(&mut fields),
             DONE => Self::decode_done(&mut fields),
-            CLUSTER => Self::decode_cluster(flags, &mut fields),
+            CLUSTER | CLUSTER_WITH_OWN_IDS => Self::decode_cluster(kind != CLUSTER, flags, &mut fields),
             _ if flags & OPTIONAL != 0 => return Ok(None),
             _ => return Err(Unreadable::Unknown),
         };
@@ -202,14 +207,25 @@ impl<'a> Entry<'a> {
         Some(Self::Done { request, time, status })
     }
 
-    fn decode_cluster(flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
+    fn decode_cluster(has_own_ids: bool, flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
         let (name, me, [replaced]) = (take_u64(fields)?, take_u64(fields)?, take(fields)?);
         let swept = take_u64(fields)?;
         let (lists, addresses) = (take_bytes(fields)?, take_bytes(fields)?);
         let addresses = std::str::from_utf8(addresses).ok()?;
         let (departed, incomplete) = (take_bytes(fields)?, take_bytes(fields)?);
         let extension = if flags & EXTENDED == 0 { &[] } else { take_bytes(fields)? };
-        Some(Self::Cluster { name, me, replaced, lists, addresses, departed, swept, incomplete, extension })
+        Some(Self::Cluster {
+            name,
+            me,
+            replaced,
+            lists,
+            addresses,
+            departed,
+            swept,
+            incomplete,
+            extension,
+            has_own_ids,
+        })
     }
 }
 
@@ -265,6 +281,7 @@ mod tests {
             Entry::Forgotten { partitions_log2: 11, partition: 2_047 },
             Entry::Done { request: RequestKey(u128::MAX), time: 1, status: 2 },
             Entry::Cluster {
+                has_own_ids: true,
                 name: 6,
                 me: 7,
                 replaced: 1,
@@ -298,5 +315,27 @@ mod tests {
         assert_eq!(decode(200, 0), Err(Unreadable::Unknown));
         assert_eq!(decode(RECORD, 0), Err(Unreadable::Malformed));
         assert_eq!(Entry::decode(&mut &[0_u8; 8][..]), Err(Unreadable::Malformed));
+    }
+
+    #[test]
+    fn a_reader_that_does_not_know_own_ids_cannot_skip_them() {
+        for has_own_ids in [false, true] {
+            let (none, mut bytes) = (&[][..], Vec::new());
+            let (lists, departed, incomplete, extension) = (none, none, none, none);
+            Entry::Cluster {
+                name: 1,
+                me: 2,
+                replaced: 0,
+                lists,
+                addresses: "",
+                departed,
+                swept: 0,
+                incomplete,
+                extension,
+                has_own_ids,
+            }
+            .encode(&mut bytes);
+            assert_eq!((bytes[2] == CLUSTER, bytes[3] & OPTIONAL != 0), (!has_own_ids, !has_own_ids));
+        }
     }
 }

@@ -226,6 +226,35 @@ pub fn load(slots: &mut dyn Slots, log: &Log, apply: Apply<'_>) -> Result<Option
     Ok(Some(loaded))
 }
 
+/// Hands the newest cluster entry to `apply`, reading backwards and only as far as needed. Returns the log's ID, or `None`
+/// if nothing was ever written.
+///
+/// # Errors
+/// [`Damage`] in the part that was read.
+pub fn read_cluster_entry(
+    slots: &mut dyn Slots,
+    apply: &mut dyn FnMut(&Entry<'_>),
+) -> Result<Option<u64>, Damage> {
+    let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
+    let Some((mut segment, said, _)) = catalogue.find_newest(slots)? else { return Ok(None) };
+    catalogue.chain(said.first, segment.head.segment)?;
+    loop {
+        let mut newest = None;
+        for (_, _, mut entries) in segment.batches() {
+            while !entries.is_empty() {
+                let entry = Entry::decode(&mut entries)
+                    .map_err(|source| Damage::Undecodable { slot: segment.slot, source })?;
+                newest = entry.filter(|entry| matches!(entry, Entry::Cluster { .. })).or(newest);
+            }
+        }
+        if newest.is_some() || segment.head.segment <= said.first {
+            newest.iter().for_each(apply);
+            return Ok(Some(segment.head.log));
+        }
+        segment = read_segment(slots, catalogue.segments[&(segment.head.segment - 1)], segment.bytes)?;
+    }
+}
+
 /// Reads a segment into the memory of an earlier one.
 fn read_segment(
     slots: &mut dyn Slots,

@@ -22,7 +22,7 @@ mod writer;
 
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
-pub use load::{Apply, Damage, Loaded, ReplayError, Slots, load, slot_name};
+pub use load::{Apply, Damage, Loaded, ReplayError, Slots, load, read_cluster_entry, slot_name};
 pub use salvage::{Salvaged, salvage};
 pub use writer::{Outcome, Task, Times, Writer};
 

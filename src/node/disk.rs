@@ -6,7 +6,7 @@
 use super::Node;
 use super::persisted_state::PersistedState;
 use crate::ids::RequestKey;
-use crate::log::{Damage, Entry, Log, Outcome, Slots, Task, Times, Writer, load};
+use crate::log::{Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, load};
 pub use crate::replica::restore::Hands;
 use crate::requests::shared::reply_cache::Progress;
 use crate::storage::Cursor;
@@ -34,6 +34,8 @@ pub struct DiskPlane {
     compacting: Option<(u64, u16, Cursor)>,
     /// When the log was last told that the node is there.
     seen_at: Instant,
+    /// The log's end at that time.
+    seen_offset: u64,
 }
 
 /// What a start of a node needs beside its log.
@@ -131,7 +133,7 @@ impl DiskPlane {
             None => Writer::begin(&log, (id, slots.count()), now, times),
         };
         *node.persisted.lock() = persisted;
-        Ok(Self { node, log, writer, compacting: None, seen_at: now })
+        Ok(Self { node, log, writer, compacting: None, seen_at: now, seen_offset: 0 })
     }
 
     /// Whether what was restored is fsynced and the log can be appended to.
@@ -171,8 +173,11 @@ impl DiskPlane {
         self.compact(now);
         self.log.note_compacting(self.compacting.is_some() || self.writer.is_releasing());
         // What is on the disk counts only if the node was there lately, also when nobody writes.
-        if self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at) && !self.log.is_read_only() {
-            self.seen_at = now;
+        let is_due = self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at);
+        // The next process reads backwards to the newest cluster entry before it replays the log.
+        let is_buried = self.seen_offset + SEGMENT_BYTES as u64 <= self.log.end();
+        if (is_due || is_buried) && !self.log.is_read_only() {
+            (self.seen_at, self.seen_offset) = (now, self.log.end());
             self.node.note_presence(now);
         }
         self.writer.next_task(now, &self.log)
@@ -239,6 +244,7 @@ mod tests {
     fn start_with(config: &Config, disk: &mut Disk, now: Instant) -> Result<(Arc<Node>, DiskPlane), Damage> {
         let log = Arc::new(Log::new(1 << 20, config.partitions_log2));
         let boot = Boot {
+            identity: Default::default(),
             client_keys: Vec::new(),
             now,
             pid: 1,

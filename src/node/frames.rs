@@ -10,7 +10,7 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{Message, NOTICES_SINCE, Write};
+use crate::peer::{Message, NOTICES_SINCE, OWN_IDS_SINCE, Write};
 use crate::replica::anti_entropy::Since;
 use crate::requests::Roles;
 use crate::requests::shared::reply_cache::RequestId;
@@ -39,7 +39,8 @@ impl Node {
             return turn.outbox.count(Metric::PeerUnknown);
         };
         let member = turn.view.member(from);
-        let (peer, is_home) = (&member.peer, || self.is_at(member.address, datagram));
+        let peer = &member.peer;
+        let is_home = || self.is_at(member.address, datagram) && self.admits_release(envelope.newest);
         let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
         let accepted =
             peer.accept(FrameLane::Peer, &envelope, is_home, received_at, turn.now, self.stale_after);
@@ -78,6 +79,11 @@ impl Node {
         if view.member(from).peer.take_ping(now, self.suspect_after / 4) {
             self.link.send(now, view, from, &Message::Ping, outbox);
         }
+    }
+
+    /// Whether a process with this newest frame version may be a member.
+    pub(crate) fn admits_release(&self, newest: u8) -> bool {
+        OWN_IDS_SINCE <= newest || !self.needs_own_ids()
     }
 
     /// Whether a datagram comes from its sender's advertised address.

@@ -166,6 +166,7 @@ impl Node {
     }
 
     fn review_orphans(&self, turn: &Turn<'_>) {
+        let mut returned: Vec<MemberId> = self.persisted.lock().forgotten().map(|name| name.id).collect();
         let reports = self.reports.lock();
         let has_handed_off = |member: &Member| match reports.of(member.id) {
             Some(report) => !report.has_leftovers,
@@ -174,8 +175,7 @@ impl Node {
         let has_returned = |member: &&Member| {
             member.has_left() || (turn.view.is_settled() && is_back(member) && has_handed_off(member))
         };
-        let returned: Vec<MemberId> =
-            turn.view.members().iter().filter(has_returned).map(|member| member.id).collect();
+        returned.extend(turn.view.members().iter().filter(has_returned).map(|member| member.id));
         drop(reports);
         let expired_before = self.clock().time_at(turn.now - self.comes_back_within());
         self.replica.completeness.review_orphans(&returned, expired_before.as_nanos());

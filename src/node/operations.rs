@@ -3,7 +3,6 @@
 use super::Node;
 use super::capacity::Shortfall;
 use crate::cluster::REPLICAS_MAX;
-use crate::ids::MemberId;
 use crate::replica::state::Leave;
 use crate::time::Instant;
 use std::fmt;
@@ -107,7 +106,8 @@ impl Node {
         if !(0..view.members().len() as u16).any(stays) {
             return Err(Refusal::LastMember);
         }
-        let is_obstacle = |member: &SocketAddr| MemberId::of(*member) != self.me && !self.is_leaving();
+        let is_obstacle =
+            |member: &SocketAddr| *member != view.member(view.me()).address && !self.is_leaving();
         if let Some(member) = self.wiped_replica().filter(is_obstacle) {
             return Err(Refusal::Wiped(member));
         }

@@ -1,17 +1,19 @@
 //! The cluster state that a node persists in its log for its next process. All times are cluster time.
 
+use super::identity::StoredIdentity;
 use super::sweep::is_back;
 use super::{Node, ReceivedLayouts};
+use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
-use crate::log::Entry;
+use crate::log::{Damage, Entry, Slots, read_cluster_entry};
+use crate::peer::greeting::IdMode;
 use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::state::Directory;
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 /// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
@@ -24,13 +26,13 @@ pub struct PersistedState {
     pub until: Instant,
     /// The cluster's ID.
     pub cluster: u64,
-    /// This node's ID. It may have another address now.
+    /// The ID under which the layouts list this node's data.
     pub me: MemberId,
     /// How many layouts were being replaced.
     pub replaced: u8,
     /// Members that held data, the layout in force first ([`MemberLists`]).
     pub lists: Vec<u8>,
-    /// Addresses of the live members, one per line.
+    /// Addresses of the live members, one per line, for release `5895255`.
     pub addresses: String,
     /// Absent members, and the last contact with each; zero if there was none.
     pub departed: BTreeMap<MemberId, Instant>,
@@ -40,6 +42,8 @@ pub struct PersistedState {
     pub(super) incomplete: PartitionSet,
     /// `None` in a log of release `5895255`.
     pub extension: Option<Extension>,
+    /// Encoded after the extension; `None` in older logs.
+    pub identity: Option<StoredIdentity>,
 }
 
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
@@ -64,6 +68,22 @@ pub struct Extension {
 }
 
 impl PersistedState {
+    /// Reads the newest state, without `until`, and the log's ID. It does not replay the log.
+    ///
+    /// # Errors
+    /// The log is damaged.
+    pub fn peek(slots: &mut dyn Slots) -> Result<Option<(Self, u64)>, Damage> {
+        let mut state = Self::default();
+        let log_id = read_cluster_entry(slots, &mut |entry| state.learn(entry))?;
+        Ok(log_id.map(|log_id| (state, log_id)))
+    }
+
+    /// The member ID of the process that wrote it.
+    #[must_use]
+    pub fn id(&self) -> MemberId {
+        self.identity.as_ref().map_or(self.me, |stored| stored.name.id)
+    }
+
     /// Takes the state from a log entry, if it has any.
     pub fn learn(&mut self, entry: &Entry<'_>) {
         if let Entry::Cluster {
@@ -76,8 +96,10 @@ impl PersistedState {
             swept,
             incomplete,
             extension,
+            has_own_ids: _,
         } = *entry
         {
+            let (extension, identity) = postcard::take_from_bytes(extension).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -95,7 +117,8 @@ impl PersistedState {
                 departed: pairs.map(|[id, at]| (MemberId(id), Instant::from_nanos(at))).collect(),
                 swept,
                 incomplete: PartitionSet::from_bytes(incomplete),
-                extension: postcard::from_bytes(extension).ok().flatten(),
+                extension,
+                identity: postcard::from_bytes(identity).ok().flatten(),
             };
         }
     }
@@ -108,9 +131,17 @@ impl PersistedState {
         lists
     }
 
-    /// Addresses of the members that were alive.
-    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
-        self.addresses.lines().filter_map(|line| line.parse().ok())
+    /// The members that were alive or placed.
+    #[must_use]
+    pub fn members(&self) -> Vec<Name> {
+        let derived =
+            || self.addresses.lines().filter_map(|line| Some(Name::at(line.parse().ok()?, 0))).collect();
+        self.identity.as_ref().map_or_else(derived, |stored| stored.members.clone())
+    }
+
+    /// The tombstones of the members that an operator has forgotten.
+    pub fn forgotten(&self) -> impl Iterator<Item = Name> + '_ {
+        self.identity.iter().flat_map(|stored| stored.forgotten.iter().copied())
     }
 
     fn limit_departed(&mut self) {
@@ -146,13 +177,20 @@ impl Node {
             departed: &departed.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
             swept: persisted.swept,
             incomplete: persisted.incomplete.as_bytes(),
-            extension: &postcard::to_extend(&persisted.extension, Vec::new())
+            extension: &postcard::to_extend(&(&persisted.extension, &persisted.identity), Vec::new())
                 .expect("a vector takes any length"),
+            has_own_ids: persisted.identity.as_ref().is_some_and(|stored| stored.mode == IdMode::InUse),
         });
     }
 
     /// Updates the state, and persists it if it has changed.
-    pub(crate) fn note_cluster(&self, now: Instant, cluster: u64, founding_count: usize, addresses: String) {
+    pub(crate) fn note_cluster(
+        &self,
+        now: Instant,
+        cluster: u64,
+        founding_count: usize,
+        identity: StoredIdentity,
+    ) {
         let (view, time) = (self.view.load(), self.clock().latest(now).as_nanos());
         let (origins, is_current) = (self.replica.completeness.origins(), self.is_current());
         let mut stored = self.persisted.lock();
@@ -168,10 +206,16 @@ impl Node {
         extension.complete = group_by_origin(origins);
         extension.partitions = view.partitions();
         extension.orphans = self.replica.completeness.orphans();
-        (persisted.cluster, persisted.addresses) = (cluster, addresses);
+        let alive =
+            view.members().iter().filter(|member| member.id != self.me && member.state == MemberState::Alive);
+        let addresses: Vec<String> = alive.map(|member| member.address.to_string()).collect();
+        (persisted.cluster, persisted.addresses, persisted.identity) =
+            (cluster, addresses.join("\n"), Some(identity));
         (persisted.replaced, persisted.lists) = (view.replaced(), view.layout_lists().to_vec());
-        // After a move its former ID is still on the lists for a while. The next process must not wait for that one.
-        if !persisted.layouts().iter().flatten().any(|id| *id == persisted.me) {
+        // After a change of ID the former one is still on the lists for a while. The next process must not wait for that one,
+        // unless another node has it now.
+        let is_taken = view.index_of(persisted.me).is_some_and(|index| is_back(view.member(index)));
+        if is_taken || !persisted.layouts().iter().flatten().any(|id| *id == persisted.me) {
             persisted.me = self.me;
         }
         self.note_departures(&view, &mut persisted);
@@ -190,6 +234,12 @@ impl Node {
     }
 
     fn note_departures(&self, view: &ClusterView, persisted: &mut PersistedState) {
+        // Most are not in the view any more.
+        for name in persisted.forgotten().collect::<Vec<_>>() {
+            if !inject!(self.replica, forgotten_members_hold_gc) {
+                persisted.departed.remove(&name.id);
+            }
+        }
         for member in view.members() {
             if is_back(member) || member.has_left() {
                 persisted.departed.remove(&member.id);
@@ -216,8 +266,9 @@ impl Node {
     }
 
     /// Continues from the state of the previous process.
-    pub(crate) fn recall(&self, now: Instant) {
+    pub(crate) fn recall(&self, now: Instant, identity: StoredIdentity) {
         let mut persisted = self.persisted.lock();
+        persisted.identity = Some(identity);
         let held = self.replica.partitions_held();
         self.clock().advance_to(persisted.until, now);
         let is_verified = held.is_empty() || inject!(self.replica, outdated_directory_is_trusted);

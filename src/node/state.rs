@@ -124,11 +124,13 @@ impl Node {
     pub fn unready(&self) -> Option<String> {
         self.note_synced();
         let reason = match self.states.condition().unready() {
+            Some(Unready::Left) => "left the cluster",
             Some(Unready::Leaving) => "leaving: handing off data to the other members",
             _ if self.replica.log_state().is_some_and(|log| log.is_detached) => {
                 "read-only: its data directory or a slot is missing or was replaced"
             }
             Some(Unready::Refused) => "refused by the cluster; see this node's log for the reason",
+            Some(Unready::Bootstrapping) => "waiting for a running cluster or bootstrap-expect nodes",
             Some(Unready::AwaitingMembers) => "waiting for members that may have newer data",
             Some(Unready::Discovering) => "joining: discovering members",
             Some(Unready::Ejected) => "standing aside: peers report this node as slow",

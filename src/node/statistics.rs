@@ -122,6 +122,8 @@ impl Node {
             "within_limit": clock.is_within_limit,
             "cluster_time_ahead_ms": clock.cluster_ahead_ms,
         });
+        stats["id"] = self.me.to_string().into();
+        stats["rollback_possible"] = (!self.needs_own_ids()).into();
         stats["version"] = env!("CARGO_PKG_VERSION").into();
         stats["latency_log2_ns"] = latency_buckets(metrics).into();
         // Truncated JSON is invalid, so the lists get only the remaining space.
@@ -143,7 +145,12 @@ impl Node {
         let one = |(member, since): (&Member, Instant)| {
             // Unknown for a member that was never seen.
             let seconds = (since != Instant::ZERO).then(|| now.since(since).as_secs());
-            serde_json::json!({ "address": member.address.to_string(), "seconds": seconds, "left": member.has_left() })
+            serde_json::json!({
+                "address": member.address.to_string(),
+                "id": member.id.to_string(),
+                "seconds": seconds,
+                "left": member.has_left(),
+            })
         };
         members.map(one).collect()
     }

@@ -13,8 +13,11 @@
 //! where they are not known. The check is a sum, so that a damaged greeting is none; the tag is made with the cluster's
 //! key, so that one from a stranger is known for what it is.
 
+mod id_report;
+
 use super::{FrameVersions, GOSSIP_MAGIC, TAG_BYTES, TAG_FROM, VERSION_AT, length_of};
-use crate::ids::Generation;
+use crate::ids::{Generation, MemberId};
+pub use id_report::{IdMode, IdReport};
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::fmt::Write as _;
 use std::hash::Hasher;
@@ -33,6 +36,8 @@ const CHECKED_FROM: usize = TAG_FROM + CHECK_BYTES;
 const TEXT_FROM: usize = CHECKED_FROM + TAG_BYTES;
 /// Longest value that is read: it is shown to users.
 const VALUE_BYTES_MAX: usize = 64;
+/// The shared setting that only a separate cluster has.
+const SEPARATE_CLUSTER: &str = "separate-cluster";
 
 /// The replica count that the cluster was founded with, which is part of the frame key for good. It starts as the `replicas`
 /// setting; a node that was started with the cluster's current count corrects it. All clones share the value.
@@ -100,6 +105,22 @@ impl Accord {
         Self { frame_versions, ..self }
     }
 
+    /// The same process in the separate cluster of this name, whose frame keys differ from all others. Empty for none.
+    #[must_use]
+    pub fn separated(mut self, name: &str) -> Self {
+        self.settings.retain(|(setting, _)| *setting != SEPARATE_CLUSTER);
+        self.settings.extend((!name.is_empty()).then(|| (SEPARATE_CLUSTER, name.to_owned())));
+        self
+    }
+
+    /// The separate-cluster names of a greeting's sender and of this process, if they differ.
+    #[must_use]
+    pub fn separation<'a>(&'a self, greeting: &'a Greeting) -> Option<[&'a str; 2]> {
+        let there = greeting.settings.iter().find(|(name, _)| name == SEPARATE_CLUSTER).map(|(_, it)| it);
+        let here = self.settings.iter().find(|(name, _)| *name == SEPARATE_CLUSTER).map(|(_, it)| it);
+        (there != here).then(|| [there, here].map(|name| name.map_or("not set", String::as_str)))
+    }
+
     /// The versions of frames that the process speaks.
     #[must_use]
     pub fn frame_versions(&self) -> FrameVersions {
@@ -165,6 +186,9 @@ impl Accord {
             return Some("cluster-key-file: the cluster keys differ".into());
         }
         let (theirs, own) = (greeting.frame_versions, self.frame_versions);
+        if let Some([there, here]) = self.separation(greeting) {
+            return Some(format!("{SEPARATE_CLUSTER} is {there} there and {here} here"));
+        }
         if !theirs.fit(own) {
             return Some(format!("the peer supports frame {theirs}, this node {own}"));
         }
@@ -194,6 +218,10 @@ fn tag_of(cluster_key: &[u8; 32], text: &[u8]) -> [u8; TAG_BYTES] {
 pub struct Greeting {
     /// Where others reach it, as it says.
     pub address: SocketAddr,
+    /// Its member ID.
+    pub id: MemberId,
+    /// What it adds to a claim, or to an answer about an ID.
+    pub report: IdReport,
     /// Which start of it.
     pub start: Generation,
     /// The versions of frames that it speaks. Those of this process to be written: the accord has them.
@@ -222,6 +250,8 @@ impl Greeting {
     pub fn new(address: SocketAddr, start: Generation) -> Self {
         Self {
             address,
+            id: MemberId::of(address),
+            report: IdReport::default(),
             start,
             frame_versions: FrameVersions::OWN,
             asks: 0,
@@ -257,12 +287,14 @@ impl Greeting {
             ("knows", knows),
             ("other-cluster", other_cluster),
             ("replicas-change", &self.replicas_change),
+            ("id", if self.id == MemberId::of(*address) { &0 } else { &self.id.0 }),
         ];
         for (name, number) in numbers {
             if *number != 0 {
                 writeln!(text, "{name} {number}").expect("a string takes any text");
             }
         }
+        self.report.write(&mut text);
         if let Some(denied) = denies {
             writeln!(text, "denies {denied}").expect("a string takes any text");
         }
@@ -306,8 +338,11 @@ impl Greeting {
         let newest = value("frames")?.parse().ok()?;
         // The first releases have one version and do not say so.
         let oldest = value("frames-from").map_or(Some(newest), |value| value.parse().ok())?;
+        let address = value("address")?.parse().ok()?;
         Some(Self {
-            address: value("address")?.parse().ok()?,
+            address,
+            id: number("id").map_or_else(|| MemberId::of(address), MemberId),
+            report: IdReport::read(value),
             start: number("start")?,
             frame_versions: FrameVersions { oldest, newest },
             asks: number("asks").unwrap_or(0),
@@ -361,7 +396,7 @@ mod tests {
     #[test]
     fn a_later_release_is_understood() {
         let here = accord(1, "3");
-        let text = "colour blue\nframes 4\naddress [::1]:9\nstart 4\nsetting.shards 5\n";
+        let text = "colour blue\nframes 5\naddress [::1]:9\nstart 4\nsetting.shards 5\n";
         let checked = [&tag_of(&[1; 32], text.as_bytes())[..], text.as_bytes()].concat();
         let length = (TEXT_FROM + text.len()) as u16;
         let check = xxh3_64(&checked).to_le_bytes();
@@ -370,9 +405,9 @@ mod tests {
         let difference = here.difference(&greeting);
         assert_eq!(
             difference.as_deref(),
-            Some("the peer supports frame version 4, this node versions 1 to 3")
+            Some("the peer supports frame version 5, this node versions 1 to 4")
         );
-        assert_eq!(here.speaking(FrameVersions { oldest: 1, newest: 4 }).difference(&greeting), None);
+        assert_eq!(here.speaking(FrameVersions { oldest: 1, newest: 5 }).difference(&greeting), None);
     }
 
     #[test]

@@ -50,6 +50,8 @@ pub const CHAINS_SINCE: u8 = 2;
 pub const NOTICES_SINCE: u8 = 3;
 /// Since this version frames name the client session of a request, and carry the writes of a batch together.
 pub const SESSIONS_SINCE: u8 = 3;
+/// Since this version a member's ID need not derive from its address.
+pub const OWN_IDS_SINCE: u8 = 4;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +64,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 3 };
+    pub const OWN: Self = Self { oldest: 1, newest: 4 };
     /// Those of earlier releases, for simulated upgrades.
     pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 

@@ -109,6 +109,8 @@ impl Default for Times {
 /// This node's identity towards others.
 pub(super) struct Identity {
     pub(super) me: MemberId,
+    /// The ID that derives from its address, which is all that clients know.
+    pub(super) alias: MemberId,
     pub(super) generation: Generation,
     /// The key for a new connection. It changes if the node corrects its founding replica count.
     pub(super) key: Box<dyn Fn() -> BulkKey + Send>,

@@ -8,6 +8,7 @@ use super::batch::Batch;
 use super::bulk::BulkLine;
 use super::is_gossip;
 use super::job::{JobInlet, Runner, Shared};
+use super::logging::stderr;
 use super::transport::Receiver;
 use crate::control::Control;
 use crate::ids::OwnAddress;
@@ -19,6 +20,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use violet_cli_support::usage::WRONG_USAGE;
 
 /// Longest sleep of the controller.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -42,8 +44,8 @@ pub(super) const WAKER: Token = Token(1);
 pub(super) enum Command {
     /// Leave the cluster; told when that is done.
     Leave(flume::Sender<()>),
-    /// Look for members at these addresses, too.
-    LookFor(Vec<SocketAddr>),
+    /// The seed list resolves to these addresses; it is complete unless a name has failed.
+    Seeds { addresses: Vec<SocketAddr>, is_complete: bool },
     /// End the thread.
     Stop,
 }
@@ -102,6 +104,8 @@ pub(super) struct Controller {
     pub(super) shared: Arc<Shared>,
     pub(super) runner: Runner,
     pub(super) ticked_at: Instant,
+    /// Otherwise only this thread ends after a planned leave.
+    pub(super) exits_after_leave: bool,
 }
 
 /// What a leaving node still has to do.
@@ -131,12 +135,18 @@ impl Controller {
             while let Ok(command) = self.commands.try_recv() {
                 match command {
                     Command::Leave(done) => leaving = Some(self.leave(done)),
-                    Command::LookFor(addresses) => self.control.add_seeds(&addresses),
+                    Command::Seeds { addresses, is_complete } => {
+                        self.control.update_seeds(self.runner.clock.now(), &addresses, is_complete);
+                    }
                     Command::Stop => return Ok(()),
                 }
             }
             self.read_bulk();
+            self.exit_if_refused();
             self.tick();
+            if self.runner.outbox.wants_exit() {
+                return Ok(());
+            }
             self.hand_over_asks();
             leaving = leaving.filter(|leaving| !self.has_left(leaving));
         }
@@ -228,6 +238,16 @@ impl Controller {
         }
     }
 
+    /// Exits without gossiping a departure, which would be that of the member with the same ID.
+    fn exit_if_refused(&mut self) {
+        if let Some(refusal) = self.control.refusal() {
+            self.runner.log_events(&*self.node);
+            stderr::write(format!("violet: {refusal}\n"));
+            stderr::finish();
+            std::process::exit(i32::from(WRONG_USAGE));
+        }
+    }
+
     fn tick(&mut self) {
         let now = self.runner.clock.now();
         if self.tick_moment() <= now {
@@ -235,7 +255,9 @@ impl Controller {
             self.control.tick(now, &mut self.runner.outbox);
         }
         self.runner.log_events(&*self.node);
-        self.runner.exit_if_asked(&*self.node);
+        if self.exits_after_leave {
+            self.runner.exit_if_asked(&*self.node);
+        }
         self.runner.flush();
         self.shared.wake_for(|| self.node.next_deadline());
     }

@@ -16,6 +16,7 @@ mod alarm;
 mod batch;
 mod bulk;
 mod cgroup;
+mod claim;
 mod clock;
 mod controller;
 pub mod data;
@@ -43,7 +44,8 @@ mod worker;
 pub use clock::Clock;
 pub use sockets::{Granted, OpenError};
 
-use crate::config::{Config, Lanes, OrAuto, Switch};
+use crate::config::{AfterLeave, Config, Lanes, OrAuto, Switch};
+use crate::control::claim::Refusal;
 use crate::control::{Control, Planes};
 use crate::ids::MemberId;
 use crate::log::{Damage, Log, ReplayError};
@@ -112,6 +114,8 @@ pub enum StartError {
     #[error("data: {0}")]
     Data(#[from] data::DataError),
     #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
     System(io::Error),
 }
 
@@ -153,6 +157,7 @@ impl Server {
             if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
         memory::check(&Config { workers, ..config.clone() })
             .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
+        claim::run(config, &mut boot, clock)?;
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
@@ -206,6 +211,7 @@ impl Server {
             shared: Arc::clone(&data_threads.shared),
             runner: runner(config, clock, &metrics, controller_senders),
             ticked_at: Instant::ZERO,
+            exits_after_leave: config.after_leave == AfterLeave::Exit,
         };
         let controller = spawn("v-control".into(), move || controller.run())?;
         let looking = names::start(config, &node, commands.clone(), Arc::clone(&controller_waker))?;
@@ -260,6 +266,12 @@ impl Server {
     #[must_use]
     pub fn restored(&self) -> Option<Restored> {
         self.restored
+    }
+
+    /// Whether a planned leave is complete. With `after-leave=exit` the process ends instead.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.controller.is_finished()
     }
 
     /// Leaves the cluster and returns when the others have been told, after about 300 ms.
@@ -379,7 +391,8 @@ fn open(plan: Plan) -> Result<(Sockets, TcpListener), StartError> {
 fn identity(config: &Config, boot: &Boot) -> Identity {
     let accord = boot.accord.clone();
     Identity {
-        me: MemberId::of(config.address()),
+        me: boot.id(config),
+        alias: MemberId::of(config.address()),
         generation: boot.generation(),
         key: Box::new(move || accord.bulk_key()),
     }

@@ -2,10 +2,13 @@
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
+use super::data;
 use crate::config::{AdminCommands, Config, Switch};
 use crate::ids::Site;
 use crate::log::Log;
 use crate::node::Boot;
+use crate::node::identity::Identity;
+use crate::node::persisted_state::PersistedState;
 use crate::peer::greeting::Accord;
 use crate::time::Instant;
 use rand::TryRng;
@@ -16,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use violet_client::AccessKey;
 use violet_client::members::key;
-use violet_client::servers::{self, ServersError};
+use violet_client::servers::{self, Family, ServersError};
 
 /// The log buffer's share of memory (one part in this many), and its bounds in bytes.
 const LOG_SHARE: usize = 16;
@@ -74,6 +77,14 @@ pub enum BootError {
     Random(#[source] SysError),
 }
 
+impl BootError {
+    /// Whether a later lookup of host names may succeed.
+    #[must_use]
+    pub fn is_unresolved(&self) -> bool {
+        matches!(self, Self::Unresolved(_) | Self::IndexUnresolved(_))
+    }
+}
+
 /// The seed list.
 #[derive(Debug, Default)]
 pub struct Listed {
@@ -94,14 +105,30 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
         accord = accord.accepting(read_key("accepted-key-file", path)?);
     }
     let client_keys = client_keys(config, &accord)?;
-    let Listed { members: list, unknown } = members(config)?;
+    let Listed { members: list, mut unknown } = members(config)?;
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
     let sites = list.into_iter().filter(|(_, site)| !site.is_none()).collect();
     check_port(config, &members)?;
+    if !unknown.is_empty()
+        && members.iter().all(|member| *member == config.address())
+        && !may_start_alone(config)
+    {
+        return Err(BootError::Unresolved(unknown.remove(0)));
+    }
     check_advertised(config, &members)?;
     let (pid, seed) = (std::process::id(), random_seed()?);
     let log = config.data.as_ref().map(|_| Arc::new(Log::new(log_bytes(config), config.partitions_log2)));
-    Ok((Boot { now, pid, seed, accord, client_keys, members, sites, log, huge_pages: true }, unknown))
+    let identity = Identity::default();
+    Ok((
+        Boot { now, pid, seed, identity, accord, client_keys, members, sites, log, huge_pages: true },
+        unknown,
+    ))
+}
+
+/// Whether a node that knows no other address would not form a new cluster against the operator's intent.
+fn may_start_alone(config: &Config) -> bool {
+    let stored = || PersistedState::peek(&mut data::files(config.data.as_ref()?).ok()?).ok()?;
+    config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state != PersistedState::default())
 }
 
 /// Size of the log buffer.
@@ -150,7 +177,7 @@ fn check_addresses(config: &Config) -> Result<(), BootError> {
     Ok(())
 }
 
-/// A member's ID derives from its address, which peers must know before it starts.
+/// Peers must know a member's address before it starts.
 fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> {
     let own = config.address();
     let unset = [("listen", config.listen), ("advertise", own)].into_iter().find(|(_, it)| it.port() == 0);
@@ -243,21 +270,16 @@ fn read_key(setting: &'static str, path: &Path) -> Result<[u8; 32], BootError> {
 /// The member list; this node alone when there is none.
 ///
 /// # Errors
-/// The list cannot be read, names something that is no member, or no other member has an address: this node would be a
-/// cluster of its own.
+/// The list cannot be read, or names something that is no member.
 pub fn members(config: &Config) -> Result<Listed, BootError> {
     let own = config.address();
     let Some(path) = &config.servers else {
         return Ok(Listed { members: vec![(own, Site::default())], unknown: Vec::new() });
     };
-    let mut listed = read_members(config, path)?;
-    if !listed.unknown.is_empty() && listed.members.iter().all(|(address, _)| *address == own) {
-        return Err(BootError::Unresolved(listed.unknown.remove(0)));
-    }
-    Ok(listed)
+    parse_members(path, &list_text(path)?, config.listen.is_ipv4())
 }
 
-/// Where the server at this place of the list is, counted from 0.
+/// The address of the entry at this zero-based position. Of a name's addresses, one of this machine is preferred.
 ///
 /// # Errors
 /// There is no list, or it is shorter.
@@ -266,33 +288,39 @@ pub fn listed_at(config: &Config, index: usize) -> Result<SocketAddr, BootError>
         return Err(BootError::IndexWithoutServers);
     };
     let given = path.to_string_lossy();
-    let listed = servers::find(&given)?;
+    let listed = servers::find_in_file_for(&given, &list_text(path)?, Family::V4)?;
     if let Some(error) = listed.unknown.into_iter().next() {
         // An unresolved entry would shift the positions.
         return Err(BootError::IndexUnresolved(error));
     }
-    let count = listed.servers.len();
-    let server = listed.servers.get(index).map(|server| server.address);
-    server.ok_or_else(|| BootError::IndexOutOfRange { index, last: count - 1, list: given.into_owned() })
+    let entries: Vec<_> =
+        listed.servers.chunk_by(|a, b| a.name == b.name && a.address != b.address).collect();
+    let addresses = entries.get(index).into_iter().copied().flatten().map(|server| server.address);
+    let address = addresses.min_by_key(|address| UdpSocket::bind((address.ip(), 0)).is_err());
+    address.ok_or_else(|| BootError::IndexOutOfRange {
+        index,
+        last: entries.len() - 1,
+        list: given.into_owned(),
+    })
 }
 
-fn read_members(config: &Config, path: &Path) -> Result<Listed, BootError> {
-    // As the clients take it: a file, or the servers themselves.
+/// The lines of a list. As for the clients, the setting is a file or the servers themselves.
+fn list_text(path: &Path) -> Result<String, BootError> {
     let given = path.to_string_lossy();
     if given.contains(':') && !path.exists() {
-        return parse_members(path, &given.replace(',', "\n"), config.listen.is_ipv4());
+        return Ok(given.replace(',', "\n"));
     }
-    let text = servers::read_file(path).map_err(|error| match error {
+    servers::read_file(path).map_err(|error| match error {
         ServersError::Unreadable { path, source } => BootError::ServersUnreadable { path, source },
         error => BootError::Servers(error),
-    })?;
-    parse_members(path, &text, config.listen.is_ipv4())
+    })
 }
 
 /// Reads a list of members: no member twice, and all within reach of one socket.
 fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootError> {
     let path = path.display().to_string();
-    let servers::Found { servers, unknown } = servers::find_in_file(&path, text)?;
+    let family = if is_ipv4 { Family::V4 } else { Family::V6 };
+    let servers::Found { servers, unknown } = servers::find_in_file_for(&path, text, family)?;
     if MEMBERS_MAX < servers.len() {
         return Err(BootError::TooManyMembers { path, count: servers.len() });
     }

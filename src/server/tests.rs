@@ -405,6 +405,7 @@ fn a_server_starts_leaves_and_stops() {
         let config = Config { lanes, listen, ..Config::default() };
         let clock = Clock::start();
         let boot = Boot {
+            identity: Default::default(),
             client_keys: Vec::new(),
             now: clock.now(),
             pid: 1,

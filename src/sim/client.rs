@@ -9,12 +9,10 @@ mod batching;
 
 use super::history::{Action, History, OpId, Seen};
 use super::host::Host;
-use super::network::Place;
 use super::world::BEGIN;
 use crate::time::{Duration, Instant};
 use batching::{Batching, batch_reply};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use violet_client::wire::batch;
 use violet_client::wire::session::SessionId;
 use violet_client::wire::{self, KEY_BYTES_MAX};
@@ -335,16 +333,15 @@ impl Client {
         }
     }
 
-    /// A datagram reached one of its ports; `true` when it is to take its turn.
+    /// A node's datagram reached one of its ports; `true` when it is to take its turn.
     pub fn on_datagram(
         &mut self,
         now: Instant,
-        from: SocketAddr,
+        node: usize,
         port: u16,
         bytes: &[u8],
         history: &mut History,
     ) -> bool {
-        let Some(Place::Node(node)) = Place::of(from) else { return false };
         let batch = self.batches.as_ref().and_then(|_| batch_reply(self.profile.format, bytes));
         if let Some(value) = batch {
             let mut is_answer = false;

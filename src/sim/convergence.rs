@@ -10,9 +10,8 @@
 use super::checker::{self, Violation, name_of};
 use super::history::{Action, History};
 use super::host::{Host, Report, State};
-use super::network::Place;
 use super::world::World;
-use crate::ids::{MemberId, Version};
+use crate::ids::Version;
 use crate::storage::digest::ALL_LEAVES;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,9 +74,14 @@ fn misplaced(hosts: &[Host], nodes: &[usize]) -> Vec<String> {
     for &node in nodes {
         let Some(process) = &hosts[node].process else { continue };
         let view = process.node.view();
-        let is_placed = |node: &usize| view.is_placed(MemberId::of(hosts[*node].address));
+        let is_placed = |node: &usize| {
+            // A clone that was refused has the ID of a running member.
+            let is_shadowed = hosts[*node].state == State::Down
+                && nodes.iter().any(|other| hosts[*other].id == hosts[*node].id);
+            !is_shadowed && view.is_placed(hosts[*node].id)
+        };
         let placed: BTreeSet<usize> = (0..hosts.len()).filter(is_placed).collect();
-        if placed != expected || !view.is_settled() {
+        if placed != expected || view.current().ids().len() != expected.len() || !view.is_settled() {
             let settled = if view.is_settled() { "settled" } else { "not settled" };
             lines.push(format!("n{node} places data on {placed:?} ({settled}), live nodes are {expected:?}"));
         }
@@ -91,12 +95,9 @@ fn owners(hosts: &[Host], nodes: &[usize], partition: u16) -> Vec<usize> {
         return Vec::new();
     };
     let view = process.node.view();
-    let owners = view.replicas_of(partition).iter().map(|index| Place::of(view.member(*index).address));
-    owners
-        .filter_map(|place| match place {
-            Some(Place::Node(node)) => Some(node),
-            Some(Place::Client(_)) | None => None,
-        })
+    view.replicas_of(partition)
+        .iter()
+        .filter_map(|index| Host::at(hosts, view.member(*index).address))
         .collect()
 }
 

@@ -35,6 +35,8 @@ pub enum Fault {
     LoseDisk(usize, bool),
     /// A new process.
     Start(usize),
+    /// A machine without a process gets a new address, or exchanges it with another one without a process.
+    Move(usize, usize),
     /// Its threads lose their core now and then, for up to this long.
     Starve(usize, Duration),
     /// Each datagram keeps its thread for up to so much longer.
@@ -110,6 +112,13 @@ impl Fault {
             Self::Start(node) => {
                 if !world.hosts[*node].is_gone && world.hosts[*node].state == State::Down {
                     revive(world, *node);
+                }
+            }
+            Self::Move(node, other) => {
+                match [node, other].map(|node| world.hosts[*node].state == State::Down) {
+                    [true, true] if node != other => world.swap_addresses(*node, *other),
+                    [true, _] => world.move_to_new_address(*node),
+                    [false, _] => {}
                 }
             }
             Self::Starve(node, time) => {
@@ -264,6 +273,17 @@ pub fn plan(
     }
     if variant.size_loss {
         network::plan_size_loss(nodes, &mut plan, (from, until), rng);
+    }
+    if variant.moves {
+        let mut moves = Faults::new();
+        for (at, fault) in &plan {
+            if let Fault::Start(node) = *fault
+                && rng.chance(500_000)
+            {
+                moves.push((*at, Fault::Move(node, rng.index(nodes))));
+            }
+        }
+        plan.splice(0..0, moves);
     }
     // A stable sort: what was planned first happens first.
     plan.sort_by_key(|(at, _)| *at);

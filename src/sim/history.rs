@@ -7,7 +7,6 @@
 
 use super::fault_log::{FaultLog, Window};
 use super::host::{Host, State};
-use super::network::Place;
 use crate::ids::{RequestKey, Version};
 use crate::peer::Write;
 use crate::time::{Duration, Instant};
@@ -303,7 +302,7 @@ impl History {
         if let Some(key) = self.keys.get(op.key) {
             let mut lists = by.into_iter().chain(0..hosts.len()).map(|node| hosts[node].preference_list(key));
             let (list, count) = lists.find(|(list, _)| !list.is_empty()).unwrap_or_default();
-            op.replicas = list[..count].iter().filter_map(|address| Place::of(*address)?.node()).collect();
+            op.replicas = list[..count].iter().filter_map(|address| Host::at(hosts, *address)).collect();
         }
         if op.is_acknowledged() && matches!(op.action, Action::Put { .. } | Action::Remove) {
             self.keep(id, now, hosts);

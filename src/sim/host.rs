@@ -9,6 +9,7 @@ mod controller;
 mod inspection;
 mod keeper;
 mod operator;
+mod start;
 mod thread;
 
 pub use controller::Preemption;
@@ -18,23 +19,20 @@ use super::Bugs;
 use super::disk::Disk;
 use super::network::Place;
 use crate::config::Config;
-use crate::control::{Control, Planes, Tick};
+use crate::control::{Control, Tick};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::limits::Limits;
-use crate::log::{Log, Slots};
+use crate::log::Slots;
 use crate::metrics::{Metric, Metrics};
-use crate::node::disk::Start;
-use crate::node::{Boot, Node};
+use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
-use crate::peer::greeting::Accord;
-use crate::peer::{FrameVersions, GOSSIP_MAGIC, PEER_MAGIC};
+use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::{Duration, Instant};
 use keeper::Keeper;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use thread::{Queue, Queued, Thread};
-use violet_client::AccessKey;
 use violet_client::Key;
 use violet_link::Rng;
 
@@ -81,7 +79,7 @@ pub enum State {
 pub struct Process {
     /// Its data plane.
     pub node: Arc<Node>,
-    pub(super) control: Control,
+    pub(crate) control: Control,
     /// Its counts.
     pub metrics: Arc<Metrics>,
     /// What it wants sent.
@@ -124,6 +122,10 @@ pub struct Plan {
 pub struct Host {
     /// Its address.
     pub address: SocketAddr,
+    /// The member ID of its latest process.
+    pub id: MemberId,
+    /// Its next process is of release `5895255`.
+    pub runs_old_release: bool,
     /// What its process is doing.
     pub state: State,
     /// How many processes it has had.
@@ -181,6 +183,8 @@ impl Host {
         plan.config.listen = address;
         Self {
             address,
+            id: MemberId::of(address),
+            runs_old_release: false,
             state: State::Down,
             boots: 0,
             process: None,
@@ -210,6 +214,14 @@ impl Host {
         }
     }
 
+    /// The machine that has this address now.
+    #[must_use]
+    pub fn at(hosts: &[Self], address: SocketAddr) -> Option<usize> {
+        let first_holder = Place::of(address)?.node()?;
+        let has_it = |node: &usize| hosts.get(*node).is_some_and(|host| host.address == address);
+        std::iter::once(first_holder).chain(0..hosts.len()).find(has_it)
+    }
+
     fn local(&self, now: Instant) -> Instant {
         Instant::from_nanos(now.as_nanos().saturating_add_signed(self.plan.skew_nanos))
     }
@@ -219,85 +231,6 @@ impl Host {
             return local;
         }
         Instant::from_nanos(local.as_nanos().saturating_add_signed(-self.plan.skew_nanos))
-    }
-
-    /// Starts a process that knows nothing but what is on its disk; one that runs is killed first.
-    pub fn start(&mut self, now: Instant) {
-        self.crash();
-        self.is_gone = false;
-        if self.boots == 0 {
-            self.came_at = now;
-        }
-        self.boots += 1;
-        self.started_at = now;
-        let boot = Boot {
-            client_keys: self
-                .plan
-                .config
-                .client_key_file
-                .iter()
-                .flat_map(|_| AccessKey::client(CLIENT_KEY))
-                .collect(),
-            now: self.local(now),
-            pid: self.boots,
-            seed: self.rng.roll(),
-            accord: self.accord(),
-            members: self.members.clone(),
-            log: self
-                .plan
-                .config
-                .data
-                .as_ref()
-                .map(|_| Arc::new(Log::new(keeper::LOG_BYTES, self.plan.config.partitions_log2))),
-            huge_pages: false,
-            sites: std::collections::BTreeMap::new(),
-        };
-        let metrics = Arc::new(Metrics::default());
-        let outbox = Outbox::new(metrics.sheet());
-        let Planes { node, mut control } = start(&self.plan, &boot, Arc::clone(&metrics));
-        node.replica().set_limits(self.limits);
-        let mut keeper = None;
-        if let Some(log) = boot.log {
-            let flush_after = Duration::from_millis(self.plan.config.flush_ms);
-            let begin = Start { id: boot.seed, now: boot.now, flush_after, hands: keeper::HANDS };
-            keeper = Keeper::start(&node, log, &mut self.disk, begin, Thread::new(now));
-            if keeper.is_none() {
-                // Its user reads that, and starts it again when there is room.
-                return self.news.push("the disk is full".into());
-            }
-            control.recall(boot.now);
-        }
-        self.kept.clear();
-        let (data, controller) = (Thread::new(now), Thread::new(now));
-        let unflushed = Outbox::new(metrics.sheet());
-        self.process = Some(Process {
-            node,
-            control,
-            metrics,
-            outbox,
-            preempted: None,
-            unflushed,
-            data,
-            controller,
-            keeper,
-        });
-        self.state = State::Up;
-    }
-
-    /// The name of the key file stands for its content.
-    fn accord(&mut self) -> Accord {
-        let is_next = self.plan.is_upgraded && self.rng.chance(500_000);
-        let config = &self.plan.config;
-        let name = config.cluster_key_file.as_ref().map_or("", |path| path.to_str().unwrap_or_default());
-        let key = blake3::derive_key("violet simulations", name.as_bytes());
-        let shared = if self.plan.bugs.settings_are_not_compared { Vec::new() } else { config.shared() };
-        Accord::new(key, shared).speaking(match is_next {
-            // A release that knows no older frames cannot take part before all have it.
-            true if self.plan.bugs.old_frames_are_forgotten => FrameVersions { oldest: 3, newest: 3 },
-            true => FrameVersions::OWN,
-            false if self.plan.is_upgraded => FrameVersions::BEFORE[self.rng.index(2)],
-            false => FrameVersions::OWN,
-        })
     }
 
     /// Kills the process: memory and queues are lost.
@@ -392,10 +325,10 @@ impl Host {
     }
 
     /// Another machine asks by the bulk transport.
-    pub fn answer_bulk(&self, from: SocketAddr, request: &[u8]) -> Option<Vec<u8>> {
+    pub fn answer_bulk(&self, from: MemberId, request: &[u8]) -> Option<Vec<u8>> {
         let mut response = Vec::new();
         let process = self.process.as_ref()?;
-        let is_answer = process.node.answer_bulk(MemberId::of(from), request, &mut response);
+        let is_answer = process.node.answer_bulk(from, request, &mut response);
         is_answer.then_some(response)
     }
 
@@ -549,14 +482,4 @@ impl Host {
             _ => self.peers.pop(),
         }
     }
-}
-
-#[cfg(test)]
-fn start(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
-    Control::start_with(&plan.config, boot, metrics, |node| node.inject(plan.bugs))
-}
-
-#[cfg(not(test))]
-fn start(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
-    Control::start(&plan.config, boot, metrics)
 }

@@ -224,7 +224,11 @@ fn the_coordinator_keeps_the_hints_after_32_recipients() {
     cluster.0.run_for(Duration::from_millis(1_500));
     let copies = others.iter().filter(|other| cluster.0.hosts[**other].record(&key_of("k")).is_some());
     assert_eq!(copies.count(), 32);
-    assert!(direct.iter().all(|(replica, _)| cluster.0.hosts[node].hints_for(*replica) == 1));
+    assert!(
+        direct
+            .iter()
+            .all(|(replica, _)| cluster.0.hosts[node].hints_for(crate::ids::MemberId::of(*replica)) == 1)
+    );
 }
 
 #[test]

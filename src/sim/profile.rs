@@ -54,6 +54,8 @@ pub enum FaultProfile {
     Restores,
     /// Nodes restart with clocks that are minutes to years wrong; sometimes the whole cluster does.
     Clocks,
+    /// Nodes restart on new or swapped addresses, and are cloned, replaced and forgotten.
+    Moves,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -69,6 +71,8 @@ pub struct Variant {
     pub random_timeouts: bool,
     /// Controllers are descheduled inside ticks.
     pub preemption: bool,
+    /// Nodes often restart on another address.
+    pub moves: bool,
 }
 
 impl Variant {
@@ -87,13 +91,14 @@ impl Variant {
             size_loss: one_in(3, &[Rough]),
             random_timeouts: one_in(3, &[Rough, Split, Pauses, Guests, Crashes, Churn]),
             preemption: one_in(2, &[Split, Pauses, Crashes, Forget, Churn, Rolling, Power, Upgrades]),
+            moves: matches!(profile, Power | FaultProfile::Disks) && rng.below(2) == 0,
         }
     }
 }
 
 impl FaultProfile {
     /// All profiles that a seed may choose.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -115,6 +120,7 @@ impl FaultProfile {
         Self::Full,
         Self::Restores,
         Self::Clocks,
+        Self::Moves,
     ];
 
     /// Its name on the command line.
@@ -142,6 +148,7 @@ impl FaultProfile {
             Self::Full => "full",
             Self::Restores => "restores",
             Self::Clocks => "clocks",
+            Self::Moves => "moves",
             Self::Timeline => "timeline",
         }
     }
@@ -162,7 +169,7 @@ impl FaultProfile {
             Self::Far | Self::FarCrashes | Self::Busy => 10,
             Self::Everything => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks => 20,
-            Self::Forget | Self::Clocks => 30,
+            Self::Forget | Self::Clocks | Self::Moves => 30,
             Self::Tombstones | Self::Full | Self::Restores => 60,
         })
     }
@@ -185,6 +192,7 @@ impl FaultProfile {
                 | Self::Disks
                 | Self::Full
                 | Self::Restores
+                | Self::Moves
         )
     }
 

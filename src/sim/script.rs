@@ -5,6 +5,7 @@
 //! on the preference list of a key: `k.0` coordinates `k`, `k.1` is the next replica. The commands are
 //! listed at [`Script::obey`].
 
+mod identity;
 mod requests;
 mod tell;
 
@@ -12,7 +13,7 @@ use super::Bugs;
 use super::client::key_of;
 use super::convergence;
 use super::history::{Action, OpId, Seen};
-use super::host::{Plan, Preemption};
+use super::host::{Host, Plan, Preemption};
 use super::network::{Place, quiet};
 use super::world::World;
 use crate::config::Config;
@@ -121,7 +122,13 @@ impl Script {
     /// disk NODE dies|is damaged            its process is killed, too
     /// backup NODE / restore NODE           copies its disk / kills its process and puts the copy back
     /// replicas N via NODE / cancel NODE    changes the replica count / cancels a planned leave
-    /// configure NODE replicas=N            the setting of its next process
+    /// configure NODE setting=value         a setting of its next process
+    /// release NODE old|new                 the release of its next process
+    /// move NODES / swap NODE NODE          kills the processes; the machines get new addresses / each other's
+    /// clone NODE NODE                      the second gets a copy of the first's disk, and no seeds
+    /// forget NODE via NODE                 removes a dead member for good
+    /// ready NODES within TIME              runs until they are ready; lists those that are not
+    /// roster NODES                         the members that they list, with their states
     /// redundancy                           under-replicated and orphaned partitions, as each node reports them
     /// said NODE                            what its user has read since the last time
     /// unheard NODE                         datagrams that came since the last time while it had no process
@@ -154,6 +161,9 @@ impl Script {
                 Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
+            "move" | "swap" | "clone" | "forget" | "release" | "roster" | "ready" => {
+                self.identity(command, rest)
+            }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
             | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" => {
                 self.disturb(command, rest)
@@ -258,10 +268,9 @@ impl Script {
         let wanted = key_named(key)?;
         let lists = world.hosts.iter().map(|host| host.preference_list(&wanted).0);
         let list = lists.into_iter().find(|list| !list.is_empty()).ok_or("no node is up")?;
-        match list.get(place).map(|address| Place::of(*address)) {
-            Some(Some(Place::Node(number))) => Ok(number),
-            _ => Err(format!("there is no {name}")),
-        }
+        list.get(place)
+            .and_then(|address| Host::at(&world.hosts, *address))
+            .ok_or_else(|| format!("there is no {name}"))
     }
 
     fn nodes(&mut self, names: &str) -> Result<Vec<usize>, String> {
@@ -320,11 +329,9 @@ impl Script {
                 _ => return Err("expected 'clock NODE +TIME' or 'clock NODE -TIME'".into()),
             },
             "configure" => {
-                let count = argument.strip_prefix("replicas=").and_then(|count| count.parse().ok());
-                let count = count.filter(|count| (1..=crate::cluster::REPLICAS_MAX).contains(count));
-                world.hosts[node].configure_replicas(
-                    count.ok_or("expected 'configure NODE replicas=N', with N from 1 to 7")?,
-                );
+                let (setting, value) =
+                    argument.split_once('=').ok_or("expected 'configure NODE setting=value'")?;
+                world.hosts[node].configure(setting, value)?;
             }
             "pause" => world.pause(node),
             "resume" if argument == "unaware" => world.resume_unaware(node),

@@ -7,6 +7,7 @@
 
 mod aftermath;
 mod load;
+mod moves;
 mod operations;
 mod settings;
 
@@ -248,6 +249,7 @@ impl Stage {
             FaultProfile::Rolling => self.roll(until),
             FaultProfile::Full => self.operate_nearly_full(until),
             FaultProfile::Restores => self.restore_backups(until),
+            FaultProfile::Moves => self.change_addresses(until),
             FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
             _ => {}
         }
@@ -277,6 +279,7 @@ impl Stage {
             | FaultProfile::Upgrades
             | FaultProfile::Full
             | FaultProfile::Restores
+            | FaultProfile::Moves
             | FaultProfile::Clocks => Duration::ZERO,
             FaultProfile::Rough
             | FaultProfile::Split

@@ -374,3 +374,33 @@ fn bugs_of_operations_are_found() {
         include_str!("scenarios/capacity_check.txt"),
     );
 }
+
+#[test]
+fn members_keep_their_identity() {
+    check(FaultProfile::Moves, 10);
+}
+
+#[test]
+fn bugs_of_identity_are_found() {
+    let none = Bugs::default();
+    check_is_found(Bugs { moved_nodes_get_new_ids: true, ..none }, FaultProfile::Moves, 5);
+    check_is_found(Bugs { reused_addresses_reuse_ids: true, ..none }, FaultProfile::Moves, 10);
+    check_is_found(Bugs { newcomers_displace_members: true, ..none }, FaultProfile::Moves, 20);
+    let (mixed, forget) =
+        (include_str!("scenarios/move_mixed_cluster.txt"), include_str!("scenarios/forget.txt"));
+    let scenarios = [
+        (Bugs { ids_diverge_in_mixed_clusters: true, ..none }, mixed),
+        (Bugs { old_releases_are_admitted: true, ..none }, mixed),
+        (Bugs { claims_ignore_clones: true, ..none }, include_str!("scenarios/clone.txt")),
+        (
+            Bugs { separate_clusters_recall_members: true, ..none },
+            include_str!("scenarios/separate_cluster.txt"),
+        ),
+        (Bugs { bootstrap_expect_is_ignored: true, ..none }, include_str!("scenarios/bootstrap_expect.txt")),
+        (Bugs { live_members_are_forgotten: true, ..none }, forget),
+        (Bugs { tombstones_are_not_persisted: true, ..none }, forget),
+        (Bugs { forgotten_members_hold_gc: true, ..none }, include_str!("scenarios/forget_evicted.txt")),
+        (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
+    ];
+    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
+}

@@ -6,6 +6,7 @@
 mod bulk;
 mod datagrams;
 mod events;
+mod identity;
 mod operator;
 mod partitions;
 
@@ -58,6 +59,9 @@ pub struct World {
     hash: u64,
     from_clients: Vec<ClientDatagram>,
     bulk_rng: Rng,
+    claim_rng: Rng,
+    /// New addresses handed out so far.
+    moves: usize,
     monitored_at: Instant,
 }
 
@@ -84,6 +88,8 @@ impl World {
             hash: seed,
             from_clients: Vec::new(),
             bulk_rng: Rng::of_part(seed, "bulk", 0),
+            claim_rng: Rng::of_part(seed, "claims", 0),
+            moves: 0,
             monitored_at: BEGIN,
         }
     }
@@ -106,7 +112,9 @@ impl World {
             self.end(node);
         }
         self.note("start", node as u64, 0);
-        self.hosts[node].start(self.now);
+        let boot = self.hosts[node].boot(self.now);
+        let claimed = self.claim(node, &boot);
+        self.hosts[node].start(self.now, boot, claimed);
         if self.hosts[node].state == State::Up {
             self.history.faults.end_outage(node, self.now);
         }
@@ -340,7 +348,7 @@ impl World {
         if let Some(counts) = &mut self.counted {
             message_count::count(counts, to, &bytes);
         }
-        let place = Place::of(to);
+        let place = place_of(&self.hosts, to);
         self.mix(xxh3_64(&bytes));
         self.note("arrive", u64::from(to.port()), trace::number(place));
         if self.is_traced {
@@ -357,9 +365,11 @@ impl World {
                 }
             }
             Some(Place::Client(client)) => {
-                let Self { clients, history, now, .. } = self;
-                let Some(recipient) = clients.get_mut(client) else { return };
-                if recipient.on_datagram(*now, from, to.port(), &bytes, history) {
+                let Self { clients, history, now, hosts, .. } = self;
+                let (Some(recipient), Some(node)) = (clients.get_mut(client), Host::at(hosts, from)) else {
+                    return;
+                };
+                if recipient.on_datagram(*now, node, to.port(), &bytes, history) {
                     self.poke(client);
                 }
             }
@@ -384,6 +394,9 @@ impl World {
         self.dispatch(node, stepped.leaves_at);
         self.wake(node, plane, stepped.next_at);
         if self.hosts[node].process.as_ref().is_some_and(|process| process.outbox.wants_exit()) {
+            let refusal =
+                self.hosts[node].process.as_ref().and_then(|process| process.control.refusal().cloned());
+            self.hosts[node].news.extend(refusal.map(|refusal| format!("exited: {refusal}")));
             let is_planned = self.hosts[node].is_leaving();
             let lost = self.end(node);
             if is_planned {
@@ -396,13 +409,10 @@ impl World {
     /// Sends what a node wants sent.
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
         let Self { hosts, network, events, sequence, history, .. } = self;
-        let count = hosts.len();
-        // An address may belong to no machine.
-        let is_there = |place: Place| !matches!(place, Place::Node(node) if count <= node);
-        let host = &mut hosts[node];
-        let Some(process) = &mut host.process else { return };
+        let host = &hosts[node];
+        let Some(process) = &host.process else { return };
         for (address, bytes) in joined(&process.outbox, history) {
-            let Some(to) = Place::of(address).filter(|place| is_there(*place)) else { continue };
+            let Some(to) = place_of(hosts, address) else { continue };
             let bytes = &bytes[..];
             let deliveries = network.send(leaves_at, Place::Node(node), to, bytes);
             for (copy, delivery) in deliveries.enumerate() {
@@ -415,13 +425,13 @@ impl World {
                 events.push(Reverse(Entry { at: delivery.at, sequence: *sequence, event }));
             }
         }
+        let (boot, process) = (host.boots, hosts[node].process.as_mut().expect("it was just used"));
         process.outbox.clear();
         process.outbox.end_requests(leaves_at);
         for bulk in process.outbox.bulk_asks() {
-            let Some(Place::Node(asked)) = Place::of(bulk.to).filter(|place| is_there(*place)) else {
-                continue;
-            };
-            let ask = Ask { asker: node, boot: host.boots, asked, ticket: bulk.ticket };
+            // A connection to an address that no machine has any more fails like one to the wrong member.
+            let asked = Host::at(hosts, bulk.to).unwrap_or(node);
+            let ask = Ask { asker: node, boot, asked, member: bulk.member, ticket: bulk.ticket };
             let link = network.settings(Place::Node(node), Place::Node(asked));
             let at = leaves_at + bulk_time(&mut self.bulk_rng, &link, bulk.request.len());
             *sequence += 1;
@@ -448,7 +458,7 @@ impl World {
             for delivery in deliveries {
                 copies += 1;
                 let bytes = damaged(&datagram.bytes, delivery.damaged_bit);
-                self.push(delivery.at, Event::Arrive { from, to: to.address(), bytes });
+                self.push(delivery.at, Event::Arrive { from, to: self.hosts[datagram.node].address, bytes });
             }
             if let Some(op) = datagram.op {
                 self.history.ops[op].copies += copies.max(1);
@@ -495,5 +505,13 @@ impl World {
     #[must_use]
     pub fn rng(&self, part: &str, number: u64) -> Rng {
         Rng::of_part(self.seed, part, number)
+    }
+}
+
+/// The machine or client that has this address now.
+fn place_of(hosts: &[Host], address: SocketAddr) -> Option<Place> {
+    match Place::of(address)? {
+        Place::Node(_) => Host::at(hosts, address).map(Place::Node),
+        client @ Place::Client(_) => Some(client),
     }
 }

@@ -31,6 +31,7 @@ fn legacy_request(record: &Copied<'_>) -> Vec<u8> {
 fn a_stalled_disk_bounds_what_a_load_can_buffer() {
     let (config, log) = (Config::default(), Arc::new(Log::new(1 << 20, 11)));
     let boot = Boot {
+        identity: Default::default(),
         client_keys: Vec::new(),
         now: Instant::ZERO,
         pid: 1,

@@ -196,6 +196,8 @@ pub struct Conversation {
     key: BulkKey,
     side: Side,
     own: Hello,
+    /// See [`Conversation::with_alias`].
+    alias: Option<MemberId>,
     peer: Option<Hello>,
     session: Session,
     /// The answerer hears nothing but a proof before this is set. (The asker needs none: whatever the
@@ -235,12 +237,20 @@ impl Conversation {
         Self::new(key, Side::Answerer, hello)
     }
 
+    /// Lets the responder answer administrative clients under a second ID: the one that derives from its address. A member
+    /// that asks for that ID means another member.
+    #[must_use]
+    pub fn with_alias(self, alias: MemberId) -> Self {
+        Self { alias: Some(alias), ..self }
+    }
+
     fn new(key: BulkKey, side: Side, hello: Hello) -> Self {
         let own = Hello { newest: key.newest, key: name_of(key.own()), ..hello };
         Self {
             key,
             side,
             own,
+            alias: None,
             peer: None,
             session: Session([0; 32]),
             is_proven: side == Side::Asker,
@@ -346,6 +356,9 @@ impl Conversation {
         }
         self.head_bytes = 0;
         let peer = Hello::decode(&self.head).ok_or(Fault::Forged)?;
+        if peer.sender == MemberId::PROGRAM && self.alias == Some(peer.receiver) {
+            self.own.sender = peer.receiver;
+        }
         let is_right = peer.receiver == self.own.sender && peer.sender != self.own.sender;
         self.session = match self.side {
             Side::Answerer if is_right => {

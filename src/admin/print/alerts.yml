@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} are down"
-          description: "Find them with violet-client list, then restart or replace them."
+          description: "Find them with violet-client stats. Restart them, or remove them with violet-client forget."
       - alert: VioletSilent
         expr: absent(violet_build_info)
         for: 1m

@@ -9,8 +9,8 @@
 //! lowest.
 
 use super::compare::{Comparison, KIND_FOCA};
-use super::{FocaRuntime, MemberState, Membership, Name, SEED_GRACE};
-use crate::ids::Generation;
+use super::{FocaRuntime, Membership, Name, SEED_GRACE, Standing};
+use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
 use foca::{Codec, Member, PostcardCodec};
 use std::net::SocketAddr;
@@ -62,8 +62,14 @@ impl Membership {
     /// The tag for frames to `address`.
     #[must_use]
     pub fn cluster_tag(&self, address: SocketAddr) -> ClusterTag {
-        let (start, is_listed) = (self.latest_start_of(address), self.listed.contains(&address));
-        ClusterTag { start, is_listed, cluster: self.cluster, replicas: 0 }
+        let names = self.foca.iter_membership_state().map(Member::id).filter(|name| name.address == address);
+        let start = names.map(|name| name.generation).chain(self.seeds.get(&address).copied()).max();
+        ClusterTag {
+            start: start.unwrap_or(0),
+            is_listed: self.is_listed(address),
+            cluster: self.cluster,
+            replicas: 0,
+        }
     }
 
     /// Whether generation `start` of the member at `address`, which sent `theirs`, belongs to this cluster.
@@ -82,7 +88,7 @@ impl Membership {
         let list_each_other = mine.is_listed && theirs.is_listed;
         // The seeds may be gone permanently. Joining processes that know this address is better than staying alone.
         let is_alone =
-            self.foca.num_members() == 0 && !self.listed.is_empty() && SEED_GRACE <= now.since(self.born);
+            self.foca.num_members() == 0 && self.expects_others() && SEED_GRACE <= now.since(self.born);
         let has_same_id = theirs.cluster != 0 && theirs.cluster == self.cluster;
         has_same_id
             || is_known
@@ -93,22 +99,26 @@ impl Membership {
             || is_alone
     }
 
-    /// The advertised address of a packet's sender.
+    fn expects_others(&self) -> bool {
+        !self.seeds.is_empty() || self.known.values().any(|known| known.standing == Standing::Recalled)
+    }
+
+    /// The name of a packet's sender.
     #[must_use]
-    pub fn sender_of(packet: &[u8]) -> Option<SocketAddr> {
+    pub fn sender_of(packet: &[u8]) -> Option<Name> {
         let (kind, rest) = packet.split_first()?;
         if *kind != KIND_FOCA {
-            return Some(Comparison::parse(packet)?.from.id().address);
+            return Some(*Comparison::parse(packet)?.from.id());
         }
         let header: foca::Header<Name> = PostcardCodec.decode_header(rest).ok()?;
-        Some(header.src.address)
+        Some(header.src)
     }
 
     /// A member's latest known generation; 0 if unknown.
     #[must_use]
-    pub fn latest_start_of(&self, address: SocketAddr) -> Generation {
-        let names = self.foca.iter_membership_state().map(Member::id);
-        names.filter(|name| name.address == address).map(|name| name.generation).max().unwrap_or(0)
+    pub fn latest_start_of(&self, id: MemberId) -> Generation {
+        let mut names = self.foca.iter_membership_state().map(Member::id);
+        names.find(|name| name.id == id).map_or(0, |name| name.generation)
     }
 
     /// Advances this member's generation past the one that peers know, after its clock was set back. They would
@@ -119,24 +129,13 @@ impl Membership {
         known: Generation,
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) {
-        let name = self.foca.identity().clone();
+        let name = *self.foca.identity();
         if self.leaving || known <= name.generation {
             return;
         }
         let mut runtime = FocaRuntime { rejoined: true, ..FocaRuntime::default() };
         let _ = self.foca.change_identity(Name { generation: known + 1, ..name }, &mut runtime);
         self.grant(now, runtime, sends);
-    }
-
-    /// Marks a seed that refuses this node as down, unless gossip shows it alive.
-    pub fn give_up(&mut self, now: Instant, address: SocketAddr) {
-        let is_active = self.foca.iter_members().any(|member| member.id().address == address);
-        if let Some(state @ MemberState::Alive) = self.known.get_mut(&address)
-            && !is_active
-        {
-            *state = MemberState::Down(now);
-            self.changes += 1;
-        }
     }
 
     /// Merges a cluster ID received from a member.
@@ -158,25 +157,12 @@ impl Membership {
             self.cluster = xxh3_64(format!("{} {}", self.me, self.first_start).as_bytes()).max(1);
         }
     }
-
-    /// Adds addresses that seed host names now resolve to.
-    pub fn add_seeds(&mut self, addresses: &[SocketAddr]) {
-        for address in addresses.iter().filter(|address| **address != self.me) {
-            self.listed.insert(*address);
-            // Do not wait for a member that never joined.
-            self.known.entry(*address).or_insert_with(|| {
-                self.changes += 1;
-                MemberState::Down(Instant::ZERO)
-            });
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::GossipPreset;
-    use crate::ids::Site;
     use crate::time::Duration;
 
     fn address(port: u16) -> SocketAddr {
@@ -189,7 +175,7 @@ mod tests {
 
     fn process(listed: &[u16]) -> Membership {
         let listed: Vec<SocketAddr> = listed.iter().map(|port| address(*port)).collect();
-        Membership::new(address(1), 100, Site::default(), &listed, GossipPreset::Lan, 1, at(100))
+        Membership::new(Name::at(address(1), 100), &listed, GossipPreset::Lan, 1, at(100))
     }
 
     #[test]
@@ -229,9 +215,8 @@ mod tests {
     #[test]
     fn a_new_address_is_dialled_and_not_waited_for() {
         let mut process = process(&[1, 2]);
-        process.add_seeds(&[address(1), address(2), address(3)]);
-        let known: Vec<_> = process.known().iter().map(|(address, state)| (address.port(), *state)).collect();
-        assert_eq!(known, [(2, MemberState::Alive), (3, MemberState::Down(Instant::ZERO))]);
+        process.update_seeds(at(100), &[address(1), address(2), address(3)], true);
+        assert_eq!(process.known().keys().collect::<Vec<_>>(), [&MemberId::of(address(2))]);
         let mut sends = Vec::new();
         process.tick(at(101), &mut sends);
         assert!(sends.iter().any(|(to, _)| *to == address(3)));

@@ -56,7 +56,7 @@ impl Comparison {
             }
             _ => return None,
         };
-        Some(Self { from, to: to.id().clone(), body })
+        Some(Self { from, to: *to.id(), body })
     }
 }
 
@@ -115,7 +115,7 @@ fn head(kind: u8, from: &Member<Name>, to: &Name) -> Vec<u8> {
 
 fn encoded(name: &Name, incarnation: u16, state: State) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(32);
-    let member = Member::new(name.clone(), incarnation, state);
+    let member = Member::new(*name, incarnation, state);
     PostcardCodec.encode_member(&member, &mut bytes).expect("a vector has room for everything");
     bytes
 }
@@ -130,13 +130,13 @@ mod tests {
         let with = |site: &str| {
             let site = Site::parse(site).expect("a name of a site");
             let address = ([10, 0, 0, 1], 7).into();
-            Member::new(Name { address, generation: 1_790_000_000_000, site }, 3, State::Alive)
+            Member::new(Name { site, ..Name::at(address, 1_790_000_000_000) }, 3, State::Alive)
         };
         let longest = "x".repeat(Site::BYTES_MAX);
         for site in ["", "eu-west", &longest] {
             let packet = digest_packet(&with(site), with("").id(), 9);
             let parsed = Comparison::parse(&packet).expect("it was made here");
-            assert_eq!((parsed.from, parsed.to), (with(site), with("").id().clone()));
+            assert_eq!((parsed.from, parsed.to), (with(site), *with("").id()));
         }
         let plain = encoded(with("").id(), 3, State::Alive);
         let generation = [128, 216, 193, 162, 140, 52];
@@ -148,7 +148,7 @@ mod tests {
 
     fn member(number: u16, state: State) -> Member<Name> {
         let address = SocketAddr::from(([10, 0, 0, 1], number));
-        Member::new(Name { address, generation: 1_790_000_000_000, site: Site::default() }, 3, state)
+        Member::new(Name::at(address, 1_790_000_000_000), 3, state)
     }
 
     fn list(len: u16) -> Vec<Member<Name>> {
@@ -198,9 +198,9 @@ mod tests {
         let mut list = list(50);
         let before = digest(list.iter());
         list.reverse();
-        list[4] = Member::new(list[4].id().clone(), 9, State::Suspect);
+        list[4] = Member::new(*list[4].id(), 9, State::Suspect);
         assert_eq!(digest(list.iter()), before);
-        list[4] = Member::new(list[4].id().clone(), 9, State::Down);
+        list[4] = Member::new(*list[4].id(), 9, State::Down);
         assert_ne!(digest(list.iter()), before);
         assert_ne!(digest(list[1..].iter()), before);
     }

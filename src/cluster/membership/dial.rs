@@ -2,7 +2,7 @@
 //! active member is retried indefinitely.
 
 use super::{FocaRuntime, Membership, Name, pace};
-use crate::ids::{MemberId, Site};
+use crate::ids::MemberId;
 use crate::time::Instant;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,9 +15,17 @@ impl Membership {
         self.dial_at = now + every;
         let active: BTreeSet<SocketAddr> =
             self.foca.iter_members().map(|member| member.id().address).collect();
-        let absent = self.known.keys().copied().filter(|address| !active.contains(address));
-        let due: BTreeSet<SocketAddr> =
-            absent.filter(|address| self.is_my_turn(now, *address, &active)).collect();
+        let known = self.known.values().filter(|known| !known.standing.is_removed());
+        let absent = known.map(|known| known.name.address).chain(self.seeds.keys().copied());
+        let absent = absent.filter(|address| *address != self.me && !active.contains(address));
+        // Other members may not list a seed, and recalled addresses may all be outdated.
+        let is_untried = |address: &SocketAddr| {
+            self.seeds.get(address) == Some(&0) && !self.dialled_at.contains_key(address)
+        };
+        let mut due: BTreeSet<SocketAddr> = absent.clone().filter(is_untried).collect();
+        if due.is_empty() {
+            due = absent.filter(|address| self.is_my_turn(now, *address, &active)).collect();
+        }
         for _ in 0..due.len().min(at_most) {
             let behind = due.range((Bound::Excluded(self.dialled), Bound::Unbounded));
             let Some(address) = behind.chain(&due).next().copied() else { return };
@@ -44,7 +52,7 @@ impl Membership {
     pub fn announce_to(&mut self, now: Instant, address: SocketAddr, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let mut runtime = FocaRuntime::default();
         // An announcement needs to know the address only.
-        let _ = self.foca.announce(Name { address, generation: 0, site: Site::default() }, &mut runtime);
+        let _ = self.foca.announce(Name::at(address, 0), &mut runtime);
         self.grant(now, runtime, sends);
     }
 }

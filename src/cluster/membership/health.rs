@@ -155,7 +155,7 @@ impl Health {
         self.incarnation = header.src_incarnation;
         match (&header.message, &mut self.probe) {
             (Message::Ping(number), probe) => {
-                let (target, number) = (header.dst.clone(), *number);
+                let (target, number) = (header.dst, *number);
                 let (answered, late, heard) = (false, false, false);
                 *probe = Some(Probe { target, number, answered, asked_at: now, late, heard });
             }
@@ -245,11 +245,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn name(port: u16) -> Name {
-        Name {
-            address: SocketAddr::from(([10, 0, 0, 1], port)),
-            generation: 5,
-            site: crate::ids::Site::default(),
-        }
+        Name::at(SocketAddr::from(([10, 0, 0, 1], port)), 5)
     }
 
     fn header(from: u16, to: u16, src_incarnation: Incarnation, message: Message<Name>) -> Header<Name> {

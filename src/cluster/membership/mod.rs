@@ -3,7 +3,7 @@
 //! [`Membership`] owns a `Foca` and its timers, and is driven from outside: packets and the time come
 //! in, packets go out. It adds:
 //!
-//! * the seed list as the first list of members, so that the count is right from the first second;
+//! * the seed list as the first list of members, and tombstones for members that are gone for good (`roster`);
 //! * dialling every known address without an active member, seed or not, for ever, so that partitions heal. The members
 //!   take turns: a dead address gets one packet a second from all of them together (`pace` has the rates);
 //! * comparing whole lists from time to time, so that every member learns of every other, dead ones included, though
@@ -12,9 +12,8 @@
 //! * dropping the suspicion timer of a member that has refuted it: foca 2.0 would force that healthy
 //!   member to rejoin.
 //!
-//! Invariant: an address has one entry, here and in foca; the highest generation wins and gossip about lower ones is
-//! ignored. Every start and rejoin raises the generation, which placement does not use. Known members are never
-//! removed: placement needs the same list everywhere, and foca's per-node expiry would resurrect dead members.
+//! Invariant: a member ID has one entry, here and in foca; the highest generation wins, with its address, and gossip
+//! about lower ones is ignored. Every start and rejoin raises the generation, which placement does not use.
 //!
 //! What it costs and takes, measured by this module's tests (`lan`, a hundred members, 1 % loss): in calm
 //! 4.6 packets and 400 B sent by each member a second, envelope included. With a restart or a pause every 15 s and up
@@ -33,6 +32,7 @@ mod foca_runtime;
 mod health;
 mod name;
 mod pace;
+mod roster;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -41,16 +41,18 @@ mod world;
 
 use super::MemberState;
 use crate::config::GossipPreset;
-use crate::ids::{Generation, Site};
+use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use compare::{Body, Comparison, KIND_FOCA};
-use foca::{Codec, Foca, Identity, Member, PostcardCodec, State, Timer};
+use foca::{Codec, Foca, Member, PostcardCodec, State, Timer};
 use foca_runtime::FocaRuntime;
 use health::{Health, Outcome};
+pub use name::Name;
 use pace::Pace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::collections::{BTreeMap, BTreeSet};
+pub use roster::{Known, Standing};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use timers::{Timers, Waiting};
 
@@ -62,30 +64,6 @@ const REFRESH_EVERY: Duration = Duration::from_secs(1);
 const ROUND_EVERY: Duration = Duration::from_millis(100);
 /// After a gap of this length the node looks around as if it had just started.
 const LONG_GAP: Duration = Duration::from_secs(1);
-
-/// A member as gossip names it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Name {
-    address: SocketAddr,
-    generation: Generation,
-    site: Site,
-}
-
-impl Identity for Name {
-    type Addr = SocketAddr;
-
-    fn renew(&self) -> Option<Self> {
-        Some(Self { generation: self.generation + 1, ..self.clone() })
-    }
-
-    fn addr(&self) -> SocketAddr {
-        self.address
-    }
-
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        adversary.generation < self.generation
-    }
-}
 
 /// The failure detector of one node.
 pub struct Membership {
@@ -99,12 +77,10 @@ pub struct Membership {
     first_start: Generation,
     /// What this process calls its cluster; 0 = it does not know yet.
     cluster: u64,
-    /// Addresses of the list that this process was started with.
-    listed: BTreeSet<SocketAddr>,
-    /// Every member ever known, this node not included.
-    known: BTreeMap<SocketAddr, MemberState>,
-    /// The sites of those of them that are on one.
-    sites: BTreeMap<SocketAddr, Site>,
+    /// The seed addresses, each with the latest generation seen there; 0 = none.
+    seeds: BTreeMap<SocketAddr, Generation>,
+    known: BTreeMap<MemberId, Known>,
+    has_own_ids: bool,
     changes: u64,
     /// `known` may be behind foca.
     dirty: bool,
@@ -136,21 +112,16 @@ impl std::fmt::Debug for Membership {
 impl Membership {
     /// The detector of a process that starts now; `seeds` may or may not contain `me`.
     #[must_use]
-    pub fn new(
-        me: SocketAddr,
-        generation: Generation,
-        site: Site,
-        seeds: &[SocketAddr],
-        preset: GossipPreset,
-        seed: u64,
-        now: Instant,
-    ) -> Self {
-        let seeds: BTreeSet<SocketAddr> = seeds.iter().copied().filter(|seed| *seed != me).collect();
+    pub fn new(name: Name, seeds: &[SocketAddr], preset: GossipPreset, seed: u64, now: Instant) -> Self {
+        let me = name.address;
+        let seeds: BTreeMap<_, _> = seeds.iter().filter(|seed| **seed != me).map(|seed| (*seed, 0)).collect();
+        let guesses = seeds.keys().map(|seed| Name::at(*seed, 0)).filter(|guess| guess.id != name.id);
+        let known = guesses
+            .map(|name| (name.id, Known { name, state: MemberState::Alive, standing: Standing::Seed }));
         let pace = Pace::new(preset);
-        let name = Name { address: me, generation, site };
         let mut rng = StdRng::seed_from_u64(seed);
         // Not all begin with the same seed.
-        let first = seeds.iter().nth(rng.random_range(0..seeds.len().max(1)));
+        let first = seeds.keys().nth(rng.random_range(0..seeds.len().max(1)));
         Self {
             me,
             foca: Foca::new(name, pace.config(), StdRng::seed_from_u64(rng.random()), PostcardCodec),
@@ -162,11 +133,11 @@ impl Membership {
             dials_alone: false,
             rng,
             born: now,
-            first_start: generation,
+            first_start: name.generation,
             cluster: 0,
-            listed: seeds.clone(),
-            known: seeds.into_iter().map(|seed| (seed, MemberState::Alive)).collect(),
-            sites: BTreeMap::from_iter((!site.is_none()).then_some((me, site))),
+            known: known.collect(),
+            seeds,
+            has_own_ids: name.has_own_id(),
             changes: 0,
             dirty: false,
             refresh_at: now + REFRESH_EVERY,
@@ -248,18 +219,6 @@ impl Membership {
         self.leaving = true;
     }
 
-    /// Every known member beside this node, and their state.
-    #[must_use]
-    pub fn known(&self) -> &BTreeMap<SocketAddr, MemberState> {
-        &self.known
-    }
-
-    /// How often [`Membership::known`] or [`Membership::sites`] has changed.
-    #[must_use]
-    pub fn changes(&self) -> u64 {
-        self.changes
-    }
-
     /// The longest round trip to a member that is there is this long: no time-out may be shorter than that allows.
     pub fn allow_for(&mut self, round_trip: Duration) {
         self.pace.allow_for(round_trip);
@@ -267,7 +226,18 @@ impl Membership {
     }
 
     fn on_foca(&mut self, now: Instant, packet: &[u8], sends: &mut Vec<(SocketAddr, Vec<u8>)>) -> bool {
-        let Ok(header) = PostcardCodec.decode_header(packet) else { return false };
+        let Ok(mut header): Result<foca::Header<Name>, _> = PostcardCodec.decode_header(packet) else {
+            return false;
+        };
+        let mut readdressed = Vec::new();
+        let packet = if header.message == foca::Message::Announce && header.dst.address == self.me {
+            // Its sender knows only the address.
+            header.dst.id = self.foca.identity().id;
+            PostcardCodec.encode_header(&header, &mut readdressed).expect("a vector has room for everything");
+            &readdressed
+        } else {
+            packet
+        };
         if header.dst == *self.foca.identity() {
             self.health.on_heard(now, &header);
         } else if header.dst.address == self.me && header.message != foca::Message::Announce {
@@ -291,8 +261,8 @@ impl Membership {
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) -> bool {
         let Comparison { from, to, body } = comparison;
-        let sender = from.id().clone();
-        if sender.address == self.me {
+        let sender = *from.id();
+        if sender.id == self.foca.identity().id {
             return false;
         }
         // It means an earlier start, or does not count here: foca's own packets settle that.
@@ -316,8 +286,8 @@ impl Membership {
         records: impl IntoIterator<Item = Member<Name>>,
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) -> bool {
-        let (me, name) = (self.me, self.foca.identity().clone());
-        let records = records.into_iter().filter(|record| record.id().address != me || *record.id() == name);
+        let name = *self.foca.identity();
+        let records = records.into_iter().filter(|record| record.id().id != name.id || *record.id() == name);
         let mut runtime = FocaRuntime::default();
         let result = self.foca.apply_many(records, true, &mut runtime);
         // Of members that are down from the beginning there is no notification.
@@ -369,7 +339,7 @@ impl Membership {
         let header = foca::Header {
             src: target,
             src_incarnation: member.incarnation(),
-            dst: self.foca.identity().clone(),
+            dst: *self.foca.identity(),
             message: foca::Message::Ack(number),
         };
         let mut packet = Vec::new();
@@ -411,25 +381,13 @@ impl Membership {
     }
 
     fn suspect_for(&self) -> Duration {
-        self.pace.suspect_for(self.known.len() + 1)
+        self.pace.suspect_for(self.known.values().filter(|known| !known.standing.is_removed()).count() + 1)
     }
 
     fn is_refuted(&self, timer: &Timer<Name>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let stands = |member: &Member<Name>| member.id() == member_id && member.incarnation() == *incarnation;
         !self.foca.iter_membership_state().any(stands)
-    }
-
-    /// The sites of members that are on one, this node included.
-    #[must_use]
-    pub fn sites(&self) -> &BTreeMap<SocketAddr, Site> {
-        &self.sites
-    }
-
-    /// What a list says of other members' sites; what a member says of itself counts more.
-    pub fn place_on_sites(&mut self, sites: impl Iterator<Item = (SocketAddr, Site)>) {
-        self.sites.extend(sites);
-        self.changes += 1;
     }
 
     fn note_unrest(&mut self, now: Instant) {
@@ -450,7 +408,7 @@ impl Membership {
             return;
         }
         let chosen = self.foca.iter_members().nth(self.rng.random_range(0..members));
-        let Some(to) = chosen.map(|member| member.id().clone()) else { return };
+        let Some(to) = chosen.map(|member| *member.id()) else { return };
         sends.push((to.address, compare::digest_packet(&self.myself(), &to, self.digest())));
     }
 
@@ -460,54 +418,16 @@ impl Membership {
     }
 
     fn myself(&self) -> Member<Name> {
-        Member::new(self.foca.identity().clone(), self.health.incarnation(), State::Alive)
+        Member::new(*self.foca.identity(), self.health.incarnation(), State::Alive)
     }
 
     /// What foca knows, without earlier starts of this node.
     fn others(&self) -> impl Iterator<Item = &Member<Name>> {
-        self.foca.iter_membership_state().filter(|member| member.id().address != self.me)
+        self.foca.iter_membership_state().filter(|member| member.id().id != self.foca.identity().id)
     }
 
     fn is_active(&self, name: &Name) -> bool {
         self.foca.iter_members().any(|member| member.id() == name)
-    }
-
-    /// Brings the list of known members in line with foca's.
-    fn refresh(&mut self, now: Instant) {
-        self.dirty = false;
-        self.refresh_at = now + REFRESH_EVERY;
-        let mut heard = BTreeMap::new();
-        for member in self.foca.iter_membership_state().filter(|member| member.id().address != self.me) {
-            let Name { address, site, .. } = *member.id();
-            heard.insert(address, member.state() != State::Down);
-            let before =
-                if site.is_none() { self.sites.remove(&address) } else { self.sites.insert(address, site) };
-            self.changes += u64::from(before.unwrap_or_default() != site);
-        }
-        let is_grace = now.since(self.born) < SEED_GRACE;
-        for (address, state) in &mut self.known {
-            let is_alive = match heard.remove(address) {
-                Some(is_alive) => is_alive,
-                None => is_grace && *state == MemberState::Alive,
-            };
-            let new = match (is_alive, *state) {
-                (true, _) => MemberState::Alive,
-                (false, MemberState::Alive) => MemberState::Down(now),
-                (false, down @ MemberState::Down(_)) => down,
-            };
-            if *state != new {
-                *state = new;
-                self.changes += 1;
-            }
-        }
-        if !heard.is_empty() {
-            // A new member may come with others, and with news of the dead.
-            self.note_unrest(now);
-        }
-        for (address, is_alive) in heard {
-            self.known.insert(address, if is_alive { MemberState::Alive } else { MemberState::Down(now) });
-            self.changes += 1;
-        }
     }
 }
 

@@ -116,7 +116,7 @@ fn restarts_leave_no_ghosts_and_no_flaps() {
                 hosts.clone().filter(|host| *host != viewer).all(|host| {
                     let address = address_of(host);
                     let now = world.hosts[host].process.as_ref().expect("it runs").foca.identity().generation;
-                    process.latest_start_of(address) == now
+                    process.latest_start_of(MemberId::of(address)) == now
                 })
             })
         };
@@ -253,7 +253,7 @@ fn on_a_bad_network_nobody_has_to_come_back() {
 #[test]
 fn nobody_dials_faster_than_allowed() {
     let all: Vec<_> = (0..100).map(address_of).collect();
-    let mut alone = Membership::new(all[0], 1, Site::default(), &all, LAN, 1, BEGIN);
+    let mut alone = Membership::new(Name::at(all[0], 1), &all, LAN, 1, BEGIN);
     let mut dialled = BTreeMap::<SocketAddr, usize>::new();
     let mut now = BEGIN;
     while now < BEGIN + secs(60) {
@@ -287,7 +287,7 @@ fn starve(seed: u64, starved: usize, kind: Starved, lifeguard: bool, time: Durat
     let dead = address_of(0);
     let sees = |world: &World, viewer: usize| {
         let process = world.hosts[viewer].process.as_ref().expect("it runs");
-        matches!(process.known()[&dead], MemberState::Down(_))
+        matches!(process.known()[&MemberId::of(dead)].state, MemberState::Down(_))
     };
     let took = world.run_until(secs(60), |world| (1..healthy).all(|viewer| sees(world, viewer)));
     let took = took.expect("the death is noticed");

@@ -5,8 +5,9 @@
 //! reading and ticking as well. Like the control plane, a loop that was away for longer than the fence
 //! allows drops what waited.
 
-use super::{MemberState, Membership};
+use super::{Known, MemberState, Membership, Name};
 use crate::config::GossipPreset;
+use crate::ids::MemberId;
 use crate::ids::Site;
 use crate::peer::ENVELOPE_BYTES;
 use crate::time::{Duration, Instant};
@@ -85,7 +86,7 @@ pub(super) struct Host {
     /// It has read, and has yet to tick.
     has_read: bool,
     ticked_at: Instant,
-    seen: BTreeMap<SocketAddr, MemberState>,
+    seen: BTreeMap<MemberId, Known>,
     seen_changes: u64,
     pub(super) packets_sent: u64,
     pub(super) bytes_sent: u64,
@@ -172,8 +173,13 @@ impl World {
     pub(super) fn start(&mut self, host: usize, seeds: &[SocketAddr]) {
         let seed = self.rng.random();
         let me = &mut self.hosts[host];
-        let mut process =
-            Membership::new(me.address, self.now.as_millis(), me.site, seeds, self.preset, seed, self.now);
+        let mut process = Membership::new(
+            Name { site: me.site, ..Name::at(me.address, self.now.as_millis()) },
+            seeds,
+            self.preset,
+            seed,
+            self.now,
+        );
         if !self.lifeguard {
             process.doubt_nothing();
         }
@@ -241,7 +247,7 @@ impl World {
         let Some(process) = &self.hosts[viewer].process else { return true };
         let others = all.filter(|host| *host != viewer);
         let right = others.map(|host| {
-            let state = process.known().get(&self.hosts[host].address);
+            let state = process.known().get(&MemberId::of(self.hosts[host].address)).map(|known| known.state);
             match (state, self.hosts[host].process.is_some()) {
                 (Some(MemberState::Alive), true) | (Some(MemberState::Down(_)), false) => 1,
                 _ => usize::MAX / 1_000,
@@ -257,7 +263,7 @@ impl World {
     /// Alive as seen by this host, itself included.
     pub(super) fn count(&self, viewer: usize) -> usize {
         let known = self.hosts[viewer].process.as_ref().map(Membership::known);
-        1 + known.map_or(0, |known| known.values().filter(|state| **state == MemberState::Alive).count())
+        1 + known.map_or(0, |known| known.values().filter(|known| known.state == MemberState::Alive).count())
     }
 
     fn push(&mut self, at: Instant, event: Event) {
@@ -376,12 +382,12 @@ impl World {
         let Some(process) = &me.process else { return };
         me.seen_changes = process.changes();
         let before = std::mem::replace(&mut me.seen, process.known().clone());
-        let down = |state: Option<&MemberState>| matches!(state, Some(MemberState::Down(_)));
+        let down = |known: Option<&Known>| known.is_some_and(|known| known.state != MemberState::Alive);
         let fallen: Vec<SocketAddr> = process
             .known()
             .iter()
-            .filter(|(address, state)| down(Some(*state)) && !down(before.get(*address)))
-            .map(|(address, _)| *address)
+            .filter(|(id, known)| down(Some(*known)) && !down(before.get(*id)))
+            .map(|(_, known)| known.name.address)
             .collect();
         for address in fallen {
             let subject = self.hosts.iter().position(|host| host.address == address).expect("a host");

@@ -26,6 +26,8 @@ pub enum SyncReason {
 pub enum Join {
     /// The node is learning the members and their layouts.
     Discovering,
+    /// The node is new, and may not form a cluster with the few nodes that it reaches.
+    Bootstrapping,
     /// The node waits for members that may have newer data.
     AwaitingMembers,
     /// The cluster refuses the node ([`crate::cluster::admission`]).
@@ -231,7 +233,9 @@ impl Condition {
     #[must_use]
     pub fn unready(self) -> Option<Unready> {
         match self.join {
-            _ if self.leave != Leave::None => Some(Unready::Leaving),
+            _ if self.leave == Leave::Exiting => Some(Unready::Left),
+            _ if self.leave == Leave::HandingOff => Some(Unready::Leaving),
+            Join::Bootstrapping => Some(Unready::Bootstrapping),
             Join::Refused => Some(Unready::Refused),
             Join::AwaitingMembers => Some(Unready::AwaitingMembers),
             Join::Discovering => Some(Unready::Discovering),
@@ -258,7 +262,9 @@ impl Condition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each names the state above that causes it")]
 pub enum Unready {
+    Left,
     Leaving,
+    Bootstrapping,
     Refused,
     AwaitingMembers,
     Discovering,

@@ -294,6 +294,7 @@ impl Rules {
             self.states.started_at()
         };
         !turn.is_usable(member)
+            && !turn.view.member(member).peer.is_gone()
             && turn.now.since(turn.view.member(member).peer.heard_at().max(earliest)) < self.await_for
     }
 }

@@ -83,7 +83,8 @@ impl<P: BulkPlane> Answering<P> {
         }
         let Some(nonce) = new_nonce() else { return };
         let identity = &tools.identity;
-        let talk = Conversation::answer((identity.key)(), identity.me, identity.generation, nonce);
+        let talk = Conversation::answer((identity.key)(), identity.me, identity.generation, nonce)
+            .with_alias(identity.alias);
         let deadline = tools.now() + tools.times.handshake;
         let token = tools.new_token();
         let Some(pipe) = Pipe::open(stream, talk, token, deadline, tools) else { return };

@@ -81,7 +81,7 @@ impl Host {
         let parts = Parts {
             listener,
             plane: Arc::clone(&plane),
-            identity: Identity { me, generation: 1, key: Box::new(move || BulkKey::new(1, &key)) },
+            identity: Identity { me, alias: me, generation: 1, key: Box::new(move || BulkKey::new(1, &key)) },
             clock: Clock::start(),
             sheet: metrics.sheet(),
             times,
@@ -362,6 +362,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
     let listen = "127.0.0.1:0".parse().expect("an address");
     let clock = Clock::start();
     let boot = Boot {
+        identity: Default::default(),
         client_keys: Vec::new(),
         now: clock.now(),
         pid: 1,

@@ -4,7 +4,6 @@
 
 use super::key_of;
 use crate::sim::host::Host;
-use crate::sim::network::Place;
 use violet_client::wire::batch::{self, Batch, REPLY_DATAGRAM_BYTES_MIN};
 use violet_client::{Format, Key, MessageId, Operation, Request, Value, wire};
 use violet_link::Rng;
@@ -31,7 +30,7 @@ impl Batching {
 
     /// Usually the key's coordinator according to `node`, as a routing client would choose.
     pub(super) fn route(&mut self, key: &Key, node: usize, hosts: &[Host]) -> usize {
-        coordinator(&hosts[node], key).filter(|_| self.rng.chance(700_000)).unwrap_or(node)
+        coordinator(hosts, node, key).filter(|_| self.rng.chance(700_000)).unwrap_or(node)
     }
 
     /// The datagram for `node`: usually a batch, with fillers that can share a write group with the request.
@@ -41,7 +40,7 @@ impl Batching {
             return request;
         }
         let mut keys = self.filler_keys.to_vec();
-        keys.retain(|key| coordinator(&hosts[node], key) == Some(node));
+        keys.retain(|key| coordinator(hosts, node, key) == Some(node));
         keys.push(self.filler_keys[0]);
         let count = 1 + rng.index(REQUESTS_MAX);
         let mut requests: Vec<Vec<u8>> = (1..count).map(|_| filler(format, &keys, rng)).collect();
@@ -66,8 +65,8 @@ pub(super) fn batch_reply(format: Format, bytes: &[u8]) -> Option<&[u8]> {
     response.value.filter(|_| is_batch).map(|value| value.bytes)
 }
 
-fn coordinator(host: &Host, key: &Key) -> Option<usize> {
-    Place::of(*host.preference_list(key).0.first()?)?.node()
+fn coordinator(hosts: &[Host], node: usize, key: &Key) -> Option<usize> {
+    Host::at(hosts, *hosts[node].preference_list(key).0.first()?)
 }
 
 fn filler(format: Format, keys: &[Key], rng: &mut Rng) -> Vec<u8> {

@@ -86,6 +86,12 @@ impl Host {
         self.process.as_ref().is_some_and(|process| process.node.is_leaving())
     }
 
+    /// Why it is not ready, as `/readyz` says.
+    #[must_use]
+    pub fn unready(&self) -> Option<String> {
+        self.process.as_ref().map_or(Some("not running".into()), |process| process.node.unready())
+    }
+
     /// Its process has heard other members, or is to be alone.
     #[must_use]
     pub fn is_taken_in(&self) -> bool {
@@ -115,9 +121,9 @@ impl Host {
 
     /// How many hints it keeps for a machine.
     #[must_use]
-    pub fn hints_for(&self, owner: SocketAddr) -> usize {
+    pub fn hints_for(&self, owner: MemberId) -> usize {
         let process = self.process.as_ref();
-        process.map_or(0, |process| process.node.replica().hints.count_for(MemberId::of(owner)))
+        process.map_or(0, |process| process.node.replica().hints.count_for(owner))
     }
 
     /// The ledger, and what the process says of itself.

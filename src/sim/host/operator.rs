@@ -1,6 +1,10 @@
-//! What an operator does to a machine: backup, restore, and changes of its clock and settings.
+//! What an operator does to a machine: backup, restore, and changes of its address, clock and settings.
 
-use super::{Host, keeper};
+use super::{Host, State, keeper};
+use crate::config::Setting;
+use crate::sim::disk::Disk;
+use crate::time::Instant;
+use std::net::SocketAddr;
 
 impl Host {
     /// Takes a crash-consistent copy of the disk.
@@ -13,9 +17,37 @@ impl Host {
     /// # Panics
     /// If the backup is damaged.
     pub fn restore(&mut self) {
+        self.replace_disk(self.backup.clone());
+    }
+
+    /// A crash-consistent copy of the disk.
+    #[must_use]
+    pub fn copy_disk(&self) -> Disk {
+        self.disk.clone()
+    }
+
+    /// Kills the process and installs another disk.
+    ///
+    /// # Panics
+    /// If that is damaged.
+    pub fn replace_disk(&mut self, disk: Disk) {
         self.crash();
-        self.disk = self.backup.clone();
-        self.kept = keeper::contents(&mut self.disk).expect("the backup is intact");
+        self.disk = disk;
+        self.kept = keeper::contents(&mut self.disk).expect("the copy is intact");
+    }
+
+    /// Changes the address of its next process.
+    pub fn set_address(&mut self, address: SocketAddr) {
+        (self.address, self.plan.config.listen) = (address, address);
+    }
+
+    /// Changes what its seed list resolves to. A running process notices at once.
+    pub fn rename_seeds(&mut self, now: Instant, rename: impl Fn(SocketAddr) -> SocketAddr) {
+        self.members.iter_mut().for_each(|seed| *seed = rename(*seed));
+        let (now, is_listening) = (self.local(now), self.state == State::Up && !self.is_preempted());
+        if let Some(process) = self.process.as_mut().filter(|_| is_listening) {
+            process.control.update_seeds(now, &self.members, true);
+        }
     }
 
     /// Moves the clock. Only for a machine without a process: the clock of a process never steps.
@@ -23,8 +55,15 @@ impl Host {
         self.plan.skew_nanos += nanos;
     }
 
-    /// Changes the `replicas` setting of its next process.
-    pub fn configure_replicas(&mut self, replicas: usize) {
-        self.plan.config.replicas = replicas;
+    /// Changes a setting of its next process.
+    ///
+    /// # Errors
+    /// The name or the value is invalid.
+    pub fn configure(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let setting = Setting::named(name).map_err(|error| error.to_string())?;
+        setting
+            .apply(&mut self.plan.config, value)
+            .then_some(())
+            .ok_or_else(|| format!("allowed: {}", setting.allowed()))
     }
 }

@@ -96,7 +96,7 @@ fn holders(world: &World, key: &str) -> Vec<String> {
 }
 
 fn hints(world: &World) -> Vec<String> {
-    let count = |node: usize, owner: usize| world.hosts[node].hints_for(world.hosts[owner].address);
+    let count = |node: usize, owner: usize| world.hosts[node].hints_for(world.hosts[owner].id);
     let pairs =
         (0..world.hosts.len()).flat_map(|node| (0..world.hosts.len()).map(move |owner| (node, owner)));
     some_or_none(

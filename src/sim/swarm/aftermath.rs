@@ -52,6 +52,9 @@ impl Stage {
         let aftermath = self.aftermath();
         self.world.run_for(aftermath);
         self.reunite();
+        if self.variant.moves {
+            self.world.forget_ghosts();
+        }
         let rested_after = self.wait_for_rest();
         // The clients' last repeats, which may find a node that has just come back.
         self.world.run_for(REPEAT_WITHIN);

@@ -18,7 +18,9 @@ const WIPES_ONE_IN: u64 = 4;
 impl Stage {
     pub(super) fn add_clients(&mut self, until: Instant) {
         let count = match self.profile {
-            FaultProfile::Forget | FaultProfile::Churn | FaultProfile::Rolling => 30 + self.rng.index(120),
+            FaultProfile::Forget | FaultProfile::Churn | FaultProfile::Rolling | FaultProfile::Moves => {
+                30 + self.rng.index(120)
+            }
             FaultProfile::Tombstones | FaultProfile::Full | FaultProfile::Restores | FaultProfile::Clocks => {
                 8 + self.rng.index(40)
             }

@@ -20,7 +20,7 @@ const FULL_WAIT: Duration = Duration::from_secs(20);
 const BALLAST_BYTES: usize = 9_000;
 
 impl Stage {
-    fn fail(&mut self, claim: &'static str, story: String) {
+    pub(super) fn fail(&mut self, claim: &'static str, story: String) {
         if self.violations.iter().all(|violation| violation.claim != claim) {
             self.violations.push(Violation { claim, story });
         }
@@ -56,7 +56,7 @@ impl Stage {
         is_settled
     }
 
-    fn any_living(&mut self) -> usize {
+    pub(super) fn any_living(&mut self) -> usize {
         let living = self.world.living();
         living[self.rng.index(living.len())]
     }
@@ -69,7 +69,7 @@ impl Stage {
         }
     }
 
-    fn wait_up_to(&mut self, seconds: u64) {
+    pub(super) fn wait_up_to(&mut self, seconds: u64) {
         self.world.run_for(self.rng.time(Duration::ZERO, Duration::from_secs(seconds)));
     }
 

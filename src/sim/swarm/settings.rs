@@ -36,6 +36,10 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
             config.hint_keep_s = 10;
             config.forget_after_ms = [2_000, 8_000][rng.index(2)];
         }
+        FaultProfile::Moves => {
+            config.data = Some("yes".into());
+            config.forget_after_ms = [8_000, 300_000][rng.index(2)];
+        }
         FaultProfile::Forget | FaultProfile::Churn => config.forget_after_ms = 2_000 + rng.below(3_000),
         FaultProfile::Rolling => config.forget_after_ms = 2_000 + rng.below(8_000),
         FaultProfile::Tombstones => {

@@ -2,6 +2,7 @@
 
 use super::World;
 use super::events::Event;
+use crate::ids::MemberId;
 use crate::sim::host::{Plane, State};
 use crate::sim::network::Place;
 use crate::time::Duration;
@@ -14,7 +15,10 @@ pub(super) struct Ask {
     pub(super) asker: usize,
     /// Which of the asker's processes.
     pub(super) boot: u32,
+    /// The machine that has the address.
     pub(super) asked: usize,
+    /// The member that is meant.
+    pub(super) member: MemberId,
     pub(super) ticket: u64,
 }
 
@@ -33,9 +37,10 @@ impl World {
         self.note("bulk", ask.asker as u64, request.len() as u64);
         self.mix(xxh3_64(request));
         let is_cut = self.is_cut_between(ask);
-        let asker = self.hosts[ask.asker].address;
+        let asker = self.hosts[ask.asker].id;
         let host = &self.hosts[ask.asked];
         let (response, wait) = match host.state {
+            State::Up if !is_cut && host.id != ask.member => (None, BULK_REFUSAL),
             State::Up if !is_cut => (host.answer_bulk(asker, request), Duration::ZERO),
             State::Down if !is_cut => (None, BULK_REFUSAL),
             State::Up | State::Paused | State::Down => (None, BULK_PATIENCE),

@@ -3,7 +3,6 @@
 //! Invariant: the monitor only reads the nodes, so it does not change the trace.
 
 use super::World;
-use crate::ids::MemberId;
 use crate::node::Node;
 use crate::sim::fault_log::{Partition, Window};
 use crate::sim::host::{Host, State};
@@ -125,7 +124,7 @@ impl World {
     /// Whether all hints are delivered and, after an eviction, the nodes have settled on a common layout.
     fn has_recovered(&self, partition: &Partition) -> bool {
         let living = || self.hosts.iter().filter(|host| host.state != State::Down);
-        let has_hints = |host: &Host| living().any(|peer| 0 < host.hints_for(peer.address));
+        let has_hints = |host: &Host| living().any(|peer| 0 < host.hints_for(peer.id));
         let mut processes = living().filter_map(|host| host.process.as_ref());
         let has_merged = processes.all(|process| process.node.view().is_settled())
             && !partition.blocked.iter().any(|&(a, b)| self.has_evicted(a, b) || self.has_evicted(b, a));
@@ -139,7 +138,7 @@ impl World {
         has_joined(host)
             && has_joined(peer)
             && !peer.is_leaving()
-            && view.is_some_and(|view| !view.is_placed(MemberId::of(peer.address)))
+            && view.is_some_and(|view| !view.is_placed(peer.id))
     }
 
     fn suspects(&self, node: usize, peer: usize) -> bool {

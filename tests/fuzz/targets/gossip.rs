@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use violet::cluster::membership::Membership;
+use violet::cluster::membership::{Membership, Name};
 use violet::config::GossipPreset;
 use violet::ids::Site;
 use violet::time::{Duration, Instant};
@@ -29,7 +29,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 fn member(port: u16) -> Membership {
     let site = Site::parse("rack").expect("a valid site");
-    Membership::new(address(port), 1, site, &[address(2)], GossipPreset::Lan, port.into(), Instant::ZERO)
+    Membership::new(
+        Name { site, ..Name::at(address(port), 1) },
+        &[address(2)],
+        GossipPreset::Lan,
+        port.into(),
+        Instant::ZERO,
+    )
 }
 
 fn address(port: u16) -> SocketAddr {

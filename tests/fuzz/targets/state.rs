@@ -34,7 +34,7 @@ fn check_entry(mut bytes: &[u8]) -> Option<()> {
     let mut state = PersistedState::default();
     state.learn(&entry);
     assert!(state.layouts().len() <= 1 + usize::from(state.replaced));
-    assert!(state.addresses().count() <= state.addresses.lines().count());
+    assert!(state.identity.is_some() || state.members().len() <= state.addresses.lines().count());
     assert_eq!(postcard::from_bytes(&extension_bytes(&state.extension)), Ok(state.extension));
     Some(())
 }
@@ -94,6 +94,7 @@ pub fn sample_entries(visit: impl FnMut(&Entry<'_>)) {
         Entry::Forgotten { partitions_log2: 11, partition: 3 },
         Entry::Done { request, time: 1, status: 1 },
         Entry::Cluster {
+            has_own_ids: false,
             name: 1,
             me: 2,
             replaced: 1,

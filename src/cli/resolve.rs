@@ -1,0 +1,51 @@
+//! Waits for the host names without which a node cannot start. Invariant: every other startup error is immediate.
+
+use super::failure::Failure;
+use super::notify::{Phase, Startup};
+use super::settings;
+use clap::ArgMatches;
+use std::time::Duration;
+use violet::config::Config;
+use violet::node::Boot;
+use violet::server::{Clock, startup};
+use violet_cli_support::text;
+use violet_client::servers::ServersError;
+
+/// The delay between lookups doubles from the first to the second.
+const DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+
+/// The startup state and the seeds that did not resolve, or the lookup that must succeed first.
+pub type Booted = Result<(Boot, Vec<ServersError>), String>;
+
+/// Resolves the node's own address into `config`, and the seed list.
+pub fn try_boot(matches: &ArgMatches, config: &mut Config, clock: Clock) -> Result<Booted, Failure> {
+    let (Config { listen, advertise, .. }, unresolved) = settings::load(matches)?;
+    if let Some(why) = unresolved {
+        return Ok(Err(why));
+    }
+    (config.listen, config.advertise) = (listen, advertise);
+    match startup::boot(config, clock.now()) {
+        Err(error) if error.is_unresolved() => Ok(Err(error.to_string())),
+        booted => Ok(Ok(booted?)),
+    }
+}
+
+/// Exponential backoff that logs each new reason once.
+#[derive(Default)]
+pub struct Backoff {
+    delay: Duration,
+    logged: String,
+}
+
+impl Backoff {
+    /// Sleeps until the next attempt.
+    pub fn wait(&mut self, why: &str, progress: &Startup) {
+        if self.logged != why {
+            eprintln!("violet: {}; not ready, retrying", text::shown(why));
+            progress.enter(Phase::Resolving(why.to_owned()));
+            why.clone_into(&mut self.logged);
+        }
+        self.delay = (self.delay * 2).clamp(DELAY.0, DELAY.1);
+        std::thread::sleep(self.delay);
+    }
+}

@@ -1,0 +1,255 @@
+//! The list of known members: gossip's records, plus the seeds and recalled members that gossip has not confirmed.
+//!
+//! A seed is only an address. It counts as a member under the ID that derives from it, so that a new cluster has its layout
+//! from the first second, and is withdrawn once that guess is refuted. A member that has left or was forgotten gets a
+//! tombstone: a Down record one generation later, with a reserved incarnation. Every release relays such a record unchanged,
+//! and a new process of that member supersedes it.
+//!
+//! Invariant: an ID has one entry, which is never removed. Placement needs the same list everywhere, and a removed entry
+//! would come back by gossip.
+
+use super::compare::record_packets;
+use super::{MemberState, Membership, Name, REFRESH_EVERY, SEED_GRACE};
+use crate::ids::{MemberId, Site};
+use crate::time::Instant;
+use foca::{Incarnation, Member, State};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+const FORGOTTEN: Incarnation = Incarnation::MAX;
+const LEFT: Incarnation = Incarnation::MAX - 1;
+
+/// Why an ID is on the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It derives from a seed address.
+    Seed,
+    /// It was a seed, and is probably no member.
+    Withdrawn,
+    /// The previous process knew it.
+    Recalled,
+    /// Gossip has a record of it.
+    Member,
+    /// It has completed a planned leave.
+    Left,
+    /// An operator has removed it.
+    Forgotten,
+}
+
+impl Standing {
+    /// Whether it is hidden from operators and never dialled.
+    #[must_use]
+    pub fn is_removed(self) -> bool {
+        matches!(self, Self::Withdrawn | Self::Forgotten)
+    }
+
+    /// Whether it holds no data and is not expected back.
+    #[must_use]
+    pub fn is_gone(self) -> bool {
+        self.is_removed() || self == Self::Left
+    }
+
+    fn of(record: &Member<Name>) -> Self {
+        match (record.state(), record.incarnation()) {
+            (State::Down, FORGOTTEN) => Self::Forgotten,
+            (State::Down, LEFT) => Self::Left,
+            _ => Self::Member,
+        }
+    }
+}
+
+/// One entry of the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Known {
+    /// Its latest name. The generation is 0 until gossip has a record.
+    pub name: Name,
+    /// Whether it is down.
+    pub state: MemberState,
+    /// Why it is listed.
+    pub standing: Standing,
+}
+
+impl Membership {
+    /// Every known member except this node.
+    #[must_use]
+    pub fn known(&self) -> &BTreeMap<MemberId, Known> {
+        &self.known
+    }
+
+    /// This node's name.
+    #[must_use]
+    pub fn own_name(&self) -> Name {
+        *self.foca.identity()
+    }
+
+    /// Whether a member was seen at every seed address.
+    #[must_use]
+    pub fn has_reached_seeds(&self) -> bool {
+        self.seeds.values().all(|generation| *generation != 0)
+    }
+
+    /// How often [`Membership::known`] has changed, not counting generations.
+    #[must_use]
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Whether any member has had an ID that does not derive from its address.
+    #[must_use]
+    pub fn has_own_ids(&self) -> bool {
+        self.has_own_ids
+    }
+
+    /// The member that most recently had this address.
+    #[must_use]
+    pub fn id_at(&self, address: SocketAddr) -> Option<MemberId> {
+        let there = self.known.values().filter(|known| known.name.address == address);
+        there
+            .max_by_key(|known| (known.state == MemberState::Alive, known.name.generation))
+            .map(|it| it.name.id)
+    }
+
+    /// Whether the seed list or the previous process expects a member at this address. Where members move, a recalled
+    /// address may be another cluster's by now, so it counts only if there are no seeds.
+    #[must_use]
+    pub fn is_listed(&self, address: SocketAddr) -> bool {
+        let is_recalled =
+            |known: &Known| known.standing == Standing::Recalled && known.name.address == address;
+        let trusts_recalled = self.seeds.is_empty() || !self.has_own_ids;
+        self.seeds.contains_key(&address) || (trusts_recalled && self.known.values().any(is_recalled))
+    }
+
+    /// Applies the sites of the seed list. Gossip overrides them.
+    pub fn place_on_sites(&mut self, sites: &BTreeMap<SocketAddr, Site>) {
+        for known in self.known.values_mut() {
+            known.name.site = sites.get(&known.name.address).copied().unwrap_or(known.name.site);
+        }
+        self.changes += 1;
+    }
+
+    /// Adds the addresses that the seed list resolves to now. If it `is_complete`, the other seeds are withdrawn.
+    pub fn update_seeds(&mut self, now: Instant, addresses: &[SocketAddr], is_complete: bool) {
+        let addresses: BTreeSet<SocketAddr> = addresses.iter().copied().filter(|it| *it != self.me).collect();
+        if is_complete {
+            self.seeds.retain(|address, _| addresses.contains(address));
+            self.withdraw_seeds(now, |address| !addresses.contains(&address));
+        }
+        for address in addresses {
+            self.seeds.entry(address).or_default();
+        }
+    }
+
+    /// Stops counting the selected seeds as members. They are still dialled.
+    pub fn withdraw_seeds(&mut self, now: Instant, is_selected: impl Fn(SocketAddr) -> bool) {
+        for known in self.known.values_mut() {
+            if known.standing == Standing::Seed && is_selected(known.name.address) {
+                (known.standing, known.state) = (Standing::Withdrawn, MemberState::Down(now));
+                self.changes += 1;
+            }
+        }
+    }
+
+    /// Adds a member of the previous process. It is down until gossip says otherwise, unless it is a seed as well.
+    pub fn recall(&mut self, now: Instant, name: Name) {
+        if name.id == self.own_name().id {
+            return;
+        }
+        let seed = self.known.get(&name.id).filter(|seed| seed.name.address == name.address);
+        let site = seed.map(|seed| seed.name.site).filter(|site| !site.is_none()).unwrap_or(name.site);
+        let state = seed.map_or(MemberState::Down(now), |seed| seed.state);
+        let name = Name { generation: 0, site, ..name };
+        self.known.insert(name.id, Known { name, state, standing: Standing::Recalled });
+        self.has_own_ids |= name.has_own_id();
+        self.changes += 1;
+    }
+
+    /// Gossips a tombstone for a member that is down. `standing` is [`Standing::Left`] or [`Standing::Forgotten`].
+    pub fn bury(
+        &mut self,
+        now: Instant,
+        id: MemberId,
+        standing: Standing,
+        sends: &mut Vec<(SocketAddr, Vec<u8>)>,
+    ) {
+        self.refresh(now);
+        let is_due = |known: &&Known| known.state != MemberState::Alive && known.standing != standing;
+        if let Some(&Known { name, .. }) = self.known.get(&id).filter(is_due) {
+            self.apply_tombstone(now, Name { generation: name.generation + 1, ..name }, standing, sends);
+        }
+    }
+
+    /// Applies a tombstone whose generation is known, such as one of the previous process.
+    pub fn apply_tombstone(
+        &mut self,
+        now: Instant,
+        name: Name,
+        standing: Standing,
+        sends: &mut Vec<(SocketAddr, Vec<u8>)>,
+    ) {
+        let incarnation = if standing == Standing::Left { LEFT } else { FORGOTTEN };
+        let record = Member::new(name, incarnation, State::Down);
+        if standing == Standing::Forgotten {
+            // Only this node knows, and the operator expects the alerts to clear now.
+            for to in self.foca.iter_members() {
+                let packets = record_packets(&self.myself(), to.id(), &[&record], 0);
+                sends.extend(packets.into_iter().map(|packet| (to.id().address, packet)));
+            }
+        }
+        self.believe(now, [record], sends);
+        self.refresh(now);
+    }
+
+    /// Marks a seed that refuses this node as down, unless gossip shows it alive.
+    pub fn give_up(&mut self, now: Instant, address: SocketAddr) {
+        for known in self.known.values_mut().filter(|known| known.name.address == address) {
+            if known.state == MemberState::Alive && known.standing != Standing::Member {
+                known.state = MemberState::Down(now);
+                self.changes += 1;
+            }
+        }
+    }
+
+    /// Brings the list in line with foca's records.
+    pub(super) fn refresh(&mut self, now: Instant) {
+        self.dirty = false;
+        self.refresh_at = now + REFRESH_EVERY;
+        let (records, mut has_newcomers): (Vec<Member<Name>>, _) = (self.others().cloned().collect(), false);
+        for record in &records {
+            let (name, before) = (*record.id(), self.known.get(&record.id().id).copied());
+            let state = match before.map(|before| before.state) {
+                _ if record.state() != State::Down => MemberState::Alive,
+                Some(down @ MemberState::Down(_)) => down,
+                Some(MemberState::Alive) | None => MemberState::Down(now),
+            };
+            let known = Known { name, state, standing: Standing::of(record) };
+            if before == Some(known) {
+                continue;
+            }
+            let renewed =
+                |before: Known| Known { name: Name { generation: name.generation, ..before.name }, ..before };
+            self.changes += u64::from(before.map(renewed) != Some(known));
+            self.has_own_ids |= name.has_own_id();
+            has_newcomers |= before.is_none();
+            self.known.insert(name.id, known);
+            self.seeds.entry(name.address).and_modify(|latest| *latest = name.generation.max(*latest));
+        }
+        self.review_unconfirmed(now, &records);
+        if has_newcomers {
+            // A new member may come with others, and with news of the dead.
+            self.note_unrest(now);
+        }
+    }
+
+    /// Seeds and recalled members are down once another member has their address or the grace period ends.
+    fn review_unconfirmed(&mut self, now: Instant, records: &[Member<Name>]) {
+        let is_grace = now.since(self.born) < SEED_GRACE;
+        let is_taken = |address| records.iter().any(|record| record.id().address == address);
+        self.withdraw_seeds(now, is_taken);
+        for known in self.known.values_mut().filter(|known| known.standing != Standing::Member) {
+            if known.state == MemberState::Alive && (!is_grace || is_taken(known.name.address)) {
+                known.state = MemberState::Down(now);
+                self.changes += 1;
+            }
+        }
+    }
+}

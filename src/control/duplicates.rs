@@ -1,0 +1,206 @@
+//! Keeps two processes from sharing a member ID at run time, when a [claim](super::claim) missed the conflict.
+//!
+//! Gossip from a live member's ID at another address is held back while this node challenges the known address. If the
+//! known process answers, the newcomer is told to exit. Otherwise the member has moved.
+//!
+//! Invariant: a process is told to exit only after the other one has answered a nonce that is newer than its first frame.
+
+use super::Control;
+use super::claim::{ASK_EVERY, Refusal};
+use crate::cluster::membership::{Name, Standing};
+use crate::cluster::{Member, MemberState};
+use crate::events::Level;
+use crate::ids::{Generation, MemberId};
+use crate::outbox::Outbox;
+use crate::peer::OWN_IDS_SINCE;
+use crate::peer::greeting::{Greeting, IdMode, IdReport};
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// A newcomer that still sends after this long is checked again.
+const VERDICT_TTL: Duration = Duration::from_secs(10);
+/// Further newcomers are held back until a challenge expires.
+pub(super) const CHALLENGES_MAX: usize = 256;
+
+/// The check of one newcomer.
+#[derive(Clone, Copy, Debug)]
+struct Challenge {
+    newcomer: SocketAddr,
+    incumbent: SocketAddr,
+    nonce: u64,
+    asked_at: Instant,
+    until: Instant,
+    verdict: Verdict,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Pending,
+    Moved,
+    /// With the ID of the incumbent's directory.
+    Duplicate(u64),
+}
+
+/// Challenges by the newcomer's ID and generation.
+#[derive(Debug, Default)]
+pub(super) struct Challenges(BTreeMap<(MemberId, Generation), Challenge>);
+
+impl Control {
+    /// Whether the sender's ID is known at another address.
+    pub(super) fn has_moved(&self, sender: Name) -> bool {
+        self.membership.known().get(&sender.id).is_some_and(|known| known.name.address != sender.address)
+    }
+
+    /// Tells a sender with an ID of its own to exit while a member runs a release that cannot decode its name.
+    pub(super) fn may_have_own_id(&self, sender: Name, start: Generation, outbox: &mut Outbox) -> bool {
+        let is_old = |member: &Member| {
+            member.id != sender.id
+                && member.state == MemberState::Alive
+                && (1..OWN_IDS_SINCE).contains(&member.peer.newest_frames())
+        };
+        let is_refused = self.identity.mode == IdMode::Derived
+            && sender.has_own_id()
+            && self.node.view().members().iter().any(is_old)
+            && !inject!(self.node.replica(), ids_diverge_in_mixed_clusters);
+        if is_refused {
+            let report = IdReport { refused: start, ..IdReport::default() };
+            self.greet(sender.address, &Greeting { report, ..self.applicants.greeting() }, outbox);
+        }
+        !is_refused
+    }
+
+    /// Whether gossip from generation `start` of this sender is admitted. Challenges the incumbent if there is one.
+    pub(super) fn has_no_incumbent(
+        &mut self,
+        now: Instant,
+        sender: Name,
+        start: Generation,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let Some(known) = self.membership.known().get(&sender.id) else { return true };
+        let is_running = known.standing == Standing::Member && known.state == MemberState::Alive;
+        if known.name.address == sender.address
+            || !is_running
+            || inject!(self.node.replica(), newcomers_displace_members)
+        {
+            return true;
+        }
+        let (key, incumbent) = ((sender.id, start), known.name.address);
+        if CHALLENGES_MAX <= self.challenges.0.len() && !self.challenges.0.contains_key(&key) {
+            return false;
+        }
+        let round_trip = self.peers.get(&sender.id).map_or(Duration::ZERO, |peer| peer.round_trip());
+        let challenge = *self.challenges.0.entry(key).or_insert_with(|| Challenge {
+            newcomer: sender.address,
+            incumbent,
+            nonce: self.applicants.nonce_for(now, incumbent),
+            asked_at: Instant::ZERO,
+            until: now + self.node.suspect_after(now) + round_trip,
+            verdict: Verdict::Pending,
+        });
+        self.tell_duplicate(start, challenge, outbox);
+        challenge.verdict == Verdict::Moved
+    }
+
+    /// Repeats and expires the challenges.
+    pub(super) fn review_challenges(&mut self, now: Instant, outbox: &mut Outbox) {
+        let mut challenges = std::mem::take(&mut self.challenges.0);
+        challenges.retain(|_, challenge| now < challenge.until + VERDICT_TTL);
+        let mut sends = Vec::new();
+        for challenge in challenges.values_mut().filter(|challenge| challenge.verdict == Verdict::Pending) {
+            // Silence proves nothing if this node was too late to ask or to listen.
+            if challenge.until <= now && now.since(challenge.asked_at) < ASK_EVERY * 3 {
+                challenge.verdict = Verdict::Moved;
+                self.membership.announce_to(now, challenge.newcomer, &mut sends);
+            } else {
+                challenge.asked_at = now;
+                let report = IdReport { is_claim: true, ..IdReport::default() };
+                let request = Greeting { asks: challenge.nonce, report, ..self.applicants.greeting() };
+                self.greet(challenge.incumbent, &request, outbox);
+            }
+        }
+        self.challenges.0 = challenges;
+        self.send(now, sends, outbox);
+    }
+
+    /// Handles a signed greeting that may be about a member ID. Returns whether it was.
+    pub(super) fn on_id_greeting(
+        &mut self,
+        from: SocketAddr,
+        greeting: &Greeting,
+        outbox: &mut Outbox,
+    ) -> bool {
+        if greeting.report.is_claim && greeting.asks != 0 {
+            let answer = Greeting {
+                answers: greeting.asks,
+                report: self.report_on(greeting.id),
+                ..self.applicants.greeting()
+            };
+            self.greet(from, &answer, outbox);
+        }
+        let IdReport { refused, holder, directory, .. } = greeting.report;
+        if refused == self.generation {
+            let id = self.me.id;
+            self.refusal = Some(match holder {
+                None => Refusal::NotUpgraded,
+                Some(holder) if directory != 0 && directory == self.identity.directory => {
+                    Refusal::Clone { id, holder }
+                }
+                Some(holder) if self.has_chosen_id => Refusal::Taken { id, holder },
+                Some(holder) => Refusal::Replaced { id, holder },
+            });
+            outbox.request_exit();
+        }
+        // A later generation at that address belongs to another cluster, or is about to be admitted itself.
+        let is_incumbent = greeting.start <= self.membership.latest_start_of(greeting.id);
+        let is_answered = |((id, _), challenge): &(&(MemberId, Generation), &mut Challenge)| {
+            *id == greeting.id && challenge.nonce == greeting.answers && challenge.verdict == Verdict::Pending
+        };
+        if let Some((&(id, start), challenge)) =
+            self.challenges.0.iter_mut().find(is_answered).filter(|_| is_incumbent)
+        {
+            challenge.verdict = Verdict::Duplicate(directory);
+            let challenge @ Challenge { newcomer, incumbent, .. } = *challenge;
+            self.tell_duplicate(start, challenge, outbox);
+            outbox.say(
+                Level::Warn,
+                "refused",
+                format!("{newcomer} is refused: member {id} is running at {incumbent}"),
+            );
+        }
+        greeting.report != IdReport::default()
+    }
+
+    /// Why this process asked to exit, if a member has refused its ID.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_ref()
+    }
+
+    fn tell_duplicate(&self, start: Generation, challenge: Challenge, outbox: &mut Outbox) {
+        if let Verdict::Duplicate(directory) = challenge.verdict {
+            let report = IdReport {
+                refused: start,
+                holder: Some(challenge.incumbent),
+                directory,
+                ..IdReport::default()
+            };
+            self.greet(challenge.newcomer, &Greeting { report, ..self.applicants.greeting() }, outbox);
+        }
+    }
+
+    fn report_on(&self, id: MemberId) -> IdReport {
+        let holder = self.membership.known().get(&id);
+        let holder = holder.filter(|known| known.standing != Standing::Seed && !known.standing.is_removed());
+        IdReport {
+            has_joined: self.node.states().condition().has_joined(),
+            cluster: self.membership.name(),
+            directory: self.identity.directory,
+            mode: self.identity.mode,
+            holder: holder.map(|known| known.name.address),
+            is_holder_down: holder.is_some_and(|known| known.state != MemberState::Alive),
+            ..IdReport::default()
+        }
+    }
+}

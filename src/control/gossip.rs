@@ -1,0 +1,93 @@
+//! Receives and sends the frames of the gossip lane.
+//!
+//! A gossip frame is sealed for the ID that derives from the receiver's address, because its sender may know only the
+//! address. Invariant: a payload reaches [`Membership`] only after its sender has passed [admission](super::admission).
+
+use super::Control;
+use crate::cluster::FrameLane;
+use crate::cluster::membership::Membership;
+use crate::cluster::membership::cluster_id::ClusterTag;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::outbox::{Datagram, Lane, Outbox};
+use crate::peer::Envelope;
+use crate::time::Instant;
+use std::net::SocketAddr;
+
+impl Control {
+    /// Handles one datagram of the gossip lane.
+    pub fn handle(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        self.node.detect_pause(now, outbox);
+        if datagram.received_at < self.node.states().fenced_at() {
+            return outbox.count(Metric::PeerFenced);
+        }
+        let opened = self.key.open(MemberId::of(self.me.address), datagram.bytes);
+        let Some((envelope, packet)) =
+            opened.filter(|(envelope, _)| self.node.admits_release(envelope.newest))
+        else {
+            return self.on_unauthenticated(now, datagram, outbox);
+        };
+        let Some((theirs, packet)) = ClusterTag::split(packet) else {
+            return outbox.count(Metric::GossipRejected);
+        };
+        let Some(sender) = Membership::sender_of(packet).filter(|name| name.id == envelope.sender) else {
+            return outbox.count(Metric::GossipRejected);
+        };
+        if !self.admit(now, datagram, (sender, envelope.generation), theirs, outbox) {
+            return outbox.count(Metric::PeerUnknown);
+        }
+        // Frames of unknown members go straight to gossip, which decides whether they join.
+        let view = self.node.view();
+        if let Some(from) = view.index_of(envelope.sender) {
+            let peer = &view.member(from).peer;
+            let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
+            let accepted =
+                peer.accept(FrameLane::Gossip, &envelope, || true, received_at, now, self.stale_after);
+            if let Err(metric) = accepted {
+                self.node.answer_stale(now, &view, from, metric, outbox);
+                return outbox.count(metric);
+            }
+            self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
+            if self.node.ends_partition(peer, envelope.member_status) {
+                // The gossip payload is still valid.
+                self.node.rejoin(now, heard_at, outbox);
+            }
+        }
+        self.applicants.clear_refusal(datagram.from);
+        self.membership.merge_cluster_id(theirs.cluster);
+        self.node.hear_replicas(theirs.replicas);
+        let mut sends = Vec::new();
+        if !self.membership.handle(now, packet, &mut sends) {
+            outbox.count(Metric::GossipRejected);
+        }
+        self.send(now, sends, outbox);
+    }
+
+    pub(super) fn send(&mut self, now: Instant, sends: Vec<(SocketAddr, Vec<u8>)>, outbox: &mut Outbox) {
+        let member_status = self.node.link().member_status();
+        for (to, packet) in sends {
+            self.sequence += 1;
+            let envelope = Envelope {
+                sender: self.me.id,
+                generation: self.generation,
+                sequence: self.sequence,
+                sent_at: now,
+                member_status,
+                newest: self.key.newest(),
+            };
+            let peer = self.membership.id_at(to).and_then(|id| self.peers.get(&id));
+            // A release that is refused must not be able to open the frame, or it would count this node as a member.
+            let oldest = self.applicants.accord().frame_versions().oldest;
+            let newest = peer.map_or(0, |peer| peer.newest_frames()).max(oldest);
+            let replicas = self.node.replicas_change();
+            let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
+            let key = &self.key;
+            outbox.send(Lane::Gossip, to, |out| {
+                key.seal((MemberId::of(to), newest), &envelope, out, |out| {
+                    out.extend_from_slice(&cluster_tag);
+                    out.extend_from_slice(&packet);
+                });
+            });
+        }
+    }
+}

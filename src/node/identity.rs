@@ -1,0 +1,91 @@
+//! What makes a process a certain member, and what its data directory remembers of that.
+//!
+//! Invariant: the ID is fixed before the node is built ([`crate::control::claim`]) and never changes while it runs.
+
+use super::Node;
+use crate::cluster::MemberState;
+use crate::cluster::membership::Name;
+use crate::ids::MemberId;
+use crate::peer::greeting::IdMode;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use violet_client::members::operations::forget::{DONE, NOT_YET, UNKNOWN};
+
+/// The outcome of a claim. The default is that of a node whose ID derives from its address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// The member ID, unless it derives from the address.
+    pub id: Option<MemberId>,
+    /// Identifies the data directory and its copies; 0 if there is none.
+    pub directory: u64,
+    /// What is known of the cluster.
+    pub mode: IdMode,
+    /// The `separate-cluster` setting, given or remembered.
+    pub separate_cluster: String,
+    /// The directory comes from another cluster, whose addresses must not be used.
+    pub is_split_off: bool,
+}
+
+/// The persisted form. It is encoded with `postcard`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredIdentity {
+    /// This member, with generation 0.
+    pub name: Name,
+    /// See [`Identity::directory`].
+    pub directory: u64,
+    /// See [`Identity::mode`].
+    pub mode: IdMode,
+    /// See [`Identity::separate_cluster`].
+    pub separate_cluster: String,
+    /// The members that were alive or placed, with generation 0.
+    pub members: Vec<Name>,
+    /// The tombstones of forgotten members.
+    pub forgotten: Vec<Name>,
+}
+
+impl Node {
+    /// Whether members of older releases are refused ([`IdMode::InUse`]).
+    pub(crate) fn needs_own_ids(&self) -> bool {
+        self.needs_own_ids.load(Ordering::Relaxed)
+    }
+
+    /// See [`Node::needs_own_ids`].
+    pub(crate) fn require_own_ids(&self) {
+        self.needs_own_ids.store(true, Ordering::Relaxed);
+    }
+
+    /// Has the controller forget the dead members with this address, name or ID. Returns a code of
+    /// [`forget`](violet_client::members::operations::forget) and a sentence.
+    pub fn forget(&self, text: &str) -> (u8, String) {
+        if !self.states.condition().is_serving() {
+            return (NOT_YET, "this node is not in service; retry when it is ready".into());
+        }
+        let (address, id) = (text.parse::<SocketAddr>().ok(), MemberId::named(text));
+        let is_meant = |other: MemberId, at: SocketAddr| address.map_or(other == id, |address| address == at);
+        let view = self.view.load();
+        let meant = (0..).zip(view.members()).filter(|(_, member)| is_meant(member.id, member.address));
+        let is_dead = |index| view.member(index).state != MemberState::Alive && !self.is_there(&view, index);
+        let (dead, alive): (Vec<_>, Vec<_>) = meant
+            .partition(|(index, _)| is_dead(*index) || inject!(self.replica, live_members_are_forgotten));
+        if !dead.is_empty() {
+            self.to_forget.lock().extend(dead.iter().map(|(_, member)| member.id));
+            let names: Vec<_> =
+                dead.iter().map(|(_, member)| format!("{} at {}", member.id, member.address)).collect();
+            return (DONE, format!("forgot member {}", names.join(" and ")));
+        }
+        if !alive.is_empty() {
+            return (NOT_YET, format!("{text} is not down; use leave to remove a running member"));
+        }
+        if self.persisted.lock().forgotten().any(|name| is_meant(name.id, name.address)) {
+            (DONE, format!("{text} was already forgotten"))
+        } else {
+            (UNKNOWN, format!("{text} is not a known member; stats lists those that are down"))
+        }
+    }
+
+    /// The members to forget since the last call.
+    pub(crate) fn take_to_forget(&self) -> impl Iterator<Item = MemberId> + use<> {
+        std::mem::take(&mut *self.to_forget.lock()).into_iter()
+    }
+}

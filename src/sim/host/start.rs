@@ -1,0 +1,145 @@
+//! The start of a simulated process: its inputs, its claim, and the replay of its disk.
+
+use super::keeper::{self, Keeper};
+use super::thread::Thread;
+use super::{CLIENT_KEY, Host, Plan, Process, State};
+use crate::control::claim::{Claim, Refusal};
+use crate::control::{Control, Planes};
+use crate::ids::OwnAddress;
+use crate::log::Log;
+use crate::metrics::Metrics;
+use crate::node::Boot;
+use crate::node::disk::Start;
+use crate::node::identity::Identity;
+use crate::node::persisted_state::PersistedState;
+use crate::outbox::{Datagram, Outbox};
+use crate::peer::FrameVersions;
+use crate::peer::greeting::Accord;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use violet_client::AccessKey;
+
+impl Host {
+    /// The inputs of its next process; one that runs is killed first.
+    pub fn boot(&mut self, now: Instant) -> Boot {
+        self.crash();
+        self.is_gone = false;
+        if self.boots == 0 {
+            self.came_at = now;
+        }
+        self.boots += 1;
+        self.started_at = now;
+        let (seed, accord, config) = (self.rng.roll(), self.accord(), &self.plan.config);
+        Boot {
+            identity: Identity::default(),
+            client_keys: config.client_key_file.iter().flat_map(|_| AccessKey::client(CLIENT_KEY)).collect(),
+            now: self.local(now),
+            pid: self.boots,
+            seed,
+            accord,
+            members: self.members.clone(),
+            log: config.data.as_ref().map(|_| Arc::new(Log::new(keeper::LOG_BYTES, config.partitions_log2))),
+            huge_pages: false,
+            sites: BTreeMap::new(),
+        }
+    }
+
+    /// Begins the claim of its next process.
+    ///
+    /// # Errors
+    /// The settings contradict the disk.
+    pub fn claim(&mut self, boot: &Boot) -> Result<Claim, Refusal> {
+        let stored = PersistedState::peek(&mut self.disk).ok().flatten();
+        let mut claim = Claim::new(&self.plan.config, boot, stored, boot.now)?;
+        claim.bugs = self.plan.bugs;
+        Ok(claim)
+    }
+
+    /// Its controller's answer to another machine's claim.
+    pub fn answer_claim(&mut self, now: Instant, from: SocketAddr, bytes: &[u8]) -> Option<Vec<u8>> {
+        let (received_at, is_listening) = (self.local(now), self.state == State::Up && !self.is_preempted());
+        let process = self.process.as_mut().filter(|_| is_listening)?;
+        // The rest, such as a detected pause, leaves with the controller's next step.
+        let (before, outbox) = (process.outbox.sends().len(), &mut process.outbox);
+        process.control.handle(
+            received_at,
+            &Datagram { from, to: OwnAddress::default(), received_at, bytes },
+            outbox,
+        );
+        let answer = outbox.sends()[before..]
+            .last()
+            .filter(|send| send.to == from)
+            .map(|send| outbox.bytes(send).to_vec());
+        answer.inspect(|_| outbox.withdraw_last())
+    }
+
+    /// Starts a process that knows nothing but what is on its disk, unless its claim was refused.
+    pub fn start(&mut self, now: Instant, mut boot: Boot, claimed: Result<Identity, Refusal>) {
+        match claimed {
+            Ok(identity) => boot.set_identity(identity),
+            Err(refusal) => return self.news.push(format!("not started: {refusal}")),
+        }
+        self.id = boot.id(&self.plan.config);
+        let metrics = Arc::new(Metrics::default());
+        let outbox = Outbox::new(metrics.sheet());
+        let Planes { node, mut control } = planes(&self.plan, &boot, Arc::clone(&metrics));
+        node.replica().set_limits(self.limits);
+        let mut keeper = None;
+        if let Some(log) = boot.log {
+            let flush_after = Duration::from_millis(self.plan.config.flush_ms);
+            let begin = Start { id: boot.seed, now: boot.now, flush_after, hands: keeper::HANDS };
+            keeper = Keeper::start(&node, log, &mut self.disk, begin, Thread::new(now));
+            if keeper.is_none() {
+                // Its user reads that, and starts it again when there is room.
+                return self.news.push("the disk is full".into());
+            }
+            control.recall(boot.now);
+        }
+        self.kept.clear();
+        let (data, controller, unflushed) =
+            (Thread::new(now), Thread::new(now), Outbox::new(metrics.sheet()));
+        self.process = Some(Process {
+            node,
+            control,
+            metrics,
+            outbox,
+            preempted: None,
+            unflushed,
+            data,
+            controller,
+            keeper,
+        });
+        self.state = State::Up;
+    }
+
+    /// The name of the key file stands for its content.
+    fn accord(&mut self) -> Accord {
+        let is_next = self.plan.is_upgraded && self.rng.chance(500_000);
+        let config = &self.plan.config;
+        let name = config.cluster_key_file.as_ref().map_or("", |path| path.to_str().unwrap_or_default());
+        let key = blake3::derive_key("violet simulations", name.as_bytes());
+        let shared = if self.plan.bugs.settings_are_not_compared { Vec::new() } else { config.shared() };
+        Accord::new(key, shared).speaking(match is_next {
+            // A release that knows no older frames cannot take part before all have it.
+            true if self.plan.bugs.old_frames_are_forgotten => {
+                FrameVersions { oldest: 3, ..FrameVersions::OWN }
+            }
+            true => FrameVersions::OWN,
+            false if self.plan.is_upgraded => FrameVersions::BEFORE[self.rng.index(2)],
+            false if self.runs_old_release => FrameVersions::BEFORE[1],
+            false => FrameVersions::OWN,
+        })
+    }
+}
+
+#[cfg(test)]
+fn planes(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
+    Control::start_with(&plan.config, boot, metrics, |node| node.inject(plan.bugs))
+}
+
+#[cfg(not(test))]
+fn planes(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
+    Control::start(&plan.config, boot, metrics)
+}

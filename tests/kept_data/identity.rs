@@ -1,0 +1,221 @@
+//! Member IDs with real processes: moves, clones, `forget`, and the settings for orchestrators.
+
+use super::{client, free_address, get, refusal, serve};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant, SystemTime};
+use violet_client::members::key;
+use violet_client::members::line::Line;
+use violet_client::members::operations::{FORGET, forget};
+
+/// Only a hung test takes this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Node {
+    process: Child,
+    address: SocketAddr,
+    admin: SocketAddr,
+}
+
+impl Node {
+    fn start(data: &Path, address: SocketAddr, flags: &str) -> Self {
+        let (mut command, admin) = (serve(data, address), free_address());
+        command.args(["--admin", &admin.to_string()]).args(flags.split_whitespace());
+        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary runs");
+        Self { process, address, admin }
+    }
+
+    /// The body of the response; empty if there is none.
+    fn http(&self, path: &str) -> String {
+        let mut response = String::new();
+        let _ = TcpStream::connect(self.admin).and_then(|mut stream| {
+            write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+            stream.read_to_string(&mut response)
+        });
+        response.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.trim_end().to_owned())
+    }
+
+    fn stats(&self) -> Value {
+        serde_json::from_str(&self.http("/stats")).unwrap_or_default()
+    }
+
+    fn await_readyz(&self, text: &str) {
+        wait_until(text, || self.http("/readyz") == text);
+    }
+
+    fn await_members(&self, count: u64) {
+        self.await_readyz("ready");
+        wait_until("the member count", || {
+            let stats = self.stats();
+            stats["members_known"] == count
+                && stats["members_alive"] == count
+                && stats["repair"]["unsettled"] == 0
+        });
+    }
+
+    fn stop(mut self) {
+        let pid = rustix::process::Pid::from_child(&self.process);
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
+        assert!(self.process.wait().expect("it ends").success());
+    }
+
+    /// Asks as every release of the client does: under the ID that derives from the address.
+    fn forget(&self, member: &str) -> u8 {
+        let mut line = Line::open(self.address, &key::development()).expect("it accepts the ID");
+        line.ask(&[&[FORGET], member.as_bytes()].concat()).expect("it answers")[0]
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // Both fail only when it has ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting for: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Starts a node on a new address for each directory.
+fn start_cluster(directories: &[PathBuf], flags: &str) -> Vec<Node> {
+    let addresses: Vec<_> = directories.iter().map(|_| free_address()).collect();
+    let seeds = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let start =
+        |(data, address): (&PathBuf, _)| Node::start(data, address, &format!("--servers {seeds} {flags}"));
+    let nodes: Vec<_> = directories.iter().zip(addresses).map(start).collect();
+    nodes.iter().for_each(|node| node.await_members(directories.len() as u64));
+    nodes
+}
+
+fn snapshot(directory: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
+    let read = |path: PathBuf| {
+        let modified = path.metadata().and_then(|it| it.modified()).expect("a time");
+        (path.clone(), (modified, std::fs::read(path).expect("a file")))
+    };
+    std::fs::read_dir(directory)
+        .expect("a directory")
+        .map(|entry| read(entry.expect("a name").path()))
+        .collect()
+}
+
+#[test]
+fn members_keep_their_ids_on_new_addresses_and_copies_stay_out() {
+    let root = tempfile::tempdir().expect("a directory");
+    let directories = ["a", "b", "c"].map(|name| root.path().join(name));
+    let identities = |nodes: &[Node]| -> Vec<_> {
+        nodes
+            .iter()
+            .map(Node::stats)
+            .map(|stats| (stats["id"].clone(), stats["repair"]["layout"].clone()))
+            .collect()
+    };
+    let nodes = start_cluster(&directories, "");
+    client(nodes[0].address).put(b"k", b"live", 0).expect("it answers");
+    let (before, first_address) = (identities(&nodes), nodes[0].address);
+    assert_eq!(nodes[0].stats()["rollback_possible"], true);
+    nodes.into_iter().for_each(Node::stop);
+    let copy = root.path().join("copy");
+    std::fs::create_dir(&copy).expect("a directory");
+    for (path, (_, bytes)) in snapshot(&directories[0]) {
+        std::fs::write(copy.join(path.file_name().expect("a name")), bytes).expect("a file");
+    }
+
+    // A node that waited for the old addresses would outlast the test.
+    let nodes = start_cluster(&directories, "--await-members-s 600 --forget-after-ms 600000");
+    assert_eq!(identities(&nodes), before);
+    assert_eq!(nodes[0].stats()["rollback_possible"], false);
+
+    let drill = Node::start(&copy, free_address(), "--separate-cluster drill --await-members-s 600");
+    drill.await_members(1);
+    assert_eq!(get(&mut client(drill.address), "k"), Some(b"live".to_vec()));
+    client(drill.address).put(b"k", b"drill", 0).expect("it answers");
+    assert_eq!(get(&mut client(nodes[1].address), "k"), Some(b"live".to_vec()));
+
+    let newcomer =
+        Node::start(&root.path().join("d"), first_address, &format!("--servers {}", nodes[1].address));
+    newcomer.await_members(4);
+    assert!(before.iter().all(|(id, _)| *id != newcomer.stats()["id"]));
+
+    let member = first_address.to_string();
+    assert_eq!([&member, "typo"].map(|name| nodes[1].forget(name)), [forget::NOT_YET, forget::UNKNOWN]);
+    newcomer.stop();
+    wait_until("forget", || nodes[1].forget(&member) == forget::DONE);
+    nodes.iter().for_each(|node| node.await_members(3));
+    assert!(nodes[2].http("/metrics").contains("violet_members{state=\"down\"} 0\n"));
+    wait_until("a repeated forget", || nodes[2].forget(&member) == forget::DONE);
+}
+
+#[test]
+fn a_clone_is_refused_and_its_directory_is_untouched() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (original, copy, address) = (root.path().join("original"), root.path().join("copy"), free_address());
+    let node = Node::start(&original, address, "");
+    node.await_readyz("ready");
+    node.stop();
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args([&original, &copy])
+            .status()
+            .expect("cp runs")
+            .success()
+    );
+    let node = Node::start(&original, address, "");
+    node.await_readyz("ready");
+    let before = snapshot(&copy);
+    // The slower preset waits long enough for an original on a busy machine.
+    let mut command = serve(&copy, free_address());
+    let output = command.args(["--gossip", "wan"]).output().expect("the binary runs");
+    let line = String::from_utf8(output.stderr).expect("text");
+    assert!(line.contains(&format!("running at {address}")) && line.contains("--separate-cluster"), "{line}");
+    assert!(output.status.code() == Some(2) && snapshot(&copy) == before);
+    assert!(refusal(&original, free_address()).contains("belongs to the running process"));
+}
+
+#[test]
+fn named_nodes_wait_for_dns_and_each_other_and_stay_up_after_a_leave() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (list, [first, second]) = (root.path().join("servers.txt"), [free_address(), free_address()]);
+    std::fs::write(&list, "gone.example.invalid:1\n").expect("a file");
+    let start = |name: &str, address: SocketAddr| {
+        let flags =
+            format!("--node-id {name} --bootstrap-expect 2 --after-leave wait --servers {}", list.display());
+        Node::start(
+            &root.path().join(name),
+            address,
+            &format!("{flags} --advertise localhost:{}", address.port()),
+        )
+    };
+    let one = start("one", first);
+    one.await_readyz("waiting for host names to resolve");
+    assert_eq!(one.http("/healthz"), "ok");
+    let renamed = root.path().join("servers.new");
+    std::fs::write(&renamed, format!("localhost:{}\n", first.port())).expect("a file");
+    std::fs::rename(renamed, &list).expect("a rename");
+    one.await_readyz("waiting for a running cluster or bootstrap-expect nodes");
+    let two = start("two", second);
+    [&one, &two].iter().for_each(|node| node.await_members(2));
+    assert_eq!(two.stats()["id"], violet::ids::MemberId::named("two").to_string());
+
+    client(second).put(b"k", b"v", 0).expect("it answers");
+    client(second).leave(second).expect("it answers");
+    two.await_readyz("left the cluster");
+    wait_until("the leave", || one.stats()["down"][0]["left"] == true);
+    assert_eq!((two.http("/healthz"), get(&mut client(first), "k")), ("ok".into(), Some(b"v".to_vec())));
+    two.stop();
+    let output =
+        serve(&root.path().join("two"), second).args(["--node-id", "three"]).output().expect("it runs");
+    assert!(
+        output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains("not to three")
+    );
+}
