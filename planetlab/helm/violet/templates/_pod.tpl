@@ -1,0 +1,191 @@
+{{/* The pod template of the StatefulSet and of the DaemonSet. Nothing in it may depend on replicaCount. */}}
+{{- define "violet.pod" -}}
+{{- $wide := .Values.wideArea.enabled -}}
+metadata:
+  labels:
+    {{- toYaml (merge (include "violet.selectorLabels" . | fromYaml) .Values.podLabels) | nindent 4 }}
+  annotations:
+    checksum/config: {{ include "violet.configFiles" . | sha256sum }}
+    {{- with .Values.podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  {{- include "violet.podBasics" . | nindent 2 }}
+  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+  {{- with .Values.priorityClassName }}
+  priorityClassName: {{ . }}
+  {{- end }}
+  {{- with .Values.nodeSelector }}
+  nodeSelector:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- include (ternary "violet.hostPlacement" "violet.spreadPlacement" $wide) . | trim | nindent 2 }}
+  containers:
+    - name: violet
+      image: {{ include "violet.image" . | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      command: [violet, serve]
+      args:
+        {{- include "violet.args" . | nindent 8 }}
+      env:
+        {{- include "violet.env" . | nindent 8 }}
+      ports:
+        - {name: violet-udp, containerPort: {{ .Values.ports.violet }}, protocol: UDP}
+        - {name: violet-tcp, containerPort: {{ .Values.ports.violet }}, protocol: TCP}
+        - {name: admin, containerPort: {{ .Values.ports.admin }}, protocol: TCP}
+      startupProbe:
+        httpGet: {path: /healthz, port: admin}
+        {{- toYaml .Values.startupProbe | nindent 8 }}
+      livenessProbe:
+        httpGet: {path: /healthz, port: admin}
+        {{- toYaml .Values.livenessProbe | nindent 8 }}
+      readinessProbe:
+        httpGet: {path: /readyz, port: admin}
+        {{- toYaml .Values.readinessProbe | nindent 8 }}
+      {{- with .Values.preStopSeconds }}
+      lifecycle:
+        preStop:
+          sleep: {seconds: {{ . }}}
+      {{- end }}
+      resources:
+        {{- toYaml .Values.resources | nindent 8 }}
+      securityContext:
+        {{- toYaml .Values.securityContext | nindent 8 }}
+      terminationMessagePolicy: FallbackToLogsOnError
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/violet}
+        - {name: keys, mountPath: /etc/violet/keys, readOnly: true}
+        {{- if .Values.security.clientKeySecret }}
+        - {name: client-key, mountPath: /etc/violet/client, readOnly: true}
+        {{- end }}
+        {{- if $wide }}
+        # The downward API cannot read node labels, so each host mounts its own file, which holds its site.
+        - {name: config, mountPath: /etc/violet/config/violet.toml, subPathExpr: $(NODE_NAME).toml, readOnly: true}
+        {{- else }}
+        - {name: config, mountPath: /etc/violet/config, readOnly: true}
+        {{- end }}
+  volumes:
+    - name: config
+      configMap:
+        name: {{ include "violet.fullname" . }}
+    # Mode 0440: the files belong to root, and the node reads them through fsGroup.
+    - name: keys
+      secret:
+        secretName: {{ include "violet.secretName" . }}
+        defaultMode: 288
+    {{- with .Values.security.clientKeySecret }}
+    - name: client-key
+      secret:
+        secretName: {{ . }}
+        defaultMode: 288
+    {{- end }}
+    {{- if and $wide .Values.wideArea.hostPath }}
+    - name: data
+      hostPath:
+        path: {{ .Values.wideArea.hostPath | quote }}
+        type: Directory
+    {{- else if $wide }}
+    - name: data
+      emptyDir: {}
+    {{- end }}
+{{- end -}}
+
+{{/* What the server's pods share with the test client's. */}}
+{{- define "violet.podBasics" -}}
+automountServiceAccountToken: false
+# Service links such as VIOLET_PORT would be read as settings.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{- define "violet.args" -}}
+{{- $wide := .Values.wideArea.enabled -}}
+- --config=/etc/violet/config/violet.toml
+- --listen=$(POD_IP):{{ .Values.ports.violet }}
+{{- /* kubectl port-forward connects to the pod's loopback address. On a host, only its own address is bound. */}}
+- --admin={{ ternary "$(POD_IP)" "0.0.0.0" $wide }}:{{ .Values.ports.admin }}
+- --admin-token-file=/etc/violet/keys/admin.token
+- --servers={{ include "violet.seeds" . }}
+{{- /* The volume's root belongs to root and may hold lost+found, so the node creates its own directory. */}}
+- --data=/var/lib/violet/data
+{{- /* A process that exited after its leave would be restarted, and would join again. */}}
+- --after-leave=wait
+{{- if .Values.nodeIdFromName }}
+- --node-id={{ ternary "$(NODE_NAME)" "$(POD_NAME)" $wide }}
+{{- end }}
+{{- with .Values.security.allowClients }}
+{{- /* The pod's own address admits commands run with kubectl exec. */}}
+- --allow-clients=$(POD_IP),{{ join "," . }}
+{{- end }}
+{{- end -}}
+
+{{- define "violet.env" -}}
+- name: POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: NODE_NAME
+  valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+{{- if and .Values.siteFromZone (not .Values.wideArea.enabled) (not (hasKey .Values.settings "site")) }}
+- name: VIOLET_SITE
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- end }}
+# A reference, so that scaling leaves the pod template unchanged and restarts no pod.
+- name: VIOLET_BOOTSTRAP_EXPECT
+  valueFrom:
+    configMapKeyRef:
+      name: {{ include "violet.fullname" . }}
+      key: bootstrap-expect
+# violet-client reads the rest too, so under kubectl exec it addresses this node with the keys. The node's --servers overrides this list.
+- name: VIOLET_SERVERS
+  value: $(POD_IP):{{ .Values.ports.violet }}
+- name: VIOLET_CLUSTER_KEY_FILE
+  value: /etc/violet/keys/cluster.key
+{{- if .Values.security.clientKeySecret }}
+- name: VIOLET_CLIENT_KEY_FILE
+  value: /etc/violet/client/client.key
+{{- end }}
+{{- end -}}
+
+{{- define "violet.spreadPlacement" -}}
+{{- with .Values.affinity }}
+affinity:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- $constraints := list }}
+{{- range $key, $when := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.hosts }}
+{{- if ne $when "Disabled" }}
+{{- $selector := dict "matchLabels" (include "violet.selectorLabels" $ | fromYaml) }}
+{{- $constraints = append $constraints (dict "maxSkew" 1 "topologyKey" $key "whenUnsatisfiable" $when "labelSelector" $selector) }}
+{{- end }}
+{{- end }}
+{{- with $constraints }}
+topologySpreadConstraints:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{- define "violet.hostPlacement" -}}
+hostNetwork: true
+dnsPolicy: ClusterFirstWithHostNet
+affinity:
+  {{- with omit .Values.affinity "nodeAffinity" }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        {{- range $host, $_ := .Values.wideArea.hosts }}
+        - matchFields:
+            - {key: metadata.name, operator: In, values: [{{ quote $host }}]}
+        {{- end }}
+{{- end -}}

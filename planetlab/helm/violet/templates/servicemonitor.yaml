@@ -1,0 +1,32 @@
+{{- if .Values.serviceMonitor.enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "violet.fullname" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "violet.labels" . | nindent 4 }}
+    {{- with .Values.serviceMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  # The headless Service, which also lists unready pods.
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: violet
+      app.kubernetes.io/instance: {{ .Release.Name | quote }}
+      app.kubernetes.io/component: members
+  endpoints:
+    - port: admin
+      path: /metrics
+      interval: {{ .Values.serviceMonitor.interval }}
+      authorization:
+        credentials:
+          name: {{ include "violet.secretName" . }}
+          key: admin.token
+      # The default instance label is the pod's IP, which changes at each restart.
+      relabelings:
+        - action: replace
+          sourceLabels: [{{ ternary "__meta_kubernetes_pod_node_name" "__meta_kubernetes_pod_name" .Values.wideArea.enabled }}]
+          targetLabel: instance
+{{- end }}

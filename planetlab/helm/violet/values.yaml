@@ -1,0 +1,151 @@
+# The manual is docs/kubernetes.md in Violet's source tree.
+
+# Number of nodes. Run `violet-client leave` on the highest ordinals BEFORE you lower it.
+replicaCount: 3
+
+image:
+  # Push the image that `make dist` builds to your registry, and name it here.
+  repository: violet
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Replaces the base name of all objects.
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+ports:
+  # UDP for clients, replication and gossip; TCP for repair and tools.
+  violet: 4410
+  # HTTP for probes, metrics and the status page.
+  admin: 9410
+
+# The memory limit is required: memory-mib is 90% of it, less 42 MiB.
+# Avoid a CPU limit. A node that is throttled for fence-after-ms stops serving until it has caught up.
+resources:
+  requests:
+    cpu: 250m
+  limits:
+    memory: 512Mi
+
+# Kubernetes does not allow changing these after installation.
+persistence:
+  # Allow about three times the memory limit, plus the writes of reply-window-ms.
+  size: 2Gi
+  # Empty selects the default class.
+  storageClass: ""
+
+# Use the pod name as member ID, so that a pod that loses its volume refills as the same member.
+# If false, the ID lives only in the volume. Choose at installation.
+nodeIdFromName: true
+
+# Use the pod's topology.kubernetes.io/zone label as its site, so that a key's replicas go to different zones.
+# This has no effect unless the API server copies that label from the node (PodTopologyLabelsAdmission).
+siteFromZone: true
+
+# Nodes that must see each other to found a new cluster. 0 means replicaCount, or a majority of wideArea.hosts.
+bootstrapExpect: 0
+
+security:
+  # A Secret with the entries cluster.key and admin.token. If empty, the chart generates one and keeps it across upgrades.
+  # Tools that render with `helm template`, such as Argo CD, need existingSecret: they would generate new keys each time.
+  existingSecret: ""
+  # A Secret with the entry client.key. If set, every client request must be authenticated with it.
+  clientKeySecret: ""
+  # Addresses or CIDR networks that may send requests. Empty allows all.
+  allowClients: []
+
+# Entries of violet.toml; see docs/reference/settings.md. A change restarts the pods one by one.
+settings:
+  admin-commands: key
+  verify-source: "on"
+  # A Service translates only the replies of the pod that received the request.
+  reply-mode: proxy
+  # A pod that returns within 10 minutes keeps its partitions, so restarts and node drains move no data.
+  forget-after-ms: 600000
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  port: 4410
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+podDisruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+# Spreading of the StatefulSet's pods: ScheduleAnyway, DoNotSchedule or Disabled.
+spread:
+  zones: ScheduleAnyway
+  hosts: ScheduleAnyway
+
+# Timing of the probes. /healthz answers during log replay, so a large volume needs no longer startup probe.
+startupProbe:
+  periodSeconds: 1
+  timeoutSeconds: 1
+  failureThreshold: 120
+livenessProbe:
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  periodSeconds: 1
+  timeoutSeconds: 1
+  failureThreshold: 3
+
+# A terminating pod keeps serving for this long, so that kube-proxy stops sending it new clients first.
+preStopSeconds: 3
+# Must cover preStopSeconds and the final fsync, which may take 10 s.
+terminationGracePeriodSeconds: 30
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+affinity: {}
+
+# Needs the Prometheus Operator's CRDs.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+
+# Replaces the StatefulSet with a hostNetwork DaemonSet; see values-wide-area.yaml.
+wideArea:
+  enabled: false
+  # Kubernetes node names, each with a site.
+  hosts: {}
+  # A directory that exists on each host and belongs to runAsUser. If empty, each new pod refills from the other replicas.
+  hostPath: ""
+
+# A Job that `helm test` runs. Its address must be in security.allowClients.
+testClient:
+  enabled: false
+  # Arguments of violet-testclient. The chart adds the servers and --json.
+  args: [load, --rate=200, --seconds=30, --keys=1000, --read-all]
+  activeDeadlineSeconds: 1800
+  # The Job and its log are deleted after this time.
+  ttlSecondsAfterFinished: 86400
+  resources:
+    requests:
+      cpu: 250m
+    limits:
+      memory: 256Mi
+  nodeSelector: {}
