@@ -62,7 +62,7 @@ run: build ## Build, start NODES nodes, run the conformance check and the S/R lo
 
 # Two lanes go side by side: checks that live in real time, which wait for most of it, and checks that only compute, which
 # get the processors when nobody else wants them. docs/internals/testing.md lists the stages.
-test: ## Everything that CI runs: format, lints, unit tests, simulation, real processes
+test: lint-scripts ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	$(call stage,format,$(CARGO) fmt --all --check)
 	@mkdir -p $(DIR)/test
 	$(call stage,lint and build,$(TESTS) --no-run --bins --bench instructions --test '*' \
@@ -269,9 +269,38 @@ build: ## Build release binaries in target/release
 fmt: ## Format the code
 	$(CARGO) fmt --all
 
-lint: ## Format check and clippy, warnings are errors
+lint: lint-scripts ## Format check, clippy and lint-scripts; warnings are errors
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+
+# These predate the script lints. Every other *.py and *.sh file is checked.
+UNLINTED = client/python/violet.py client/tests/languages/test_violet.py tests/pictures.py src/packaging/check.sh src/packaging/dist.sh
+scripts = $(filter-out $(UNLINTED),$(wildcard $(shell git ls-files --cached --others --exclude-standard '$(1)')))
+LINTERS = $(DIR)/linters
+K8S_TOOLS = $(DIR)/k8s-tools
+
+.PHONY: lint-scripts k8s-check
+lint-scripts: $(LINTERS)/installed ## Lint Python with ruff and mypy --strict, and shell with shellcheck; installs the first two in DIR
+	@$(LINTERS)/bin/ruff format --no-cache --check $(or $(call scripts,*.py),$(error lint-scripts needs a git checkout))
+	@$(LINTERS)/bin/ruff check --no-cache $(call scripts,*.py)
+	@MYPYPATH=client/python $(LINTERS)/bin/mypy --strict --follow-imports=silent --cache-dir $(LINTERS)/cache \
+	  $(filter-out tests/% client/tests/%,$(call scripts,*.py))
+	$(if $(call scripts,*.sh),shellcheck $(call scripts,*.sh))
+
+$(LINTERS)/installed:
+	python3 -m venv $(LINTERS)
+	$(LINTERS)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
+	@touch $@
+
+k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (6 minutes); needs root and micromamba
+	PYTHONPATH=planetlab/helm:client/python exec python3 -B -m check --binaries $(or $(K8S_BINARIES),$(BIN)) \
+	  --tools $(K8S_TOOLS)/bin --logs $(DIR)/k8s-check $(K8S_OPTIONS)
+
+$(K8S_TOOLS)/installed:
+	@command -v micromamba >/dev/null || { echo 'k8s-check needs micromamba on PATH, to install Kubernetes, etcd and Helm from conda-forge' >&2; exit 2; }
+	micromamba create --yes --quiet --prefix $(abspath $(K8S_TOOLS)) --override-channels --channel conda-forge \
+	  kubernetes-server=1.34 kubernetes-client=1.34 etcd kubernetes-helm=4
+	@touch $@
 
 clean: ## Remove build output and the contents of DIR, except the data of `make cluster`
 	$(CARGO) clean
@@ -281,4 +310,4 @@ clean: ## Remove build output and the contents of DIR, except the data of `make 
 help: ## List the targets
 	@echo 'make TARGET [NODES=$(NODES)] [SECONDS=$(SECONDS)] [PORT=$(PORT)] [DIR=$(DIR)]'
 	@echo
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1	\2/p' $(MAKEFILE_LIST) | expand -t 20
+	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  \1	\2/p' $(MAKEFILE_LIST) | expand -t 20

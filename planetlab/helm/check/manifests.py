@@ -1,0 +1,83 @@
+"""Checks of the rendered manifests that need the API server but no running pod."""
+
+import json
+import subprocess
+
+from . import control_plane
+from .commands import CHART, attempt, run
+from .release import Context
+
+NAMESPACE = "manifests"
+WIDE_AREA = ("--values", str(CHART / "values-wide-area.yaml"))
+ONE_HOST = "--set=wideArea.hosts.host-0.site=paris,security.allowClients={10.244.0.0/16}"
+
+VARIANTS = {
+    "default values": "",
+    "ServiceMonitor": "--set=serviceMonitor.enabled=true,serviceMonitor.labels.release=prometheus",
+    "own Secrets": "--set=security.existingSecret=keys,security.clientKeySecret=client",
+    "LoadBalancer": "--set=service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8}",
+    "placement": "--set=spread.zones=DoNotSchedule,spread.hosts=Disabled,nodeSelector.a=b,tolerations[0].key=c",
+    "test client": "--set=testClient.enabled=true,security.allowClients={10.244.0.0/16}",
+}
+
+#: Each with the text that its error message must contain.
+BAD_VALUES = {
+    "replicaCount=0": "replicaCount",
+    "replicas=5": "replicas",
+    "resources.limits.memory=64Mi": "at least 83Mi",
+    "resources.limits.memory=512m": "/resources/limits/memory",
+    "settings.listen=x": "settings.listen is set by the chart",
+    "settings.reply-mode=relay": "reply-mode",
+    "bootstrapExpect=4": "only 3 nodes",
+    "security.allowClients={example}": "allowClients",
+    "terminationGracePeriodSeconds=10": "final fsync",
+    "testClient.enabled=true": "security.allowClients",
+    "wideArea.enabled=true": "wideArea.hosts is empty",
+}
+
+
+def check(context: Context) -> None:
+    """Validates each variant strictly, and shows that validation and admission reject what they should."""
+    expect = context.report.expect
+    control_plane.create_namespace(context.api, NAMESPACE, "restricted")
+    control_plane.create_namespace(context.api, "manifests-host", "privileged")
+    run("helm", "lint", "--strict", CHART)
+    run("kubectl", "apply", "-f", CHART.parent / "check/servicemonitor-crd.yaml")
+    run("kubectl", "wait", "--for=condition=Established", "crd/servicemonitors.monitoring.coreos.com")
+    for name, option in VARIANTS.items():
+        result = _submit(_render(NAMESPACE, *option.split()))
+        expect(result.returncode == 0, f"{name}: strictly valid and restricted {result.stderr}")
+    for name, option in {"wide area": "", "wide area on emptyDir": "--set=wideArea.hostPath="}.items():
+        result = _submit(_render("manifests-host", *WIDE_AREA, ONE_HOST, *option.split()))
+        expect(result.returncode == 0, f"{name}: strictly valid {result.stderr}")
+
+    misspelt = _submit(_render(NAMESPACE).replace("podManagementPolicy", "podManagmentPolicy"))
+    expect("unknown field" in misspelt.stderr, "a misspelt field is rejected")
+    spec = {"containers": [{"name": "root", "image": "violet", "securityContext": {"runAsUser": 0}}]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "root", "namespace": NAMESPACE}, "spec": spec}
+    expect(
+        "is forbidden: violates PodSecurity" in _submit(json.dumps(pod)).stderr, "a pod that runs as root is rejected"
+    )
+
+    unclear = [
+        value
+        for value, message in BAD_VALUES.items()
+        if message not in attempt("helm", "template", CHART, "--set", value).stderr
+    ]
+    expect(
+        not unclear,
+        f"{len(BAD_VALUES) - len(unclear)} of {len(BAD_VALUES)} bad values fail clearly {' '.join(unclear)}",
+    )
+    for limit, mib in {"512Mi": 418, "1.5Gi": 1340, "2G": 1674}.items():
+        rendered = _render(NAMESPACE, f"--set=resources.limits.memory={limit}")
+        expect(f"memory-mib = {mib}\n" in rendered, f"a limit of {limit} gives memory-mib = {mib}")
+
+
+def _render(namespace: str, *options: str) -> str:
+    return run("helm", "template", "violet", CHART, "--namespace", namespace, *options)
+
+
+def _submit(manifests: str) -> subprocess.CompletedProcess[str]:
+    """A dry run. Pod Security only warns about pod templates, so warnings count as errors."""
+    options = ("--dry-run=server", "--validate=strict", "--warnings-as-errors")
+    return attempt("kubectl", "create", *options, "-f", "-", stdin=manifests)

@@ -1,0 +1,196 @@
+"""The operations of docs/kubernetes.md on the StatefulSet, each under a verifying load through the client Service."""
+
+import collections
+import json
+import secrets
+import time
+
+from .commands import attempt, output
+from .control_plane import ZONES
+from .load import COLD_KEYS
+from .metrics import MEMBERS_DOWN, Metrics
+from .release import Context, Release
+from .workload import cold_key
+
+NODES = 5
+COPIED_PERCENT_MAX = 1
+SERVING_SECONDS_MAX = 5
+#: The counters of records that one node copied from or to another, outside normal replication.
+COPIED = ("violet_repair_records_total", "violet_read_repairs_total", "violet_hints_delivered_total")
+
+
+def named_ids(context: Context) -> None:
+    """The default values, with five nodes."""
+    release = Release(context, "named-ids")
+    release.install(NODES, f"--set=replicaCount={NODES}")
+    _placement(release)
+    rolling_restart(release)
+    _tools(release)
+    _full_restart(release)
+    _lost_volume(release)
+    release.uninstall()
+
+
+def stored_ids(context: Context) -> None:
+    """Restarts without --node-id, and without sites."""
+    release = Release(context, "stored-ids")
+    release.install(NODES, f"--set=replicaCount={NODES},nodeIdFromName=false,siteFromZone=false")
+    rolling_restart(release)
+    _full_restart(release)
+    release.uninstall()
+
+
+def scaling(context: Context) -> None:
+    """From 3 nodes to 7 and back, and then up again onto the names that left."""
+    release, expect = Release(context, "scaling"), context.report.expect
+    release.install(3)
+    first, load = release.pods(), release.start_load()
+    with release.metrics() as metrics:
+        release.upgrade("--set=replicaCount=7")
+        release.wait_settled(7)
+        keys = metrics.current("violet_keys")
+        expect(min(keys) > 0, f"3 to 7 nodes: keys per node {keys}")
+        leaving = release.pods()[:2:-1]
+        for pod in leaving:
+            output(pod.container.exec("violet-client", "leave"))
+        release.upgrade("--set=replicaCount=3")
+        release.kubectl("delete", "pvc", *(f"data-{pod.name}" for pod in leaving))
+        release.wait_settled(3)
+    keys = metrics.current("violet_keys")
+    expect(min(keys) >= COLD_KEYS, f"7 to 3 nodes: keys per node {keys}")
+    expect(metrics.down_max == 0, f"at most {metrics.down_max} members were reported down")
+    release.upgrade("--set=replicaCount=4")
+    release.wait_settled(4)
+    expect(release.pods()[:3] == first, "3 to 4 nodes: a name that left joins again; scaling restarted no pod")
+    load.finish(context.report)
+    release.uninstall()
+
+
+def own_secrets(context: Context) -> None:
+    """One node with existingSecret and a client key."""
+    release, client_key = Release(context, "own-secrets"), secrets.token_hex(16)
+    entries = [f"--from-literal={name}={secrets.token_hex(16)}" for name in ("cluster.key", "admin.token")]
+    release.kubectl("create", "secret", "generic", "keys", *entries)
+    release.kubectl("create", "secret", "generic", "client", f"--from-literal=client.key={client_key}")
+    release.install(1, "--set=replicaCount=1,security.existingSecret=keys,security.clientKeySecret=client")
+    with_key = release.client("--client-key-file=-", "put", "greeting", "hello", stdin=client_key).returncode
+    without_key = release.client("get", "greeting").returncode
+    context.report.expect(
+        (with_key, without_key) == (0, 4), f"violet-client exits {with_key} with the client key, {without_key} without"
+    )
+    release.kubectl("delete", "secret", "keys", "client")
+    release.uninstall()
+
+
+def rolling_restart(release: Release) -> None:
+    """Upgrades with a new setting. The controller replaces each pod as soon as the previous one is ready."""
+    context, expect = release.context, release.context.report.expect
+    old, secret, reused = release.pods(), release.secret(), context.runner.addresses.reused
+    load = release.start_load()
+    release.wait_settled(len(old))
+    with release.metrics() as metrics:
+        release.upgrade("--set=settings.hints-mib=32")
+        release.wait_replaced(old, len(old))
+        release.wait_settled(len(old))
+    copied, copies = metrics.increase(*COPIED), sum(metrics.current("violet_keys"))
+    expect(
+        100 * copied < COPIED_PERCENT_MAX * copies,
+        f"rolling restart, {context.runner.addresses.reused - reused} pods onto other pods' IPs: "
+        f"{copied} of {copies} records copied ({copied / copies:.2%})",
+    )
+    expect(release.secret() == secret, "the upgrade kept the generated Secret")
+    _expect_no_ghost(release, metrics)
+    load.finish(context.report)
+
+
+def _full_restart(release: Release) -> None:
+    """Stops all pods, and only then starts their successors."""
+    context, runner = release.context, release.context.runner
+    old, reused, load = release.pods(), runner.addresses.reused, release.start_load()
+    scheduled = len(runner.pods(release.namespace))
+    runner.may_start.clear()
+    deleted = time.monotonic()
+    release.kubectl("delete", "pods", "--all", "--wait=false")
+    release.wait("all pods are rescheduled", lambda: len(runner.pods(release.namespace)) == scheduled + NODES)
+    released = time.monotonic()
+    runner.may_start.set()
+    release.wait_replaced(old, NODES)
+    sample = [cold_key(number) for number in range(200)]
+    release.wait(
+        "the Service answers", lambda: release.client("--deadline-ms=500", "get-many", *sample).returncode == 0
+    )
+    serving = time.monotonic()
+    context.report.expect(
+        serving - released < SERVING_SECONDS_MAX,
+        f"full restart, {runner.addresses.reused - reused} pods onto other pods' IPs: "
+        f"all ready and serving through the Service after {serving - released:.1f} s",
+    )
+    with release.metrics() as metrics:
+        release.wait_settled(NODES)
+    _expect_no_ghost(release, metrics)
+    load.finish(context.report, outage=(deleted, serving))
+
+
+def _lost_volume(release: Release) -> None:
+    """Replaces a pod together with its claim."""
+    lost, load = release.pods()[1], release.start_load()
+    with release.metrics() as metrics:
+        release.kubectl("delete", "pvc", f"data-{lost.name}", "--wait=false")
+        release.kubectl("delete", "pod", lost.name, "--wait=false")
+        release.wait_replaced([lost], NODES)
+        release.wait_settled(NODES)
+    copied, keys = metrics.increase(*COPIED), metrics.current("violet_keys")
+    # The new pod is the last. Its keys must show in the counters by which a rolling restart is judged.
+    release.context.report.expect(
+        0 < keys[-1] <= copied and sum(keys) >= 3 * COLD_KEYS,
+        f"lost volume: {lost.name} refilled {keys[-1]} keys; {copied} records copied",
+    )
+    _expect_no_ghost(release, metrics)
+    load.finish(release.context.report)
+
+
+def _placement(release: Release) -> None:
+    """Checks spreading, sites and the disruption budget."""
+    expect, pods = release.context.report.expect, release.pods()
+    zones = collections.Counter(ZONES[pod.node] for pod in pods)
+    hosts = len({pod.node for pod in pods})
+    expect(sorted(zones.values()) == [1, 2, 2] and hosts == NODES, f"{hosts} hosts; pods per zone: {dict(zones)}")
+    sites = collections.Counter(member["site"] for member in release.status()["members"])
+    expect(sites == zones, "the members' sites are their zones")
+
+    def evict(name: str) -> str:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+        path = f"/api/v1/namespaces/{release.namespace}/pods/{name}/eviction"
+        return attempt("kubectl", "create", f"--raw={path}", "-f", "-", stdin=json.dumps(eviction)).stderr
+
+    first, second = evict(pods[0].name), evict(pods[1].name)
+    expect(
+        not first and "disruption budget" in second, "the disruption budget allows one eviction and refuses a second"
+    )
+    release.wait_replaced(pods[:1], NODES)
+    release.wait_settled(NODES)
+
+
+def _tools(release: Release) -> None:
+    """Checks the commands that go to the members' own addresses, with only the Service as their server list."""
+    expect, key = release.context.report.expect, release.secret()["cluster.key"]
+    zero_hop = release.client("--zero-hop", "get", cold_key(0))
+    expect(zero_hop.returncode == 0, f"--zero-hop works through the Service {zero_hop.stderr}")
+    top = release.client("top", "--once")
+    expect(top.returncode == 0, f"top works through the Service {top.stderr}")
+    dump = release.client("--cluster-key-file=-", "dump", stdin=key)
+    dumped = dump.stdout.count('"cold-')
+    expect(
+        dumped == COLD_KEYS, f"dump through the Service has {dumped} cold keys {dump.stderr * bool(dump.returncode)}"
+    )
+    wipeout = release.client("wipeout").returncode
+    expect(wipeout == 4, f"wipeout without the cluster key exits {wipeout}")
+
+
+def _expect_no_ghost(release: Release, metrics: Metrics) -> None:
+    members = sorted(member["address"] for member in release.status()["members"])
+    pods = sorted(f"{pod.address}:4410" for pod in release.pods())
+    down = max(metrics.current(MEMBERS_DOWN))
+    release.context.report.expect(
+        members == pods and down == 0, f"{len(members)} members known for {len(pods)} pods, {down} down"
+    )
