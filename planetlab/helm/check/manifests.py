@@ -16,7 +16,8 @@ VARIANTS = {
     "ServiceMonitor": "--set=serviceMonitor.enabled=true,serviceMonitor.labels.release=prometheus",
     "own Secrets": "--set=security.existingSecret=keys,security.clientKeySecret=client",
     "LoadBalancer": "--set=service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8}",
-    "placement": "--set=spread.zones=DoNotSchedule,spread.hosts=Disabled,nodeSelector.a=b,tolerations[0].key=c",
+    "placement": "--set=spread.zones=Required,spread.hosts=Required,nodeSelector.a=b,tolerations[0].key=c",
+    "no spreading": "--set=spread.zones=Disabled,spread.hosts=Disabled,preStopSeconds=0",
     "test client": "--set=testClient.enabled=true,security.allowClients={10.244.0.0/16}",
 }
 

@@ -96,7 +96,8 @@ def rolling_restart(release: Release) -> None:
     expect(
         100 * copied < COPIED_PERCENT_MAX * copies,
         f"rolling restart, {context.runner.addresses.reused - reused} pods onto other pods' IPs: "
-        f"{copied} of {copies} records copied ({copied / copies:.2%})",
+        f"{copied} of {copies} records copied ({copied / copies:.2%}; "
+        f"{metrics.increase(COPIED[0])} by repair, the rest as hints and read repairs)",
     )
     expect(release.secret() == secret, "the upgrade kept the generated Secret")
     _expect_no_ghost(release, metrics)

@@ -76,10 +76,12 @@ podDisruptionBudget:
   enabled: true
   maxUnavailable: 1
 
-# Spreading of the StatefulSet's pods: ScheduleAnyway, DoNotSchedule or Disabled.
+# Spreading of the StatefulSet's pods: Preferred, Required or Disabled.
 spread:
-  zones: ScheduleAnyway
-  hosts: ScheduleAnyway
+  # Pod counts of the zones differ by at most one.
+  zones: Preferred
+  # No two pods share a host.
+  hosts: Preferred
 
 # Timing of the probes. /healthz answers during log replay, so a large volume needs no longer startup probe.
 startupProbe:

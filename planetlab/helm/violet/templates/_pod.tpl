@@ -157,20 +157,26 @@ tolerations:
 {{- end -}}
 
 {{- define "violet.spreadPlacement" -}}
-{{- with .Values.affinity }}
+{{- $selector := dict "matchLabels" (include "violet.selectorLabels" . | fromYaml) }}
+{{- $sameHost := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- $apart := dict }}
+{{- if eq .Values.spread.hosts "Required" }}
+{{- $apart = dict "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $sameHost)) }}
+{{- else if eq .Values.spread.hosts "Preferred" }}
+{{- $term := dict "weight" 100 "podAffinityTerm" $sameHost }}
+{{- $apart = dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
+{{- end }}
+{{- with merge (deepCopy .Values.affinity) $apart }}
 affinity:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- $constraints := list }}
-{{- range $key, $when := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.hosts }}
-{{- if ne $when "Disabled" }}
-{{- $selector := dict "matchLabels" (include "violet.selectorLabels" $ | fromYaml) }}
-{{- $constraints = append $constraints (dict "maxSkew" 1 "topologyKey" $key "whenUnsatisfiable" $when "labelSelector" $selector) }}
-{{- end }}
-{{- end }}
-{{- with $constraints }}
+{{- if ne .Values.spread.zones "Disabled" }}
 topologySpreadConstraints:
-  {{- toYaml . | nindent 2 }}
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "Required") }}
+    labelSelector:
+      {{- toYaml $selector | nindent 6 }}
 {{- end }}
 {{- end -}}
 
