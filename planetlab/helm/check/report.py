@@ -12,4 +12,4 @@ class Report:
         """Records a requirement. The run continues after a miss."""
         self.passed += holds
         self.missed += not holds
-        print(f"  {'ok  ' if holds else 'MISS'}  {figure}", flush=True)
+        print(f"  {'ok  ' if holds else 'MISS'}  {figure.strip()}", flush=True)

@@ -5,10 +5,11 @@ import json
 import secrets
 import time
 
-from .commands import attempt, output
+from .commands import SCRATCH, attempt, output
 from .control_plane import ZONES
 from .load import COLD_KEYS
 from .metrics import MEMBERS_DOWN, Metrics
+from .pods import Pod
 from .release import Context, Release
 from .workload import cold_key
 
@@ -32,11 +33,12 @@ def named_ids(context: Context) -> None:
 
 
 def stored_ids(context: Context) -> None:
-    """Restarts without --node-id, and without sites."""
+    """Five nodes without --node-id and without sites."""
     release = Release(context, "stored-ids")
     release.install(NODES, f"--set=replicaCount={NODES},nodeIdFromName=false,siteFromZone=false")
     rolling_restart(release)
     _full_restart(release)
+    _lost_identity(release)
     release.uninstall()
 
 
@@ -136,9 +138,7 @@ def _lost_volume(release: Release) -> None:
     """Replaces a pod together with its claim."""
     lost, load = release.pods()[1], release.start_load()
     with release.metrics() as metrics:
-        release.kubectl("delete", "pvc", f"data-{lost.name}", "--wait=false")
-        release.kubectl("delete", "pod", lost.name, "--wait=false")
-        release.wait_replaced([lost], NODES)
+        _replace_volume(release, lost)
         release.wait_settled(NODES)
     copied, keys = metrics.increase(*COPIED), metrics.current("violet_keys")
     # The new pod is the last. Its keys must show in the counters by which a rolling restart is judged.
@@ -148,6 +148,28 @@ def _lost_volume(release: Release) -> None:
     )
     _expect_no_ghost(release, metrics)
     load.finish(release.context.report)
+
+
+def _lost_identity(release: Release) -> None:
+    """Without --node-id, a pod that loses its volume is a new member, and the old one must be forgotten."""
+    lost, load = release.pods()[1], release.start_load()
+    with release.metrics() as metrics:
+        _replace_volume(release, lost)
+        release.wait("the old member is down", lambda: metrics.down_max)
+        output(release.pods()[0].container.exec("violet-client", "forget", f"{lost.address}:4410"))
+        release.wait_settled(NODES)
+    keys = metrics.current("violet_keys")
+    release.context.report.expect(
+        keys[-1] > 0 and sum(keys) >= 3 * COLD_KEYS, f"lost volume, then forget: keys per node {keys}"
+    )
+    _expect_no_ghost(release, metrics)
+    load.finish(release.context.report)
+
+
+def _replace_volume(release: Release, pod: Pod) -> None:
+    release.kubectl("delete", "pvc", f"data-{pod.name}", "--wait=false")
+    release.kubectl("delete", "pod", pod.name, "--wait=false")
+    release.wait_replaced([pod], NODES)
 
 
 def _placement(release: Release) -> None:
@@ -174,12 +196,13 @@ def _placement(release: Release) -> None:
 
 def _tools(release: Release) -> None:
     """Checks the commands that go to the members' own addresses, with only the Service as their server list."""
-    expect, key = release.context.report.expect, release.secret()["cluster.key"]
+    expect, key_file = release.context.report.expect, SCRATCH / "cluster.key"
+    key_file.write_text(release.secret()["cluster.key"])
     zero_hop = release.client("--zero-hop", "get", cold_key(0))
     expect(zero_hop.returncode == 0, f"--zero-hop works through the Service {zero_hop.stderr}")
     top = release.client("top", "--once")
     expect(top.returncode == 0, f"top works through the Service {top.stderr}")
-    dump = release.client("--cluster-key-file=-", "dump", stdin=key)
+    dump = release.client(f"--cluster-key-file={key_file}", "dump")
     dumped = dump.stdout.count('"cold-')
     expect(
         dumped == COLD_KEYS, f"dump through the Service has {dumped} cold keys {dump.stderr * bool(dump.returncode)}"

@@ -32,6 +32,9 @@ def prepare(api: Api, pod: Json, volume: Json, directory: Path) -> Path:
         case {"hostPath": {"path": path, "type": "Directory"}}:
             # fsGroup does not apply to host paths.
             directory = host_path(pod["spec"]["nodeName"], path)
+        case {"emptyDir": _}:
+            directory.mkdir(parents=True)
+            _own(directory, group, 0o2777)
         case _:
             raise CheckError(f"this volume is not emulated: {volume}")
     return directory
