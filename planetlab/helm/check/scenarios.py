@@ -144,7 +144,8 @@ def _lost_volume(release: Release) -> None:
     # The new pod is the last. Its keys must show in the counters by which a rolling restart is judged.
     release.context.report.expect(
         0 < keys[-1] <= copied and sum(keys) >= 3 * COLD_KEYS,
-        f"lost volume: {lost.name} refilled {keys[-1]} keys; {copied} records copied",
+        f"lost volume: {lost.name} of {ZONES[lost.node]} refilled {keys[-1]} keys in {ZONES[release.pods()[1].node]}; "
+        f"{copied} records copied",
     )
     _expect_no_ghost(release, metrics)
     load.finish(release.context.report)
