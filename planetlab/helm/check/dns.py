@@ -1,6 +1,7 @@
 """Stands in for cluster DNS: writes the addresses of headless Services into each container's hosts file."""
 
 import threading
+import time
 from pathlib import Path
 
 from .api import Api, Json
@@ -10,6 +11,8 @@ class Dns:
     """Follows the EndpointSlices. Unlike CoreDNS, it has no cache."""
 
     def __init__(self, api: Api) -> None:
+        #: When an address was last added or removed, on the monotonic clock.
+        self.changed = 0.0
         self._lock = threading.Lock()
         self._lines_by_slice: dict[str, str] = {}
         self._files: set[Path] = set()
@@ -33,8 +36,11 @@ class Dns:
         name = f"{metadata['labels']['kubernetes.io/service-name']}.{metadata['namespace']}.svc.cluster.local"
         # publishNotReadyAddresses makes the controller mark all endpoints as ready.
         ready = [one for one in endpoints["endpoints"] or [] if one["conditions"]["ready"] and not is_deleted]
+        lines = "".join(sorted(f"{one['addresses'][0]} {name}\n" for one in ready))
         with self._lock:
-            self._lines_by_slice[metadata["uid"]] = "".join(f"{one['addresses'][0]} {name}\n" for one in ready)
+            if self._lines_by_slice.get(metadata["uid"]) == lines:
+                return
+            self._lines_by_slice[metadata["uid"]], self.changed = lines, time.monotonic()
             for hosts_file in self._files:
                 self._write(hosts_file)
 

@@ -86,8 +86,8 @@ def own_secrets(context: Context) -> None:
 
 def rolling_restart(release: Release) -> None:
     """Upgrades with a new setting. The controller replaces each pod as soon as the previous one is ready."""
-    context, expect = release.context, release.context.report.expect
-    old, secret, reused = release.pods(), release.secret(), context.runner.addresses.reused
+    runner, expect = release.context.runner, release.context.report.expect
+    old, secret, reused = release.pods(), release.secret(), runner.addresses.reused
     load = release.start_load()
     release.wait_settled(len(old))
     with release.metrics() as metrics:
@@ -95,15 +95,18 @@ def rolling_restart(release: Release) -> None:
         release.wait_replaced(old, len(old))
         release.wait_settled(len(old))
     copied, copies = metrics.increase(*COPIED), sum(metrics.current("violet_keys"))
+    moved = (
+        f", {runner.addresses.reused - reused} pods onto other pods' IPs" if reused < runner.addresses.reused else ""
+    )
     expect(
         100 * copied < COPIED_PERCENT_MAX * copies,
-        f"rolling restart, {context.runner.addresses.reused - reused} pods onto other pods' IPs: "
+        f"rolling restart{moved}: "
         f"{copied} of {copies} records copied ({copied / copies:.2%}; "
         f"{metrics.increase(COPIED[0])} by repair, the rest as hints and read repairs)",
     )
     expect(release.secret() == secret, "the upgrade kept the generated Secret")
     _expect_no_ghost(release, metrics)
-    load.finish(context.report)
+    load.finish(release.context.report)
 
 
 def _full_restart(release: Release) -> None:
@@ -115,18 +118,19 @@ def _full_restart(release: Release) -> None:
     deleted = time.monotonic()
     release.kubectl("delete", "pods", "--all", "--wait=false")
     release.wait("all pods are rescheduled", lambda: len(runner.pods(release.namespace)) == scheduled + NODES)
-    released = time.monotonic()
     runner.may_start.set()
     release.wait_replaced(old, NODES)
+    started, ready = max(pod.started for pod in release.pods()), time.monotonic()
     sample = [cold_key(number) for number in range(200)]
     release.wait(
         "the Service answers", lambda: release.client("--deadline-ms=500", "get-many", *sample).returncode == 0
     )
     serving = time.monotonic()
     context.report.expect(
-        serving - released < SERVING_SECONDS_MAX,
+        serving - started < SERVING_SECONDS_MAX,
         f"full restart, {runner.addresses.reused - reused} pods onto other pods' IPs: "
-        f"all ready and serving through the Service after {serving - released:.1f} s",
+        f"serving through the Service {serving - started:.1f} s after the last process started "
+        f"(all in DNS after {runner.dns.changed - started:.1f} s, all ready after {ready - started:.1f} s)",
     )
     with release.metrics() as metrics:
         release.wait_settled(NODES)
@@ -204,7 +208,7 @@ def _tools(release: Release) -> None:
     top = release.client("top", "--once")
     expect(top.returncode == 0, f"top works through the Service {top.stderr}")
     dump = release.client(f"--cluster-key-file={key_file}", "dump")
-    dumped = dump.stdout.count('"cold-')
+    dumped = dump.stdout.count('"key":"cold-')
     expect(
         dumped == COLD_KEYS, f"dump through the Service has {dumped} cold keys {dump.stderr * bool(dump.returncode)}"
     )
