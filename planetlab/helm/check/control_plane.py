@@ -59,6 +59,12 @@ def start(logs: Path) -> Api:
     api.send("POST", "/apis/storage.k8s.io/v1/storageclasses", storage_class)
     for command in API_CLIENTS:
         _spawn(f"{command} --kubeconfig={KUBECONFIG}", logs)
+
+    def are_volumes_available() -> bool:
+        return all(one["status"]["phase"] == "Available" for one in api.get("/api/v1/persistentvolumes")["items"])
+
+    # Until then, the scheduler could use only some of the nodes.
+    wait_until("all volumes are available", are_volumes_available, every=1)
     return api
 
 
