@@ -80,9 +80,11 @@ impl KeyFile {
 
     /// Reads it; `list` is how the servers were given.
     pub fn read(&self, list: &str) -> Result<[u8; 32], Failure> {
+        // The session and the command both ask, and a pipe can be read only once.
+        static KEY: std::sync::OnceLock<Result<[u8; 32], String>> = std::sync::OnceLock::new();
         let beside = || Some(Path::new(list).with_file_name("cluster.key")).filter(|path| path.is_file());
         match self.cluster_key_file.clone().or_else(beside) {
-            Some(path) => key::read(&path).map_err(Failure::Usage),
+            Some(path) => KEY.get_or_init(|| key::read(&path)).clone().map_err(Failure::Usage),
             None => Ok(key::development()),
         }
     }

@@ -27,6 +27,13 @@ fn a_partition_of_many_pages_is_dumped_in_full() {
 }
 
 #[test]
+fn dump_reads_the_cluster_key_from_standard_input() {
+    let nodes = Nodes::start(1, 1);
+    nodes.check("load", &lines(0..5, "v"), 0, "5 applied");
+    assert_complete(&nodes.check("--cluster-key-file - dump", "development only, loopback only", 0, ""), 5);
+}
+
+#[test]
 fn dump_and_load_follow_a_layout_change() {
     let (mut nodes, value) = (Nodes::start(1, 1), "v".repeat(200));
     // Both commands block on their pipes while the cluster grows.
