@@ -281,13 +281,13 @@ lint: lint-scripts ## Format check, clippy and lint-scripts; warnings are errors
 
 # These predate the script lints. Every other *.py and *.sh file is checked.
 UNLINTED = client/python/violet.py client/tests/languages/test_violet.py tests/pictures.py src/packaging/check.sh src/packaging/dist.sh
-scripts = $(filter-out $(UNLINTED),$(wildcard $(shell git ls-files --cached --others --exclude-standard '$(1)')))
+scripts = $(filter-out $(UNLINTED),$(shell find client planetlab src testclient tests -name target -prune -o -name '$(1)' -print))
 LINTERS = $(DIR)/linters
 K8S_TOOLS = $(DIR)/k8s-tools
 
 .PHONY: lint-scripts k8s-check
 lint-scripts: $(LINTERS)/installed ## Lint Python with ruff and mypy --strict, and shell with shellcheck; installs the first two in DIR
-	@$(LINTERS)/bin/ruff format --no-cache --check $(or $(call scripts,*.py),$(error lint-scripts needs a git checkout))
+	@$(LINTERS)/bin/ruff format --no-cache --check $(call scripts,*.py)
 	@$(LINTERS)/bin/ruff check --no-cache $(call scripts,*.py)
 	@MYPYPATH=client/python $(LINTERS)/bin/mypy --strict --follow-imports=silent --cache-dir $(LINTERS)/cache \
 	  $(filter-out tests/% client/tests/%,$(call scripts,*.py))
