@@ -31,13 +31,14 @@ pub(super) fn start(
     if config.servers.is_some() {
         let (config, node) = (config.clone(), Arc::downgrade(node));
         let look = move || {
-            let (mut are_all_known, mut interval) = (false, INTERVAL_MIN);
+            // The first lookup is at once: the list was resolved before the log was replayed.
+            let (mut are_all_known, mut interval) = (false, Duration::ZERO);
             while is_running.recv_timeout(interval) == Err(flume::RecvTimeoutError::Timeout) {
                 let Some(addresses) = look(&config, &node, &mut are_all_known) else {
                     interval = INTERVAL_MIN;
                     continue;
                 };
-                interval = INTERVAL_MAX.min(interval * 3 / 2);
+                interval = (interval * 3 / 2).clamp(INTERVAL_MIN, INTERVAL_MAX);
                 if commands.send(Command::Seeds { addresses, is_complete: are_all_known }).is_ok() {
                     // A failed wake-up only delays it until the controller's sleep is over.
                     let _ = waker.wake();
