@@ -141,6 +141,12 @@ pub struct Bugs {
     pub all_probe_down_members: bool,
     /// A log slot is reused before its compaction is durable.
     pub slots_are_free_too_soon: bool,
+    /// A log slot is reused while a snapshot has it pinned.
+    pub pinned_slots_are_reused: bool,
+    /// A snapshot keeps its slots although the disk is full.
+    pub pins_ignore_full_disks: bool,
+    /// A log is pinned without waiting for the entries in its buffer.
+    pub pins_skip_buffered_entries: bool,
     /// The next log segment is written before the previous one is fsynced.
     pub segments_do_not_wait: bool,
     /// A new process assumes that the log it reads is durable.

@@ -17,6 +17,7 @@ pub mod memory;
 pub mod operations;
 mod outdated;
 pub mod persisted_state;
+mod snapshot;
 pub mod state;
 mod statistics;
 mod sweep;

@@ -81,6 +81,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "dump_line",
             "report",
             "many_keys",
+            "interrupt",
             "dump",
             "replicas",
             "leave",

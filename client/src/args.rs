@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use super::dump::{DumpArguments, KeyFile, LoadArguments};
+use super::dump::{DumpArguments, KeyFile, LoadArguments, RestoreArguments, SnapshotArguments};
 use super::replicas::ReplicasArguments;
 use super::top::TopArguments;
 use super::watch::{FollowArguments, HotArguments, SlowArguments};
@@ -25,8 +25,10 @@ Server selection:
   shutdown                 the only listed server, or all of them with --all
   leave                    the only listed server
   forget                   the listed servers in turn, except the member itself
-  dump, load, replicas,    all cluster members, discovered through a listed
-  top, hot, slow, follow   server
+  dump, load, snapshot,    all cluster members, discovered through a listed
+  restore, replicas, top,  server
+  hot, slow, follow
+  verify, dump --snapshot  none
 
 Concurrent values (Violet only): `siblings KEY` prints one line per value,
 `value VERSION TEXT` or `value-hex VERSION HEX`, followed by `context HEX`.
@@ -38,8 +40,8 @@ Exit codes:
   0  success
   1  no such key
   2  invalid arguments, server list or input, or a file I/O error
-  3  timeout or unreachable server, including a leave, forget, dump, load or
-     replication change that did not finish
+  3  timeout or unreachable server, including a leave, forget, dump, load,
+     snapshot, restore or replication change that did not finish
   4  a server refused the request, was overloaded or sent an invalid reply";
 
 /// A client for Violet and other servers of the UBC CPEN 431 protocol.
@@ -197,6 +199,21 @@ pub enum Command {
     /// {"key":"color","value":"red"} overwrites its key, and the last such line wins. An empty, truncated or incomplete dump is
     /// loaded as far as it goes, and the exit code is 2.
     Load(LoadArguments),
+    /// Back up a running cluster into a directory (Violet only)
+    ///
+    /// The snapshot holds every write that was acknowledged before the command started. All nodes must run with --data. If
+    /// the command fails, it leaves nothing behind. It needs the cluster key.
+    Snapshot(SnapshotArguments),
+    /// Check that a snapshot is complete and intact; needs no cluster
+    Verify {
+        /// The snapshot's directory
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
+    /// Verify a snapshot and load it into a cluster of any size (Violet only)
+    ///
+    /// The cluster must be empty unless --merge is given. It needs the cluster key.
+    Restore(RestoreArguments),
     /// Print shell completions or the manual page; without an argument, list the choices
     Print(Print),
 }
@@ -216,6 +233,8 @@ impl Command {
                 | Self::Replicas(_)
                 | Self::Dump(_)
                 | Self::Load(_)
+                | Self::Snapshot(_)
+                | Self::Restore(_)
         )
     }
 

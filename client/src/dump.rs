@@ -1,4 +1,4 @@
-//! `violet-client dump` ([`export`]) and `load` ([`mod@load`]): their arguments and the cluster key.
+//! `violet-client dump` ([`export`]), `load`, `snapshot`, `verify` and `restore`: their arguments and the cluster key.
 
 mod cluster;
 mod connection;
@@ -7,6 +7,8 @@ mod export;
 mod load;
 mod progress;
 mod replicate;
+mod restore;
+mod snapshot;
 mod tally;
 mod versions;
 
@@ -17,6 +19,9 @@ use super::report::Failure;
 pub use cluster::fetch_placement;
 pub use export::dump;
 pub use load::load;
+pub use restore::restore;
+pub use snapshot::{snapshot, stored};
+use violet_client::Key;
 use violet_client::members::key;
 
 /// A node accepts this many bulk connections from clients.
@@ -31,6 +36,9 @@ pub struct DumpArguments {
     /// Dump keys without values; the output cannot be loaded
     #[arg(long)]
     keys: bool,
+    /// Dump this snapshot instead of a cluster, after verifying it
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["rate", "wait_seconds"])]
+    pub snapshot: Option<PathBuf>,
     #[command(flatten)]
     options: Options,
 }
@@ -50,7 +58,39 @@ pub struct LoadArguments {
     options: Options,
 }
 
-/// The options of both commands.
+/// Where to write a snapshot.
+#[derive(Debug, clap::Args)]
+pub struct SnapshotArguments {
+    /// A new or empty directory
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// What to restore, and how.
+#[derive(Debug, clap::Args)]
+pub struct RestoreArguments {
+    /// The snapshot's directory
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Accept a cluster that is not empty; keys written after the snapshot are kept
+    #[arg(long)]
+    merge: bool,
+    /// With --merge, also overwrite keys that were written after the snapshot
+    #[arg(long, requires = "merge")]
+    replace: bool,
+    /// With --merge, restore only keys that have no value now, including deleted keys
+    #[arg(long, requires = "merge", conflicts_with = "replace")]
+    missing: bool,
+    /// Restore only keys with this prefix
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The options of all commands that copy keys.
 #[derive(Debug, clap::Args)]
 struct Options {
     /// Rate limit in keys per second
@@ -88,6 +128,11 @@ impl KeyFile {
             None => Ok(key::development()),
         }
     }
+}
+
+/// Whether a key passes `--prefix`.
+fn has_prefix(key: &Key, prefix: Option<&str>) -> bool {
+    prefix.is_none_or(|prefix| key.as_bytes().starts_with(prefix.as_bytes()))
 }
 
 /// Why a member that should be there does not take part in the conversation, to which this key was brought.

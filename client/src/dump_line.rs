@@ -13,13 +13,12 @@ mod reader;
 
 pub use reader::{BadLine, Reader};
 use serde_json::{Map, Value as Json};
-use violet_cli_support::text::{has_controls, json_shown};
 use violet_client::members::Version;
+use violet_client::members::dump_writer::FORM;
+pub use violet_client::members::dump_writer::{begin, end, push, push_found};
 use violet_client::members::questions::Copied;
 use violet_client::wire::{Key, Value};
 
-/// The form that is written, and the newest that is read.
-const FORM: u64 = 1;
 const EXPECTED_KEY: &str =
     r#"expected {"key":"NAME"}, as 'dump --keys' prints it; pass plain keys as arguments"#;
 
@@ -47,70 +46,6 @@ pub struct Record {
     pub version: i32,
     /// It is a set of siblings.
     pub is_set: bool,
-}
-
-/// Appends the line before all others.
-pub fn begin(out: &mut Vec<u8>) {
-    let release = env!("CARGO_PKG_VERSION");
-    out.extend_from_slice(format!("{{\"violet_dump\":{FORM},\"release\":\"{release}\"}}\n").as_bytes());
-}
-
-/// Appends the line behind all others.
-pub fn end(keys: u64, unread_partitions: usize, out: &mut Vec<u8>) {
-    let line = format!("{{\"end\":true,\"keys\":{keys},\"unread_partitions\":{unread_partitions}}}\n");
-    out.extend_from_slice(line.as_bytes());
-}
-
-/// Appends the line of a key, or only the key.
-pub fn push(copied: &Copied<'_>, only_key: bool, out: &mut Vec<u8>) {
-    out.push(b'{');
-    push_bytes("key", copied.key.as_bytes(), out);
-    if let Some(value) = copied.value.filter(|_| !only_key) {
-        out.push(b',');
-        if copied.is_set {
-            push_hex("siblings", value.bytes, out);
-        } else {
-            push_bytes("value", value.bytes, out);
-        }
-        push_version(value.version, out);
-        let Version { time, writer } = copied.version;
-        out.extend_from_slice(format!(",\"written\":\"{time}.{writer:x}\"").as_bytes());
-    }
-    out.extend_from_slice(b"}\n");
-}
-
-/// Appends the line of what any client finds under a key.
-pub fn push_found(key: &[u8], value: &[u8], version: i32, out: &mut Vec<u8>) {
-    out.push(b'{');
-    push_bytes("key", key, out);
-    out.push(b',');
-    push_bytes("value", value, out);
-    push_version(version, out);
-    out.extend_from_slice(b"}\n");
-}
-
-fn push_version(version: i32, out: &mut Vec<u8>) {
-    if version != 0 {
-        out.extend_from_slice(format!(",\"version\":{version}").as_bytes());
-    }
-}
-
-fn push_bytes(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
-    let Ok(text) = std::str::from_utf8(bytes) else { return push_hex(name, bytes, out) };
-    out.extend_from_slice(format!("\"{name}\":").as_bytes());
-    if has_controls(text) {
-        return out.extend_from_slice(json_shown(&Json::from(text).to_string()).as_bytes());
-    }
-    serde_json::to_writer(out, text).expect("memory takes any text");
-}
-
-fn push_hex(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    out.extend_from_slice(format!("\"{name}_hex\":\"").as_bytes());
-    out.extend(
-        bytes.iter().flat_map(|byte| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]),
-    );
-    out.push(b'"');
 }
 
 /// Reads a line.
@@ -292,6 +227,7 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use violet_cli_support::text::has_controls;
 
     #[test]
     fn what_was_written_is_read() {

@@ -5,6 +5,7 @@ mod args;
 mod dump;
 mod dump_line;
 mod forget;
+mod interrupt;
 mod leave;
 mod many_keys;
 mod replicas;
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach};
 use clap::CommandFactory;
+use dump::DumpArguments;
 use report::{Failure, Report};
 use top::TopArguments;
 use violet_cli_support::{text, usage};
@@ -45,8 +47,13 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
-    if let Command::Print(print) = arguments.command {
-        return print.run(Arguments::command()).map_err(Failure::Usage);
+    match arguments.command {
+        Command::Print(print) => return print.run(Arguments::command()).map_err(Failure::Usage),
+        Command::Verify { directory } => return dump::stored::verify(&directory, arguments.json),
+        Command::Dump(ref how @ DumpArguments { snapshot: Some(ref directory), .. }) => {
+            return dump::stored::dump(directory, how);
+        }
+        _ => {}
     }
     let policy = arguments.retry_policy();
     let list = arguments.servers.as_deref().ok_or_else(|| {
@@ -120,7 +127,11 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Replicas(arguments) => replicas::change(&mut session.client, list, &arguments),
         Command::Dump(arguments) => dump::dump(&mut session.client, list, &arguments),
         Command::Load(arguments) => dump::load(&mut session.client, list, &arguments),
-        Command::Print { .. } => unreachable!("it needs no servers and was done above"),
+        Command::Snapshot(arguments) => dump::snapshot(&mut session.client, list, &arguments),
+        Command::Restore(arguments) => dump::restore(&mut session.client, list, &arguments),
+        Command::Print { .. } | Command::Verify { .. } => {
+            unreachable!("it needs no servers and was done above")
+        }
     }
 }
 

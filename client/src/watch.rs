@@ -2,7 +2,6 @@
 //!
 //! Members collect data only while a command polls them, and require the cluster key.
 
-mod interrupt;
 mod subscription;
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! `violet log`: offline inspection, verification and salvage of a data directory, which it never modifies.
 
 use crate::Failure;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
 
 /// Exit status for a corrupt log.
-const DAMAGED_STATUS: u8 = 1;
+pub(super) const DAMAGED_STATUS: u8 = 1;
 
 /// The subcommand's definition.
 pub fn command() -> Command {
@@ -38,6 +38,13 @@ pub fn command() -> Command {
                 )
                 .conflicts_with("key")
                 .value_parser(super::home::path()),
+        )
+        .arg(
+            Arg::new("dump")
+                .long("dump")
+                .help("Write the directory's keys to standard output, in the format of 'violet-client dump'.")
+                .conflicts_with_all(["key", "accept-loss"])
+                .action(ArgAction::SetTrue),
         )
         .arg(Arg::new("key").long("key").value_name("key").help("Print the history of this key instead."))
         .arg(
@@ -123,6 +130,9 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     }
     if let Some(new) = matches.get_one::<PathBuf>("accept-loss") {
         return accept_loss(&mut slots, new);
+    }
+    if matches.get_flag("dump") {
+        return super::log_dump::run(directory, &mut slots);
     }
     let (mut counts, mut history) = (BTreeMap::new(), History::default());
     let mut count = |entry: &Entry<'_>| {

@@ -6,6 +6,7 @@ pub mod print;
 pub mod failure;
 pub mod home;
 pub mod log_command;
+pub mod log_dump;
 pub mod notify;
 pub mod print_command;
 pub mod recorded;

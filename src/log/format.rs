@@ -184,6 +184,12 @@ impl BatchHead {
             .is_some_and(|head| head[8..12] == BATCH_MAGIC && position(1, PAGE_BYTES) < u64_at(head, 16))
     }
 
+    /// The bytes on disk that the batch at the start of this page claims to take.
+    pub(super) fn claimed_bytes(page: &[u8]) -> Option<usize> {
+        let length = u32::from_le_bytes(*page.get(12..)?.first_chunk()?) as usize;
+        (length < SEGMENT_BYTES).then(|| pages_of(length))
+    }
+
     /// Reads the batch that `bytes` begin with, and its entries; `None` when there is no such batch.
     pub(super) fn decode(place: Place, bytes: &[u8]) -> Option<(Self, &[u8])> {
         let head = bytes.get(..BATCH_HEAD_BYTES)?;

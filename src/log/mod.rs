@@ -15,6 +15,8 @@ mod buffer;
 mod entry;
 mod format;
 mod load;
+mod pinned;
+mod pins;
 mod salvage;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,8 @@ mod writer;
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
 pub use load::{Apply, Damage, Loaded, ReplayError, Slots, load, read_cluster_entry, slot_name};
+pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
+pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use salvage::{Salvaged, salvage};
 pub use writer::{Outcome, Task, Times, Writer};
 
@@ -39,6 +43,7 @@ const IS_READ: u64 = u64::MAX;
 /// Where changes are appended.
 #[derive(Debug)]
 pub struct Log {
+    pins: pins::Pins,
     partitions_log2: u8,
     buffer: Buffer,
     /// While the log is read, the epoch of what is appended, which is in it already; [`IS_READ`] afterwards.
@@ -84,6 +89,7 @@ impl Log {
     #[must_use]
     pub fn new(limit_bytes: usize, partitions_log2: u8) -> Self {
         Self {
+            pins: pins::Pins::default(),
             partitions_log2,
             buffer: Buffer::default(),
             replayed: AtomicU64::new(0),

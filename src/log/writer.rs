@@ -4,6 +4,7 @@
 //! a successor exists, and only then writes entries to the new segment. Recovery thus detects any missing segment,
 //! including the newest, and does not mistake a crash during rollover for loss.
 
+mod pinning;
 mod retry;
 
 use super::format::{
@@ -116,6 +117,8 @@ pub struct Writer {
     /// The number of the first of them.
     pub(super) first: u64,
     free: Vec<u32>,
+    /// Slots that would be free if no snapshot had pinned them.
+    withheld: Vec<u32>,
     made: u32,
     /// Where the next batch of the newest segment goes.
     at: usize,
@@ -208,6 +211,7 @@ impl Writer {
             filled: VecDeque::new(),
             first: 1,
             free: Vec::new(),
+            withheld: Vec::new(),
             made: 0,
             at: SEGMENT_BYTES,
             is_new: true,
@@ -279,6 +283,7 @@ impl Writer {
             return None;
         }
         if self.tasks.is_empty() {
+            self.update_pins(now, log);
             self.plan(now, log);
         }
         let (task, then) = self.tasks.pop_front()?;
@@ -312,6 +317,8 @@ impl Writer {
                 self.follow_epochs(now, log);
             }
         }
+        // The slots of a dropped pin stand in for the one that could not be made.
+        let outcome = if self.withhold_pinned(log) { Outcome::Done } else { outcome };
         if self.spares() <= self.free.len() {
             self.refused_at = None;
         }

@@ -132,6 +132,8 @@ impl DiskPlane {
             Some(loaded) => Writer::resume(&log, loaded, now, times),
             None => Writer::begin(&log, (id, slots.count()), now, times),
         };
+        #[cfg(test)]
+        let writer = writer.with_pin_bugs(node.replica.injected());
         *node.persisted.lock() = persisted;
         Ok(Self { node, log, writer, compacting: None, seen_at: now, seen_offset: 0 })
     }

@@ -391,6 +391,11 @@ impl Replica {
         self.claims.take_durable()
     }
 
+    /// The log, if there is one.
+    pub(crate) fn log(&self) -> Option<&Log> {
+        self.log.as_deref()
+    }
+
     /// The state of the log, if there is one.
     #[must_use]
     pub fn log_state(&self) -> Option<LogState> {

@@ -16,6 +16,7 @@
 
 mod answering;
 mod asking;
+mod node_plane;
 mod pipe;
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,6 @@ mod tests;
 use super::clock::Clock;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::{Metric, Sheet};
-use crate::node::Node;
 use crate::outbox::BulkAsk;
 use crate::peer::bulk::{BulkKey, NONCE_BYTES};
 use crate::time::{Duration, Instant};
@@ -31,6 +31,7 @@ use answering::Answering;
 use asking::Asking;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
+pub(super) use node_plane::NodePlane;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -65,20 +66,6 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn is_member(&self, id: MemberId) -> bool;
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
-}
-
-impl BulkPlane for Node {
-    fn is_member(&self, id: MemberId) -> bool {
-        self.accepts_bulk_from(id)
-    }
-    fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
-        /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
-        const DELAYS_MAX: usize = 200;
-        for _ in (0..DELAYS_MAX).take_while(|_| self.should_delay_bulk(request)) {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        self.answer_bulk(from, request, response)
-    }
 }
 
 /// How long the other side may take for what.

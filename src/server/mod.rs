@@ -188,7 +188,7 @@ impl Server {
         let (data_threads, inlet) = start_data_plane(&node, config, parts)?;
         let (bulk, bulk_line) = bulk::start(bulk::Parts {
             listener: bulk_listener,
-            plane: Arc::clone(&node),
+            plane: Arc::new(bulk::NodePlane { node: Arc::clone(&node), directory: config.data.clone() }),
             identity: identity(config, &boot),
             clock,
             sheet: metrics.sheet(),

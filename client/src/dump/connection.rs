@@ -194,6 +194,15 @@ impl Connection {
         Ok(outcomes)
     }
 
+    /// Sends a [snapshot request](violet_client::members::snapshot::Request).
+    pub fn snapshot(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
+        if self.is_legacy {
+            let why = "its release cannot take snapshots; upgrade it, or use 'dump'";
+            return Err(io::Error::new(ErrorKind::Unsupported, why));
+        }
+        self.line.ask(request)
+    }
+
     fn ask(&mut self, request: &Request) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         request.encode(&mut bytes);

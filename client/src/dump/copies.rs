@@ -8,8 +8,6 @@ use super::cluster::{Cluster, live_nodes, live_replicas};
 use super::connection::Trust;
 use violet_client::Placement;
 use violet_client::members::paging::{SUMMARIES_MAX, Summary};
-use violet_client::members::questions::Copied;
-use violet_client::members::sibling_set::SiblingSet;
 
 /// The readable copies of some partitions.
 #[derive(Default)]
@@ -108,11 +106,4 @@ fn check_legacy(cluster: &Cluster<'_>, placement: &Placement, node: SocketAddr) 
         }
     }
     Ok(())
-}
-
-/// Whether a GET would find a value in this record.
-pub fn has_value(record: &Copied<'_>) -> bool {
-    record.value.is_some_and(|value| {
-        !(record.is_set && SiblingSet::decode(value.bytes).is_some_and(|set| set.is_empty()))
-    })
 }

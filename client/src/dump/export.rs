@@ -12,11 +12,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::cluster::Cluster;
 use super::connection::{Range, Trust};
-use super::copies::{Copies, has_value};
+use super::copies::Copies;
 use super::progress::{Progress, say};
-use super::{DumpArguments, THREADS};
+use super::{DumpArguments, THREADS, has_prefix};
 use crate::dump_line;
 use crate::report::Failure;
+use violet_client::members::dump_writer::has_value;
 use violet_client::members::questions::{Copied, DIGEST_LEAVES, Listed};
 use violet_client::{Client, Key, Placement};
 
@@ -98,7 +99,7 @@ impl Output<'_> {
     }
 
     fn wants(&self, key: &Key) -> bool {
-        self.arguments.prefix.as_ref().is_none_or(|prefix| key.as_bytes().starts_with(prefix.as_bytes()))
+        has_prefix(key, self.arguments.prefix.as_deref())
     }
 }
 

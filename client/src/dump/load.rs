@@ -14,7 +14,7 @@ use super::connection::Trust;
 use super::progress::{Progress, say};
 use super::tally::{Count, Tally};
 use super::versions::Versions;
-use super::{LoadArguments, THREADS, replicate};
+use super::{LoadArguments, THREADS, has_prefix, replicate};
 use crate::dump_line::{BadLine, Reader, Record};
 use crate::report::Failure;
 use violet_client::members::Version;
@@ -27,20 +27,41 @@ use violet_client::{Client, Key};
 const BATCH_RECORDS_MAX: usize = 2_000;
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 
+/// What `load` or `restore` is to do, and the words for its messages.
+pub struct Job<'a> {
+    pub command: &'static str,
+    /// The name of the input.
+    pub source: String,
+    /// What to run after a failure.
+    pub again: &'static str,
+    pub replace: bool,
+    pub missing: bool,
+    pub prefix: Option<&'a str>,
+    pub rate: Option<u64>,
+}
+
 /// Loads a dump or a hand-written file.
 pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Result<(), Failure> {
-    let (name, input) = open(arguments.file.as_deref())?;
-    let cluster = Cluster::connect(client, list, &arguments.options)?;
+    let LoadArguments { ref file, replace, missing, ref options } = *arguments;
+    let (source, input) = open(file.as_deref())?;
+    let again = "the same command again";
+    let job = Job { command: "load", source, again, replace, missing, prefix: None, rate: options.rate };
+    run(Cluster::connect(client, list, options)?, &job, input)
+}
+
+/// Writes the records of a dump to the cluster.
+pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(), Failure> {
+    let Job { command, source: name, again, .. } = job;
     let versions = Versions::read(&cluster).map_err(|error| {
         Failure::NotReached(format!("cannot read the cluster's time: {error}. Nothing was loaded"))
     })?;
-    let progress = Progress::new(arguments.options.rate);
-    let load = Load { cluster, versions, arguments, progress, tally: Tally::default() };
+    let progress = Progress::new(job.rate);
+    let load = Load { cluster, versions, job, progress, tally: Tally::default() };
     let (parsed, written) = load.run(Reader::new(input));
     let tally = &load.tally;
     if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster)) {
         return Err(Failure::NotReached(format!(
-            "the load is incomplete: {error}. Confirmed so far: {tally}. Run the same command again"
+            "the {command} is incomplete: {error}. Confirmed so far: {tally}. Run {again}"
         )));
     }
     if let Err(BadLine { number, reason }) = parsed {
@@ -53,7 +74,7 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     }
     if 0 < tally.count(Count::NoSpace) {
         return Err(Failure::NoRoom(format!(
-            "the load is incomplete: {tally}. Add nodes, memory or disk space, and run the same command again"
+            "the {command} is incomplete: {tally}. Add nodes, memory or disk space, and run {again}"
         )));
     }
     say(&format!("{}: {tally}", load.progress.summary()));
@@ -69,10 +90,10 @@ fn open(path: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
     Ok((path.display().to_string(), Box::new(BufReader::new(file))))
 }
 
-struct Load<'a> {
-    cluster: Cluster<'a>,
+struct Load<'a, 'c> {
+    cluster: Cluster<'c>,
     versions: Versions,
-    arguments: &'a LoadArguments,
+    job: &'a Job<'a>,
     progress: Progress,
     tally: Tally,
 }
@@ -95,7 +116,7 @@ impl Entry {
     }
 }
 
-impl Load<'_> {
+impl Load<'_, '_> {
     fn run(&self, reader: Reader<impl BufRead>) -> (Result<(), BadLine>, io::Result<()>) {
         std::thread::scope(|scope| {
             let spawn = |_| {
@@ -118,6 +139,7 @@ impl Load<'_> {
         let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
         let parsed = loop {
             let (line, record) = match reader.next_record() {
+                Ok(Some((_, record))) if !has_prefix(&record.key, self.job.prefix) => continue,
                 Ok(Some(next)) => next,
                 end => break end.map(drop),
             };
@@ -139,7 +161,7 @@ impl Load<'_> {
     }
 
     fn prepare(&self, line: u64, partition: u16, mut record: Box<Record>) -> Option<Entry> {
-        if self.arguments.replace || self.arguments.missing {
+        if self.job.replace || self.job.missing {
             record.written = None;
         }
         if record.written.is_some_and(|written| self.versions.time < written.time) {
@@ -168,7 +190,7 @@ impl Load<'_> {
         }
         batch.dedup_by_key(|entry| entry.record.key);
         self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
-        if self.arguments.missing {
+        if self.job.missing {
             self.skip_present(&mut batch)?;
         } else if !self.versions.was_empty {
             self.skip_outdated(&mut batch)?;

@@ -20,13 +20,19 @@ impl Progress {
         Self { rate, started: Instant::now(), keys: AtomicU64::new(0), reported_second: AtomicU64::new(0) }
     }
 
-    /// Counts keys, sleeps to keep the rate, and reports to a terminal once a second.
-    pub fn add(&self, keys: u64) {
+    /// Counts keys and sleeps to keep the rate. Returns the count so far.
+    pub fn pace(&self, keys: u64) -> u64 {
         let done = self.keys.fetch_add(keys, Ordering::Relaxed) + keys;
         if let Some(rate) = self.rate {
             let due = Duration::from_secs_f64(done as f64 / rate as f64);
             std::thread::sleep(due.saturating_sub(self.started.elapsed()));
         }
+        done
+    }
+
+    /// Like [`Self::pace`], and reports to a terminal once a second.
+    pub fn add(&self, keys: u64) {
+        let done = self.pace(keys);
         let second = self.started.elapsed().as_secs();
         if self.reported_second.fetch_max(second, Ordering::Relaxed) < second && io::stderr().is_terminal() {
             say(&format!("{} keys so far", grouped(done)));

@@ -8,8 +8,9 @@ use std::net::SocketAddr;
 
 use super::cluster::{Cluster, Reading, live_nodes, live_replicas};
 use super::connection::{Connection, Trust};
-use super::copies::{Copies, has_value};
+use super::copies::Copies;
 use violet_client::members::Version;
+use violet_client::members::dump_writer::has_value;
 use violet_client::members::import::Outcome;
 use violet_client::members::questions::Copied;
 use violet_client::{Key, Placement};

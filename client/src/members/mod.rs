@@ -5,6 +5,7 @@
 //! restores partitions. The UDP protocol between nodes is not part of this crate.
 
 pub mod conversation;
+pub mod dump_writer;
 pub mod fields;
 pub mod import;
 pub mod key;
@@ -13,6 +14,7 @@ pub mod operations;
 pub mod paging;
 pub mod questions;
 pub mod sibling_set;
+pub mod snapshot;
 pub mod whole;
 
 use std::fmt;

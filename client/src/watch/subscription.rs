@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::interrupt::Interrupt;
 use crate::dump::{KeyFile, not_reached};
+use crate::interrupt::Interrupt;
 use crate::report::Failure;
 use violet_cli_support::text;
 use violet_client::members::line::Line;

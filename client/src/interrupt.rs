@@ -1,4 +1,4 @@
-//! Defers Ctrl-C and SIGTERM until the pending output is printed. The signal then ends the process as usual.
+//! Defers Ctrl-C and SIGTERM until a command has printed its pending output or cleaned up. The signal then ends the process as usual.
 //!
 //! On platforms other than Unix nothing is deferred.
 

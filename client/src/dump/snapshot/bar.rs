@@ -1,0 +1,55 @@
+//! A progress bar on standard error, if that is a terminal.
+
+use std::io::{self, IsTerminal, Write};
+
+/// The line stays under 60 columns.
+const CELLS: usize = 30;
+const LINE_COLUMNS: usize = 56;
+
+/// One line that is redrawn in place, and erased when this is dropped.
+pub struct Bar {
+    is_visible: bool,
+    shown: Option<(&'static str, usize)>,
+}
+
+impl Bar {
+    pub fn on_terminal() -> Self {
+        Self { is_visible: io::stderr().is_terminal(), shown: None }
+    }
+
+    /// Redraws the bar if its text has changed.
+    pub fn show(&mut self, label: &'static str, fraction: f64) {
+        let percent = ((fraction * 100.0) as usize).min(100);
+        if self.is_visible && self.shown.replace((label, percent)) != Some((label, percent)) {
+            draw(&line(label, percent));
+        }
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        if self.shown.is_some() {
+            draw("");
+        }
+    }
+}
+
+fn line(label: &str, percent: usize) -> String {
+    format!("{label:14} [{:CELLS$}] {percent:3}%", "#".repeat(percent * CELLS / 100))
+}
+
+fn draw(line: &str) {
+    let _ = io::stderr().write_all(format!("\r{line:LINE_COLUMNS$}\r").as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_bar_keeps_its_width() {
+        assert_eq!(super::line("reading logs", 50), "reading logs   [###############               ]  50%");
+        assert_eq!(
+            super::line("copying values", 100),
+            "copying values [##############################] 100%"
+        );
+    }
+}

@@ -1,0 +1,322 @@
+//! The client's side of a snapshot, without I/O: pins the members' logs, merges them and fetches each key's newest value.
+//!
+//! Invariant: every partition has a copy that was complete both before and after its log was pinned, so the result holds
+//! every write acknowledged before the first pin, or a later write of the same key. Incomplete copies count too, because
+//! one of them may be the only log that a recent write has reached. Their older records are ignored: the tombstones that
+//! superseded those may have been collected.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::{fmt, io};
+
+use super::{
+    ACCEPTED, Action, Change, FETCH_LOCATORS_MAX, Index, Locator, Newest, PinStatus, Refusal, Request,
+};
+use crate::members::questions::{self, Copied};
+use crate::wire::Key;
+
+/// Sends a bulk request to a member and returns the response.
+pub type Ask<'a> = &'a mut dyn FnMut(SocketAddr, &[u8]) -> io::Result<Vec<u8>>;
+
+/// Why a snapshot failed.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// A request failed.
+    Io(io::Error),
+    /// A member refused a request.
+    Refused(SocketAddr, Refusal),
+    /// A member's response cannot be decoded.
+    Malformed(SocketAddr),
+    /// A member uses another placement than the client.
+    OtherLayout(SocketAddr),
+    /// No member has a complete copy of this partition.
+    NoCompleteCopy(usize),
+    /// The receiver of the records failed.
+    Output(io::Error),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(error) | Self::Output(error) => error.fmt(f),
+            Self::Refused(member, refusal) => write!(f, "{member}: {refusal}"),
+            Self::Malformed(member) => write!(f, "{member}: it sent a malformed response"),
+            Self::OtherLayout(member) => write!(f, "{member}: it has not adopted the cluster's layout"),
+            Self::NoCompleteCopy(partition) => write!(
+                f,
+                "found no complete copy of partition {partition} (its replicas are down, syncing or full, or it is orphaned)"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// What [`Snapshot::copy`] reports.
+#[derive(Clone, Copy, Debug)]
+pub enum Step<'a> {
+    /// This fraction of the pinned logs is listed.
+    Listed(f64),
+    /// A key's newest record, and the fraction of the records that is fetched with it.
+    Fetched(&'a Copied<'a>, f64),
+}
+
+/// One attempt to take a snapshot.
+#[derive(Debug)]
+pub struct Snapshot {
+    pin: u64,
+    layout: u64,
+    members: Vec<Member>,
+    time: u64,
+    /// The latest [`PinStatus::purged_until`] of any member.
+    purged_until: u64,
+}
+
+#[derive(Debug)]
+struct Member {
+    address: SocketAddr,
+    has_accepted: bool,
+    pinned: Option<Range<Locator>>,
+    /// The partitions that were complete in every response so far.
+    complete: Vec<bool>,
+}
+
+impl Snapshot {
+    /// Prepares a snapshot of all live members of the placement with this version. `pin` must be new and random.
+    #[must_use]
+    pub fn new(pin: u64, layout: u64, partitions: usize, members: &[SocketAddr]) -> Self {
+        let member = |&address| Member {
+            address,
+            has_accepted: false,
+            pinned: None,
+            complete: vec![true; partitions],
+        };
+        Self { pin, layout, members: members.iter().map(member).collect(), time: 0, purged_until: 0 }
+    }
+
+    /// The members whose logs are read.
+    pub fn members(&self) -> impl Iterator<Item = SocketAddr> {
+        self.members.iter().map(|member| member.address)
+    }
+
+    /// The cluster time at which the last log was pinned.
+    #[must_use]
+    pub fn time(&self) -> u64 {
+        self.time
+    }
+
+    /// Pins the logs. Returns a member that is still writing its log, if there is one; then call it again shortly.
+    ///
+    /// # Errors
+    /// This attempt has failed; [release](Self::release) it.
+    pub fn pin(&mut self, ask: Ask<'_>) -> Result<Option<SocketAddr>, Error> {
+        for member in self.members.iter_mut().filter(|member| member.pinned.is_none()) {
+            let action = if member.has_accepted { Action::Renew } else { Action::Pin };
+            let body = request(ask, member.address, self.pin, action)?;
+            member.has_accepted = true;
+            let status = PinStatus::decode(&body).ok_or(Error::Malformed(member.address))?;
+            if status.layout != self.layout || status.complete.len() != member.complete.len() {
+                return Err(Error::OtherLayout(member.address));
+            }
+            member.complete.iter_mut().zip(status.complete).for_each(|(was, is)| *was &= is);
+            member.pinned = status.pinned;
+            self.time = self.time.max(status.time);
+            self.purged_until = self.purged_until.max(status.purged_until);
+        }
+        if let Some(member) = self.members.iter().find(|member| member.pinned.is_none()) {
+            return Ok(Some(member.address));
+        }
+        let partitions = self.members.first().map_or(1, |member| member.complete.len());
+        let is_missing = |partition: &usize| !self.members.iter().any(|member| member.complete[*partition]);
+        (0..partitions).find(is_missing).map_or(Ok(None), |partition| Err(Error::NoCompleteCopy(partition)))
+    }
+
+    /// Keeps the pins from expiring while other members are read. A lost pin fails [`Self::copy`] if it matters.
+    pub fn renew(&self, ask: Ask<'_>) {
+        self.tell_all(ask, &Action::Renew);
+    }
+
+    /// Drops the pins. Those of unreachable members expire.
+    pub fn release(&self, ask: Ask<'_>) {
+        self.tell_all(ask, &Action::Release);
+    }
+
+    fn tell_all(&self, ask: Ask<'_>, action: &Action) {
+        for member in self.members.iter().filter(|member| member.has_accepted) {
+            let _ = request(ask, member.address, self.pin, action.clone());
+        }
+    }
+
+    /// Reports each key's newest record once, unless it is a tombstone.
+    ///
+    /// # Errors
+    /// The records reported so far are not a snapshot.
+    ///
+    /// # Panics
+    /// If [`Self::pin`] has not finished.
+    pub fn copy(
+        &self,
+        ask: Ask<'_>,
+        report: &mut dyn FnMut(Step<'_>) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let mut newest: BTreeMap<(u64, Key), (Newest, usize)> = BTreeMap::new();
+        for (number, member) in self.members.iter().enumerate() {
+            let index = self.list(member, ask, &mut |fraction| {
+                report(Step::Listed((number as f64 + fraction) / self.members.len() as f64))
+            })?;
+            for ((hash, key), record) in index.into_records() {
+                let partition = ((u128::from(hash) * member.complete.len() as u128) >> u64::BITS) as usize;
+                if member.complete[partition] || self.purged_until < record.version.time {
+                    let known = newest.entry((hash, key)).or_insert((record, number));
+                    if known.0.version < record.version {
+                        *known = (record, number);
+                    }
+                }
+            }
+        }
+        let mut wanted = vec![Vec::new(); self.members.len()];
+        for (record, number) in newest.into_values().filter(|(record, _)| record.has_value) {
+            wanted[number].push(record.locator);
+        }
+        let (total, mut fetched) = (wanted.iter().map(Vec::len).sum::<usize>(), 0_u64);
+        for (member, mut locators) in self.members.iter().zip(wanted) {
+            locators.sort_unstable();
+            self.fetch(member.address, &locators, ask, &mut |record| {
+                fetched += 1;
+                report(Step::Fetched(record, fetched as f64 / total as f64))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn list(
+        &self,
+        member: &Member,
+        ask: Ask<'_>,
+        report: &mut dyn FnMut(f64) -> io::Result<()>,
+    ) -> Result<Index, Error> {
+        let Range { start, end } = member.pinned.clone().expect("every log is pinned before it is copied");
+        let (mut index, mut from) = (Index::default(), start);
+        while from < end {
+            let body = request(ask, member.address, self.pin, Action::List(from))?;
+            let next = Change::decode_all(&body, |change| index.apply(change));
+            from =
+                next.filter(|next| from < *next && *next <= end).ok_or(Error::Malformed(member.address))?;
+            report((from - start) as f64 / (end - start) as f64).map_err(Error::Output)?;
+        }
+        Ok(index)
+    }
+
+    fn fetch(
+        &self,
+        member: SocketAddr,
+        mut locators: &[Locator],
+        ask: Ask<'_>,
+        report: &mut dyn FnMut(&Copied<'_>) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        while !locators.is_empty() {
+            let requested = locators.len().min(FETCH_LOCATORS_MAX);
+            let body = request(ask, member, self.pin, Action::Fetch(locators[..requested].to_vec()))?;
+            let (mut received, mut reported) = (0, Ok(()));
+            let covered = questions::records(&body, |record| {
+                received += 1;
+                if reported.is_ok() {
+                    reported = report(record);
+                }
+            });
+            reported.map_err(Error::Output)?;
+            if covered != Some(received) || !(1..=requested).contains(&received) {
+                return Err(Error::Malformed(member));
+            }
+            locators = &locators[received..];
+        }
+        Ok(())
+    }
+}
+
+/// Returns the body of the response.
+fn request(ask: Ask<'_>, member: SocketAddr, pin: u64, action: Action) -> Result<Vec<u8>, Error> {
+    let mut response = ask(member, &Request { pin, action }.encode()).map_err(Error::Io)?;
+    match response.first().copied() {
+        Some(ACCEPTED) => Ok(response.split_off(1)),
+        code => Err(code
+            .and_then(Refusal::of_code)
+            .map_or(Error::Malformed(member), |refusal| Error::Refused(member, refusal))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::members::Version;
+    use crate::members::questions::Answer;
+    use crate::wire::Value;
+
+    /// A member of a one-partition cluster: whether its copy is complete before and after the pin, and the time and
+    /// kind of its record of the only key. Tombstones are purged until time 10.
+    type Held = ([bool; 2], Option<(u64, bool)>);
+
+    /// The time of the value in the snapshot.
+    fn check(members: &[Held]) -> Result<Option<u64>, String> {
+        let key = Key::parse(b"k").unwrap();
+        let mut ask = |member: SocketAddr, request: &[u8]| {
+            let (complete, held) = members[usize::from(member.port())];
+            let version = Version { time: held.map_or(0, |(time, _)| time), writer: 1 };
+            let mut out = vec![ACCEPTED];
+            match Request::decode(request).unwrap().action {
+                Action::List(_) => {
+                    if let Some((_, has_value)) = held {
+                        Change::Stored { key, record: Newest { version, locator: 0, has_value } }
+                            .encode(&mut out);
+                    }
+                    out.extend(1_u64.to_le_bytes());
+                }
+                Action::Fetch(_) => {
+                    let mut answer = Answer::new(&mut out);
+                    answer.copy(&Copied {
+                        partition: 0,
+                        key,
+                        version,
+                        value: Some(Value::default()),
+                        is_set: false,
+                    });
+                    answer.cover();
+                }
+                action => {
+                    let is_pinned = action != Action::Pin;
+                    let (pinned, complete) =
+                        (is_pinned.then_some(0..1), vec![complete[usize::from(is_pinned)]]);
+                    PinStatus { layout: 1, time: 99, purged_until: 10, pinned, complete }.encode(&mut out);
+                }
+            }
+            Ok(out)
+        };
+        let addresses = Vec::from_iter((0..members.len() as u16).map(|port| ([127, 0, 0, 1], port).into()));
+        let (mut snapshot, mut time) = (Snapshot::new(7, 1, 1, &addresses), None);
+        while snapshot.pin(&mut ask).map_err(|error| format!("{error:?}"))?.is_some() {}
+        let mut report = |step: Step<'_>| {
+            if let Step::Fetched(record, _) = step {
+                assert_eq!(time.replace(record.version.time), None);
+            }
+            Ok(())
+        };
+        snapshot.copy(&mut ask, &mut report).unwrap();
+        Ok(time)
+    }
+
+    #[test]
+    fn the_newest_record_wins_unless_its_tombstone_may_be_gone() {
+        let (complete, incomplete) = ([true; 2], [false; 2]);
+        assert_eq!(check(&[(complete, Some((1, true))), (complete, Some((2, true)))]), Ok(Some(2)));
+        assert_eq!(check(&[(complete, Some((1, true))), (complete, Some((2, false)))]), Ok(None));
+        assert_eq!(check(&[(complete, None), (incomplete, Some((11, true)))]), Ok(Some(11)));
+        assert_eq!(check(&[(complete, None), (incomplete, Some((10, true)))]), Ok(None));
+    }
+
+    #[test]
+    fn a_partition_that_moves_while_the_logs_are_pinned_fails_the_attempt() {
+        assert_eq!(check(&[([true, false], None), ([false, true], None)]), Err("NoCompleteCopy(0)".into()));
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads the entries of a pinned log while the writer goes on.
+//!
+//! Invariant: an entry is returned only from a batch whose checksum holds for its position. The checksum covers the log's
+//! ID and the segment's number, so a slot that was reused after its pin ended reads as damaged, never as other data.
+
+use super::Entry;
+use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, position};
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use violet_client::members::snapshot::{Change, Locator, Newest};
+
+/// A locator is the number of a batch's first page in the log, then this many bits for the entry's offset in the batch.
+/// That admits batches of 1 MiB and a log that has written 64 PiB.
+const OFFSET_BITS: u32 = 20;
+
+/// Fills a buffer from this byte of a slot on.
+pub type ReadSlot<'a> = &'a mut dyn FnMut(u32, usize, &mut [u8]) -> io::Result<()>;
+
+/// The segments of a log at one moment. Replaying them yields the node's state at that moment.
+#[derive(Debug)]
+pub struct PinnedLog {
+    log: u64,
+    first: u64,
+    /// The slots of the segments from `first` on.
+    slots: Vec<u32>,
+    /// The same slots, for the writer's lookups.
+    slot_set: BTreeSet<u32>,
+    /// Where the last segment ends.
+    end: usize,
+}
+
+impl PinnedLog {
+    pub(super) fn new(log: u64, first: u64, slots: Vec<u32>, end: usize) -> Self {
+        Self { log, first, slot_set: slots.iter().copied().collect(), slots, end }
+    }
+
+    pub(super) fn has_slot(&self, slot: u32) -> bool {
+        self.slot_set.contains(&slot)
+    }
+
+    /// The locators of its entries.
+    #[must_use]
+    pub fn range(&self) -> Range<Locator> {
+        locator(self.first, PAGE_BYTES)..locator(self.first + self.slots.len() as u64 - 1, self.end)
+    }
+}
+
+fn locator(segment: u64, at: usize) -> Locator {
+    (position(segment, at) / PAGE_BYTES as u64) << OFFSET_BITS
+}
+
+/// Reads a pinned log one batch at a time.
+pub struct PinnedReader<'a> {
+    pinned: &'a PinnedLog,
+    read: ReadSlot<'a>,
+    /// The header of the segment that was read last.
+    head: Option<Head>,
+    /// The locators of the batch that was read last and of its successor.
+    batch: Range<Locator>,
+    entries: Vec<u8>,
+    read_bytes: usize,
+}
+
+impl<'a> PinnedReader<'a> {
+    /// A reader that has read nothing yet.
+    pub fn new(pinned: &'a PinnedLog, read: ReadSlot<'a>) -> Self {
+        Self { pinned, read, head: None, batch: 0..0, entries: Vec::new(), read_bytes: 0 }
+    }
+
+    /// The bytes of all batches read so far.
+    #[must_use]
+    pub fn read_bytes(&self) -> usize {
+        self.read_bytes
+    }
+
+    /// The entry at a locator, unless it is to be skipped, and the next locator. `None` if the log cannot be read there.
+    pub fn entry(&mut self, at: Locator) -> Option<(Option<Entry<'_>>, Locator)> {
+        let offset = at % (1 << OFFSET_BITS);
+        if self.batch.is_empty() || self.batch.start != at - offset {
+            self.read_batch(at - offset)?;
+        }
+        let mut rest = self.entries.get(offset as usize..)?;
+        let entry = if rest.is_empty() { None } else { Entry::decode(&mut rest).ok()? };
+        let next_offset = (self.entries.len() - rest.len()) as u64;
+        Some((entry, if rest.is_empty() { self.batch.end } else { self.batch.start + next_offset }))
+    }
+
+    fn read_batch(&mut self, start: Locator) -> Option<()> {
+        self.pinned.range().contains(&start).then_some(())?;
+        let position = (start >> OFFSET_BITS) * PAGE_BYTES as u64;
+        let (segment, at) = (position / SEGMENT_BYTES as u64, (position % SEGMENT_BYTES as u64) as usize);
+        let slot = self.pinned.slots[(segment - self.pinned.first) as usize];
+        let mut bytes = vec![0; PAGE_BYTES];
+        if self.head.is_none_or(|head| head.segment != segment) {
+            (self.read)(slot, 0, &mut bytes).ok()?;
+            let Page::Head(head) = Page::decode(&bytes) else { return None };
+            self.head = Some(head);
+        }
+        (self.read)(slot, at, &mut bytes).ok()?;
+        let fits = |length: &usize| at + length <= SEGMENT_BYTES && *length <= 1 << OFFSET_BITS;
+        bytes.resize(BatchHead::claimed_bytes(&bytes).filter(fits)?, 0);
+        (self.read)(slot, at + PAGE_BYTES, &mut bytes[PAGE_BYTES..]).ok()?;
+        let place = Place { log: self.pinned.log, generation: self.head?.generation, position };
+        let (head, entries) = BatchHead::decode(place, &bytes)?;
+        let next =
+            if head.is_last { locator(segment + 1, PAGE_BYTES) } else { locator(segment, at + bytes.len()) };
+        (self.batch, self.entries) = (start..next, entries.to_vec());
+        self.read_bytes += bytes.len();
+        Some(())
+    }
+}
+
+impl Entry<'_> {
+    /// What this entry, at this locator, does to the records.
+    #[must_use]
+    pub fn change(&self, locator: Locator) -> Option<Change> {
+        match *self {
+            Self::Record { key, version, value, .. } => {
+                Some(Change::Stored { key, record: Newest { version, locator, has_value: value.is_some() } })
+            }
+            Self::Gone { key } => Some(Change::Purged(key)),
+            Self::Forgotten { partitions_log2, partition } => {
+                Some(Change::Dropped { partitions_log2, partition })
+            }
+            Self::Done { .. } | Self::Cluster { .. } => None,
+        }
+    }
+}

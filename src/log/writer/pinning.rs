@@ -1,0 +1,55 @@
+//! The writer's side of snapshot pins: grants them, expires them, and keeps their slots off the free list.
+//!
+//! Compaction ignores pins. A pinned slot that it releases is only withheld, and the writer makes another one instead.
+
+use super::{Log, Writer};
+use crate::log::PinnedLog;
+use crate::log::pins::{PIN_IDLE_MAX, Pin, State};
+use crate::time::Instant;
+use std::sync::Arc;
+
+impl Writer {
+    /// Grants and expires pins. No task may be queued, so that every batch before `at` is in its slot.
+    pub(super) fn update_pins(&mut self, now: Instant, log: &Log) {
+        log.pins.lock().retain(|_, pin| {
+            if let State::Waiting(offset) = pin.state
+                && self.is_ready()
+                && (offset <= self.written || inject!(self, pins_skip_buffered_entries))
+            {
+                let slots = self.segments.iter().copied().collect();
+                pin.state = State::Held(Arc::new(PinnedLog::new(self.log, self.first, slots, self.at)));
+            }
+            now.since(*pin.idle_since.get_or_insert(now)) < PIN_IDLE_MAX
+        });
+        self.withhold_pinned(log);
+    }
+
+    /// Moves pinned slots off the free list, and unpinned ones back. On a full disk it ends the pins that would withhold
+    /// a slot, and returns whether there were any.
+    pub(super) fn withhold_pinned(&mut self, log: &Log) -> bool {
+        // In front, because a resumed writer must take the last free slot first.
+        self.free.splice(..0, self.withheld.drain(..));
+        let mut pins = log.pins.lock();
+        if pins.is_empty() || inject!(self, pinned_slots_are_reused) {
+            return false;
+        }
+        let holds = |pin: &Pin, slot: u32| matches!(&pin.state, State::Held(pinned) if pinned.has_slot(slot));
+        let mut has_yielded = false;
+        if self.refused_at.is_some() && !inject!(self, pins_ignore_full_disks) {
+            for pin in pins.values_mut().filter(|pin| self.free.iter().any(|slot| holds(pin, *slot))) {
+                (pin.state, has_yielded) = (State::Yielded, true);
+            }
+        }
+        self.withheld.extend(self.free.extract_if(.., |slot| pins.values().any(|pin| holds(pin, *slot))));
+        has_yielded
+    }
+
+    /// Injects those of a simulated node's bugs that concern pins.
+    #[cfg(test)]
+    pub(crate) fn with_pin_bugs(mut self, bugs: crate::inject::Bugs) -> Self {
+        self.bugs.pinned_slots_are_reused = bugs.pinned_slots_are_reused;
+        self.bugs.pins_ignore_full_disks = bugs.pins_ignore_full_disks;
+        self.bugs.pins_skip_buffered_entries = bugs.pins_skip_buffered_entries;
+        self
+    }
+}

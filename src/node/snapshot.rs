@@ -1,0 +1,115 @@
+//! Answers the bulk requests of `violet-client snapshot` from the pinned log. The caller supplies the reads.
+
+use super::Node;
+use crate::ids::MemberId;
+use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot};
+use crate::peer::transfer::{Answer, Copied};
+use crate::time::Instant;
+use std::sync::atomic::Ordering;
+use violet_client::members::questions::ANSWER_BYTES;
+use violet_client::members::snapshot::{ACCEPTED, Action, Locator, PinStatus, Refusal, Request};
+
+/// A request reads no further batch after this many bytes, because other bulk requests wait meanwhile.
+const SNAPSHOT_READ_BYTES_MAX: usize = crate::log::SEGMENT_BYTES / 4;
+
+impl Node {
+    /// Appends the response to a snapshot request. Returns `false` for any other or an invalid request.
+    pub fn answer_snapshot(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
+        let Some(request) = Request::decode(request) else { return false };
+        let start = response.len();
+        response.push(ACCEPTED);
+        if let Err(refusal) = self.serve_snapshot(request, read, response) {
+            response.truncate(start);
+            response.push(refusal as u8);
+        }
+        true
+    }
+
+    fn serve_snapshot(
+        &self,
+        Request { pin, action }: Request,
+        read: ReadSlot<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let log = self.replica.log().ok_or(Refusal::NoLog)?;
+        let held = || log.pinned(pin)?.ok_or(Refusal::UnknownPin);
+        let served = match action {
+            Action::Pin => {
+                if !self.may_share(MemberId::PROGRAM) {
+                    return Err(Refusal::NotReady);
+                }
+                // Taken first: a copy that becomes complete after the pin may have records that the pin lacks.
+                let status = self.pin_status(None);
+                return log.pin(pin).map(|()| status.encode(out));
+            }
+            Action::Renew => return log.pinned(pin).map(|held| self.pin_status(held.as_deref()).encode(out)),
+            Action::Release => {
+                log.unpin(pin);
+                return Ok(());
+            }
+            Action::List(from) => list(&*held()?, from, read, out),
+            Action::Fetch(locators) => self.fetch(&*held()?, &locators, read, out),
+        };
+        served.ok_or_else(|| why_unreadable(log, pin))
+    }
+
+    fn pin_status(&self, pinned: Option<&PinnedLog>) -> PinStatus {
+        let view = self.view.load();
+        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
+        let complete = (0..view.partitions()).map(|partition| self.is_complete(partition)).collect();
+        let swept_until = self.swept_until.load(Ordering::Relaxed).max(self.purged_until());
+        PinStatus {
+            layout: view.layout(),
+            time: self.clock().latest(now).as_nanos(),
+            purged_until: swept_until.max(self.replica.wiped_at()),
+            pinned: pinned.map(PinnedLog::range),
+            complete,
+        }
+    }
+
+    fn fetch(
+        &self,
+        pinned: &PinnedLog,
+        locators: &[Locator],
+        read: ReadSlot<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (view, mut reader, mut answer) =
+            (self.view.load(), PinnedReader::new(pinned, read), Answer::new(out));
+        for &locator in locators {
+            if answer.is_full() || SNAPSHOT_READ_BYTES_MAX <= reader.read_bytes() {
+                break;
+            }
+            let Entry::Record { key, version, value, is_set, .. } = reader.entry(locator)?.0? else {
+                return None;
+            };
+            answer.copy(&Copied {
+                partition: view.partition_of(key.as_bytes()),
+                key,
+                version,
+                value,
+                is_set,
+            });
+            answer.cover();
+        }
+        Some(())
+    }
+}
+
+fn list(pinned: &PinnedLog, mut at: Locator, read: ReadSlot<'_>, out: &mut Vec<u8>) -> Option<()> {
+    let (end, mut reader) = (pinned.range().end, PinnedReader::new(pinned, read));
+    while at < end && out.len() < ANSWER_BYTES && reader.read_bytes() < SNAPSHOT_READ_BYTES_MAX {
+        let (entry, next) = reader.entry(at)?;
+        if let Some(change) = entry.and_then(|entry| entry.change(at)) {
+            change.encode(out);
+        }
+        at = next;
+    }
+    out.extend_from_slice(&at.to_le_bytes());
+    Some(())
+}
+
+/// A pin can end during a read, and its slots then look damaged.
+fn why_unreadable(log: &Log, pin: u64) -> Refusal {
+    log.pinned(pin).err().unwrap_or(Refusal::Damaged)
+}
