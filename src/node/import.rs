@@ -1,6 +1,7 @@
 //! Answers the bulk requests of `violet-client load`: checks each record against the layout and the cluster's clock.
 
 use super::Node;
+use crate::log::Log;
 use crate::peer::transfer::{self, Copied, Kept, TIME};
 use crate::replica::import::apply;
 use crate::time::Instant;
@@ -29,7 +30,8 @@ impl Node {
         if request == STATUS {
             let (log_end, log_written) = self.replica.log_offsets();
             let (wiped_at, is_empty) = (self.replica.wiped_at(), self.replica.partitions_held().is_empty());
-            NodeStatus { time, wiped_at, log_end, log_written, is_empty }.encode(response);
+            let log_durable = self.replica.log().map_or(0, Log::durable_offset);
+            NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
             return true;
         }
         let time_max = time.saturating_add(AHEAD_NANOS_MAX);

@@ -38,6 +38,8 @@ pub struct Job<'a> {
     pub missing: bool,
     pub prefix: Option<&'a str>,
     pub rate: Option<u64>,
+    /// Success means that a power cut of all nodes loses no record.
+    pub awaits_fsync: bool,
 }
 
 /// Loads a dump or a hand-written file.
@@ -45,7 +47,16 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     let LoadArguments { ref file, replace, missing, ref options } = *arguments;
     let (source, input) = open(file.as_deref())?;
     let again = "the same command again";
-    let job = Job { command: "load", source, again, replace, missing, prefix: None, rate: options.rate };
+    let job = Job {
+        command: "load",
+        source,
+        again,
+        replace,
+        missing,
+        prefix: None,
+        rate: options.rate,
+        awaits_fsync: false,
+    };
     run(Cluster::connect(client, list, options)?, &job, input)
 }
 
@@ -59,7 +70,7 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
     let load = Load { cluster, versions, job, progress, tally: Tally::default() };
     let (parsed, written) = load.run(Reader::new(input));
     let tally = &load.tally;
-    if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster)) {
+    if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster, job.awaits_fsync)) {
         return Err(Failure::NotReached(format!(
             "the {command} is incomplete: {error}. Confirmed so far: {tally}. Run {again}"
         )));

@@ -167,13 +167,14 @@ pub fn read(cluster: &Cluster<'_>, keys: &[(u16, Key)], trust: Trust) -> io::Res
     })
 }
 
-/// Waits until every live node has written what it has accepted so far to its log.
-pub fn await_logs(cluster: &Cluster<'_>) -> io::Result<()> {
+/// Waits until every live node has written what it has accepted so far to its log, and if asked, fsynced it.
+pub fn await_logs(cluster: &Cluster<'_>, awaits_fsync: bool) -> io::Result<()> {
     let mut targets = BTreeMap::new();
     cluster.retry(|placement, _| {
         for Reading { node, status, .. } in cluster.statuses(placement)? {
+            let done = if awaits_fsync { status.log_durable } else { status.log_written };
             // A restart moves the end of the log back.
-            if status.log_written < status.log_end.min(*targets.entry(node).or_insert(status.log_end)) {
+            if done < status.log_end.min(*targets.entry(node).or_insert(status.log_end)) {
                 return Err(io::Error::other(format!("{node}: it has not written the records to disk")));
             }
         }

@@ -26,6 +26,7 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
         missing: *missing,
         prefix: prefix.as_deref(),
         rate: options.rate,
+        awaits_fsync: true,
     };
     load::run(cluster, &job, snapshot.into_records())
 }

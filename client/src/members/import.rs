@@ -28,6 +28,8 @@ pub struct NodeStatus {
     pub log_written: u64,
     /// The node holds neither values nor tombstones.
     pub is_empty: bool,
+    /// How much of the log would survive a power cut.
+    pub log_durable: u64,
 }
 
 impl NodeStatus {
@@ -37,6 +39,7 @@ impl NodeStatus {
             push_u64(out, number);
         }
         out.push(u8::from(self.is_empty));
+        push_u64(out, self.log_durable);
     }
 
     /// Decodes the response to [`STATUS`].
@@ -49,6 +52,8 @@ impl NodeStatus {
             log_end: reader.u64()?,
             log_written: reader.u64()?,
             is_empty: reader.flag()?,
+            // Nodes that predate snapshots do not report it.
+            log_durable: reader.u64().unwrap_or(u64::MAX),
         })
     }
 }
