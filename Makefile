@@ -12,6 +12,7 @@ PLAN    ?= smoke
 FLAME_SECONDS ?= 3
 DIR     ?= .violet
 SEEDS   ?= 2000
+SNAPSHOTS ?= 100
 SWARM_SEEDS ?= 20000
 # What `make upgrade` tests against: the oldest compatible commit and the previous release.
 RELEASE ?= 5d1e898 5895255
@@ -110,10 +111,16 @@ test-long: test build ## Run `make test` plus docs-check, long simulations, faul
 	$(call stage,released instructions,$(MAKE) --no-print-directory instructions)
 	$(call stage,simulated seeds,$(MAKE) --no-print-directory sim-long)
 	$(call stage,fault scenarios,$(MAKE) --no-print-directory endure-all)
+	$(call stage,snapshots under load,$(MAKE) --no-print-directory snapshot-check)
 	$(call stage,wide-area trial,$(MAKE) --no-print-directory testbed)
 
 docs-check: ## Check the documentation, including its slow shell examples
 	VIOLET_DOCS=slow $(TESTS) --test docs
+
+.PHONY: snapshot-check
+snapshot-check: ## Take SNAPSHOTS snapshots under load, and check that each restores every earlier write
+	$(LINTED) $(CARGO) build --workspace --locked --bins
+	VIOLET_SNAPSHOTS=$(SNAPSHOTS) $(TESTS) --test whole_partitions snapshots_under_load -- --nocapture
 
 cluster: build ## Run NODES nodes on ports from PORT until Ctrl-C; data persists across runs
 	$(CLUSTER) --data

@@ -9,6 +9,8 @@ mod held_back;
 mod ports;
 #[path = "reports/read_only.rs"]
 mod read_only;
+#[path = "reports/snapshots.rs"]
+mod snapshots;
 
 use held_back::HeldBack;
 use rustix::process::{Pid, Signal, kill_process};

@@ -77,6 +77,13 @@ impl Disk {
         Outcome::Done
     }
 
+    /// Reads whole pages from this byte of a slot on.
+    pub fn read_at(&self, slot: u32, at: usize, bytes: &mut [u8]) {
+        for (page, at) in bytes.chunks_mut(PAGE_BYTES).zip((at..).step_by(PAGE_BYTES)) {
+            page.copy_from_slice(self.pages.get(&(slot, at)).map_or(&ZEROS, Vec::as_slice));
+        }
+    }
+
     /// A sync of this slot fails.
     pub fn fail(&mut self, slot: u32) {
         let is_of_slot = |(other, _): &Place, _: &mut Vec<u8>| *other == slot;

@@ -47,4 +47,6 @@ mod limit_tests;
 #[cfg(test)]
 mod siblings_tests;
 #[cfg(test)]
+mod snapshot_tests;
+#[cfg(test)]
 mod tests;

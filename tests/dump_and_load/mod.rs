@@ -1,16 +1,19 @@
-//! `violet-client dump`, `load` and `leave` against real nodes. The client is taken from beside the server's binary, so both
+//! `violet-client dump`, `load`, `snapshot`, `restore` and `leave` against real nodes. The client is taken from beside the server's binary, so both
 //! packages must be built, as they are by a plain `cargo test`.
 
 mod failures;
 mod leaves;
 mod node;
 mod restores;
+mod snapshots;
+mod snapshots_under_load;
 
 use crate::cluster::ports;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 use violet_client::{Client, Placement};
 
 /// A bound for conditions that must come true, however slow the machine is.
@@ -22,6 +25,8 @@ struct Nodes {
     addresses: Vec<SocketAddr>,
     replicas: u8,
     settings: &'static str,
+    /// Holds a data directory for each node, named by its port.
+    data: Option<TempDir>,
     /// A client of the first node.
     client: Client,
 }
@@ -32,9 +37,17 @@ impl Nodes {
     }
 
     fn with_settings(count: usize, replicas: u8, settings: &'static str) -> Self {
+        Self::launch(count, replicas, settings, None)
+    }
+
+    fn with_data(count: usize, replicas: u8, settings: &'static str) -> Self {
+        Self::launch(count, replicas, settings, Some(TempDir::new().unwrap()))
+    }
+
+    fn launch(count: usize, replicas: u8, settings: &'static str, data: Option<TempDir>) -> Self {
         let addresses: Vec<_> = (0..count).map(|_| free_address()).collect();
         let client = Client::new(vec![addresses[0]]).unwrap().patient();
-        let mut nodes = Self { processes: Vec::new(), addresses, replicas, settings, client };
+        let mut nodes = Self { processes: Vec::new(), addresses, replicas, settings, data, client };
         nodes.spawn();
         nodes
     }
@@ -51,6 +64,9 @@ impl Nodes {
             command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
             command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
             command.args(self.settings.split_whitespace());
+            if let Some(data) = &self.data {
+                command.arg("--data").arg(data.path().join(address.port().to_string()));
+            }
             self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         }
         let is_settled = |client: &mut Client, node| {

@@ -12,6 +12,18 @@ impl Host {
         self.backup = self.disk.clone();
     }
 
+    /// Answers a request of `violet-client snapshot`; `None` if no process runs or the request is invalid.
+    #[must_use]
+    pub fn answer_snapshot(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let node = &self.process.as_ref().filter(|_| self.state == State::Up)?.node;
+        let mut read = |slot, at, bytes: &mut [u8]| {
+            self.disk.read_at(slot, at, bytes);
+            Ok(())
+        };
+        let mut response = Vec::new();
+        node.answer_snapshot(request, &mut read, &mut response).then_some(response)
+    }
+
     /// Kills the process and puts the last backup in place of the disk.
     ///
     /// # Panics

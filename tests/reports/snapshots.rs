@@ -1,0 +1,56 @@
+//! A snapshot or restore that has reported success survives a power cut.
+
+use super::*;
+
+fn violet_client(node: &Node, action: &str, snapshot: &Path) -> Command {
+    let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name("violet-client"));
+    command.args(["--servers", &node.address.to_string(), action]).arg(snapshot);
+    command
+}
+
+/// ClickHouse/ClickHouse#111320 and #111331: neither a backup's files nor their names were fsynced.
+#[test]
+fn a_snapshot_is_fsynced_in_order_or_removed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let root = directory.path().canonicalize().expect("it exists");
+    let library = held_back::build(&root, "backup_disk", include_str!("backup_disk.c")).expect("cc exists");
+    let mut node = Node::new(&root.join("data"), &[]);
+    put(&mut node.start(), 0..10, b"value");
+    let take = |full_at: usize| {
+        let mut command = violet_client(&node, "snapshot", &root.join("backups/monday"));
+        command
+            .env("LD_PRELOAD", &library)
+            .env("FULL_AT_FSYNC", full_at.to_string())
+            .output()
+            .expect("it is built")
+    };
+    for full_at in 1..=6 {
+        let output = take(full_at);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), errors.lines().count()), (Some(2), 1), "{errors}");
+        assert!(errors.contains("No space left") && !root.join("backups").exists(), "{errors}");
+    }
+    let calls = String::from_utf8(take(0).stdout).expect("text").replace(&root.display().to_string(), "ROOT");
+    expect_test::expect![[r#"
+        fsync ROOT/backups/monday/records.jsonl
+        fsync ROOT/backups/monday/manifest.json.tmp
+        fsync ROOT/backups/monday
+        rename to ROOT/backups/monday/manifest.json
+        fsync ROOT/backups/monday
+        fsync ROOT/backups
+        fsync ROOT
+    "#]]
+    .assert_eq(&calls);
+}
+
+/// ClickHouse/ClickHouse#111321: a restore was acknowledged before its data was fsynced.
+#[test]
+fn a_restore_waits_for_the_fsync() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut node = Node::new(&directory.path().join("data"), &["--flush-ms", "1000"]);
+    let mut client = node.start();
+    let snapshot = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/snapshot-1");
+    assert!(violet_client(&node, "restore", &snapshot).output().expect("it is built").status.success());
+    let stats = client.stats(node.address).expect("it answers");
+    assert!(stats.contains("\"unsafe_bytes\":0"), "{stats}");
+}
