@@ -198,11 +198,13 @@ fn snapshots_are_complete_while_nodes_join_leave_and_crash() {
     for (seed, change) in (1..).zip(changes) {
         let mut cluster = Cluster::start(seed, 3, Bugs::default());
         change(&mut cluster.world);
-        let mut complete = 0;
+        let (mut complete, mut during_change) = (0, 0);
         for _ in 0..3 {
             // Several at once, so that they fall into the change and not after it.
             let pin_later = |_| {
                 cluster.write(1);
+                let view = cluster.world.hosts[0].process.as_ref().expect("it runs").node.view();
+                during_change += usize::from(!view.is_settled() || cluster.world.hosts[2].process.is_none());
                 cluster.pin()
             };
             for pinned in Vec::from_iter((0..PINS_MAX / 2).map(pin_later)) {
@@ -215,7 +217,7 @@ fn snapshots_are_complete_while_nodes_join_leave_and_crash() {
                 complete += usize::from(result.is_ok());
             }
         }
-        assert!(4 <= complete, "seed {seed}: {complete}");
+        assert!(4 <= complete && 0 < during_change, "seed {seed}: {complete}, {during_change}");
     }
 }
 
