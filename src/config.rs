@@ -13,8 +13,9 @@ mod tests;
 mod value;
 
 pub use choices::{
-    AdminCommands, AfterLeave, BatchExecution, CutFrames, FanOut, ForwardingSockets, GossipPreset, Lanes,
-    LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch, WriteRule,
+    AdminCommands, AfterLeave, BatchExecution, CutFrames, Durability, FanOut, ForwardingSockets,
+    GossipPreset, Lanes, LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch,
+    WriteRule,
 };
 pub use load::ConfigError;
 pub use networks::Networks;
@@ -126,8 +127,11 @@ settings! {
     data "data": Option<PathBuf>, "directory", "", ANY,
         "Directory for the on-disk log, which is replayed at startup. If empty, data is kept in memory \
          only.";
+    durability "durability": Durability, "mode", "buffered", ANY,
+        "When a write is acknowledged: buffered (before it is fsynced) or sync (after the fsync on every replica that \
+         counts, and no read shows it earlier). sync needs data.";
     flush_ms "flush-ms": u64, "ms", "100", range(1, 1_000),
-        "Log fsync interval. A power failure can lose the writes acknowledged within this interval plus \
+        "Log fsync interval with durability=buffered. A power failure can lose the writes acknowledged within this interval plus \
          the duration of one fsync.";
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),
         "Time that a node with a data directory waits for the previous members when the whole cluster \

@@ -191,6 +191,16 @@ pub struct Bugs {
     pub any_clock_is_followed: bool,
     /// Tombstone GC uses the local clock instead of cluster time.
     pub gc_uses_local_time: bool,
+    /// In sync mode, a coordinator acknowledges before its own fsync.
+    pub coordinators_skip_fsync: bool,
+    /// In sync mode, a replica confirms a write before its fsync.
+    pub replicas_skip_fsync: bool,
+    /// In sync mode, a retry is answered from the reply cache before the fsync.
+    pub retries_skip_fsync: bool,
+    /// In sync mode, a read reveals a change before its fsync.
+    pub reads_skip_fsync: bool,
+    /// In sync mode, writes are chained, so the tail acknowledges before the others have fsynced.
+    pub chains_skip_fsync: bool,
     /// A node that returns on a new address takes the ID of that address.
     pub moved_nodes_get_new_ids: bool,
     /// A new node takes the ID of its address although a member that moved away has it.

@@ -156,6 +156,8 @@ metrics! {
         RequestsHeld "requests_held" "requests" "Requests delayed while this node checked whether it was still partitioned."
         Fences "fences" "times" "Times this node fenced itself after a pause."
         WritesMissed "writes_missed" "writes" "Writes that did not arrive in time, so their coordinator fenced the partition on this node."
+        CommitQueued "commit_queued" "datagrams" "Replies and frames that waited for an fsync, with durability=sync."
+        CommitQueueDropped "commit_queue_dropped" "datagrams" "Replies and frames dropped because too many were waiting for an fsync."
         FenceMillis "fence_millis" "ms" "Time spent fenced or catching up."
         StartedWithout "started_without" "times" "Times this node started serving before all previous members had returned."
         MembersLost "members_lost" "times" "Times gossip changed a member's state from alive to down."

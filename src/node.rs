@@ -305,7 +305,16 @@ impl Node {
     }
 
     /// Handles one datagram of the client or peer lane to completion; never blocks.
+    #[inline]
     pub fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        match self.replica.commit_queue() {
+            None => self.dispatch(now, datagram, outbox),
+            Some(queue) => queue.around(outbox, |outbox| self.dispatch(now, datagram, outbox)),
+        }
+    }
+
+    #[inline(never)]
+    fn dispatch(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         self.detect_worker_pause(now, outbox);
         self.note_lateness(now, now.since(datagram.received_at));
         let view = self.view.load();
@@ -454,7 +463,12 @@ impl Node {
         self.detect_worker_pause(now, outbox);
         let view = self.view.load();
         let mut turn = Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
-        self.roles.tick(&mut turn);
+        match self.replica.commit_queue() {
+            None => self.roles.tick(&mut turn),
+            Some(queue) => queue.around(turn.outbox, |outbox| {
+                self.roles.tick(&mut Turn { now, view: &view, suspect_after: turn.suspect_after, outbox });
+            }),
+        }
         let ticked_at = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         if now.since(ticked_at) < TICK_EVERY {
             return;

@@ -8,6 +8,7 @@ use crate::ids::{MemberId, OwnAddress};
 use crate::metrics::times::command_of;
 use crate::metrics::{Metric, Sheet};
 use crate::time::Instant;
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -57,6 +58,8 @@ pub struct Send {
     pub to: SocketAddr,
     /// It is a frame that may be coalesced up to [`crate::peer::LOOPBACK_BYTES_MAX`].
     pub ignores_mtu: bool,
+    /// It is a frame that depends on [`Outbox::required`], as every client reply does.
+    is_dependent: bool,
     range: Range<usize>,
 }
 
@@ -110,6 +113,9 @@ pub struct Outbox {
     /// [`Outbox::serves_flooders`].
     serves_flooders: bool,
     taken_up: Vec<TakenUp>,
+    /// [`Outbox::required`].
+    required: Cell<u64>,
+    wants_commit: bool,
 }
 
 impl Outbox {
@@ -126,6 +132,8 @@ impl Outbox {
             sheet,
             exit: false,
             serves_flooders: false,
+            required: Cell::new(0),
+            wants_commit: false,
         }
     }
 
@@ -157,7 +165,14 @@ impl Outbox {
     fn push(&mut self, lane: Lane, from: OwnAddress, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.buffer.len();
         write(&mut self.buffer);
-        self.sends.push(Send { lane, from, to, ignores_mtu: false, range: start..self.buffer.len() });
+        self.sends.push(Send {
+            lane,
+            from,
+            to,
+            ignores_mtu: false,
+            is_dependent: false,
+            range: start..self.buffer.len(),
+        });
     }
 
     /// The datagrams to send, in the order they were pushed.
@@ -278,5 +293,63 @@ impl Outbox {
     #[must_use]
     pub fn wants_exit(&self) -> bool {
         self.exit
+    }
+}
+
+/// The interface of the commit queue, which only `durability=sync` uses.
+impl Outbox {
+    /// Resets [`Outbox::required`], and returns the index of the next datagram.
+    pub fn begin_handler(&mut self) -> usize {
+        self.required.set(0);
+        self.sends.len()
+    }
+
+    /// The log offset that must be fsynced before the running handler's replies may leave.
+    #[must_use]
+    pub fn required(&self) -> u64 {
+        self.required.get()
+    }
+
+    /// Raises [`Outbox::required`].
+    pub fn require(&self, offset: u64) {
+        self.required.set(self.required.get().max(offset));
+    }
+
+    /// Makes the frames from index `first` on wait like replies.
+    pub fn mark_dependent(&mut self, first: usize) {
+        self.sends[first..].iter_mut().for_each(|send| send.is_dependent = true);
+    }
+
+    /// Removes the replies and marked frames from index `first` on, and hands them to `take`.
+    pub fn extract_dependent(&mut self, first: usize, mut take: impl FnMut(&Send, &[u8])) {
+        let Some(mut end) = self.sends.get(first).map(|send| send.range.start) else { return };
+        let mut kept = first;
+        for index in first..self.sends.len() {
+            let send = self.sends[index].clone();
+            if send.is_dependent || send.lane == Lane::Client {
+                take(&send, &self.buffer[send.range.clone()]);
+            } else {
+                self.buffer.copy_within(send.range.clone(), end);
+                self.sends[kept] = Send { range: end..end + send.range.len(), ..send };
+                (end, kept) = (self.sends[kept].range.end, kept + 1);
+            }
+        }
+        self.sends.truncate(kept);
+        self.buffer.truncate(end);
+    }
+
+    /// Adds a datagram that was extracted, here or from another outbox.
+    pub fn send_again(&mut self, send: &Send, payload: &[u8]) {
+        self.push(send.lane, send.from, send.to, |out| out.extend_from_slice(payload));
+    }
+
+    /// Asks the driver to wake the disk thread.
+    pub fn request_commit(&mut self) {
+        self.wants_commit = true;
+    }
+
+    /// Whether [`Outbox::request_commit`] was called since the last time.
+    pub fn take_commit_request(&mut self) -> bool {
+        self.wants_commit && std::mem::take(&mut self.wants_commit)
     }
 }

@@ -29,6 +29,13 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
+    /// Whether acknowledgements wait for the disk.
+    Durability {
+        /// The log is fsynced every `flush-ms`.
+        Buffered "buffered"
+        /// Replies wait for an fsync, which concurrent writes share.
+        Sync "sync"
+    }
     /// What a process does after a planned leave.
     AfterLeave {
         /// It exits with status 0.

@@ -18,6 +18,7 @@ mod load;
 mod pinned;
 mod pins;
 mod salvage;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -33,9 +34,14 @@ pub use writer::{Outcome, Task, Times, Writer};
 use crate::ids::RequestKey;
 use buffer::{Batch, Buffer};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use sync::SyncState;
+use violet_client::Key;
 
 /// Records in memory carry their epoch in six bits.
 pub const EPOCHS_MAX: u64 = 64;
+
+/// In sync mode the commit queue gets one part in this many of the log's memory.
+const COMMIT_QUEUE_SHARE: usize = 4;
 
 /// The log was read.
 const IS_READ: u64 = u64::MAX;
@@ -49,7 +55,11 @@ pub struct Log {
     /// While the log is read, the epoch of what is appended, which is in it already; [`IS_READ`] afterwards.
     replayed: AtomicU64,
     /// Entries that wait for the disk may take this much memory; client writes are refused from half of it on.
-    limit_bytes: usize,
+    buffer_bytes_max: usize,
+    /// The rest of its memory; 0 in buffered mode.
+    commit_queue_bytes_max: usize,
+    /// Set for `durability=sync`.
+    sync: Option<SyncState>,
     /// Everything that was appended up to here is written, and safe ([`Log::end`]).
     written: AtomicU64,
     durable: AtomicU64,
@@ -93,7 +103,9 @@ impl Log {
             partitions_log2,
             buffer: Buffer::default(),
             replayed: AtomicU64::new(0),
-            limit_bytes,
+            buffer_bytes_max: limit_bytes,
+            commit_queue_bytes_max: 0,
+            sync: None,
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
@@ -105,15 +117,46 @@ impl Log {
         }
     }
 
+    /// The same new log for `durability=sync`, if `is_sync`: the [`Writer`] fsyncs as soon as it has written.
+    #[must_use]
+    pub fn in_sync_mode(self, is_sync: bool) -> Self {
+        let commit_queue_bytes_max = if is_sync { self.limit_bytes() / COMMIT_QUEUE_SHARE } else { 0 };
+        let buffer_bytes_max = self.limit_bytes() - commit_queue_bytes_max;
+        Self { buffer_bytes_max, commit_queue_bytes_max, sync: is_sync.then(SyncState::new), ..self }
+    }
+
+    /// See [`Log::in_sync_mode`].
+    #[must_use]
+    pub fn is_sync(&self) -> bool {
+        self.sync.is_some()
+    }
+
+    /// Most memory for replies that wait for an fsync.
+    #[must_use]
+    pub fn commit_queue_bytes_max(&self) -> usize {
+        self.commit_queue_bytes_max
+    }
+
+    /// Records whether client writes must be shed because of those replies.
+    pub fn note_commit_queue_crowded(&self, is_crowded: bool) {
+        self.sync.iter().for_each(|sync| sync.is_queue_crowded.store(is_crowded, Ordering::Relaxed));
+    }
+
+    /// In sync mode, an offset that covers the last change of a key.
+    #[must_use]
+    pub fn offset_of(&self, key: &Key) -> u64 {
+        self.sync.as_ref().map_or(0, |sync| sync.offset_of(key))
+    }
+
     /// Takes back the buffer of a completed write.
     pub fn recycle(&self, bytes: Vec<u8>) {
-        self.buffer.recycle(bytes, self.limit_bytes);
+        self.buffer.recycle(bytes, self.buffer_bytes_max);
     }
 
     /// Most memory for what waits for the disk.
     #[must_use]
     pub fn limit_bytes(&self) -> usize {
-        self.limit_bytes
+        self.buffer_bytes_max + self.commit_queue_bytes_max
     }
 
     /// There are 2^this partitions.
@@ -131,6 +174,16 @@ impl Log {
 
     /// Appends an entry and returns its epoch. Call it under the shard's lock, which orders the changes of a record.
     pub fn append_from(&self, shard: usize, entry: &Entry<'_>) -> u64 {
+        let epoch = self.append_unchanged(shard, entry);
+        if let Some(sync) = &self.sync {
+            sync.note(entry, self.end());
+        }
+        epoch
+    }
+
+    /// [`Log::append_from`] for compaction. Reads do not wait for the entry, because an earlier one says the same.
+    #[inline]
+    pub fn append_unchanged(&self, shard: usize, entry: &Entry<'_>) -> u64 {
         match self.replayed.load(Ordering::Acquire) {
             IS_READ => self.buffer.append(shard, entry),
             epoch => epoch,
@@ -148,7 +201,8 @@ impl Log {
     }
 
     /// Bytes that are appended but not written.
-    fn waiting_bytes(&self) -> usize {
+    #[must_use]
+    pub fn waiting_bytes(&self) -> usize {
         // Read first, so that it cannot exceed the end.
         let written = self.written();
         (self.end() - written) as usize
@@ -175,20 +229,23 @@ impl Log {
     /// Whether half of the memory for it waits for the disk.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        self.limit_bytes / 2 <= self.waiting_bytes()
+        self.buffer_bytes_max / 2 <= self.waiting_bytes()
     }
 
     /// Whether clients must be told to come back later.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.is_crowded() || self.is_stuck.load(Ordering::Relaxed) || self.is_read_only()
+        self.is_crowded()
+            || self.is_stuck.load(Ordering::Relaxed)
+            || self.is_read_only()
+            || self.sync.as_ref().is_some_and(|sync| sync.is_queue_crowded.load(Ordering::Relaxed))
     }
 
     /// Whether writes from other members must be skipped, too: the buffer is at its limit, or the disk has no space
     /// beyond what compaction needs.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
-        self.limit_bytes <= self.waiting_bytes()
+        self.buffer_bytes_max <= self.waiting_bytes()
             || self.is_stuck.load(Ordering::Relaxed)
             || self.is_read_only()
     }

@@ -135,6 +135,8 @@ pub struct Writer {
     /// How much of the log is written, as [`Log::end`] counts.
     written: u64,
     unsynced_since: Option<Instant>,
+    /// In sync mode, the end of the log when the group that is being written began.
+    group_end: u64,
     /// Tasks that follow each other in any case.
     tasks: VecDeque<(Task, Then)>,
     running: Option<Then>,
@@ -221,6 +223,7 @@ impl Writer {
             said: BatchHead::default(),
             written: 0,
             unsynced_since: None,
+            group_end: 0,
             tasks: VecDeque::new(),
             running: None,
             next: None,
@@ -331,7 +334,18 @@ impl Writer {
         if self.is_new {
             return if self.has_room_left() { self.clear_rest() } else { self.turn(now) };
         }
-        if self.unsynced_since.is_some_and(|since| self.times.flush_after <= now.since(since)) {
+        if self.unsynced_since.is_none() {
+            self.group_end = log.end();
+        }
+        // Entries that arrive while a group is written and fsynced form the next one.
+        let is_due = |since| {
+            if log.is_sync() {
+                self.group_end <= self.written
+            } else {
+                self.times.flush_after <= now.since(since)
+            }
+        };
+        if self.unsynced_since.is_some_and(is_due) {
             let slot = *self.segments.back().expect("something was written to it");
             return self.tasks.push_back((Task::Sync { slot }, Then::Durable));
         }

@@ -7,6 +7,7 @@ use super::Node;
 use super::persisted_state::PersistedState;
 use crate::ids::RequestKey;
 use crate::log::{Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, load};
+use crate::outbox::Outbox;
 pub use crate::replica::restore::Hands;
 use crate::requests::shared::reply_cache::Progress;
 use crate::storage::Cursor;
@@ -23,6 +24,9 @@ const SEEN_SHARE: u32 = 144;
 const RECORDS_PER_TASK: usize = 32_768;
 /// Records in one page of a large partition, about.
 const RECORDS_PER_PAGE: usize = 1_024;
+
+/// In sync mode, compaction puts about this much ahead of a commit, or as much as is waiting anyway.
+const COMPACTED_BYTES_PER_GROUP: usize = 256 << 10;
 
 /// Keeps the node's data on a disk.
 #[derive(Debug)]
@@ -198,6 +202,12 @@ impl DiskPlane {
         }
     }
 
+    /// In sync mode, moves up to about `bytes_max` of the datagrams whose fsync is done into the outbox. Returns whether
+    /// more may be due.
+    pub fn release(&self, outbox: &mut Outbox, bytes_max: usize) -> bool {
+        self.node.replica.commit_queue().is_some_and(|queue| queue.release(outbox, bytes_max))
+    }
+
     /// Compaction: appends the live records of the oldest epoch again, as fast as the disk takes them.
     fn compact(&mut self, now: Instant) {
         if !self.is_ready() || self.log.is_read_only() {
@@ -208,8 +218,11 @@ impl DiskPlane {
         let partitions = self.node.view().partitions();
         let usage = self.node.replica.usage();
         let in_each = (usage.keys + usage.tombstones) / usize::from(partitions) + 1;
+        let waiting = self.log.waiting_bytes();
+        let room =
+            if self.log.is_sync() { waiting + waiting.max(COMPACTED_BYTES_PER_GROUP) } else { usize::MAX };
         for _ in 0..RECORDS_PER_TASK / in_each.min(RECORDS_PER_PAGE) {
-            if partition == partitions || self.log.is_crowded() {
+            if partition == partitions || self.log.is_crowded() || room <= self.log.waiting_bytes() {
                 break;
             }
             let next = self.node.replica.compact(partition, epoch, cursor);

@@ -4,6 +4,7 @@
 
 pub mod anti_entropy;
 pub mod claims;
+pub mod commit_queue;
 pub mod completeness;
 pub mod hint;
 pub mod import;
@@ -24,6 +25,7 @@ use crate::storage::siblings::Siblings;
 use crate::storage::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
 use crate::time::Instant;
 use claims::{Claim, Claims};
+use commit_queue::CommitQueue;
 use completeness::Completeness;
 use hint::Hints;
 use std::sync::Arc;
@@ -46,6 +48,7 @@ pub struct Replica {
     /// What is known about gaps in this data.
     pub completeness: Completeness,
     claims: Claims,
+    commit_queue: Option<CommitQueue>,
     removals: removals::Removals,
     limits: std::sync::OnceLock<Limits>,
     /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
@@ -64,6 +67,7 @@ impl Replica {
     pub fn new(engine: Box<dyn Engine>, hints: Hints, witnesses: Witnesses, log: Option<Arc<Log>>) -> Self {
         Self {
             engine,
+            commit_queue: log.as_ref().and_then(CommitQueue::of),
             claims: Claims::new(log.clone()),
             removals: removals::Removals::default(),
             log,
@@ -430,6 +434,13 @@ impl Replica {
     #[must_use]
     pub fn log_offsets(&self) -> (u64, u64) {
         self.log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
+    }
+
+    /// The datagrams that wait for an fsync, with `durability=sync`.
+    #[must_use]
+    #[inline]
+    pub fn commit_queue(&self) -> Option<&CommitQueue> {
+        self.commit_queue.as_ref()
     }
 
     /// Logs the outcome of a request that left no record. With a saturated log only the reply cache has it.

@@ -32,8 +32,8 @@ impl Committed {
 pub(super) enum Evidence<'a> {
     /// The coordinator's record of each holder.
     Replicated(&'a WriteOp),
-    /// The other replicas of a write group.
-    Grouped(&'a [GroupTarget]),
+    /// The other replicas of a write group, and the log offset after its entries; 0 if that is not known yet.
+    Grouped { targets: &'a [GroupTarget], logged_until: u64 },
     /// The result at one link of a chain. Earlier links forward only what they have stored.
     Chained { outcome: WriteOutcome, next: Option<MemberId> },
     /// The holders that have not confirmed a witnessed write.
@@ -50,12 +50,12 @@ fn is_acknowledgement(status: Status) -> bool {
 }
 
 impl Shared {
-    /// Issues the token if the evidence satisfies the write rule.
+    /// Issues the token if the evidence satisfies the write rule. In sync mode the handler's replies then wait for an fsync.
     #[inline]
     pub(super) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
         let (is_committed, status) = match evidence {
             Evidence::Replicated(op) => (self.satisfies_rule(turn, op), op.status()),
-            Evidence::Grouped(targets) => {
+            Evidence::Grouped { targets, .. } => {
                 let is_complete = targets.iter().all(|target| target.waiting == 0);
                 (is_complete || inject!(self.replica, groups_commit_on_first_response), Status::Success)
             }
@@ -66,6 +66,9 @@ impl Shared {
             Evidence::Recorded(status) => (is_acknowledgement(status), status),
             Evidence::Wiped => (true, Status::Success),
         };
+        if self.is_sync() && is_committed {
+            self.require_for_commit(turn, evidence);
+        }
         is_committed.then_some(Committed(status))
     }
 
@@ -121,7 +124,7 @@ impl Shared {
             wire::encode_response(client.format, response, &mut datagram);
             let Client { address, asked, fast_path, .. } = *client;
             let message = Message::Reply { client: address, asked, token: fast_path, datagram: &datagram };
-            self.link.send(turn.now, turn.view, front_end, &message, turn.outbox);
+            self.send(turn, front_end, &message);
             turn.outbox.give_back(datagram);
         } else {
             // A node that is not the front end was not asked at any address of its own.

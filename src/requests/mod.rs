@@ -14,6 +14,7 @@
 pub mod access;
 mod commit;
 pub mod coordinator;
+mod durability;
 pub mod front_end;
 pub mod holder;
 pub mod shared;

@@ -10,12 +10,14 @@ mod inventory;
 
 use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
+use super::job::Runner;
 use super::logging::stderr;
 use super::spawn;
 use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Hands, Restored, Start};
 use crate::time::{Duration, Instant};
+use crossbeam_utils::sync::{Parker, Unparker};
 use inventory::{Inventory, Loss};
 use rustix::fs::{Access, FallocateFlags, access, fallocate};
 use rustix::io::Errno;
@@ -252,7 +254,8 @@ impl NewLog {
 pub(super) struct Disk {
     thread: JoinHandle<()>,
     /// It ends when this is dropped.
-    stop: flume::Sender<()>,
+    runners: flume::Sender<Runner>,
+    waker: Unparker,
 }
 
 impl Disk {
@@ -281,24 +284,49 @@ impl Disk {
         }
         let restored = plane.restored();
         let log = Arc::clone(log);
-        let mut worker =
-            Worker { plane, directory, log, clock, checked_at: clock.now(), loss: None, postponed: None };
-        let (stop, is_stopped) = flume::bounded::<()>(0);
+        let mut worker = Worker {
+            plane,
+            directory,
+            log,
+            clock,
+            checked_at: clock.now(),
+            loss: None,
+            postponed: None,
+            runner: None,
+        };
+        let ((runners, received), parker) = (flume::bounded(1), Parker::new());
+        let waker = parker.unparker().clone();
         let run = move || {
-            let mut pause = WRITE_EVERY;
-            while is_stopped.recv_timeout(pause) == Err(flume::RecvTimeoutError::Timeout) {
-                pause = if worker.run_due_tasks() < MANY_BYTES { WRITE_EVERY } else { WRITE_SOON };
+            while !received.is_disconnected() {
+                worker.runner = worker.runner.take().or_else(|| received.try_recv().ok());
+                parker.park_timeout(if worker.run_due_tasks() < MANY_BYTES {
+                    WRITE_EVERY
+                } else {
+                    WRITE_SOON
+                });
             }
             worker.close();
             Ok(())
         };
         let thread = spawn("v-disk".into(), run).map_err(fail)?;
-        Ok((Self { thread, stop }, restored))
+        Ok((Self { thread, runners, waker }, restored))
+    }
+
+    /// Starts a group commit at once.
+    pub(super) fn waker(&self) -> Unparker {
+        self.waker.clone()
+    }
+
+    /// Gives the thread the sockets for the replies that wait for its fsyncs.
+    pub(super) fn send_with(&self, runner: Runner) {
+        // It fails only if the thread has ended, and with it the process.
+        let _ = self.runners.send(runner);
     }
 
     /// Returns once all changes are durable.
     pub(super) fn stop(self) {
-        drop(self.stop);
+        drop(self.runners);
+        self.waker.unpark();
         super::join(self.thread);
     }
 }
@@ -330,6 +358,8 @@ struct Worker {
     loss: Option<Loss>,
     /// The task that was next when the loss was found.
     postponed: Option<Task>,
+    /// Set in sync mode.
+    runner: Option<Runner>,
 }
 
 impl Worker {
@@ -349,9 +379,25 @@ impl Worker {
             if let Task::Write { bytes, .. } = &task {
                 written += bytes.len();
             }
+            let was_fsync = matches!(task, Task::Sync { .. });
             self.plane.on_done(self.clock.now(), task, outcome);
+            if was_fsync {
+                self.send_committed();
+            }
         }
+        self.send_committed();
         written
+    }
+
+    fn send_committed(&mut self) {
+        let Some(runner) = &mut self.runner else { return };
+        loop {
+            let has_more = self.plane.release(&mut runner.outbox, runner.outbox_bytes_max);
+            runner.flush();
+            if !has_more {
+                return;
+            }
+        }
     }
 
     fn next_task(&mut self) -> Option<Task> {

@@ -14,6 +14,7 @@ use crate::node::memory::BUFFERS_PER_JOB_MAX;
 use crate::outbox::{Datagram, Outbox};
 use crate::time::{Duration, Instant};
 use crossbeam_channel::Sender as JobSender;
+use crossbeam_utils::sync::Unparker;
 use mio::Waker;
 use smallvec::SmallVec;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -207,6 +208,8 @@ pub(super) struct Runner {
     pub(super) sender: Sender,
     /// The outbox is sent when it holds this many bytes.
     pub(super) outbox_bytes_max: usize,
+    /// Wakes the disk thread for a group commit.
+    pub(super) disk: Unparker,
 }
 
 impl Runner {
@@ -272,6 +275,9 @@ impl Runner {
 
     /// Sends everything.
     pub(super) fn flush(&mut self) {
+        if self.outbox.take_commit_request() {
+            self.disk.unpark();
+        }
         if request_log::is_on() {
             request_log::note_sends(&self.outbox);
         }

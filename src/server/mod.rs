@@ -44,7 +44,7 @@ mod worker;
 pub use clock::Clock;
 pub use sockets::{Granted, OpenError};
 
-use crate::config::{AfterLeave, Config, Lanes, OrAuto, Switch};
+use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, Switch};
 use crate::control::claim::Refusal;
 use crate::control::{Control, Planes};
 use crate::ids::MemberId;
@@ -60,6 +60,7 @@ use alarm::Alarm;
 use batch::{Batch, BatchPool, SLOT_BYTES};
 use bulk::{Bulk, Identity, Times};
 use controller::{Command, Controller, GossipInlet};
+use crossbeam_utils::sync::{Parker, Unparker};
 use disk::Disk;
 use floods::Floods;
 use job::{DataPlane, Job, JobInlet, Runner, Shared};
@@ -167,6 +168,7 @@ impl Server {
         let limit = cgroup::memory_limit(Path::new("/"));
         resources::warnings(&config, &granted, limit.as_ref()).iter().for_each(|text| warn(text));
         let controller_senders = senders.pop().expect("the plan counts the controller");
+        let disk_senders = senders.pop_if(|_| config.durability == Durability::Sync);
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
         let Loaded { planes: Planes { node, mut control }, metrics, disk } =
@@ -183,8 +185,19 @@ impl Server {
         let (gossip_inlet, passed_on) = GossipInlet::new(Arc::clone(&controller_waker));
         let own_addresses = Arc::clone(controller_senders.own_addresses());
         let lanes = receive_lanes((clients, flooders), peers, &own_addresses, config);
-        let parts =
-            Parts { lanes, gossip: gossip_inlet, senders, clock, metrics: &metrics, slot_bytes: SLOT_BYTES };
+        let disk_waker = disk.as_ref().map_or_else(|| Parker::new().unparker().clone(), Disk::waker);
+        if let Some((disk, senders)) = disk.as_ref().zip(disk_senders) {
+            disk.send_with(runner(config, clock, &metrics, (senders, &disk_waker)));
+        }
+        let parts = Parts {
+            disk: disk_waker.clone(),
+            lanes,
+            gossip: gossip_inlet,
+            senders,
+            clock,
+            metrics: &metrics,
+            slot_bytes: SLOT_BYTES,
+        };
         let (data_threads, inlet) = start_data_plane(&node, config, parts)?;
         let (bulk, bulk_line) = bulk::start(bulk::Parts {
             listener: bulk_listener,
@@ -209,7 +222,7 @@ impl Server {
             bulk: bulk_line,
             bulk_refused: Vec::new(),
             shared: Arc::clone(&data_threads.shared),
-            runner: runner(config, clock, &metrics, controller_senders),
+            runner: runner(config, clock, &metrics, (controller_senders, &disk_waker)),
             ticked_at: Instant::ZERO,
             exits_after_leave: config.after_leave == AfterLeave::Exit,
         };
@@ -324,7 +337,10 @@ fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loa
     }
     let wanted_workers = config.workers;
     *config = memory::without_reservation(config);
-    boot.log = boot.log.take().map(|log| Arc::new(Log::new(log.limit_bytes(), config.partitions_log2)));
+    boot.log = boot
+        .log
+        .take()
+        .map(|log| Arc::new(Log::new(log.limit_bytes(), config.partitions_log2).in_sync_mode(log.is_sync())));
     let loaded = load(config, boot, clock)?;
     warn(&format!(
         "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
@@ -347,6 +363,7 @@ fn load(config: &Config, boot: &Boot, clock: Clock) -> Result<Loaded, data::Data
 struct Parts<'a> {
     lanes: Vec<ReceiveLane>,
     gossip: GossipInlet,
+    disk: Unparker,
     /// One set for each worker, and one for the listener.
     senders: Vec<SendSockets>,
     clock: Clock,
@@ -425,7 +442,7 @@ fn start_data_plane<P: DataPlane>(
         inline_batch: inline_batch(config.inline_batch),
         hands_off_only_backlog: matches!(config.inline_batch, OrAuto::Auto) && parts.senders.len() == 1,
         shared: Arc::clone(&shared),
-        runner: runner(config, clock, metrics, listener_senders),
+        runner: runner(config, clock, metrics, (listener_senders, &parts.disk)),
         ticked_at: Instant::ZERO,
         now: clock.now(),
         floods: Floods::default(),
@@ -441,7 +458,7 @@ fn start_data_plane<P: DataPlane>(
             plane: Arc::clone(plane),
             jobs: jobs_end.clone(),
             shared: Arc::clone(&shared),
-            runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, senders) },
+            runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, (senders, &parts.disk)) },
         };
         let run = move || {
             worker.run();
@@ -452,8 +469,14 @@ fn start_data_plane<P: DataPlane>(
     Ok((DataThreads { shared, threads }, inlet))
 }
 
-fn runner(config: &Config, clock: Clock, metrics: &Metrics, senders: SendSockets) -> Runner {
+fn runner(
+    config: &Config,
+    clock: Clock,
+    metrics: &Metrics,
+    (senders, disk): (SendSockets, &Unparker),
+) -> Runner {
     Runner {
+        disk: disk.clone(),
         clock,
         outbox: Outbox::new(metrics.sheet()),
         sender: Sender::new(senders, send_means(config)),
@@ -484,8 +507,8 @@ fn plan(config: &Config, workers: usize) -> Plan {
         address: config.listen,
         lanes: config.lanes,
         sharing: Sharing::of(config),
-        // The listener and the controller send, too.
-        threads: workers + 2,
+        // The listener and the controller send too, and in sync mode the disk thread.
+        threads: workers + 2 + usize::from(config.durability == Durability::Sync),
         segments: config.receive_segments == Switch::On,
         receive_bytes: config.receive_buffer_kib * 1024,
         send_bytes: config.send_buffer_kib * 1024,

@@ -3,7 +3,7 @@
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
 use super::data;
-use crate::config::{AdminCommands, Config, Switch};
+use crate::config::{AdminCommands, Config, Durability, Switch};
 use crate::ids::Site;
 use crate::log::Log;
 use crate::node::Boot;
@@ -47,6 +47,8 @@ pub enum BootError {
     TwoIdentities { advertise: SocketAddr, listen: SocketAddr },
     #[error("{setting}: {reason}")]
     Key { setting: &'static str, reason: String },
+    #[error("durability: sync needs a data directory; set data")]
+    SyncWithoutData,
     #[error("accepted-client-key-file needs client-key-file")]
     SecondClientKeyAlone,
     #[error(
@@ -100,6 +102,10 @@ pub struct Listed {
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
 pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), BootError> {
     check_addresses(config)?;
+    let is_sync = config.durability == Durability::Sync;
+    if is_sync && config.data.is_none() {
+        return Err(BootError::SyncWithoutData);
+    }
     let mut accord = Accord::new(cluster_key(config)?, config.shared());
     if let Some(path) = &config.accepted_key_file {
         accord = accord.accepting(read_key("accepted-key-file", path)?);
@@ -117,7 +123,10 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     }
     check_advertised(config, &members)?;
     let (pid, seed) = (std::process::id(), random_seed()?);
-    let log = config.data.as_ref().map(|_| Arc::new(Log::new(log_bytes(config), config.partitions_log2)));
+    let log = config
+        .data
+        .as_ref()
+        .map(|_| Arc::new(Log::new(log_bytes(config), config.partitions_log2).in_sync_mode(is_sync)));
     let identity = Identity::default();
     Ok((
         Boot { now, pid, seed, identity, accord, client_keys, members, sites, log, huge_pages: true },

@@ -18,7 +18,7 @@ pub use inspection::Report;
 use super::Bugs;
 use super::disk::Disk;
 use super::network::Place;
-use crate::config::Config;
+use crate::config::{Config, Durability};
 use crate::control::{Control, Tick};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::limits::Limits;
@@ -136,6 +136,8 @@ pub struct Host {
     pub starved_by: Duration,
     /// Each datagram of a member or client keeps its thread for up to so much longer.
     pub burdened_by: Duration,
+    /// Each fsync takes this much longer.
+    pub fsync_delay: Duration,
     /// When its controller is descheduled inside a tick.
     pub preemption: Preemption,
     /// The end of a CPU stall that is not in the fault log yet.
@@ -190,6 +192,7 @@ impl Host {
             process: None,
             starved_by: Duration::ZERO,
             burdened_by: Duration::ZERO,
+            fsync_delay: Duration::ZERO,
             preemption: Preemption::Never,
             starved_until: None,
             resumed_at: Instant::ZERO,
@@ -249,6 +252,9 @@ impl Host {
     pub fn durable_within(&self) -> Option<Duration> {
         const SYNC: Duration = Duration::from_millis(50);
         let config = &self.plan.config;
+        if config.durability == Durability::Sync {
+            return Some(Duration::ZERO);
+        }
         // A write and the sync of a segment's end may be before it.
         let slowness = self.slow_disk.1 * 6;
         config.data.as_ref().map(|_| Duration::from_millis(config.flush_ms) + SYNC + slowness)

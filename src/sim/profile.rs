@@ -56,6 +56,8 @@ pub enum FaultProfile {
     Clocks,
     /// Nodes restart on new or swapped addresses, and are cloned, replaced and forgotten.
     Moves,
+    /// Nodes with `durability=sync` all lose power at the moment of a reply.
+    Sync,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -73,6 +75,8 @@ pub struct Variant {
     pub preemption: bool,
     /// Nodes often restart on another address.
     pub moves: bool,
+    /// The nodes have `durability=sync`.
+    pub sync: bool,
 }
 
 impl Variant {
@@ -92,13 +96,15 @@ impl Variant {
             random_timeouts: one_in(3, &[Rough, Split, Pauses, Guests, Crashes, Churn]),
             preemption: one_in(2, &[Split, Pauses, Crashes, Forget, Churn, Rolling, Power, Upgrades]),
             moves: matches!(profile, Power | FaultProfile::Disks) && rng.below(2) == 0,
+            sync: profile == FaultProfile::Sync
+                || (matches!(profile, Power | FaultProfile::Disks) && rng.below(3) == 0),
         }
     }
 }
 
 impl FaultProfile {
     /// All profiles that a seed may choose.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -121,6 +127,7 @@ impl FaultProfile {
         Self::Restores,
         Self::Clocks,
         Self::Moves,
+        Self::Sync,
     ];
 
     /// Its name on the command line.
@@ -149,6 +156,7 @@ impl FaultProfile {
             Self::Restores => "restores",
             Self::Clocks => "clocks",
             Self::Moves => "moves",
+            Self::Sync => "sync",
             Self::Timeline => "timeline",
         }
     }
@@ -169,7 +177,7 @@ impl FaultProfile {
             Self::Far | Self::FarCrashes | Self::Busy => 10,
             Self::Everything => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks => 20,
-            Self::Forget | Self::Clocks | Self::Moves => 30,
+            Self::Forget | Self::Clocks | Self::Moves | Self::Sync => 30,
             Self::Tombstones | Self::Full | Self::Restores => 60,
         })
     }

@@ -16,7 +16,7 @@ use super::history::{Action, OpId, Seen};
 use super::host::{Host, Plan, Preemption};
 use super::network::{Place, quiet};
 use super::world::World;
-use crate::config::Config;
+use crate::config::{Config, Durability};
 use crate::ids::Site;
 use crate::metrics::Metric;
 use crate::time::Duration;
@@ -96,7 +96,8 @@ impl Script {
     ///                                      'sites=3': dealt out to so many sites in turn;
     ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
-    /// send put k=v via NODE …              … without waiting; await waits for all of them
+    /// send put k=v via NODE …              … without waiting; await waits for all of them, and
+    ///                                      open lists those that have no reply yet
     /// client NAME [raw] [needs-front-end]  a client for 'as'
     /// repeat last|NAME via NODE            the same bytes again, from another port
     /// fill SIZE via NODE                   puts keys of this size until one is refused, '$refused' from then on, and
@@ -108,6 +109,7 @@ impl Script {
     /// crash|start|pause|resume NODE        start also restarts; 'n3-n7': all of these;
     ///                                      'resume NODE unaware': its clock stood still, too
     /// power NODE                           crash, and its disk loses what was not synced (with 'data=yes')
+    /// fsync NODE TIME                      each fsync takes TIME longer
     /// join NODE via NODE / leave NODE      a spare, or a member that has left, becomes one; it leaves as planned
     /// stall NODE TIME                      the threads that work on requests stand still, its controller does not
     /// starve NODE TIME                     its threads lose their core for up to TIME now and then
@@ -146,6 +148,7 @@ impl Script {
             "put" | "get" | "remove" | "wipe" => self.request(line, true),
             "send" => self.request(rest, false),
             "await" => self.wait_for_all(),
+            "open" => self.list_open(),
             "client" => self.name_client(rest),
             "repeat" => self.repeat(rest),
             "fill" => self.fill(rest),
@@ -165,7 +168,7 @@ impl Script {
                 self.identity(command, rest)
             }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
-            | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" => {
+            | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync" => {
                 self.disturb(command, rest)
             }
             "partition" | "cut" | "heal" => self.divide(command, rest),
@@ -242,6 +245,12 @@ impl Script {
             let value =
                 |name: &str| of_node(name).map(|(_, _, value)| *value).or(settings.get(name).copied());
             let config = Config::load(None, |_| None, |name| value(name).map(str::to_owned));
+            if config
+                .as_ref()
+                .is_ok_and(|config| config.durability == Durability::Sync && config.data.is_none())
+            {
+                return Err("durability=sync needs data=yes".into());
+            }
             let name = sites.map_or(String::new(), |sites| format!("site{}", node % sites));
             let site = Site::parse(&name).expect("it is short");
             let config = Config { site, ..config.map_err(|error| error.to_string())? };
@@ -333,6 +342,7 @@ impl Script {
                     argument.split_once('=').ok_or("expected 'configure NODE setting=value'")?;
                 world.hosts[node].configure(setting, value)?;
             }
+            "fsync" => world.hosts[node].fsync_delay = time_of(argument)?,
             "pause" => world.pause(node),
             "resume" if argument == "unaware" => world.resume_unaware(node),
             "resume" => world.resume(node),

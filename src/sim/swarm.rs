@@ -10,6 +10,7 @@ mod load;
 mod moves;
 mod operations;
 mod settings;
+mod sync;
 
 use super::Bugs;
 use super::checker::{self, Findings, Model, Violation};
@@ -21,7 +22,7 @@ use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
-use crate::config::{Config, CutFrames, WriteRule};
+use crate::config::{Config, CutFrames, Durability, WriteRule};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use settings::{config_of, draw_timeouts, limits_of};
@@ -173,6 +174,9 @@ impl Stage {
         }
         let limits = limits_of(options.seed, &mut config);
         let variant = Variant::of(profile, options.seed);
+        if variant.sync {
+            config.durability = Durability::Sync;
+        }
         let mut links = profile.links(&mut rng);
         if variant.size_loss || (variant.preemption && profile == FaultProfile::Rolling) {
             // Only a LAN has unfragmented frames, and several round trips within one preemption.
@@ -249,6 +253,7 @@ impl Stage {
             FaultProfile::Rolling => self.roll(until),
             FaultProfile::Full => self.operate_nearly_full(until),
             FaultProfile::Restores => self.restore_backups(until),
+            FaultProfile::Sync => self.cut_power_at_replies(until),
             FaultProfile::Moves => self.change_addresses(until),
             FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
             _ => {}
@@ -280,6 +285,7 @@ impl Stage {
             | FaultProfile::Full
             | FaultProfile::Restores
             | FaultProfile::Moves
+            | FaultProfile::Sync
             | FaultProfile::Clocks => Duration::ZERO,
             FaultProfile::Rough
             | FaultProfile::Split

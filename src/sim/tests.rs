@@ -404,3 +404,18 @@ fn bugs_of_identity_are_found() {
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
 }
+
+#[test]
+fn sync_durability_loses_nothing_acknowledged_or_read() {
+    check(FaultProfile::Sync, 6);
+    let none = Bugs::default();
+    check_is_found(Bugs { reads_skip_fsync: true, ..none }, FaultProfile::Sync, 10);
+    let bugs = [
+        Bugs { coordinators_skip_fsync: true, ..none },
+        Bugs { replicas_skip_fsync: true, ..none },
+        Bugs { retries_skip_fsync: true, ..none },
+        Bugs { reads_skip_fsync: true, ..none },
+        Bugs { chains_skip_fsync: true, ..none },
+    ];
+    bugs.into_iter().for_each(|bug| check_changes(bug, include_str!("scenarios/sync.txt")));
+}

@@ -393,6 +393,9 @@ impl World {
         }
         self.dispatch(node, stepped.leaves_at);
         self.wake(node, plane, stepped.next_at);
+        if self.hosts[node].take_disk_wakeup() {
+            self.wake(node, Plane::Disk, stepped.leaves_at);
+        }
         if self.hosts[node].process.as_ref().is_some_and(|process| process.outbox.wants_exit()) {
             let refusal =
                 self.hosts[node].process.as_ref().and_then(|process| process.control.refusal().cloned());

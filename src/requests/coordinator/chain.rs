@@ -98,6 +98,7 @@ impl Coordinator {
             !client.needs_proxy && client.fast_path == 0 && batch::place_of(client.address).is_none();
         (1..=LENGTH_MAX).contains(&others)
             && op.rule == WriteRule::AllLive
+            && (!self.shared.is_sync() || inject!(self.shared.replica, chains_skip_fsync))
             && takes_any_reply
             && op.kind != Kind::RemoveIfPresent
             && (op.existed() || !(op.kind != Kind::Put || self.shared.is_short(turn, holders)))

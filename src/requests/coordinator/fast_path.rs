@@ -26,6 +26,7 @@ impl Coordinator {
         let is_newest = held.is_none_or(|held| held.version < fast_path.version)
             && self.shared.replica.wiped_at() < fast_path.version.time;
         is_near
+            && !self.shared.is_sync()
             && is_newest
             && fast_path.holders == sum_of(turn, holders)
             && !self.shared.is_short(turn, holders)

@@ -30,6 +30,8 @@ pub(crate) struct WriteGroup {
     pub(super) targets: Vec<GroupTarget>,
     /// The keys that had a value at any replica.
     pub(super) existed: u64,
+    /// In sync mode, the log offset after its writes.
+    pub(super) logged_until: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +76,10 @@ impl Coordinator {
                 target.waiting &= !outcome.applied;
                 group.existed |= outcome.existed;
             }
-            let committed = self.shared.commit(turn, Evidence::Grouped(&group.targets));
+            let committed = self.shared.commit(
+                turn,
+                Evidence::Grouped { targets: &group.targets, logged_until: group.logged_until },
+            );
             let next = if committed.is_some() || outcome.failed != 0 { Next::Remove } else { Next::Keep };
             (next, (committed, group.sent_at))
         });

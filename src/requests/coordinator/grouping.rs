@@ -64,6 +64,7 @@ impl<'a> Grouping<'a> {
                 writes: Vec::new(),
                 targets: Vec::new(),
                 existed: 0,
+                logged_until: 0,
             },
             room: if is_healthy { coordinator.room_for_writes() } else { 0 },
             peers: SmallVec::new(),
@@ -105,7 +106,7 @@ impl<'a> Grouping<'a> {
         };
         turn.outbox.count(Metric::WritesCoordinated);
         if others.is_empty()
-            && let Some(committed) = shared.commit(turn, Evidence::Grouped(&[]))
+            && let Some(committed) = shared.commit(turn, Evidence::Grouped { targets: &[], logged_until: 0 })
         {
             self.coordinator.complete_grouped(turn, identity.key, &committed);
             batch.acknowledge(committed, [(place, format, id)].into_iter());
@@ -194,6 +195,7 @@ impl<'a> Grouping<'a> {
                 waiting: places,
             });
         }
+        group.logged_until = coordinator.shared.log_end();
         coordinator.insert_group(turn, token, group);
     }
 }

@@ -59,6 +59,7 @@ impl Coordinator {
 
     pub(super) fn end_rollback(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         turn.outbox.count(Metric::WritesUndone);
+        self.shared.require_log(turn);
         // The refusal must be final: a replica that missed the undo would resume a retry.
         self.reply_out_of_space(turn, op.partition, &op.client, op.request);
     }

@@ -21,7 +21,7 @@ pub(crate) struct WriteOp {
     pub(super) began: Instant,
     pub(super) request: RequestKey,
     pub(super) client: Client,
-    pub(super) key: Key,
+    pub(crate) key: Key,
     pub(super) partition: u16,
     pub(super) version: Version,
     pub(crate) kind: Kind,

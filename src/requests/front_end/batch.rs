@@ -39,6 +39,8 @@ pub struct Batch {
     /// A bit for each unanswered request.
     waiting: u64,
     replies: Vec<u8>,
+    /// In sync mode, the log offset that the replies of earlier handlers depend on.
+    required: u64,
 }
 
 /// The synthetic address of a batched request.
@@ -123,6 +125,7 @@ impl FrontEnd {
         let mut batch = Batch {
             client,
             waiting: all,
+            required: 0,
             replies: Vec::with_capacity(datagrams.len() * REPLY_BYTES_EXPECTED),
         };
         let mut grouping = Grouping::new(&self.coordinator, turn, token, datagram);
@@ -130,6 +133,7 @@ impl FrontEnd {
         if batch.waiting == 0 {
             return self.shared.end_batch(turn, &batch);
         }
+        batch.required = self.shared.required(turn);
         if !batches.insert_new(token, turn.now + BATCH_MAX, batch) {
             // Another worker has a copy of the batch, and gathers the replies.
             turn.outbox.count(Metric::DroppedDuplicate);
@@ -190,6 +194,7 @@ impl Shared {
         // A late reply finds no batch.
         let taken = self.batches.update(token, |batch| {
             add(batch);
+            batch.required = batch.required.max(self.required(turn));
             (if batch.waiting == 0 { Next::Remove } else { Next::Keep }, ())
         });
         if let Some(((), Some(batch))) = taken {
@@ -216,7 +221,7 @@ mod tests {
             fast_path: 0,
         };
         let waiting = u64::MAX >> (64 - count);
-        Batch { client, waiting, replies: Vec::new() }
+        Batch { client, waiting, required: 0, replies: Vec::new() }
     }
 
     fn taken(batch: &Batch) -> Vec<(usize, Option<usize>)> {

@@ -41,6 +41,7 @@ impl FrontEnd {
         let is_worth_it = turn.view.member(leader).peer.is_far() && arrival.hops == 0;
         let is_calm = || turn.view.is_settled() && holders.iter().all(|holder| holder.primary);
         if !is_worth_it
+            || self.shared.is_sync()
             || !is_calm()
             || self.shared.settings.write_rule != WriteRule::AllLive
             || self.fast_path.is_full()

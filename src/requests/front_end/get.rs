@@ -245,6 +245,7 @@ impl FrontEnd {
     fn end_missing(&self, turn: &mut Turn<'_>, op: &ReadOp) {
         self.release(turn, op);
         self.read_repair(turn, op, None);
+        self.shared.reveal(turn, &op.key);
         self.reply_missing(turn, &op.client);
     }
 
@@ -282,6 +283,7 @@ impl FrontEnd {
             if self.shared.watch.is_on(turn.now) {
                 self.trace_reply(turn, key, turn.now, turn.view.me());
             }
+            self.shared.reveal(turn, key);
             let value = Some(Value { bytes: &bytes, version: meta.client_version });
             let response = Response { value, ..Response::of_status(client.id, Status::Success) };
             self.shared.answer(turn, client, &response);

@@ -177,6 +177,7 @@ impl FrontEnd {
 
     fn end_siblings_read(&self, turn: &mut Turn<'_>, siblings_read: &SiblingsRead, end: End) {
         let client = &siblings_read.read.client;
+        self.shared.reveal(turn, &siblings_read.read.key);
         match end {
             End::Values => {
                 let mut bytes = Vec::new();

@@ -19,6 +19,11 @@ impl Holder {
         let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
         let (outcome, existed) = self.take_write(turn, &write, SessionId::of(id), None, replaces, false);
         let coordinated_by = turn.view.index_of(coordinator);
+        if self.shared.is_sync() && !inject!(self.shared.replica, chains_skip_fsync) {
+            // The coordinator continues by fan-out, which waits for this node's fsync.
+            let stored = Message::Stored { token, outcome, existed };
+            return coordinated_by.into_iter().for_each(|to| self.shared.send(turn, to, &stored));
+        }
         let goes_on = |to: &u16| {
             turn.is_usable(*to) && self.shared.link.speaks(&turn.view.member(*to).peer, CHAINS_SINCE)
         };

@@ -44,6 +44,7 @@ impl Holder {
             ReadRole::Confirm => self.shared.replica.meta(partition, &key),
             _ => self.shared.replica.read(partition, &key, &mut bytes),
         };
+        self.shared.reveal(turn, &key);
         let hit = meta.filter(|meta| serves && !meta.removed && at_least <= meta.version);
         let Some(meta) = hit else {
             turn.outbox.give_back(bytes);
@@ -77,6 +78,7 @@ impl Holder {
         let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
         let mut bytes = Vec::new();
         let record = self.shared.replica.read_record(partition, key, &mut bytes).filter(|_| !unknown);
+        self.shared.reveal(turn, key);
         let Record { version, value, is_set, .. } = record.unwrap_or_default();
         let message = Message::ReadRecord { token, unknown, version, value, is_set };
         self.shared.send(turn, to, &message);

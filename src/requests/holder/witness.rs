@@ -30,6 +30,9 @@ impl Holder {
         write: &Write<'_>,
         request: RequestId,
     ) -> bool {
+        if self.shared.is_sync() {
+            return false;
+        }
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let is_here = || {

@@ -42,6 +42,7 @@ const PEER_SHARE: usize = 8;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(super) replicas: usize,
+    pub(super) is_sync: bool,
     pub(super) write_rule: WriteRule,
     pub(super) read_rule: ReadRule,
     pub(super) fan_out: FanOut,
@@ -67,6 +68,7 @@ impl Settings {
     pub fn new(config: &Config) -> Self {
         Self {
             replicas: config.replicas,
+            is_sync: config.durability == crate::config::Durability::Sync,
             write_rule: config.write_rule,
             read_rule: config.read_rule,
             fan_out: config.fan_out,
@@ -195,6 +197,9 @@ impl Shared {
     }
 
     pub(super) fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
+        if self.is_sync() {
+            return self.send_in_sync_mode(turn, to, message);
+        }
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
     }
 

@@ -58,19 +58,28 @@ impl Host {
         self.disk.limit_writes(is_full.then_some(1));
     }
 
+    /// Whether a handler has asked for a group commit while the disk thread sleeps.
+    pub fn take_disk_wakeup(&mut self) -> bool {
+        let Some(process) = &mut self.process else { return false };
+        process.outbox.take_commit_request()
+            && process.keeper.as_ref().is_some_and(|keeper| keeper.task.is_none())
+    }
+
     /// Ends one task and begins the next.
     pub(super) fn step_disk(&mut self, now: Instant) -> Option<Stepped> {
         let local = self.local(now);
-        let keeper = self.process.as_mut()?.keeper.as_mut()?;
+        let process = self.process.as_mut()?;
+        let keeper = process.keeper.as_mut()?;
         if let Some(task) = keeper.task.take() {
             let outcome = self.disk.obey(&task);
             keeper.plane.on_done(local, task, outcome);
         }
+        keeper.plane.release(&mut process.outbox, usize::MAX);
         keeper.task = keeper.plane.next_task(local);
         let slowness = self.rng.time(Duration::ZERO, self.slow_disk.0);
         let takes = match keeper.task {
             None => LOOK_EVERY,
-            Some(Task::Sync { .. }) => slowness + self.rng.time(Duration::ZERO, SYNC_MAX),
+            Some(Task::Sync { .. }) => self.fsync_delay + slowness + self.rng.time(Duration::ZERO, SYNC_MAX),
             Some(Task::Write { .. } | Task::Make { .. }) => {
                 slowness + self.rng.time(Duration::ZERO, WRITE_MAX)
             }

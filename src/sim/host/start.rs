@@ -3,6 +3,7 @@
 use super::keeper::{self, Keeper};
 use super::thread::Thread;
 use super::{CLIENT_KEY, Host, Plan, Process, State};
+use crate::config::Durability;
 use crate::control::claim::{Claim, Refusal};
 use crate::control::{Control, Planes};
 use crate::ids::OwnAddress;
@@ -40,7 +41,12 @@ impl Host {
             seed,
             accord,
             members: self.members.clone(),
-            log: config.data.as_ref().map(|_| Arc::new(Log::new(keeper::LOG_BYTES, config.partitions_log2))),
+            log: config.data.as_ref().map(|_| {
+                Arc::new(
+                    Log::new(keeper::LOG_BYTES, config.partitions_log2)
+                        .in_sync_mode(config.durability == Durability::Sync),
+                )
+            }),
             huge_pages: false,
             sites: BTreeMap::new(),
         }

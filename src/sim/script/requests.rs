@@ -83,6 +83,16 @@ impl Script {
         Ok(lines)
     }
 
+    pub(super) fn list_open(&mut self) -> Output {
+        let ops = &self.world.as_ref().ok_or("'nodes' comes first")?.history.ops;
+        Ok(self
+            .open
+            .iter()
+            .filter(|(.., op)| ops[*op].returned.is_none())
+            .map(|(line, ..)| line.clone())
+            .collect())
+    }
+
     pub(super) fn repeat(&mut self, rest: &str) -> Output {
         const PORT: u16 = 7000;
         let (who, node) = rest.split_once(" via ").ok_or("expected 'repeat last|NAME via NODE'")?;

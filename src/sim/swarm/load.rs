@@ -37,6 +37,7 @@ impl Stage {
             | FaultProfile::Busy
             | FaultProfile::Power
             | FaultProfile::Disks
+            | FaultProfile::Sync
             | FaultProfile::Upgrades => 3 + self.rng.index(6),
         };
         let keys = (0..count).map(|number| key_of(&format!("k{number}")));

@@ -45,7 +45,7 @@ impl Stage {
         processes.next().map_or(0, |process| process.node.view().layout())
     }
 
-    fn holds_within(&mut self, limit: Duration, holds: impl Fn(&mut Self) -> bool) -> bool {
+    pub(super) fn holds_within(&mut self, limit: Duration, holds: impl Fn(&mut Self) -> bool) -> bool {
         let deadline = self.world.now + limit;
         while !holds(self) {
             if deadline <= self.world.now {

@@ -20,7 +20,7 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         _ => ReplyMode::Auto,
     };
     match profile {
-        FaultProfile::Power | FaultProfile::Disks => {
+        FaultProfile::Power | FaultProfile::Disks | FaultProfile::Sync => {
             config.data = Some("yes".into());
             config.flush_ms = [20, 100, 1_000][rng.index(3)];
             config.hint_keep_s = [10, 3_600][rng.index(2)];

@@ -34,11 +34,20 @@ pub(super) fn give_directories(trial: &mut Trial, everyone: &[usize]) -> Result<
 pub fn restart_full(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     give_directories(trial, &everyone)?;
-    end_all_again_and_again(trial, &everyone, WRITTEN_WITHIN, |_| Ok(()))
+    end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_| Ok(()))
 }
 
 /// The same, and each disk loses what was not synced.
 pub fn power_cut(trial: &mut Trial) -> StageResult {
+    cut_power(trial, Some(SAFE_WITHIN))
+}
+
+/// The same with `durability=sync`, so without a grace period.
+pub fn power_cut_sync(trial: &mut Trial) -> StageResult {
+    cut_power(trial, None)
+}
+
+fn cut_power(trial: &mut Trial, grace: Option<Duration>) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let directories = give_directories(trial, &everyone)?;
     let mut machines = Vec::new();
@@ -49,7 +58,7 @@ pub fn power_cut(trial: &mut Trial) -> StageResult {
         machines.push(machine);
     }
     let mut pages = 0;
-    end_all_again_and_again(trial, &everyone, SAFE_WITHIN, |trial| {
+    end_all_again_and_again(trial, &everyone, grace, |trial| {
         for (machine, data) in machines.iter().zip(&directories) {
             pages += machine.strike(data, &mut trial.random).map_err(Finding::Undecided)?;
         }
@@ -63,20 +72,22 @@ pub fn power_cut(trial: &mut Trial) -> StageResult {
 fn end_all_again_and_again(
     trial: &mut Trial,
     everyone: &[usize],
-    safe_within: Duration,
+    grace: Option<Duration>,
     mut strike: impl FnMut(&mut Trial) -> StageResult,
 ) -> StageResult {
     trial.start_cluster(everyone)?;
     trial.fill()?;
     trial.leave_some_unread();
-    std::thread::sleep(safe_within);
+    std::thread::sleep(grace.unwrap_or_default());
     for round in 1..=trial.rounds_or(10) {
         let when = format!("round {round}");
         let traffic = trial.load(everyone)?;
         std::thread::sleep(trial.seconds_or(LOAD_SECONDS));
         let ended = trial.judge.now();
         trial.nodes.kill(everyone);
-        trial.judge.doubt_since(ended.saturating_sub(safe_within));
+        if let Some(grace) = grace {
+            trial.judge.doubt_since(ended.saturating_sub(grace));
+        }
         trial.end_load(traffic)?;
         trial.judge_load(&when);
         strike(trial)?;

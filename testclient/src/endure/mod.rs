@@ -118,6 +118,15 @@ const SCENARIOS: &[Scenario] = &[
         run: kept::power_cut,
     },
     Scenario {
+        name: "power-cut-sync",
+        about: "like power-cut, with durability=sync: no acknowledged write may be lost",
+        nodes: 5,
+        keys: 2_000,
+        settings: &["durability=sync"],
+        layout: Layout::Loopback,
+        run: kept::power_cut_sync,
+    },
+    Scenario {
         name: "old-copy",
         about: "a node restarts from an old copy of its data: no stale value or removed key returns",
         nodes: 5,

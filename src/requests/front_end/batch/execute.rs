@@ -143,6 +143,7 @@ impl FrontEnd {
             None if is_only_holder() => Response::of_status(request.id, Status::NoSuchKey),
             None => return false,
         };
+        shared.reveal(turn, &request.key);
         turn.outbox.count(Metric::Answered);
         batch.take(request.place.into(), |out| wire::encode_response(request.format, &response, out));
         true

@@ -9,7 +9,8 @@ use violet_client::wire::batch::{self, PADDING, REPLY_HEAD_BYTES};
 use violet_client::{Format, Response, Status, Value};
 
 impl Shared {
-    pub(super) fn end_batch(&self, turn: &mut Turn<'_>, Batch { client, replies, .. }: &Batch) {
+    pub(super) fn end_batch(&self, turn: &mut Turn<'_>, Batch { client, replies, required, .. }: &Batch) {
+        turn.outbox.require(*required);
         let send = |turn: &mut Turn<'_>, bytes: &[u8]| {
             let value = Some(Value { bytes, version: 0 });
             self.reply(turn, client, &Response { value, ..Response::of_status(client.id, Status::Success) });

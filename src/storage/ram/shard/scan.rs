@@ -58,7 +58,7 @@ impl Shard {
             let header = self.slabs.header(head);
             value.clear();
             let entry = entry_of(&self.slabs.key(head), &self.record(head, &header, &mut value));
-            self.slabs.set_header(head, &header.in_epoch(log.append_from(self.number, &entry)));
+            self.slabs.set_header(head, &header.in_epoch(log.append_unchanged(self.number, &entry)));
         }
         next
     }

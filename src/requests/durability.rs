@@ -1,0 +1,134 @@
+//! What each result waits for under `durability=sync`; see the [commit queue](crate::replica::commit_queue).
+//!
+//! | Result | Waits for |
+//! |---|---|
+//! | The acknowledgement of a replicated write or write group | Its own log entries |
+//! | Any other acknowledgement, a holder's confirmation, a completion record | The whole log |
+//! | A read, hit or miss | The key's last change |
+//!
+//! Invariant: in buffered mode each function here is one untaken branch.
+
+use super::commit::Evidence;
+use super::{Shared, Turn};
+use crate::peer::Message;
+use violet_client::{Key, Status};
+
+/// Stands for the end of the log when the handler returns.
+const WHOLE_LOG: u64 = u64::MAX;
+
+impl Shared {
+    /// Whether acknowledgements wait for an fsync. Chains and witnesses, which do not, are off then.
+    #[inline]
+    pub(super) fn is_sync(&self) -> bool {
+        self.settings.is_sync
+    }
+
+    /// Makes the reply wait for the last change of a key that was just read.
+    #[inline]
+    pub(super) fn reveal(&self, turn: &Turn<'_>, key: &Key) {
+        if self.is_sync() && !inject!(self.replica, reads_skip_fsync) {
+            self.require_key(turn, key);
+        }
+    }
+
+    /// Makes the reply wait for everything that is logged until the handler returns.
+    #[inline]
+    pub(super) fn require_log(&self, turn: &Turn<'_>) {
+        if self.is_sync() {
+            turn.outbox.require(WHOLE_LOG);
+        }
+    }
+
+    /// The end of the log in sync mode, otherwise 0.
+    #[inline]
+    pub(super) fn log_end(&self) -> u64 {
+        if self.is_sync() { self.replica.commit_queue().map_or(0, |queue| queue.end()) } else { 0 }
+    }
+
+    /// What the handler depends on so far, for a batch that is answered by a later one.
+    #[inline]
+    pub(super) fn required(&self, turn: &Turn<'_>) -> u64 {
+        if self.is_sync() {
+            self.replica.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
+        } else {
+            0
+        }
+    }
+
+    #[cold]
+    pub(super) fn require_for_commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) {
+        match evidence {
+            Evidence::Recorded(_) if inject!(self.replica, retries_skip_fsync) => {}
+            Evidence::Recorded(_) => self.require_log(turn),
+            _ if inject!(self.replica, coordinators_skip_fsync) => {}
+            // Waiting for later entries too would add a second fsync to the replicas' one.
+            Evidence::Replicated(op) if op.status() == Status::Success && !op.kind.polls_holders() => {
+                self.require_key(turn, &op.key)
+            }
+            Evidence::Grouped { logged_until: offset @ 1.., .. } => turn.outbox.require(offset),
+            Evidence::Replicated(_)
+            | Evidence::Grouped { .. }
+            | Evidence::Chained { .. }
+            | Evidence::Witnessed { .. }
+            | Evidence::Wiped => {
+                self.require_log(turn);
+            }
+        }
+    }
+
+    /// Sends a frame, and marks it if it reports or reveals a change.
+    #[cold]
+    pub(super) fn send_in_sync_mode(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
+        let first = turn.outbox.sends().len();
+        self.link.send(turn.now, turn.view, to, message, turn.outbox);
+        match message {
+            Message::Stored { .. } | Message::WritesStored { .. }
+                if inject!(self.replica, replicas_skip_fsync) =>
+            {
+                return;
+            }
+            Message::Stored { .. }
+            | Message::WritesStored { .. }
+            | Message::Undone { .. }
+            | Message::Completion { .. }
+            | Message::Finished { .. } => self.require_log(turn),
+            Message::Reply { .. }
+            | Message::ReadHit { .. }
+            | Message::ReadMiss { .. }
+            | Message::ReadValue { .. }
+            | Message::ReadRecord { .. } => {}
+            // Requests and liveness reveal nothing, the receiver of a write logs it itself, and handoffs have their own queue.
+            Message::Forward { .. }
+            | Message::Witness { .. }
+            | Message::Witnessed { .. }
+            | Message::Write { .. }
+            | Message::Chained { .. }
+            | Message::Writes { .. }
+            | Message::Undo { .. }
+            | Message::Read { .. }
+            | Message::Hint { .. }
+            | Message::HintStored { .. }
+            | Message::CatchUp { .. }
+            | Message::HintsLeft { .. }
+            | Message::AskCompletion { .. }
+            | Message::Compare { .. }
+            | Message::Compared { .. }
+            | Message::Covered { .. }
+            | Message::ReadRepair { .. }
+            | Message::Notice(_)
+            | Message::Ping
+            | Message::Pong
+            | Message::Fragment(_)
+            | Message::Probe { .. }
+            | Message::Echo { .. } => return,
+        }
+        turn.outbox.mark_dependent(first);
+    }
+
+    #[cold]
+    fn require_key(&self, turn: &Turn<'_>, key: &Key) {
+        if let Some(queue) = self.replica.commit_queue() {
+            queue.require_key(turn.outbox, key);
+        }
+    }
+}
