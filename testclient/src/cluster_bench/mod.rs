@@ -152,7 +152,7 @@ impl Clusters {
             Ok::<_, String>(own)
         };
         let peer = |peer: Peer, port| {
-            peer.find().ok().map(|_| subjects::peer(peer, directory, port, NODES)).transpose()
+            peer.find().ok().map(|_| subjects::peer(peer, directory, port, NODES, &[])).transpose()
         };
         let clusters = Self {
             violet: subjects::violet(&violet, &arguments.settings, directory, next("violet")?, NODES)?,

@@ -169,7 +169,13 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
 ///
 /// # Errors
 /// If a port is taken or the nodes do not become ready.
-pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize) -> Result<Running, String> {
+pub fn peer(
+    peer: Peer,
+    directory: &Path,
+    port: u16,
+    count: usize,
+    options: &[&str],
+) -> Result<Running, String> {
     let (name, addresses) = (peer.name(), ports(port, 2 * count));
     for address in &addresses {
         TcpListener::bind(address).map_err(|error| format!("{address} for {name}: {error}; see --port"))?;
@@ -183,7 +189,7 @@ pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize) -> Result<Run
         let _ = fs::remove_dir_all(&home);
         fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
         let mut command = peer.command(node.port(), &home)?;
-        command.args(["--repl-diskless-sync-delay", "0"]);
+        command.args(["--repl-diskless-sync-delay", "0"]).args(options);
         if 1 < masters.len() {
             command.args(["--cluster-enabled", "yes", "--cluster-port", &bus.port().to_string()]);
         } else if *node != masters[0] {

@@ -26,6 +26,8 @@ pub struct Comparison {
     pub depth: usize,
     /// Runs in a network namespace with this MTU.
     pub mtu: Option<u16>,
+    /// Only writes, which every server fsyncs before it replies.
+    pub is_sync: bool,
 }
 
 /// How a row is measured.
@@ -50,7 +52,7 @@ pub struct Row {
     pub goal: Option<Goal>,
 }
 
-const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None };
+const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false };
 const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
 const ETHERNET: Comparison = Comparison { mtu: Some(1_500), ..BATCHED };
 
@@ -115,6 +117,18 @@ pub const ROWS: &[Row] = &[
         what: "15 nodes, unbatched, 64 routed clients, WAIT 2",
         method: Method::Compare(Comparison { clients: 64, ..UNBATCHED }),
         goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "sync-d16",
+        what: "one node, fsynced writes, 16 clients at depth 16",
+        method: Method::Compare(Comparison { depth: 16, is_sync: true, ..BATCHED }),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "sync-d1",
+        what: "one node, fsynced writes, 256 unbatched clients",
+        method: Method::Compare(Comparison { clients: 256, depth: 1, is_sync: true, ..BATCHED }),
+        goal: Some(Goal::AtLeast(1.2)),
     },
     Row {
         name: "overload-raw",

@@ -110,8 +110,14 @@ impl<'a> Runner<'a> {
         pin_this_thread(self.processors.of_client(pinning)).and(cluster).map_err(io::Error::other)
     }
 
-    fn start_violet(&self, nodes: usize, protocol: Protocol, pinning: Pinning) -> io::Result<Subject> {
-        let mut settings = self.arguments.settings.clone();
+    fn start_violet(
+        &self,
+        nodes: usize,
+        protocol: Protocol,
+        pinning: Pinning,
+        extra: &[String],
+    ) -> io::Result<Subject> {
+        let mut settings = [&self.arguments.settings, extra].concat();
         let is_set = settings.iter().any(|setting| setting.starts_with("cut-frames="));
         if matches!(protocol, Protocol::VioletSplit(_)) && !is_set {
             // The default does the same for every address except loopback.
@@ -121,12 +127,21 @@ impl<'a> Runner<'a> {
         Ok(Subject { name: VIOLET, protocol, cluster: self.pinned(pinning, start)? })
     }
 
-    fn start_all(&self, nodes: usize, protocol: Protocol) -> io::Result<Vec<Subject>> {
+    fn start_all(&self, nodes: usize, protocol: Protocol, is_sync: bool) -> io::Result<Vec<Subject>> {
         let pinning = if nodes == 1 { Pinning::Apart } else { Pinning::Free };
-        let mut all = vec![self.start_violet(nodes, protocol, pinning)?];
+        let (mut settings, mut options) = (Vec::new(), [].as_slice());
+        if is_sync {
+            let data = self.directory.join("violet-data");
+            // An earlier run may have left one.
+            let _ = std::fs::remove_dir_all(&data);
+            settings = vec![format!("data={}", data.display()), "durability=sync".to_owned()];
+            options = &["--appendonly", "yes", "--appendfsync", "always"];
+        }
+        let mut all = vec![self.start_violet(nodes, protocol, pinning, &settings)?];
         for (&peer, index) in self.peers.iter().zip(1..) {
             let port = self.arguments.port + index * PORTS;
-            let cluster = self.pinned(pinning, || subjects::peer(peer, &self.directory, port, nodes))?;
+            let cluster =
+                self.pinned(pinning, || subjects::peer(peer, &self.directory, port, nodes, options))?;
             all.push(Subject {
                 name: peer.name(),
                 protocol: Protocol::Resp(REPLICAS.min(nodes - 1)),
@@ -137,7 +152,7 @@ impl<'a> Runner<'a> {
     }
 
     fn preloaded_node(&self) -> io::Result<Subject> {
-        let mut node = self.start_violet(1, SESSIONS, Pinning::Apart)?;
+        let mut node = self.start_violet(1, SESSIONS, Pinning::Apart, &[])?;
         node.preload(self.workload(0))?;
         Ok(node)
     }
@@ -155,14 +170,21 @@ impl<'a> Runner<'a> {
         sample::take(VIOLET, load, &cluster.pids, Duration::ZERO, SECOND, self.sustained_seconds)
     }
 
-    fn compare(&self, Comparison { nodes, clients, depth, mtu }: Comparison) -> io::Result<Vec<Sample>> {
-        let mut all =
-            self.start_all(nodes, mtu.map_or(SESSIONS, |mtu| Protocol::VioletSplit(mtu - HEADER_BYTES)))?;
+    fn compare(
+        &self,
+        Comparison { nodes, clients, depth, mtu, is_sync }: Comparison,
+    ) -> io::Result<Vec<Sample>> {
+        let mut all = self.start_all(
+            nodes,
+            mtu.map_or(SESSIONS, |mtu| Protocol::VioletSplit(mtu - HEADER_BYTES)),
+            is_sync,
+        )?;
         all.iter_mut().try_for_each(|subject| subject.preload(self.workload(0)))?;
         if depth == 1 {
             all[0].protocol = Protocol::Violet(Format::Raw, IdKind::Course);
         }
-        let (workload, mut samples) = (Workload { clients, depth, ..self.workload(50) }, Vec::new());
+        let (workload, mut samples) =
+            (Workload { clients, depth, ..self.workload(if is_sync { 0 } else { 50 }) }, Vec::new());
         for round in 0..=self.rounds {
             for subject in &mut all {
                 let Subject { name, protocol, .. } = *subject;
@@ -222,7 +244,7 @@ impl<'a> Runner<'a> {
     fn memory(&self) -> io::Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for _ in 0..self.rounds.min(MEMORY_ROUNDS_MAX) {
-            for mut subject in self.start_all(1, SESSIONS)? {
+            for mut subject in self.start_all(1, SESSIONS, false)? {
                 let empty = rss_bytes(subject.cluster.pids[0])?;
                 subject.preload(Workload { keys: MEMORY_KEYS, ..self.workload(0) })?;
                 // Redis finishes rehashing and frees client buffers in the background.
@@ -241,7 +263,7 @@ impl<'a> Runner<'a> {
 
     /// Runs `load` as a user would, without pinning. CPU use is averaged over the whole command.
     fn load_command(&self) -> io::Result<Vec<Sample>> {
-        self.start_violet(1, SESSIONS, Pinning::Free)?.run(|node| {
+        self.start_violet(1, SESSIONS, Pinning::Free, &[])?.run(|node| {
             let (path, seconds) = (self.directory.join("load.json"), self.sustained_seconds);
             let mut command = child::command(std::env::current_exe()?);
             command.args("load --clients 64 --mix put:100 --keys 10000 --value-bytes 100".split(' '));
