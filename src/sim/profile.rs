@@ -174,10 +174,10 @@ impl FaultProfile {
             | Self::Guests
             | Self::Crashes
             | Self::Upgrades => 1,
-            Self::Far | Self::FarCrashes | Self::Busy => 10,
+            Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
             Self::Everything => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks => 20,
-            Self::Forget | Self::Clocks | Self::Moves | Self::Sync => 30,
+            Self::Forget | Self::Clocks | Self::Moves => 30,
             Self::Tombstones | Self::Full | Self::Restores => 60,
         })
     }

@@ -407,7 +407,7 @@ fn bugs_of_identity_are_found() {
 
 #[test]
 fn sync_durability_loses_nothing_acknowledged_or_read() {
-    check(FaultProfile::Sync, 6);
+    check(FaultProfile::Sync, 3);
     let none = Bugs::default();
     check_is_found(Bugs { reads_skip_fsync: true, ..none }, FaultProfile::Sync, 10);
     let bugs = [

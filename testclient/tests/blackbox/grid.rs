@@ -72,7 +72,7 @@ fn results_are_written_with_their_settings() {
     let cluster = Reference::start(2, Defect::None);
     let path = std::env::temp_dir().join(format!("violet-testclient-grid-{}.json", std::process::id()));
     let output = testclient(&format!(
-        "grid --servers {} --seconds 0.2 --clients 4 --value-bytes 100 --seed 9 --json {}",
+        "grid --servers {} --seconds 1 --clients 4 --value-bytes 100 --seed 9 --json {}",
         cluster.list(),
         path.display()
     ));
@@ -94,7 +94,7 @@ fn overload_is_looked_for_and_reported() {
     let cluster = Reference::start(2, Defect::None);
     let path = std::env::temp_dir().join(format!("violet-testclient-overload-{}.json", std::process::id()));
     let output = testclient(&format!(
-        "grid --overload --seconds 0.1 --servers {} --json {}",
+        "grid --overload --seconds 0.7 --servers {} --json {}",
         cluster.list(),
         path.display()
     ));

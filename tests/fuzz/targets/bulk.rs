@@ -88,6 +88,10 @@ fn check_body(tag: u8, body: &[u8]) -> Option<()> {
         }
         STATUS => {
             NodeStatus::decode(body)?.encode(&mut out);
+            // Older nodes send fewer fields, and later ones may send more.
+            if body.len() < out.len() {
+                out.truncate(out.len() - size_of::<u64>());
+            }
             out.extend(&body[out.len()..]);
         }
         OUTCOMES => {
