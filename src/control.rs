@@ -315,11 +315,8 @@ impl Control {
             && self.node.commit_leave();
         // Irreversible: after announcing its departure the node ignores gossip.
         if is_done || self.announce_leave_until.is_some() {
-            // The final status goes out one tick before the gossip, so that no member takes the departure for a failure.
-            if self.announce_leave_until.is_some() {
-                self.leave(now, outbox);
-            }
             let until = *self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
+            self.leave(now, outbox);
             if until <= now {
                 outbox.request_exit();
             }

@@ -12,22 +12,20 @@ impl Membership {
     /// Announces this node to some known addresses without an active member, in turn, where it is this node's turn.
     pub(super) fn dial(&mut self, now: Instant, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let (every, at_most) = pace::DIAL;
+        self.dial_at = now + every;
         let active: BTreeSet<SocketAddr> =
             self.foca.iter_members().map(|member| member.id().address).collect();
         let known = self.known.values().filter(|known| !known.standing.is_removed());
         let absent = known.map(|known| known.name.address).chain(self.seeds.keys().copied());
         let absent = absent.filter(|address| *address != self.me && !active.contains(address));
-        // After a start the seeds may be starting too, other members may not list them, and recalled addresses may be outdated.
-        let is_eager = now < *self.eager_until.get_or_insert(now + pace::DIAL_EAGERLY.1);
-        let is_urgent = |address: &SocketAddr| {
-            self.seeds.get(address) == Some(&0) && (is_eager || !self.dialled_at.contains_key(address))
+        // Other members may not list a seed, and recalled addresses may all be outdated.
+        let is_untried = |address: &SocketAddr| {
+            self.seeds.get(address) == Some(&0) && !self.dialled_at.contains_key(address)
         };
-        let mut due: BTreeSet<SocketAddr> = absent.clone().filter(is_urgent).collect();
-        if self.regular_dial_at <= now {
-            self.regular_dial_at = now + every;
-            due.extend(absent.filter(|address| self.is_my_turn(now, *address, &active)));
+        let mut due: BTreeSet<SocketAddr> = absent.clone().filter(is_untried).collect();
+        if due.is_empty() {
+            due = absent.filter(|address| self.is_my_turn(now, *address, &active)).collect();
         }
-        self.dial_at = if is_eager { now + pace::DIAL_EAGERLY.0 } else { now + every };
         for _ in 0..due.len().min(at_most) {
             let behind = due.range((Bound::Excluded(self.dialled), Bound::Unbounded));
             let Some(address) = behind.chain(&due).next().copied() else { return };

@@ -86,10 +86,6 @@ pub struct Membership {
     dirty: bool,
     refresh_at: Instant,
     dial_at: Instant,
-    /// When addresses are next dialled in turns.
-    regular_dial_at: Instant,
-    /// See [`pace::DIAL_EAGERLY`]; `None` before the first round.
-    eager_until: Option<Instant>,
     /// The last address dialled: the next is the one behind it.
     dialled: SocketAddr,
     /// When each was dialled last.
@@ -146,8 +142,6 @@ impl Membership {
             dirty: false,
             refresh_at: now + REFRESH_EVERY,
             dial_at: now,
-            regular_dial_at: now,
-            eager_until: None,
             compare_at: now + pace::COMPARE_QUICK,
             next_record: 0,
             restless_until: now + pace::RESTLESS_FOR,

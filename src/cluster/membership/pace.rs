@@ -23,8 +23,6 @@ const FOCA_BYTES_MAX: usize = PACKET_BYTES_MAX - 1;
 pub(super) const RESTLESS_FOR: Duration = Duration::from_secs(10);
 /// How often, and how many at a time, a node dials addresses that are not active members, for ever.
 pub(super) const DIAL: (Duration, usize) = (Duration::from_millis(500), 3);
-/// The interval for seeds that have not answered yet, and for how long after the first round it applies.
-pub(super) const DIAL_EAGERLY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
 /// An address is dialled so often by all members together: by now it may belong to a process that is no member.
 pub(super) const DIAL_ONE_EVERY: Duration = Duration::from_secs(1);
 /// How often a settling node compares its list with another member's.
