@@ -165,6 +165,7 @@ impl<'a> Entry<'a> {
     ///
     /// # Errors
     /// [`Unreadable`]; what follows cannot be read either.
+    #[inline]
     pub fn decode(bytes: &mut &'a [u8]) -> Result<Option<Self>, Unreadable> {
         let units = u16::from_le_bytes(*bytes.first_chunk().ok_or(Unreadable::Malformed)?);
         let length = usize::from(units) * UNIT_BYTES;
@@ -184,6 +185,7 @@ impl<'a> Entry<'a> {
         entry.map(Some).ok_or(Unreadable::Malformed)
     }
 
+    #[inline]
     fn decode_record(flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
         let client_version = i32::from_le_bytes(take(fields)?);
         let version = Version { time: take_u64(fields)?, writer: take_u64(fields)? };
@@ -251,6 +253,7 @@ fn take_bytes<'a>(fields: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(bytes)
 }
 
+#[inline]
 fn take_key(fields: &mut &[u8]) -> Option<Key> {
     let [length] = take(fields)?;
     let (key, rest) = fields.split_at_checked(usize::from(length))?;

@@ -6,14 +6,13 @@
 use super::format::{
     BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position,
 };
+use super::window::{Apply, InOrder, Replay, ReplayProgress, SegmentBytes};
 use super::{EPOCHS_MAX, Entry, Log, Unreadable};
 use crate::ids::Generation;
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::io;
-
-/// Entries that are handed over at once: enough for several threads, and little memory.
-const GATHERED_MAX: usize = 4_096;
+use std::sync::Arc;
 
 /// The files of a log, for reading.
 pub trait Slots {
@@ -29,9 +28,6 @@ pub trait Slots {
     /// Hints that this whole slot is read next, for read-ahead.
     fn prepare(&mut self, _slot: u32) {}
 }
-
-/// Gets the entries of a log, the oldest first: some that follow each other at a time.
-pub type Apply<'a> = &'a mut dyn FnMut(&[Entry<'_>]) -> Result<(), ReplayError>;
 
 /// Why valid entries cannot be applied to memory.
 #[derive(Debug, thiserror::Error)]
@@ -134,7 +130,7 @@ impl Loaded {
 struct Segment {
     slot: u32,
     head: Head,
-    bytes: Vec<u8>,
+    bytes: SegmentBytes,
 }
 
 /// Batches of a segment, up to the first that is none.
@@ -163,7 +159,7 @@ impl Segment {
 
     fn batch(&self, at: usize) -> Option<(BatchHead, &[u8])> {
         let Head { log, generation, .. } = self.head;
-        BatchHead::decode(Place { log, generation, position: self.position(at) }, self.bytes.get(at..)?)
+        BatchHead::decode(Place { log, generation, position: self.position(at) }, self.bytes.0.get(at..)?)
     }
 
     fn batches(&self) -> Batches<'_> {
@@ -172,7 +168,7 @@ impl Segment {
 
     /// Whether a batch behind `end` says that something was safe that cannot be read.
     fn has_lost(&self, end: usize) -> bool {
-        let mut later = (end..self.bytes.len()).step_by(PAGE_BYTES).filter_map(|at| self.batch(at));
+        let mut later = (end..self.bytes.0.len()).step_by(PAGE_BYTES).filter_map(|at| self.batch(at));
         later.any(|(head, _)| self.position(end) < head.durable)
     }
 }
@@ -182,6 +178,18 @@ impl Segment {
 /// # Errors
 /// [`Damage`]: what `apply` got by then is not the whole log.
 pub fn load(slots: &mut dyn Slots, log: &Log, apply: Apply<'_>) -> Result<Option<Loaded>, Damage> {
+    load_windows(slots, log, &mut InOrder { apply, offsets: Vec::new() })
+}
+
+/// [`load`] for a consumer that may reorder the entries of a window.
+///
+/// # Errors
+/// [`Damage`]: what `replay` got by then is not the whole log.
+pub fn load_windows(
+    slots: &mut dyn Slots,
+    log: &Log,
+    replay: &mut impl Replay,
+) -> Result<Option<Loaded>, Damage> {
     let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
     let Some((newest, said, end)) = catalogue.find_newest(slots)? else { return Ok(None) };
     let segments = catalogue.chain(said.first, newest.head.segment)?;
@@ -211,7 +219,7 @@ pub fn load(slots: &mut dyn Slots, log: &Log, apply: Apply<'_>) -> Result<Option
         if number + 1 < loaded.newest.segment {
             slots.prepare(catalogue.segments[&(number + 1)].0);
         }
-        let (end, is_whole) = apply_segment(&segment, log, &mut loaded, apply)?;
+        let (end, is_whole) = apply_segment(&segment, log, &mut loaded, replay)?;
         if !is_whole {
             return Err(Damage::Lost { slot, at: end });
         }
@@ -219,10 +227,10 @@ pub fn load(slots: &mut dyn Slots, log: &Log, apply: Apply<'_>) -> Result<Option
     }
     let newest =
         if is_alone { Segment { slot, head, bytes } } else { read_segment(slots, (slot, head), bytes)? };
-    apply_segment(&newest, log, &mut loaded, apply)?;
+    apply_segment(&newest, log, &mut loaded, replay)?;
     // Nothing was written to a segment before all earlier ones were safe.
     let durable = said.durable.saturating_sub(newest.position(0)) as usize;
-    loaded.tail = (durable, newest.bytes[durable..end].to_vec());
+    loaded.tail = (durable, newest.bytes.0[durable..end].to_vec());
     Ok(Some(loaded))
 }
 
@@ -259,11 +267,12 @@ pub fn read_cluster_entry(
 fn read_segment(
     slots: &mut dyn Slots,
     (slot, head): (u32, Head),
-    mut bytes: Vec<u8>,
+    mut bytes: SegmentBytes,
 ) -> Result<Segment, Damage> {
-    slots.read(slot, SEGMENT_BYTES, &mut bytes).map_err(|source| Damage::Unreadable { slot, source })?;
-    if bytes.len() < SEGMENT_BYTES {
-        return Err(Damage::Lost { slot, at: bytes.len() });
+    let buffer = Arc::make_mut(&mut bytes.0);
+    slots.read(slot, SEGMENT_BYTES, buffer).map_err(|source| Damage::Unreadable { slot, source })?;
+    if buffer.len() < SEGMENT_BYTES {
+        return Err(Damage::Lost { slot, at: buffer.len() });
     }
     Ok(Segment { slot, head, bytes })
 }
@@ -273,14 +282,18 @@ fn apply_segment(
     segment: &Segment,
     log: &Log,
     loaded: &mut Loaded,
-    apply: Apply<'_>,
+    replay: &mut impl Replay,
 ) -> Result<(usize, bool), Damage> {
     let refused = |source| Damage::Refused { slot: segment.slot, source };
+    let (first, segment_bytes) = (loaded.first, SEGMENT_BYTES as u64);
+    let bytes_until = |number: u64, at: usize| (number - first) * segment_bytes + at as u64;
+    let total_bytes = bytes_until(loaded.newest.segment, loaded.end);
+    let progress = |at| ReplayProgress { done_bytes: bytes_until(segment.head.segment, at), total_bytes };
+    let offset_of = |rest: &[u8]| rest.as_ptr().addr() - segment.bytes.0.as_ptr().addr();
     let mut batches = segment.batches();
     // The first segment may have the end of an epoch that has gone. It counts as the oldest one that can be told.
     loaded.filled.push(0);
     let oldest = loaded.said.epoch.saturating_sub(EPOCHS_MAX - 3);
-    let mut gathered = Vec::new();
     for (at, head, mut entries) in &mut batches {
         let number = head.epoch.max(oldest);
         let is_in_order = loaded.epochs.last().is_none_or(|last| last.number <= number);
@@ -289,25 +302,23 @@ fn apply_segment(
         }
         if loaded.epochs.last().is_none_or(|last| last.number != number) {
             // Whoever applies entries learns their epoch from the log.
-            apply(&gathered).map_err(refused)?;
-            gathered.clear();
+            replay.apply(&segment.bytes, progress(at)).map_err(refused)?;
             let begun_at = Instant::from_nanos(head.latest);
             loaded.epochs.push(Epoch { number, segment: segment.head.segment, begun_at });
         }
         log.replay(number);
         loaded.filled.iter_mut().last().into_iter().for_each(|filled| *filled += entries.len());
         while !entries.is_empty() {
-            if GATHERED_MAX <= gathered.len() {
-                apply(&gathered).map_err(refused)?;
-                gathered.clear();
-            }
-            match Entry::decode(&mut entries) {
-                Ok(entry) => gathered.extend(entry),
-                Err(source) => return Err(Damage::Undecodable { slot: segment.slot, source }),
+            let start = offset_of(entries);
+            let entry = Entry::decode(&mut entries)
+                .map_err(|source| Damage::Undecodable { slot: segment.slot, source })?;
+            let end = offset_of(entries);
+            if entry.as_ref().is_some_and(|entry| replay.add(entry, start..end)) {
+                replay.apply(&segment.bytes, progress(end)).map_err(refused)?;
             }
         }
     }
-    apply(&gathered).map_err(refused)?;
+    replay.apply(&segment.bytes, progress(batches.at)).map_err(refused)?;
     Ok((batches.at, batches.is_over))
 }
 
@@ -376,7 +387,7 @@ impl Catalogue {
         // The oldest segment so far that was begun and holds nothing. What is gone before it is missed.
         let mut oldest_begun = None;
         while let Some((number, (slot, head))) = self.segments.pop_last() {
-            let segment = read_segment(slots, (slot, head), Vec::new())?;
+            let segment = read_segment(slots, (slot, head), SegmentBytes::default())?;
             let mut batches = segment.batches();
             let last = batches.by_ref().last();
             let end = batches.at;

@@ -21,14 +21,16 @@ mod salvage;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod window;
 mod writer;
 
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
-pub use load::{Apply, Damage, Loaded, ReplayError, Slots, load, read_cluster_entry, slot_name};
+pub use load::{Damage, Loaded, ReplayError, Slots, load, load_windows, read_cluster_entry, slot_name};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use salvage::{Salvaged, salvage};
+pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
 pub use writer::{Outcome, Task, Times, Writer};
 
 use crate::ids::RequestKey;

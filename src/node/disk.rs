@@ -6,13 +6,18 @@
 use super::Node;
 use super::persisted_state::PersistedState;
 use crate::ids::RequestKey;
-use crate::log::{Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, load};
+use crate::log::{
+    Damage, Entry, Log, Outcome, Replay, ReplayError, ReplayProgress, SEGMENT_BYTES, SegmentBytes, Slots,
+    Task, Times, Writer, load_windows,
+};
 use crate::outbox::Outbox;
-pub use crate::replica::restore::Hands;
+use crate::replica::restore::Restorer;
+pub use crate::replica::restore::{Executor, Inline, ReplayTask};
 use crate::requests::shared::reply_cache::Progress;
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use violet_client::{Format, Status};
 
@@ -43,16 +48,16 @@ pub struct DiskPlane {
 }
 
 /// What a start of a node needs beside its log.
-#[derive(Clone, Copy, Debug)]
-pub struct Start {
+#[derive(Clone, Copy)]
+pub struct Start<'a> {
     /// The name of a log that does not exist yet.
     pub id: u64,
     /// The moment.
     pub now: Instant,
     /// What was written is safe after so long, and one sync.
     pub flush_after: Duration,
-    /// Who applies what was read.
-    pub hands: Hands,
+    /// The threads that replay the log.
+    pub executor: &'a dyn Executor,
 }
 
 /// What was found when a node started.
@@ -93,6 +98,26 @@ impl Requests {
     }
 }
 
+/// Everything that is rebuilt from the log.
+struct Recovery<'a> {
+    requests: Requests,
+    persisted: PersistedState,
+    restorer: Restorer<'a>,
+}
+
+impl Replay for Recovery<'_> {
+    #[inline]
+    fn add(&mut self, entry: &Entry<'_>, bytes: Range<usize>) -> bool {
+        self.requests.note(entry);
+        self.persisted.learn(entry);
+        self.restorer.add(entry, bytes)
+    }
+
+    fn apply(&mut self, segment: &SegmentBytes, progress: ReplayProgress) -> Result<(), ReplayError> {
+        self.restorer.apply(segment, progress)
+    }
+}
+
 impl DiskPlane {
     /// Restores the node from its log, which is in these slots.
     ///
@@ -102,20 +127,17 @@ impl DiskPlane {
         node: Arc<Node>,
         log: Arc<Log>,
         slots: &mut dyn Slots,
-        Start { id, now, flush_after, hands }: Start,
+        Start { id, now, flush_after, executor }: Start<'_>,
     ) -> Result<Self, Damage> {
         let window = node.roles.shared.settings.reply_window();
         let most = node.roles.shared.reply_cache().replayed_records_max();
-        let mut requests = Requests { window, most, latest: 0, known: VecDeque::new() };
+        let requests = Requests { window, most, latest: 0, known: VecDeque::new() };
         let view = node.view();
-        let mut persisted = PersistedState::default();
-        let loaded = load(slots, &log, &mut |entries| {
-            for entry in entries {
-                requests.note(entry);
-                persisted.learn(entry);
-            }
-            node.replica.restore(entries, &view, hands)
-        })?;
+        let restorer = Restorer::new(&node.replica, &view, &log, executor);
+        let mut recovery = Recovery { requests, persisted: PersistedState::default(), restorer };
+        let loaded = load_windows(slots, &log, &mut recovery)?;
+        let Recovery { requests, mut persisted, restorer } = recovery;
+        restorer.finish();
         for (time, request, progress) in requests.known {
             // If one does not fit, the cache reports itself as incomplete.
             let _ = node.roles.shared.reply_cache().record(
@@ -239,11 +261,12 @@ impl DiskPlane {
 
 #[cfg(test)]
 mod tests {
+    mod replay;
+
     use super::*;
     use crate::config::Config;
     use crate::control::Control;
     use crate::ids::Version;
-    use crate::log::ReplayError;
     use crate::metrics::Metrics;
     use crate::node::Boot;
     use crate::peer::greeting::Accord;
@@ -271,8 +294,7 @@ mod tests {
             huge_pages: false,
         };
         let node = Control::start(config, &boot, Arc::new(Metrics::default())).node;
-        let hands = Hands { count: 3, work: |pieces, piece| (0..pieces).rev().for_each(piece) };
-        let start = Start { id: 1, now, flush_after: Duration::from_millis(1), hands };
+        let start = Start { id: 1, now, flush_after: Duration::from_millis(1), executor: &Inline(3) };
         let plane = DiskPlane::open(Arc::clone(&node), log, disk, start)?;
         Ok((node, plane))
     }

@@ -1,104 +1,208 @@
 //! Parallel log replay into the storage engine.
 //!
-//! Invariant: each shard replays its entries in log order, so after each batch the engine holds no more than it did.
-//! Shards replay in parallel if the shell has threads to spare.
+//! The entries of a window are bucketed by partition with a stable counting sort, so that each index and digest is
+//! visited once per window. Each thread applies the buckets of its own shards.
+//!
+//! Invariant: each partition replays its entries in log order, so after each window the engine holds what sequential
+//! replay would. See "Replay" in docs/internals/log.md.
 
 use super::Replica;
 use crate::cluster::ClusterView;
 use crate::cluster::placement::key_hash;
 use crate::ids::Version;
-use crate::log::{Entry, ReplayError};
-use crate::storage::Record;
+use crate::log::{Entry, Log, Replay, ReplayError, ReplayProgress, SegmentBytes};
+use crate::storage::Logged;
 use crate::storage::digest::ALL_LEAVES;
-use std::sync::OnceLock;
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// No version is later.
 const LATEST: Version = Version { time: u64::MAX, writer: u64::MAX };
+/// Covers a segment of 100-byte values, with 1 MiB of references.
+const WINDOW_ENTRIES_MAX: usize = 65_536;
+/// The window of a full node, which bounds how far reordering can overshoot the memory limit.
+const WINDOW_BYTES_MIN: usize = 256 << 10;
+/// The log buffer is idle during replay. The window and the pre-sized indexes each borrow one part in this many.
+const LOG_BUFFER_SHARE: usize = 4;
+/// Records from which the final count is extrapolated.
+const SAMPLE_RECORDS_MIN: usize = 4_096;
+
+/// Applies one part of a window, given the part's number.
+pub type ReplayTask = Arc<dyn Fn(usize) + Send + Sync>;
 
 /// A fork-join executor supplied by the shell.
-#[derive(Clone, Copy, Debug)]
-pub struct Hands {
-    /// The preferred number of tasks.
-    pub count: usize,
-    /// Runs all tasks, in parallel or in sequence, and waits for them.
-    pub work: fn(usize, &(dyn Fn(usize) + Sync)),
+pub trait Executor {
+    /// The number of parts in a task; at least 1.
+    fn parts(&self) -> usize;
+
+    /// Runs all parts, in parallel or in sequence, and waits for them.
+    fn run(&self, task: &ReplayTask);
 }
 
-impl Hands {
-    /// Runs everything on the calling thread.
-    pub const ONE: Self = Self { count: 1, work: |_, piece| piece(0) };
+/// Runs this many parts on the calling thread, the last one first.
+#[derive(Clone, Copy, Debug)]
+pub struct Inline(pub usize);
+
+impl Executor for Inline {
+    fn parts(&self) -> usize {
+        self.0
+    }
+
+    fn run(&self, task: &ReplayTask) {
+        (0..self.0).rev().for_each(|part| task(part));
+    }
+}
+
+/// Replays a log into a replica. Call [`Restorer::finish`] at the end.
+pub struct Restorer<'a> {
+    replica: &'a Arc<Replica>,
+    view: &'a ClusterView,
+    executor: &'a dyn Executor,
+    /// The partitions of each shard.
+    shards: Vec<Vec<u16>>,
+    /// In log order.
+    window: Vec<Logged>,
+    window_entries_max: usize,
+    /// Bytes of entries that the window can still take.
+    window_room_bytes: usize,
+    /// The window ends with a `Forgotten` entry of another partition count: its `partitions_log2` and partition.
+    forgotten: Option<(u8, u16)>,
+    /// The memory for pre-sized indexes, until it is used.
+    presize_bytes: Option<usize>,
+}
+
+impl<'a> Restorer<'a> {
+    /// A restorer for an empty replica.
+    #[must_use]
+    pub fn new(
+        replica: &'a Arc<Replica>,
+        view: &'a ClusterView,
+        log: &Log,
+        executor: &'a dyn Executor,
+    ) -> Self {
+        let mut shards: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
+        for partition in 0..view.partitions() {
+            shards.entry(replica.engine.shard_of(partition)).or_default().push(partition);
+        }
+        let spare_bytes = log.limit_bytes() / LOG_BUFFER_SHARE;
+        Self {
+            replica,
+            view,
+            executor,
+            shards: shards.into_values().collect(),
+            window: Vec::new(),
+            // Sorting needs a second copy.
+            window_entries_max: (spare_bytes / (2 * size_of::<Logged>())).min(WINDOW_ENTRIES_MAX),
+            window_room_bytes: WINDOW_BYTES_MIN,
+            forgotten: None,
+            presize_bytes: Some(spare_bytes),
+        }
+    }
+
+    /// Returns the memory that only replay needed.
+    pub fn finish(self) {
+        self.replica.engine.finish_replay();
+    }
+
+    /// Empties the window. Returns its entries sorted stably by shard and partition, and the range of each shard.
+    fn take_sorted(&mut self) -> (Vec<Logged>, Vec<Range<usize>>) {
+        let mut cursors = vec![0_u32; usize::from(self.view.partitions())];
+        self.window.iter().for_each(|logged| cursors[usize::from(logged.partition)] += 1);
+        let (mut ranges, mut end) = (Vec::new(), 0);
+        for partitions in &self.shards {
+            let start = end;
+            for partition in partitions {
+                let count = std::mem::replace(&mut cursors[usize::from(*partition)], end);
+                end += count;
+            }
+            ranges.push(start as usize..end as usize);
+        }
+        let mut sorted = vec![Logged::default(); self.window.len()];
+        for logged in self.window.drain(..) {
+            let cursor = &mut cursors[usize::from(logged.partition)];
+            sorted[*cursor as usize] = logged;
+            *cursor += 1;
+        }
+        (sorted, ranges)
+    }
+
+    /// Returns `false` if the operating system has no memory.
+    fn apply_buckets(&mut self, segment: &SegmentBytes) -> bool {
+        let ((sorted, ranges), parts) = (self.take_sorted(), self.executor.parts());
+        let has_failed = Arc::new(AtomicBool::new(false));
+        let (replica, segment, failed) = (Arc::clone(self.replica), segment.clone(), Arc::clone(&has_failed));
+        let task: ReplayTask = Arc::new(move |part| {
+            let mut own = ranges.iter().skip(part).step_by(parts);
+            if !own.all(|range| replica.engine.replay_shard(&segment, &sorted[range.clone()])) {
+                failed.store(true, Ordering::Release);
+            }
+        });
+        self.executor.run(&task);
+        !has_failed.load(Ordering::Acquire)
+    }
+
+    /// Sizes the indexes, once, and the next window.
+    fn plan(&mut self, ReplayProgress { done_bytes, total_bytes }: ReplayProgress) {
+        let engine = &self.replica.engine;
+        let usage = engine.usage();
+        let records = usage.keys + usage.tombstones;
+        if let Some(bytes_max) = self.presize_bytes.take_if(|_| SAMPLE_RECORDS_MIN <= records) {
+            let in_log = records as u128 * u128::from(total_bytes) / u128::from(done_bytes);
+            let in_memory = engine.capacity_bytes() / (usage.live_bytes / records);
+            engine.presize(in_log.min(in_memory as u128) as usize, bytes_max);
+        }
+        // A write may be applied before the delete that made room for it, so the whole window must fit the free memory.
+        // A record takes less than twice the bytes of its entry.
+        let free_bytes = engine.capacity_bytes().saturating_sub(usage.live_bytes);
+        self.window_room_bytes = (free_bytes / 2).max(WINDOW_BYTES_MIN);
+    }
+}
+
+impl Replay for Restorer<'_> {
+    #[inline]
+    fn add(&mut self, entry: &Entry<'_>, bytes: Range<usize>) -> bool {
+        let partition = match *entry {
+            Entry::Record { ref key, .. } | Entry::Gone { ref key } => self.view.partition_of(key.as_bytes()),
+            Entry::Forgotten { partitions_log2, partition }
+                if self.view.partitions() == 1 << partitions_log2 =>
+            {
+                partition
+            }
+            // It belongs to no single bucket, so it is applied after all of them.
+            Entry::Forgotten { partitions_log2, partition } => {
+                self.forgotten = Some((partitions_log2, partition));
+                return true;
+            }
+            Entry::Done { .. } | Entry::Cluster { .. } => return false,
+        };
+        self.window.push(Logged {
+            at: bytes.start as u32,
+            bytes: bytes.len().try_into().unwrap_or(u16::MAX),
+            partition,
+        });
+        self.window_room_bytes = self.window_room_bytes.saturating_sub(bytes.len());
+        self.window_room_bytes == 0 || self.window_entries_max <= self.window.len()
+    }
+
+    fn apply(&mut self, segment: &SegmentBytes, progress: ReplayProgress) -> Result<(), ReplayError> {
+        let is_allocated = self.window.is_empty() || self.apply_buckets(segment);
+        if let Some((partitions_log2, partition)) = self.forgotten.take() {
+            self.replica.restore_forgotten(self.view, partitions_log2, partition);
+        }
+        if !self.replica.engine.replay_fits() {
+            return Err(ReplayError::MemoryLimit);
+        }
+        if !is_allocated {
+            return Err(ReplayError::Allocation);
+        }
+        self.plan(progress);
+        Ok(())
+    }
 }
 
 impl Replica {
-    /// Applies entries of the log that is being read.
-    ///
-    /// # Errors
-    /// There is no memory for them.
-    pub fn restore(
-        &self,
-        entries: &[Entry<'_>],
-        view: &ClusterView,
-        hands: Hands,
-    ) -> Result<(), ReplayError> {
-        // The number of partitions may have been another one by then: such an entry has its place among those of all partitions.
-        let is_for_all = |entry: &Entry<'_>| matches!(*entry, Entry::Forgotten { partitions_log2, .. } if !has_so_many(view, partitions_log2));
-        let failure = OnceLock::new();
-        for entries in entries.split_inclusive(is_for_all) {
-            (hands.work)(hands.count, &|piece| {
-                if let Err(why) = self.restore_piece(entries, view, (piece, hands.count)) {
-                    failure.get_or_init(|| why);
-                }
-            });
-            if let Some(Entry::Forgotten { partitions_log2, partition }) =
-                entries.last().filter(|entry| is_for_all(entry))
-            {
-                self.restore_forgotten(view, *partitions_log2, *partition);
-            }
-        }
-        if !self.engine.replay_fits() {
-            return Err(ReplayError::MemoryLimit);
-        }
-        failure.into_inner().map_or(Ok(()), Err)
-    }
-
-    /// Applies the entries of the shards that belong to this piece.
-    fn restore_piece(
-        &self,
-        entries: &[Entry<'_>],
-        view: &ClusterView,
-        (piece, pieces): (usize, usize),
-    ) -> Result<(), ReplayError> {
-        for entry in entries {
-            let partition = match *entry {
-                Entry::Record { key, .. } | Entry::Gone { key } => view.partition_of(key.as_bytes()),
-                Entry::Forgotten { partitions_log2, partition } if has_so_many(view, partitions_log2) => {
-                    partition
-                }
-                Entry::Forgotten { .. } | Entry::Done { .. } | Entry::Cluster { .. } => continue,
-            };
-            if self.engine.shard_of(partition) % pieces == piece {
-                self.restore_one(partition, entry)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn restore_one(&self, partition: u16, entry: &Entry<'_>) -> Result<(), ReplayError> {
-        match *entry {
-            Entry::Record { key, version, value, is_set, request } => {
-                let record = Record { version, value, is_set, request };
-                if !self.engine.replay(partition, &key, &record) {
-                    return Err(ReplayError::Allocation);
-                }
-            }
-            Entry::Gone { key } => self.engine.undo(partition, &key, LATEST),
-            Entry::Forgotten { .. } => self.engine.forget_partition(partition),
-            Entry::Done { .. } | Entry::Cluster { .. } => {}
-        }
-        Ok(())
-    }
-
     /// Drops a partition of another partition count. Only the partitions that overlap its hash range are scanned.
     fn restore_forgotten(&self, view: &ClusterView, partitions_log2: u8, partition: u16) {
         let count = u64::from(view.partitions());
@@ -120,8 +224,4 @@ impl Replica {
     pub fn restore_wiped(&self, time: u64) {
         self.wipe_floor.fetch_max(time, Ordering::AcqRel);
     }
-}
-
-fn has_so_many(view: &ClusterView, partitions_log2: u8) -> bool {
-    view.partitions() == 1 << partitions_log2
 }

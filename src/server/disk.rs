@@ -7,6 +7,7 @@
 //! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
 
 mod inventory;
+mod replay_threads;
 
 use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
@@ -15,10 +16,11 @@ use super::logging::stderr;
 use super::spawn;
 use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
 use crate::node::Node;
-use crate::node::disk::{DiskPlane, Hands, Restored, Start};
+use crate::node::disk::{DiskPlane, Restored, Start};
 use crate::time::{Duration, Instant};
 use crossbeam_utils::sync::{Parker, Unparker};
 use inventory::{Inventory, Loss};
+use replay_threads::ReplayThreads;
 use rustix::fs::{Access, FallocateFlags, access, fallocate};
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -26,7 +28,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::{Builder, JoinHandle};
+use std::thread::JoinHandle;
 use violet_cli_support::text::shown;
 
 /// How long entries are batched before a write, normally and under load. Under load they are written while still in
@@ -36,8 +38,6 @@ const WRITE_SOON: Duration = Duration::from_millis(1);
 const MANY_BYTES: usize = 64 * 1024;
 /// Buffer size of a log that is written without a node.
 const LOG_BYTES: usize = 32 << 20;
-/// Most replay threads; a single thread reads for all of them.
-const REPLAY_THREADS_MAX: usize = 4;
 /// Longest wait for the disk when the node ends.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(10);
 /// How often the files are looked up by path.
@@ -273,8 +273,10 @@ impl Disk {
         let mut directory = Directory::open(path)?;
         let fail = |error| DataError::io(path, error);
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
-        let begin = Start { id: seed, now: clock.now(), flush_after, hands: hands() };
+        let threads = ReplayThreads::start(super::cores());
+        let begin = Start { id: seed, now: clock.now(), flush_after, executor: &threads };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), &mut directory.files, begin);
+        drop(threads);
         let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
         directory.adopt_slots().map_err(fail)?;
         while !plane.may_serve() {
@@ -329,22 +331,6 @@ impl Disk {
         self.waker.unpark();
         super::join(self.thread);
     }
-}
-
-/// One replay thread per core, each for a share of the partitions.
-fn hands() -> Hands {
-    let work = |pieces: usize, piece: &(dyn Fn(usize) + Sync)| {
-        std::thread::scope(|scope| {
-            for other in 1..pieces {
-                // Where the system refuses a thread, this one does its part, too.
-                if Builder::new().spawn_scoped(scope, move || piece(other)).is_err() {
-                    piece(other);
-                }
-            }
-            piece(0);
-        });
-    };
-    Hands { count: super::cores().min(REPLAY_THREADS_MAX), work }
 }
 
 /// The state of the disk thread.

@@ -8,6 +8,7 @@ pub mod ram;
 pub mod siblings;
 
 use crate::ids::{RequestKey, Version};
+use crate::log::SegmentBytes;
 use digest::Digest;
 use siblings::Siblings;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -124,6 +125,17 @@ pub struct Scan {
     pub with_values: bool,
 }
 
+/// A reference to a log entry, for [`Engine::replay_shard`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Logged {
+    /// Its offset in the segment.
+    pub at: u32,
+    /// Its length, saturated. Only prefetching uses it.
+    pub bytes: u16,
+    /// The partition that it changes.
+    pub partition: u16,
+}
+
 /// Receives a key, its metadata and its value; returns whether the scan continues.
 pub type Visitor<'a> = &'a mut dyn FnMut(&Key, &Meta, &[u8]) -> bool;
 
@@ -224,9 +236,16 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Returns where to continue, or `None` at the end.
     fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor>;
 
-    /// Log replay: stores a record in place of whatever is there, ignoring the memory limit. `false` if the operating
-    /// system has no memory. Call [`replay_fits`](Self::replay_fits) after each batch of entries.
-    fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool;
+    /// Log replay: applies entries of one shard in the given order, under one lock, ignoring versions and the memory limit.
+    /// `false` if the operating system has no memory. Call [`replay_fits`](Self::replay_fits) after each window.
+    fn replay_shard(&self, segment: &SegmentBytes, entries: &[Logged]) -> bool;
+
+    /// Log replay: grows the indexes of the non-empty partitions for this many records in total, to at most `bytes_max`
+    /// in total. They do not shrink until [`finish_replay`](Self::finish_replay).
+    fn presize(&self, records: usize, bytes_max: usize);
+
+    /// Shrinks the indexes that [`presize`](Self::presize) made too large.
+    fn finish_replay(&self);
 
     /// Whether the replayed records fit the memory limit. They always do if an engine with the same limit wrote the log,
     /// whatever its shard count.

@@ -6,7 +6,7 @@ use crate::cluster::placement::key_hash;
 use crate::ids::Version;
 use crate::log::{Damage, Entry, Log, Task, load};
 use crate::node::Node;
-use crate::node::disk::{DiskPlane, Hands, Start};
+use crate::node::disk::{DiskPlane, Inline, Start};
 use crate::sim::disk::Disk;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use violet_client::Key;
 /// Memory for what waits for the disk.
 pub(super) const LOG_BYTES: usize = 4 << 20;
 /// Partitions are restored in an order that is not the log's.
-pub(super) const HANDS: Hands = Hands { count: 2, work: |pieces, piece| (0..pieces).rev().for_each(piece) };
+pub(super) const EXECUTOR: Inline = Inline(2);
 /// How often the thread looks for something to do, as in the server.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// What a write and a sync take.

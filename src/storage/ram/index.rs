@@ -125,7 +125,17 @@ impl Index {
     /// An empty index that this many entries fill at most half.
     pub(super) fn sized_for(entries: usize) -> Self {
         let buckets = (2 * entries).div_ceil(BUCKET_ENTRIES).next_power_of_two();
-        Self { buckets: vec![Bucket::default(); buckets].into(), len: 0 }
+        Self::of_bytes(buckets * size_of::<Bucket>())
+    }
+
+    /// The size of the smallest index that holds this many entries; a power of two.
+    pub(super) fn bytes_for(entries: usize) -> usize {
+        (8 * entries).div_ceil(7 * BUCKET_ENTRIES).next_power_of_two() * size_of::<Bucket>()
+    }
+
+    /// An empty index of this size, which must be a power of two.
+    pub(super) fn of_bytes(bytes: usize) -> Self {
+        Self { buckets: vec![Bucket::default(); bytes / size_of::<Bucket>()].into(), len: 0 }
     }
 
     fn positions(&self) -> usize {

@@ -4,7 +4,7 @@
 //! dropped alone. Reads and writes copy under the shard's lock. All shards draw on one memory pool.
 //!
 //! Log replay always fits. A record's cost depends only on its length, and the total cost never exceeds
-//! [`Chunks::count_max`] chunks. At every log position, replay holds a subset of the original records. It checks only
+//! [`Chunks::count_max`] chunks. After every window, replay holds a subset of the original records. It checks only
 //! their cost, because indexes and partly filled pages depend on history and on the shard count.
 //!
 //! There is no eviction: at the limit, new keys are refused.
@@ -15,6 +15,7 @@ mod partition;
 mod pool;
 mod prefetch;
 mod promises;
+mod replay;
 mod shard;
 mod slabs;
 mod tombstone_index;
@@ -22,10 +23,10 @@ mod tombstone_index;
 use super::chunks::Chunks;
 use super::digest::Digest;
 use super::{
-    Change, Cursor, Engine, Meta, PartitionSize, Precondition, Record, Scan, Usage, Visitor, Written,
+    Change, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Usage, Visitor, Written,
 };
 use crate::ids::{RequestKey, Version};
-use crate::log::Log;
+use crate::log::{Log, SegmentBytes};
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
@@ -298,9 +299,16 @@ impl Engine for Ram {
         shard.lock().compact(slot, epoch, cursor)
     }
 
-    fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool {
-        let (shard, place) = self.locate(partition, key);
-        shard.lock().replace(place, key, record, Limit::Replay) != Written::NoSpace
+    fn replay_shard(&self, segment: &SegmentBytes, entries: &[Logged]) -> bool {
+        self.replay_in_groups(segment, entries)
+    }
+
+    fn presize(&self, records: usize, bytes_max: usize) {
+        self.presize_indexes(records, bytes_max);
+    }
+
+    fn finish_replay(&self) {
+        self.shards.iter().for_each(|shard| shard.lock().end_presizing());
     }
 
     fn replay_fits(&self) -> bool {

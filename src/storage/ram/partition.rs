@@ -32,6 +32,8 @@ pub(super) struct Partition {
     /// The cost of its records.
     record_bytes: usize,
     rehashes: u32,
+    /// Replay has sized the index for records to come, so it must not shrink.
+    is_presized: bool,
 }
 
 impl Partition {
@@ -126,7 +128,7 @@ impl Partition {
     pub(super) fn shrink(&mut self, slabs: &Slabs, hasher: &KeyHasher) {
         if self.is_empty() {
             (self.index, self.digest) = (Index::default(), None);
-        } else if self.index.is_sparse() {
+        } else if self.index.is_sparse() && !self.is_presized {
             self.rehash(slabs, hasher);
         }
         self.tombstones.take_if(|tombstones| tombstones.len() == 0);
@@ -142,9 +144,29 @@ impl Partition {
         }
     }
 
+    /// Grows the index for this many records, to at most `bytes_max`.
+    pub(super) fn presize(&mut self, records: usize, bytes_max: usize, slabs: &Slabs, hasher: &KeyHasher) {
+        let bytes = Index::bytes_for(records).min(1 << bytes_max.max(1).ilog2());
+        if self.index.held_bytes() < bytes {
+            self.is_presized = true;
+            self.move_to(Index::of_bytes(bytes), slabs, hasher);
+        }
+    }
+
+    /// Gives a pre-sized index the size that it would have reached by growing.
+    pub(super) fn end_presizing(&mut self, slabs: &Slabs, hasher: &KeyHasher) {
+        let bytes = Index::bytes_for(self.index.len());
+        if std::mem::take(&mut self.is_presized) && bytes < self.index.held_bytes() {
+            self.move_to(Index::of_bytes(bytes), slabs, hasher);
+        }
+    }
+
     #[cold]
     fn rehash(&mut self, slabs: &Slabs, hasher: &KeyHasher) {
-        let resized = Index::sized_for(self.index.len());
+        self.move_to(Index::sized_for(self.index.len()), slabs, hasher);
+    }
+
+    fn move_to(&mut self, resized: Index, slabs: &Slabs, hasher: &KeyHasher) {
         let old = std::mem::replace(&mut self.index, resized);
         let mut ahead = old.heads();
         // A key ends within two cache lines.

@@ -233,6 +233,22 @@ impl Shard {
         true
     }
 
+    /// [Pre-sizes](Partition::presize) the index of each non-empty partition.
+    pub(super) fn presize(&mut self, records: usize, bytes_max: usize) {
+        for slot in self.held().collect::<Vec<_>>() {
+            self.change(slot, |partition, slabs, hasher| {
+                partition.presize(records, bytes_max, slabs, hasher)
+            });
+        }
+    }
+
+    /// See [`Partition::end_presizing`].
+    pub(super) fn end_presizing(&mut self) {
+        for slot in 0..self.partitions.len() {
+            self.change(slot, Partition::end_presizing);
+        }
+    }
+
     /// See [`Slabs::evacuate`].
     pub(super) fn evacuate(&mut self, chunks: usize, pages_max: usize) {
         self.slabs.evacuate(chunks, pages_max);

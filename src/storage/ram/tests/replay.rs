@@ -4,6 +4,14 @@ use super::*;
 
 const MEMORY_BYTES: usize = 64 << 20;
 
+impl Ram {
+    /// Replays one record without a log.
+    pub(super) fn replay(&self, partition: u16, key: &Key, record: &Record<'_>) -> bool {
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().replace(place, key, record, Limit::Replay) != Written::NoSpace
+    }
+}
+
 fn replayed(workers: usize, lengths: &[usize]) -> Ram {
     let chunks = Chunks::new(Arc::new(Budget::new(MEMORY_BYTES)), 0, true);
     let (engine, bytes) = (Ram::with_workers(chunks, 2, None, workers), [1; 10_000]);
@@ -41,6 +49,23 @@ fn records_that_filled_every_block_of_release_5895255_fit_and_can_be_deleted() {
     (0..8).for_each(|_| engine.sweep(0));
     assert!(engine.usage().held_bytes < MEMORY_BYTES);
     assert_ne!(put(&engine, count as u32, 4, b"new"), Written::NoSpace);
+}
+
+#[test]
+fn presizing_is_bounded_and_leaves_no_trace() {
+    let engine = replayed(2, &[10; 5_000]);
+    let before = engine.usage();
+    engine.presize(1 << 40, 1 << 20);
+    let record =
+        Record { version: at(1), value: Some(Value { bytes: &[1; 10], version: 0 }), ..Record::default() };
+    for number in 0..5_000 {
+        engine.undo(partition_of(number), &key(number), at(1));
+        assert!(engine.replay(partition_of(number), &key(number), &record));
+    }
+    let extra_bytes = engine.usage().live_bytes - before.live_bytes;
+    assert!((1 << 18..=1 << 20).contains(&extra_bytes), "{extra_bytes}");
+    engine.finish_replay();
+    assert_eq!(engine.usage(), before);
 }
 
 #[test]
