@@ -48,7 +48,6 @@ pub struct DiskPlane {
 }
 
 /// What a start of a node needs beside its log.
-#[derive(Clone, Copy)]
 pub struct Start<'a> {
     /// The name of a log that does not exist yet.
     pub id: u64,
@@ -58,6 +57,8 @@ pub struct Start<'a> {
     pub flush_after: Duration,
     /// The threads that replay the log.
     pub executor: &'a dyn Executor,
+    /// Called after each window of the replay.
+    pub on_progress: &'a mut dyn FnMut(ReplayProgress),
 }
 
 /// What was found when a node started.
@@ -103,6 +104,7 @@ struct Recovery<'a> {
     requests: Requests,
     persisted: PersistedState,
     restorer: Restorer<'a>,
+    on_progress: &'a mut dyn FnMut(ReplayProgress),
 }
 
 impl Replay for Recovery<'_> {
@@ -114,7 +116,9 @@ impl Replay for Recovery<'_> {
     }
 
     fn apply(&mut self, segment: &SegmentBytes, progress: ReplayProgress) -> Result<(), ReplayError> {
-        self.restorer.apply(segment, progress)
+        self.restorer.apply(segment, progress)?;
+        (self.on_progress)(progress);
+        Ok(())
     }
 }
 
@@ -127,16 +131,16 @@ impl DiskPlane {
         node: Arc<Node>,
         log: Arc<Log>,
         slots: &mut dyn Slots,
-        Start { id, now, flush_after, executor }: Start<'_>,
+        Start { id, now, flush_after, executor, on_progress }: Start<'_>,
     ) -> Result<Self, Damage> {
         let window = node.roles.shared.settings.reply_window();
         let most = node.roles.shared.reply_cache().replayed_records_max();
         let requests = Requests { window, most, latest: 0, known: VecDeque::new() };
         let view = node.view();
         let restorer = Restorer::new(&node.replica, &view, &log, executor);
-        let mut recovery = Recovery { requests, persisted: PersistedState::default(), restorer };
+        let mut recovery = Recovery { requests, persisted: PersistedState::default(), restorer, on_progress };
         let loaded = load_windows(slots, &log, &mut recovery)?;
-        let Recovery { requests, mut persisted, restorer } = recovery;
+        let Recovery { requests, mut persisted, restorer, .. } = recovery;
         restorer.finish();
         for (time, request, progress) in requests.known {
             // If one does not fit, the cache reports itself as incomplete.
@@ -294,7 +298,13 @@ mod tests {
             huge_pages: false,
         };
         let node = Control::start(config, &boot, Arc::new(Metrics::default())).node;
-        let start = Start { id: 1, now, flush_after: Duration::from_millis(1), executor: &Inline(3) };
+        let start = Start {
+            id: 1,
+            now,
+            flush_after: Duration::from_millis(1),
+            executor: &Inline(3),
+            on_progress: &mut drop,
+        };
         let plane = DiskPlane::open(Arc::clone(&node), log, disk, start)?;
         Ok((node, plane))
     }

@@ -7,6 +7,7 @@
 //! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
 
 mod inventory;
+mod progress;
 mod replay_threads;
 
 use super::clock::Clock;
@@ -20,6 +21,7 @@ use crate::node::disk::{DiskPlane, Restored, Start};
 use crate::time::{Duration, Instant};
 use crossbeam_utils::sync::{Parker, Unparker};
 use inventory::{Inventory, Loss};
+use progress::ProgressLines;
 use replay_threads::ReplayThreads;
 use rustix::fs::{Access, FallocateFlags, access, fallocate};
 use rustix::io::Errno;
@@ -274,7 +276,10 @@ impl Disk {
         let fail = |error| DataError::io(path, error);
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
         let threads = ReplayThreads::start(super::cores());
-        let begin = Start { id: seed, now: clock.now(), flush_after, executor: &threads };
+        let mut lines = ProgressLines::new(clock.now());
+        let on_progress =
+            &mut |progress| lines.line(clock.now(), progress).into_iter().for_each(stderr::write);
+        let begin = Start { id: seed, now: clock.now(), flush_after, executor: &threads, on_progress };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), &mut directory.files, begin);
         drop(threads);
         let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;

@@ -95,7 +95,13 @@ impl Host {
         let mut keeper = None;
         if let Some(log) = boot.log {
             let flush_after = Duration::from_millis(self.plan.config.flush_ms);
-            let begin = Start { id: boot.seed, now: boot.now, flush_after, executor: &keeper::EXECUTOR };
+            let begin = Start {
+                id: boot.seed,
+                now: boot.now,
+                flush_after,
+                executor: &keeper::EXECUTOR,
+                on_progress: &mut drop,
+            };
             keeper = Keeper::start(&node, log, &mut self.disk, begin, Thread::new(now));
             if keeper.is_none() {
                 // Its user reads that, and starts it again when there is room.
