@@ -5,7 +5,6 @@
 
 use super::Node;
 use super::persisted_state::PersistedState;
-use crate::ids::RequestKey;
 use crate::log::{
     Damage, Entry, Log, Outcome, Replay, ReplayError, ReplayProgress, SEGMENT_BYTES, SegmentBytes, Slots,
     Task, Times, Writer, load_windows,
@@ -13,10 +12,9 @@ use crate::log::{
 use crate::outbox::Outbox;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
-use crate::requests::shared::reply_cache::Progress;
+use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use violet_client::{Format, Status};
@@ -70,38 +68,9 @@ pub struct Restored {
     pub log_bytes: u64,
 }
 
-/// Requests that may be repeated, the oldest first: when they were made, and what their clients were told.
-struct Requests {
-    window: Duration,
-    /// As many as the node can remember.
-    most: usize,
-    latest: u64,
-    known: VecDeque<(u64, RequestKey, Progress)>,
-}
-
-impl Requests {
-    fn note(&mut self, entry: &Entry<'_>) {
-        let known = match *entry {
-            Entry::Record { version, request, .. } => (version.time, request, Progress::Replicated),
-            Entry::Done { request, time, status } => {
-                (time, request, Progress::Done(Status::from_code(status, Format::Protobuf)))
-            }
-            Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } => return,
-        };
-        self.latest = self.latest.max(known.0);
-        let oldest = self.latest.saturating_sub(self.window.as_nanos() as u64);
-        while self.known.front().is_some_and(|(time, ..)| *time < oldest) || self.most <= self.known.len() {
-            self.known.pop_front();
-        }
-        if known.1 != RequestKey(0) {
-            self.known.push_back(known);
-        }
-    }
-}
-
 /// Everything that is rebuilt from the log.
 struct Recovery<'a> {
-    requests: Requests,
+    requests: ReplayedRequests,
     persisted: PersistedState,
     restorer: Restorer<'a>,
     on_progress: &'a mut dyn FnMut(ReplayProgress),
@@ -110,7 +79,16 @@ struct Recovery<'a> {
 impl Replay for Recovery<'_> {
     #[inline]
     fn add(&mut self, entry: &Entry<'_>, bytes: Range<usize>) -> bool {
-        self.requests.note(entry);
+        match *entry {
+            Entry::Record { version, request, .. } => {
+                self.requests.push(Instant::from_nanos(version.time), request, Progress::Replicated);
+            }
+            Entry::Done { request, time, status } => {
+                let progress = Progress::Done(Status::from_code(status, Format::Protobuf));
+                self.requests.push(Instant::from_nanos(time), request, progress);
+            }
+            Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } => {}
+        }
         self.persisted.learn(entry);
         self.restorer.add(entry, bytes)
     }
@@ -134,22 +112,14 @@ impl DiskPlane {
         Start { id, now, flush_after, executor, on_progress }: Start<'_>,
     ) -> Result<Self, Damage> {
         let window = node.roles.shared.settings.reply_window();
-        let most = node.roles.shared.reply_cache().replayed_records_max();
-        let requests = Requests { window, most, latest: 0, known: VecDeque::new() };
+        let requests = ReplayedRequests::new(node.roles.shared.reply_cache());
         let view = node.view();
         let restorer = Restorer::new(&node.replica, &view, &log, executor);
         let mut recovery = Recovery { requests, persisted: PersistedState::default(), restorer, on_progress };
         let loaded = load_windows(slots, &log, &mut recovery)?;
         let Recovery { requests, mut persisted, restorer, .. } = recovery;
         restorer.finish();
-        for (time, request, progress) in requests.known {
-            // If one does not fit, the cache reports itself as incomplete.
-            let _ = node.roles.shared.reply_cache().record(
-                Instant::from_nanos(time).min(now),
-                request.into(),
-                progress,
-            );
-        }
+        requests.restore(node.roles.shared.reply_cache(), now);
         if let Some(loaded) = &loaded {
             // Otherwise nothing could be written before the clock is there.
             let latest = loaded.latest().max(loaded.wiped_at());
@@ -270,7 +240,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::control::Control;
-    use crate::ids::Version;
+    use crate::ids::{RequestKey, Version};
     use crate::metrics::Metrics;
     use crate::node::Boot;
     use crate::peer::greeting::Accord;

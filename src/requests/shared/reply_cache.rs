@@ -10,10 +10,13 @@
 //!
 //! Invariant: within the reply window, a recorded request is never admitted again.
 
+mod replayed;
 mod sessions;
 mod table;
 #[cfg(test)]
 mod tests;
+
+pub use replayed::ReplayedRequests;
 
 use crate::ids::RequestKey;
 use crate::storage::Budget;
@@ -41,8 +44,6 @@ const PACED_SIXTEENTHS: u32 = 11;
 /// Periodic expiry visits all shards in this many steps.
 const EXPIRY_STEPS: usize = 32;
 const EXPIRY_STEP_EVERY: Duration = Duration::from_millis(100);
-/// What a record occupies while the log is replayed.
-const REPLAYED_RECORD_BYTES: usize = 32;
 
 /// The identity of a mutation.
 #[derive(Clone, Copy, Debug)]
@@ -343,12 +344,6 @@ impl ReplyCache {
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.sessions.len()
-    }
-
-    /// How many of the log's newest records are restored at startup.
-    #[must_use]
-    pub fn replayed_records_max(&self) -> usize {
-        self.share_bytes / REPLAYED_RECORD_BYTES
     }
 
     fn slots_of(&self, bytes: usize) -> usize {

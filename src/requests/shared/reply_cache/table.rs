@@ -145,7 +145,7 @@ impl Table {
     }
 }
 
-fn encode(progress: Progress) -> u64 {
+pub(super) fn encode(progress: Progress) -> u64 {
     match progress {
         Progress::Running => 1,
         Progress::Asking => 2,
@@ -158,7 +158,7 @@ fn encode(progress: Progress) -> u64 {
     }
 }
 
-fn decode(record: u64) -> Progress {
+pub(super) fn decode(record: u64) -> Progress {
     match record & STATE_MASK {
         1 => Progress::Running,
         2 => Progress::Asking,

@@ -1,0 +1,126 @@
+//! The requests of the last reply window of a log, collected during replay.
+//!
+//! They enter the cache only after the records, which have priority for memory. Until then they are outside the budget,
+//! so each takes only 16 bytes, in small blocks that are freed while the cache fills.
+
+use super::table::{decode, encode};
+use super::{Progress, ReplyCache};
+use crate::ids::RequestKey;
+use crate::time::Instant;
+use std::collections::VecDeque;
+
+/// One request is restored per this many bytes of the cache's share. The queue thus takes at most 1/16 of the node's
+/// memory, which values never get.
+const SHARE_BYTES_PER_REQUEST: usize = 32;
+/// A block is 32 KiB.
+const BLOCK_REQUESTS: usize = 2_048;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+const _: () = assert!(2 * size_of::<Request>() == SHARE_BYTES_PER_REQUEST);
+
+/// A FIFO queue of requests, in log order.
+#[derive(Debug)]
+pub struct ReplayedRequests {
+    window_ms: u64,
+    len: usize,
+    len_max: usize,
+    /// The newest time so far. No queued request is more than two windows older.
+    latest_ms: u64,
+    /// None of them is empty.
+    blocks: VecDeque<VecDeque<Request>>,
+}
+
+/// The parts of a request that the cache uses.
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    hash: u64,
+    /// The low bits of its time, rounded up.
+    time_ms: u32,
+    /// Enough bits for the shards of the largest cache.
+    shard: u16,
+    progress: u8,
+}
+
+impl Request {
+    fn age_ms(self, latest_ms: u64) -> u64 {
+        (latest_ms as u32).wrapping_sub(self.time_ms).into()
+    }
+}
+
+impl ReplayedRequests {
+    /// An empty queue, sized for this cache.
+    #[must_use]
+    pub fn new(cache: &ReplyCache) -> Self {
+        let (window_ms, len_max) =
+            (cache.window.as_millis() as u64, cache.share_bytes / SHARE_BYTES_PER_REQUEST);
+        Self { window_ms, len: 0, len_max, latest_ms: 0, blocks: VecDeque::new() }
+    }
+
+    /// Adds a request, unless its key is 0, and drops the oldest ones beyond the window or the size limit.
+    #[inline]
+    pub fn push(&mut self, time: Instant, key: RequestKey, progress: Progress) {
+        let time_ms = time.as_nanos().div_ceil(NANOS_PER_MILLI);
+        if self.latest_ms + self.window_ms < time_ms {
+            self.blocks.clear();
+            self.len = 0;
+        }
+        self.latest_ms = self.latest_ms.max(time_ms);
+        while let Some(block) = self.blocks.front_mut()
+            && (self.len_max <= self.len || self.window_ms < block[0].age_ms(self.latest_ms))
+        {
+            block.pop_front();
+            self.len -= 1;
+            if block.is_empty() {
+                self.blocks.pop_front();
+            }
+        }
+        if key == RequestKey(0) || time_ms + self.window_ms < self.latest_ms {
+            return;
+        }
+        if self.blocks.back().is_none_or(|block| block.len() == BLOCK_REQUESTS) {
+            self.blocks.push_back(VecDeque::with_capacity(BLOCK_REQUESTS));
+        }
+        let (shard, progress) = ((key.0 >> 64) as u16, encode(progress) as u8);
+        let request = Request { hash: key.short(), time_ms: time_ms as u32, shard, progress };
+        self.blocks.back_mut().expect("one was just added").push_back(request);
+        self.len += 1;
+    }
+
+    /// Moves the requests into the cache.
+    pub fn restore(self, cache: &ReplyCache, now: Instant) {
+        for request in self.blocks.into_iter().flatten() {
+            let time_ms = self.latest_ms - request.age_ms(self.latest_ms);
+            let time = Instant::from_nanos(time_ms.saturating_mul(NANOS_PER_MILLI)).min(now);
+            let key = RequestKey(u128::from(request.shard) << 64 | u128::from(request.hash));
+            // If one does not fit, the cache reports itself as incomplete.
+            let _ = cache.record(time, key.into(), decode(request.progress.into()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pushes requests at these times, with a window of 10 ms, and checks the times of those that stay.
+    fn check(len_max: usize, times_ms: impl IntoIterator<Item = u64>, expected: &[u64]) {
+        let mut queue =
+            ReplayedRequests { window_ms: 10, len: 0, len_max, latest_ms: 0, blocks: VecDeque::new() };
+        for time_ms in times_ms {
+            queue.push(Instant::from_nanos(time_ms * NANOS_PER_MILLI), RequestKey(1), Progress::Replicated);
+        }
+        let kept =
+            queue.blocks.iter().flatten().map(|request| queue.latest_ms - request.age_ms(queue.latest_ms));
+        assert_eq!((kept.collect::<Vec<_>>().as_slice(), queue.len), (expected, expected.len()));
+    }
+
+    #[test]
+    fn only_the_newest_requests_of_the_last_window_stay() {
+        const WRAP: u64 = 1 << 32;
+        check(9, [1, 5, 12, 1, 4], &[5, 12, 4]);
+        check(2, 0..5_000, &[4_998, 4_999]);
+        check(3_000, [7; 9_000], &[7; 3_000]);
+        check(9, [WRAP - 1, WRAP + 1], &[WRAP - 1, WRAP + 1]);
+        check(9, [5, WRAP + 5], &[WRAP + 5]);
+    }
+}
