@@ -286,7 +286,10 @@ fn apply_segment(
 ) -> Result<(usize, bool), Damage> {
     let refused = |source| Damage::Refused { slot: segment.slot, source };
     let (first, segment_bytes) = (loaded.first, SEGMENT_BYTES as u64);
-    let bytes_until = |number: u64, at: usize| (number - first) * segment_bytes + at as u64;
+    // The headers that these numbers come from are validated only below.
+    let bytes_until = |number: u64, at: usize| {
+        number.saturating_sub(first).saturating_mul(segment_bytes).saturating_add(at as u64)
+    };
     let total_bytes = bytes_until(loaded.newest.segment, loaded.end);
     let progress = |at| ReplayProgress { done_bytes: bytes_until(segment.head.segment, at), total_bytes };
     let offset_of = |rest: &[u8]| rest.as_ptr().addr() - segment.bytes.0.as_ptr().addr();
