@@ -480,7 +480,7 @@ mod tests {
     fn a_node_may_start_while_no_name_resolves() {
         let found = find_in_file_for("list.txt", "gone.example.invalid:1", Family::V4).unwrap();
         assert_eq!((found.servers.len(), found.unknown.len()), (0, 1));
-        assert!(find_in_file_for("list.txt", "# nobody", Family::V4).is_err());
+        assert!(find_in_file_for("list.txt", "# comment", Family::V4).is_err());
     }
 
     #[test]

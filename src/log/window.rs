@@ -1,4 +1,4 @@
-//! The interface between the log reader and whoever applies its entries.
+//! The interface between the log reader and the code that applies its entries.
 //!
 //! The reader announces entries one by one, then has them applied as a *window*. A window stays within one segment and
 //! one epoch. It refers to entries by offset, so it can be reordered without copying them.

@@ -59,7 +59,7 @@ fn check(dump: &str, before: [u64; WRITERS], after: [u64; WRITERS]) {
         let found = restored.remove(&key);
         assert!(states.contains(&found), "{key} is {found:?}, not one of {states:?}");
     }
-    assert!(restored.is_empty(), "nobody wrote {restored:?}");
+    assert!(restored.is_empty(), "never written: {restored:?}");
 }
 
 /// Stops the writers, also when a check panics.
