@@ -15,7 +15,7 @@ mod value;
 pub use choices::{
     AdminCommands, AfterLeave, BatchExecution, CutFrames, Durability, FanOut, ForwardingSockets,
     GossipPreset, Lanes, LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch,
-    WriteRule,
+    Values, WriteRule,
 };
 pub use load::ConfigError;
 pub use networks::Networks;
@@ -133,6 +133,12 @@ settings! {
     flush_ms "flush-ms": u64, "ms", "100", range(1, 1_000),
         "Log fsync interval with durability=buffered. A power failure can lose the writes acknowledged within this interval plus \
          the duration of one fsync.";
+    values "values": Values, "place", "memory", ANY,
+        "Where values are kept: memory (all data must fit memory-mib) or disk (keys and recently used values in memory, the \
+         rest in the log). disk needs data.";
+    disk_mib "disk-mib": u64, "MiB", "0", range(0, 1 << 30),
+        "Size limit of the data directory with values=disk; 0 leaves only the filesystem's limit. Data can fill up to 70% of \
+         it, then PUT returns 'out of space'.";
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),
         "Time that a node with a data directory waits for the previous members when the whole cluster \
          restarts. It then serves without them, possibly with stale data. Also the time for which a \

@@ -201,6 +201,22 @@ pub struct Bugs {
     pub reads_skip_fsync: bool,
     /// In sync mode, writes are chained, so the tail acknowledges before the others have fsynced.
     pub chains_skip_fsync: bool,
+    /// A value on disk counts as missing.
+    pub cold_values_are_missing: bool,
+    /// A partition transfer leaves out the values on disk.
+    pub cold_values_are_not_transferred: bool,
+    /// Bytes from the disk are used without comparing their hash.
+    pub cold_reads_are_not_verified: bool,
+    /// A value that was read from the disk is cached although the key was overwritten meanwhile.
+    pub stale_reads_are_installed: bool,
+    /// An unreadable value is not requested from the other replicas.
+    pub unreadable_values_are_not_repaired: bool,
+    /// A value may leave memory before its log entry is written.
+    pub values_are_evicted_unwritten: bool,
+    /// Compaction from the disk appends overwritten and deleted values again.
+    pub compaction_copies_dead_entries: bool,
+    /// Compaction frees a segment that it cannot read.
+    pub damaged_segments_are_freed: bool,
     /// A node that returns on a new address takes the ID of that address.
     pub moved_nodes_get_new_ids: bool,
     /// A new node takes the ID of its address although a member that moved away has it.

@@ -98,6 +98,8 @@ metrics! {
         ShedFull "shed_full" "datagrams" "Datagrams shed because the job channel was full."
         ShedPending "shed_pending" "requests" "Requests shed because pending-max operations were in flight, or by the reply cache."
         ShedDisk "shed_disk" "requests" "Requests shed because the log write queue was full."
+        ShedColdReads "shed_cold_reads" "requests" "Requests shed because too many were waiting for a value on disk."
+        DroppedColdReads "dropped_cold_reads" "requests" "Requests whose value could not be read from the disk in time."
         ShedPeerFull "shed_peer_full" "requests" "Requests shed because too many operations were waiting for one member."
     }
     PeerLost {
@@ -140,6 +142,8 @@ metrics! {
         FramesMended "frames_mended" "frames" "Frames reassembled from parity after a fragment was lost."
         Retransmissions "retransmissions" "frames" "Reads, writes, rollbacks and deduplication queries resent to a member after a missing or inconclusive reply. Excludes background repair."
         HedgesRefused "hedges_refused" "requests" "Hedged reads skipped because the hedging budget was exhausted."
+        ColdReads "cold_reads" "values" "Values read from the disk for requests, with values=disk."
+        ColdReadsFailed "cold_reads_failed" "values" "Values that the disk did not return intact. The node asks the other replicas for them."
         ReadsServed "reads_served" "requests" "Reads served here for other front ends."
         HintsInherited "hints_inherited" "hints" "Hints for a departed member whose data is handed off to the new replicas."
         Compares "compares" "partitions" "Partitions compared with another replica by anti-entropy."

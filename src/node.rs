@@ -7,6 +7,7 @@
 
 pub mod capacity;
 mod catch_up;
+mod cold_reads;
 pub mod disk;
 mod fencing;
 mod frames;
@@ -30,7 +31,7 @@ use crate::cluster::{ClusterView, Peer, Turn};
 use crate::config::Config;
 use crate::events::Recent;
 use crate::ids::{Generation, MemberId, Site};
-use crate::log::Log;
+use crate::log::{Log, ReadSlot};
 use crate::metrics::{Metric, Metrics};
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::Reassembly;
@@ -46,9 +47,9 @@ use crate::replica::{Replica, listing};
 use crate::requests::access::{Access, AccessKeys};
 use crate::requests::shared::reply_cache::ReplyCache;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
-use crate::storage::Budget;
 use crate::storage::chunks::Chunks;
-use crate::storage::ram::Ram;
+use crate::storage::ram::{Ram, Tiered};
+use crate::storage::{Budget, Engine};
 use crate::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use health::Reports;
@@ -155,6 +156,7 @@ pub struct Node {
     hint_keep: Duration,
     ticked_at: AtomicU64,
     swept_at: AtomicU64,
+    unreadable_warned_at: AtomicU64,
     /// The highest recent queueing delay of a datagram, and when it occurred.
     lateness: AtomicU64,
     late_at: AtomicU64,
@@ -209,14 +211,18 @@ impl Node {
         let listed_site = boot.sites.get(&config.address()).copied().unwrap_or_default();
         let memory_bytes = config.memory_mib as usize * 1024 * 1024;
         let log_bytes = boot.log.as_ref().map_or(0, |log| log.limit_bytes());
-        let overhead_bytes = PROCESS_BYTES + memory::reserved_bytes(config);
+        let overhead_bytes = memory::overhead_bytes(config);
         let budget = Arc::new(Budget::new(memory_bytes.saturating_sub(overhead_bytes + log_bytes)));
         let share = |mib: u64, part: usize| (mib as usize * 1024 * 1024).min(memory_bytes / part);
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
         let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);
         let engine = Ram::with_workers(chunks, boot.seed, boot.log.clone(), config.workers);
+        let engine: Box<dyn Engine> = match boot.log.as_ref().and_then(|log| log.space()) {
+            Some(space) => Box::new(Tiered::new(engine, space)),
+            None => Box::new(engine),
+        };
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
-        let replica = Arc::new(Replica::new(Box::new(engine), hints, witnesses, boot.log.clone()));
+        let replica = Arc::new(Replica::new(engine, hints, witnesses, boot.log.clone()));
         let states = Arc::new(ReplicaStates::new(
             view.partitions(),
             Duration::from_millis(config.fence_after_ms),
@@ -285,6 +291,7 @@ impl Node {
             hint_keep,
             ticked_at: AtomicU64::new(0),
             swept_at: AtomicU64::new(boot.now.as_nanos()),
+            unreadable_warned_at: AtomicU64::new(0),
             lateness: AtomicU64::new(0),
             late_at: AtomicU64::new(0),
             horizon: AtomicU64::new(0),
@@ -383,8 +390,14 @@ impl Node {
     }
 
     /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
-    /// KiB, so keep it off the request path.
-    pub fn answer_bulk(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+    /// KiB and may read values from the log, so keep it off the request path.
+    pub fn answer_bulk(
+        &self,
+        from: MemberId,
+        request: &[u8],
+        read: ReadSlot<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
         if !self.accepts_bulk_from(from) {
             return false;
         }
@@ -413,12 +426,24 @@ impl Node {
             response.extend_from_slice(answer.to_string().as_bytes());
             return true;
         }
-        self.answer_import(request, response) || self.answer_listing(from, request, response)
+        self.answer_import(request, read, response) || self.answer_listing(from, request, read, response)
     }
 
-    fn answer_listing(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+    fn answer_listing(
+        &self,
+        from: MemberId,
+        request: &[u8],
+        read: ReadSlot<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
         self.may_share(from)
-            && listing::answer(&self.replica, &|partition| self.is_complete(partition), request, response)
+            && listing::answer(
+                &self.replica,
+                &|partition| self.is_complete(partition),
+                read,
+                request,
+                response,
+            )
     }
 
     /// Whether the reply cache is nearly full.
@@ -484,6 +509,7 @@ impl Node {
             }
         }
         self.sweep(&mut turn);
+        self.review_cold_reads(&mut turn);
     }
 
     /// Silence alone proves nothing, because a peer answers a forwarded request directly to the client.

@@ -4,14 +4,16 @@
 //! nothing. Invariant: an [`Outbox`] belongs to one thread or simulated node, and does no I/O.
 
 use crate::events::{Event, Level};
-use crate::ids::{MemberId, OwnAddress};
+use crate::ids::{MemberId, OwnAddress, Token};
 use crate::metrics::times::command_of;
 use crate::metrics::{Metric, Sheet};
+use crate::storage::ColdValue;
 use crate::time::Instant;
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
+use violet_client::Key;
 
 /// A source that may be forged gets at most this many bytes for each that it sent (RFC 9000, 8.1).
 pub const AMPLIFICATION_MAX: usize = 3;
@@ -77,6 +79,17 @@ pub struct BulkAsk {
     pub request: Vec<u8>,
 }
 
+/// A read from the log. The driver passes its result to [`crate::node::Node::on_cold_read`], or drops it under overload.
+#[derive(Clone, Copy, Debug)]
+pub struct ColdRead {
+    /// The operation that waits for it.
+    pub waiter: Option<Token>,
+    /// Whose value it is.
+    pub key: Key,
+    /// What to read.
+    pub value: ColdValue,
+}
+
 /// A client's request that was taken up since the outbox was last sent: when it was received, in nanoseconds, but for the
 /// last two bits, which are its command.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +120,7 @@ pub struct Outbox {
     /// Lent out for values on their way from the engine into a message.
     scratch: Vec<u8>,
     asks: Vec<BulkAsk>,
+    cold_reads: Vec<ColdRead>,
     news: Vec<Event>,
     sheet: Arc<Sheet>,
     exit: bool,
@@ -127,6 +141,7 @@ impl Outbox {
             sends: Vec::with_capacity(128),
             scratch: Vec::new(),
             asks: Vec::new(),
+            cold_reads: Vec::new(),
             news: Vec::new(),
             taken_up: Vec::with_capacity(256),
             sheet,
@@ -225,6 +240,16 @@ impl Outbox {
     /// comes first.
     pub fn bulk_asks(&mut self) -> Vec<BulkAsk> {
         std::mem::take(&mut self.asks)
+    }
+
+    /// Asks the driver to read a value from the log.
+    pub fn read_cold(&mut self, read: ColdRead) {
+        self.cold_reads.push(read);
+    }
+
+    /// Takes out those reads; [`Outbox::clear`] leaves them alone.
+    pub fn take_cold_reads(&mut self) -> impl Iterator<Item = ColdRead> {
+        self.cold_reads.drain(..)
     }
 
     /// Emits an event for the log. Callers on the request path must limit their rate.

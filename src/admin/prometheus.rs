@@ -173,7 +173,11 @@ impl Page<'_> {
                 "Memory in use plus free pages that the storage engine keeps.",
                 state.allocated_bytes,
             ),
-            ("memory_live_bytes", "Memory that stored records and their indexes occupy.", state.live_bytes.0),
+            (
+                "memory_live_bytes",
+                "Memory that stored records and their indexes occupy. Values on disk count as if they were in memory.",
+                state.live_bytes.0,
+            ),
             ("memory_capacity_bytes", "Live bytes at which new keys are refused.", state.live_bytes.1),
             (
                 "failover_fits",
@@ -201,6 +205,7 @@ impl Page<'_> {
                 state.clock.is_within_limit.into(),
             ),
             ("keys", "Live keys stored on this node.", state.keys),
+            ("cold_keys", "Keys whose value is only on disk, with values=disk.", state.cold_keys),
             ("tombstones", "Tombstones stored on this node.", state.tombstones),
             ("hints", "Hints held for unavailable replicas.", state.hints.0),
             ("hints_bytes", "Memory used by hints.", state.hints.1),

@@ -36,6 +36,13 @@ choices! {
         /// Replies wait for an fsync, which concurrent writes share.
         Sync "sync"
     }
+    /// Where values are kept.
+    Values {
+        /// All are in memory.
+        Memory "memory"
+        /// All are in the log, and memory caches some.
+        Disk "disk"
+    }
     /// What a process does after a planned leave.
     AfterLeave {
         /// It exits with status 0.

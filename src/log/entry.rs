@@ -100,6 +100,19 @@ pub enum Unreadable {
 }
 
 impl<'a> Entry<'a> {
+    /// The offset of the value in the encoding of a record with a key of this length.
+    #[must_use]
+    pub const fn value_offset(key_bytes: usize) -> usize {
+        // The client's version, the version, the request, the value's length and the key's length.
+        PREFIX_BYTES + 4 + 16 + 16 + 2 + 1 + key_bytes
+    }
+
+    /// The length of the encoding of a record.
+    #[must_use]
+    pub const fn record_bytes(key_bytes: usize, value_bytes: usize) -> usize {
+        (Self::value_offset(key_bytes) + value_bytes).next_multiple_of(UNIT_BYTES)
+    }
+
     /// Appends the entry.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();

@@ -37,6 +37,8 @@ pub enum ReplayError {
     MemoryLimit,
     #[error("the operating system could not allocate memory for the data")]
     Allocation,
+    #[error("the data needs more disk space than disk-mib allows")]
+    DiskLimit,
 }
 
 /// Why a log cannot be loaded. No slot was modified.
@@ -269,6 +271,7 @@ fn read_segment(
     (slot, head): (u32, Head),
     mut bytes: SegmentBytes,
 ) -> Result<Segment, Damage> {
+    bytes.1 = slot;
     let buffer = Arc::make_mut(&mut bytes.0);
     slots.read(slot, SEGMENT_BYTES, buffer).map_err(|source| Damage::Unreadable { slot, source })?;
     if buffer.len() < SEGMENT_BYTES {

@@ -15,9 +15,11 @@ mod buffer;
 mod entry;
 mod format;
 mod load;
+mod location;
 mod pinned;
 mod pins;
 mod salvage;
+mod space;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -27,15 +29,17 @@ mod writer;
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
 pub use load::{Damage, Loaded, ReplayError, Slots, load, load_windows, read_cluster_entry, slot_name};
+pub use location::{Location, entries_of};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use salvage::{Salvaged, salvage};
+pub use space::Space;
 pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
 pub use writer::{Outcome, Task, Times, Writer};
 
 use crate::ids::RequestKey;
 use buffer::{Batch, Buffer};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use sync::SyncState;
 use violet_client::Key;
 
@@ -47,6 +51,17 @@ const COMMIT_QUEUE_SHARE: usize = 4;
 
 /// The log was read.
 const IS_READ: u64 = u64::MAX;
+
+/// Stands for no slot.
+const NO_SLOT: u32 = u32::MAX;
+
+/// Which writes wait because compaction needs the remaining disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pressure {
+    None,
+    ClientWrites,
+    AllWrites,
+}
 
 /// Where changes are appended.
 #[derive(Debug)]
@@ -67,8 +82,12 @@ pub struct Log {
     durable: AtomicU64,
     /// The disk has no room for a longer log.
     is_full: AtomicBool,
-    /// And what is free is needed to make the log shorter.
-    is_stuck: AtomicBool,
+    /// A [`Pressure`].
+    pressure: AtomicU8,
+    /// Set for `values=disk`.
+    space: Option<Space>,
+    /// The last slot from which a value could not be read, until compaction has freed it.
+    damaged_slot: AtomicU32,
     /// Compaction is under way and will free slots.
     is_compacting: AtomicBool,
     /// The disk has no space even for writes into existing slots.
@@ -111,7 +130,9 @@ impl Log {
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
-            is_stuck: AtomicBool::new(false),
+            pressure: AtomicU8::new(Pressure::None as u8),
+            space: None,
+            damaged_slot: AtomicU32::new(NO_SLOT),
             is_compacting: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
@@ -125,6 +146,32 @@ impl Log {
         let commit_queue_bytes_max = if is_sync { self.limit_bytes() / COMMIT_QUEUE_SHARE } else { 0 };
         let buffer_bytes_max = self.limit_bytes() - commit_queue_bytes_max;
         Self { buffer_bytes_max, commit_queue_bytes_max, sync: is_sync.then(SyncState::new), ..self }
+    }
+
+    /// The same new log for `values=disk`, within this many bytes or, with 0, the filesystem's limit.
+    #[must_use]
+    pub fn with_values_on_disk(self, disk_bytes: Option<u64>) -> Self {
+        Self { space: disk_bytes.map(|bytes| Space::new(bytes, self.limit_bytes())), ..self }
+    }
+
+    /// The disk limits, if values are kept on disk.
+    #[must_use]
+    pub fn space(&self) -> Option<Space> {
+        self.space
+    }
+
+    /// Has compaction free a slot from which a value could not be read, because replay would refuse it.
+    pub fn note_damaged_slot(&self, slot: u32) {
+        self.damaged_slot.store(slot, Ordering::Relaxed);
+    }
+
+    fn damaged_slot(&self) -> Option<u32> {
+        Some(self.damaged_slot.load(Ordering::Relaxed)).filter(|slot| *slot != NO_SLOT)
+    }
+
+    fn forget_damaged_slot(&self, slot: u32) {
+        // Another slot may have been reported meanwhile.
+        let _ = self.damaged_slot.compare_exchange(slot, NO_SLOT, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// See [`Log::in_sync_mode`].
@@ -234,11 +281,21 @@ impl Log {
         self.buffer_bytes_max / 2 <= self.waiting_bytes()
     }
 
+    /// Whether compaction may append more. It continues after client writes have stopped, so they cannot starve it.
+    #[must_use]
+    pub fn admits_compaction(&self) -> bool {
+        self.waiting_bytes() < self.buffer_bytes_max / 8 * 5 && !self.is_read_only()
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.pressure.load(Ordering::Relaxed) == Pressure::AllWrites as u8
+    }
+
     /// Whether clients must be told to come back later.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.is_crowded()
-            || self.is_stuck.load(Ordering::Relaxed)
+            || self.pressure.load(Ordering::Relaxed) != Pressure::None as u8
             || self.is_read_only()
             || self.sync.as_ref().is_some_and(|sync| sync.is_queue_crowded.load(Ordering::Relaxed))
     }
@@ -247,9 +304,7 @@ impl Log {
     /// beyond what compaction needs.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
-        self.buffer_bytes_max <= self.waiting_bytes()
-            || self.is_stuck.load(Ordering::Relaxed)
-            || self.is_read_only()
+        self.buffer_bytes_max <= self.waiting_bytes() || self.is_stuck() || self.is_read_only()
     }
 
     /// Whether nothing can be written until an operator frees disk space or puts the data directory back.
@@ -262,7 +317,7 @@ impl Log {
     /// is running it proceeds, because only GC can then give compaction something to reclaim.
     #[must_use]
     pub fn admits_gc(&self) -> bool {
-        let yields = self.is_stuck.load(Ordering::Relaxed) && self.is_compacting.load(Ordering::Relaxed);
+        let yields = self.is_stuck() && self.is_compacting.load(Ordering::Relaxed);
         !(self.is_crowded() || self.is_read_only() || yields)
     }
 
@@ -339,8 +394,8 @@ impl Log {
         self.durable.store(end, Ordering::Release);
     }
 
-    fn note_full(&self, is_full: bool, is_stuck: bool) {
+    fn note_full(&self, is_full: bool, pressure: Pressure) {
         self.is_full.store(is_full, Ordering::Relaxed);
-        self.is_stuck.store(is_stuck, Ordering::Relaxed);
+        self.pressure.store(pressure as u8, Ordering::Relaxed);
     }
 }

@@ -3,8 +3,8 @@
 //! Invariant: an entry is returned only from a batch whose checksum holds for its position. The checksum covers the log's
 //! ID and the segment's number, so a slot that was reused after its pin ended reads as damaged, never as other data.
 
-use super::Entry;
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, position};
+use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, position};
+use super::{Entry, Location};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -37,6 +37,14 @@ impl PinnedLog {
 
     pub(super) fn has_slot(&self, slot: u32) -> bool {
         self.slot_set.contains(&slot)
+    }
+
+    /// The physical place of an entry in its range.
+    #[must_use]
+    pub fn location(&self, entry: Locator) -> Location {
+        let batch = (entry >> OFFSET_BITS) * PAGE_BYTES as u64;
+        let at = batch % SEGMENT_BYTES as u64 + BATCH_HEAD_BYTES as u64 + entry % (1 << OFFSET_BITS);
+        Location { slot: self.slots[(batch / SEGMENT_BYTES as u64 - self.first) as usize], at: at as u32 }
     }
 
     /// The locators of its entries.
@@ -72,6 +80,12 @@ impl<'a> PinnedReader<'a> {
     #[must_use]
     pub fn read_bytes(&self) -> usize {
         self.read_bytes
+    }
+
+    /// Whether a locator is in the batch that was read last.
+    #[must_use]
+    pub fn has_batch_of(&self, at: Locator) -> bool {
+        self.batch.contains(&at)
     }
 
     /// The entry at a locator, unless it is to be skipped, and the next locator. `None` if the log cannot be read there.

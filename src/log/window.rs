@@ -3,7 +3,7 @@
 //! The reader announces entries one by one, then has them applied as a *window*. A window stays within one segment and
 //! one epoch. It refers to entries by offset, so it can be reordered without copying them.
 
-use super::{Entry, ReplayError};
+use super::{Entry, Location, ReplayError};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -34,11 +34,17 @@ pub struct ReplayProgress {
     pub total_bytes: u64,
 }
 
-/// The contents of a segment, shared between replay threads. The reader reuses the buffer once all clones are dropped.
+/// The contents and the slot of a segment, shared between replay threads. The reader reuses the buffer once all clones are dropped.
 #[derive(Clone, Debug, Default)]
-pub struct SegmentBytes(pub(super) Arc<Vec<u8>>);
+pub struct SegmentBytes(pub(super) Arc<Vec<u8>>, pub(super) u32);
 
 impl SegmentBytes {
+    /// The location of an offset.
+    #[must_use]
+    pub fn location(&self, at: u32) -> Location {
+        Location { slot: self.1, at }
+    }
+
     /// The bytes from this offset on.
     #[must_use]
     #[inline]

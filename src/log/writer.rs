@@ -5,13 +5,14 @@
 //! including the newest, and does not mistake a crash during rollover for loss.
 
 mod pinning;
+mod reclaim;
 mod retry;
 
 use super::format::{
     BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, SEGMENT_BYTES, pages_of, position,
 };
 use super::load::{Epoch, Loaded};
-use super::{Batch, EPOCHS_MAX, Log};
+use super::{Batch, EPOCHS_MAX, Log, Pressure, Space};
 use crate::ids::Generation;
 use crate::inject::Bugs;
 use crate::time::{Duration, Instant};
@@ -54,6 +55,21 @@ pub enum Task {
         /// Which.
         slot: u32,
     },
+    /// Delete the last slot, which is free, and fsync the directory.
+    Remove {
+        /// Its number.
+        slot: u32,
+    },
+}
+
+impl Task {
+    /// The slot that it works on.
+    #[must_use]
+    pub fn slot(&self) -> u32 {
+        let (Self::Make { slot } | Self::Write { slot, .. } | Self::Sync { slot } | Self::Remove { slot }) =
+            self;
+        *slot
+    }
 }
 
 /// What came of a task. After any error but a full disk nobody knows what the disk holds, and the process has to end.
@@ -114,6 +130,8 @@ pub struct Writer {
     segments: VecDeque<u32>,
     /// Bytes of entries in each of them.
     filled: VecDeque<usize>,
+    /// When each of them but the newest was closed.
+    closed_at: VecDeque<Instant>,
     /// The number of the first of them.
     pub(super) first: u64,
     free: Vec<u32>,
@@ -149,6 +167,8 @@ pub struct Writer {
     /// Slots that no segment needs, once the last batch is safe.
     leaving: Vec<u32>,
     standing_bytes: usize,
+    /// Set for `values=disk`.
+    space: Option<Space>,
     /// When the disk had no room for another slot.
     refused_at: Option<Instant>,
     retry: retry::Retry,
@@ -164,7 +184,7 @@ impl Writer {
     #[must_use]
     pub fn begin(log: &Log, (id, slots): (u64, u32), now: Instant, times: Times) -> Self {
         log.open(1, 0, 0);
-        let mut writer = Self::new(id, now.as_millis(), times);
+        let mut writer = Self::new(id, now.as_millis(), times, log.space());
         (writer.made, writer.free) = (slots, (0..slots).collect());
         // One that has lost everything may have begun some of them.
         writer.tasks = (0..slots).flat_map(blank).collect();
@@ -188,6 +208,8 @@ impl Writer {
         Self {
             tasks: loaded.stale.into_iter().flat_map(blank).collect(),
             tail: (!bytes.is_empty()).then_some(Task::Write { slot, at, bytes }),
+            closed_at: vec![Instant::from_nanos(loaded.said.latest).min(now); loaded.segments.len() - 1]
+                .into(),
             segments: loaded.segments.into(),
             filled: loaded.filled.into(),
             first: loaded.first,
@@ -199,11 +221,11 @@ impl Writer {
             epochs,
             begun_by: loaded.newest.generation,
             // The clock may have been set back.
-            ..Self::new(loaded.newest.log, now.as_millis().max(loaded.generation + 1), times)
+            ..Self::new(loaded.newest.log, now.as_millis().max(loaded.generation + 1), times, log.space())
         }
     }
 
-    fn new(log: u64, generation: Generation, times: Times) -> Self {
+    fn new(log: u64, generation: Generation, times: Times, space: Option<Space>) -> Self {
         Self {
             log,
             generation,
@@ -211,6 +233,8 @@ impl Writer {
             times,
             segments: VecDeque::new(),
             filled: VecDeque::new(),
+            closed_at: VecDeque::new(),
+            space,
             first: 1,
             free: Vec::new(),
             withheld: Vec::new(),
@@ -312,6 +336,7 @@ impl Writer {
                 self.note_durable(log);
             }
             (Outcome::Done, Then::Next(slot)) => {
+                self.closed_at.extend(self.segments.back().map(|_| now));
                 self.segments.push_back(slot);
                 self.filled.push_back(0);
                 self.begun_by = self.generation;
@@ -327,7 +352,18 @@ impl Writer {
         }
         self.update_blocked(log, outcome, then);
         let is_full = self.refused_at.is_some() || self.retry.is_blocked;
-        log.note_full(is_full, is_full && self.free.len() <= self.oldest_segments());
+        let pressure = match &self.space {
+            Some(space) if !self.retry.is_blocked => self.pressure(space),
+            _ if is_full && self.free.len() <= self.oldest_segments() => Pressure::AllWrites,
+            _ => Pressure::None,
+        };
+        log.note_full(is_full, pressure);
+    }
+
+    /// The bytes of entries in the running task, if it writes a new batch.
+    #[must_use]
+    pub fn running_entry_bytes(&self) -> Option<usize> {
+        if let Some(Then::Written(bytes)) = self.running { Some(bytes) } else { None }
     }
 
     fn plan(&mut self, now: Instant, log: &Log) {
@@ -353,6 +389,9 @@ impl Writer {
         let must = is_released || (self.is_closing && self.unsynced_since.is_none());
         if let Some(batch) = self.next.take().or_else(|| log.buffer.take(must)) {
             return self.write(now, batch);
+        }
+        if let Some(space) = self.space {
+            return self.adjust_slots(now, log, &space);
         }
         // The next process needs one, also if the disk is full by then.
         let is_soon = self.free.is_empty() || SEGMENT_BYTES / 2 <= self.at || 1 < self.epochs.len();
@@ -419,6 +458,9 @@ impl Writer {
 
     /// The next segment is begun, if there is a slot for it.
     fn turn(&mut self, now: Instant) {
+        if self.space.is_some() && !self.is_new {
+            self.free.sort_unstable_by(|a, b| b.cmp(a));
+        }
         let Some(slot) = self.free.pop() else { return self.make_slot(now) };
         self.write_tail();
         let segment = self.first + self.segments.len() as u64;
@@ -451,7 +493,10 @@ impl Writer {
 
     /// Slots that should be free.
     fn spares(&self) -> usize {
-        SPARE_SLOTS + self.segments.len() / SPARE_SHARE + self.oldest_segments()
+        match &self.space {
+            Some(space) => space.spare_slots(self.segments.len()),
+            None => SPARE_SLOTS + self.segments.len() / SPARE_SHARE + self.oldest_segments(),
+        }
     }
 
     fn note_durable(&mut self, log: &Log) {
@@ -507,6 +552,7 @@ impl Writer {
         let count = first.min(self.newest()).saturating_sub(self.first) as usize;
         self.leaving.extend(self.segments.drain(..count));
         self.filled.drain(..count);
+        self.closed_at.drain(..count);
         self.first += count as u64;
         if inject!(self, slots_are_free_too_soon) {
             self.free.append(&mut self.leaving);

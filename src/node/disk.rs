@@ -3,11 +3,14 @@
 //! Invariant: [`DiskPlane::open`] replays the whole log before the node sends any datagram. The thread then runs one
 //! [`Task`] at a time, and compacts between tasks when the log is much larger than the live data.
 
+mod cleaner;
+
 use super::Node;
 use super::persisted_state::PersistedState;
+use crate::config::{Config, Durability, Values};
 use crate::log::{
-    Damage, Entry, Log, Outcome, Replay, ReplayError, ReplayProgress, SEGMENT_BYTES, SegmentBytes, Slots,
-    Task, Times, Writer, load_windows,
+    Damage, Entry, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress, SEGMENT_BYTES,
+    SegmentBytes, Slots, Task, Times, Writer, load_windows,
 };
 use crate::outbox::Outbox;
 use crate::replica::restore::Restorer;
@@ -15,6 +18,7 @@ pub use crate::replica::restore::{Executor, Inline, ReplayTask};
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
+use cleaner::{Cleaner, Parts, Step};
 use std::ops::Range;
 use std::sync::Arc;
 use violet_client::{Format, Status};
@@ -39,6 +43,8 @@ pub struct DiskPlane {
     writer: Writer,
     /// The epoch that is being compacted, and the partition and cursor at which that continues.
     compacting: Option<(u64, u16, Cursor)>,
+    /// Compacts instead, with `values=disk`.
+    cleaner: Cleaner,
     /// When the log was last told that the node is there.
     seen_at: Instant,
     /// The log's end at that time.
@@ -66,6 +72,14 @@ pub struct Restored {
     pub keys: usize,
     /// Bytes of the log.
     pub log_bytes: u64,
+}
+
+/// An empty log for these settings, with a buffer of this size.
+#[must_use]
+pub fn new_log(config: &Config, buffer_bytes: usize) -> Log {
+    Log::new(buffer_bytes, config.partitions_log2)
+        .in_sync_mode(config.durability == Durability::Sync)
+        .with_values_on_disk((config.values == Values::Disk).then_some(config.disk_mib << 20))
 }
 
 /// Everything that is rebuilt from the log.
@@ -119,6 +133,12 @@ impl DiskPlane {
         let loaded = load_windows(slots, &log, &mut recovery)?;
         let Recovery { requests, mut persisted, restorer, .. } = recovery;
         restorer.finish();
+        if let Some((tiered, space)) = node.replica.tiered().zip(log.space())
+            && let Some((_, slot)) = loaded.as_ref().and_then(|loaded| loaded.segments().last())
+            && !space.admits_stored(tiered.live_log_bytes())
+        {
+            return Err(Damage::Refused { slot, source: ReplayError::DiskLimit });
+        }
         requests.restore(node.roles.shared.reply_cache(), now);
         if let Some(loaded) = &loaded {
             // Otherwise nothing could be written before the clock is there.
@@ -135,7 +155,15 @@ impl DiskPlane {
         #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
         *node.persisted.lock() = persisted;
-        Ok(Self { node, log, writer, compacting: None, seen_at: now, seen_offset: 0 })
+        Ok(Self {
+            node,
+            log,
+            writer,
+            compacting: None,
+            cleaner: Cleaner::default(),
+            seen_at: now,
+            seen_offset: 0,
+        })
     }
 
     /// Whether what was restored is fsynced and the log can be appended to.
@@ -169,11 +197,16 @@ impl DiskPlane {
 
     /// The next thing to do on the disk, if there is one now. Tell [`DiskPlane::on_done`] what came of it before you ask again.
     pub fn next_task(&mut self, now: Instant) -> Option<Task> {
-        let usage = self.node.replica.usage();
-        self.writer.note_standing(usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones));
+        if let Some(tiered) = self.node.replica.tiered() {
+            self.writer.note_standing(tiered.live_log_bytes());
+        } else {
+            let usage = self.node.replica.usage();
+            self.writer.note_standing(usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones));
+            self.compact(now);
+        }
         self.log.note_held(self.writer.held_bytes());
-        self.compact(now);
-        self.log.note_compacting(self.compacting.is_some() || self.writer.is_releasing());
+        let is_compacting = self.compacting.is_some() || self.cleaner.is_running();
+        self.log.note_compacting(is_compacting || self.writer.is_releasing());
         // What is on the disk counts only if the node was there lately, also when nobody writes.
         let is_due = self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at);
         // The next process reads backwards to the newest cluster entry before it replays the log.
@@ -182,13 +215,48 @@ impl DiskPlane {
             (self.seen_at, self.seen_offset) = (now, self.log.end());
             self.node.note_presence(now);
         }
-        self.writer.next_task(now, &self.log)
+        let task = self.writer.next_task(now, &self.log)?;
+        if inject!(self.node.replica, values_are_evicted_unwritten) {
+            self.place(&task);
+        }
+        Some(task)
+    }
+
+    /// With `values=disk`, does a step of compaction, which reads from the log. Call it before each
+    /// [`DiskPlane::next_task`]. Returns whether it has done something.
+    pub fn compact_from_disk(&mut self, now: Instant, read: ReadSlot<'_>) -> bool {
+        let Self { node, log, writer, cleaner, .. } = self;
+        let Some(tiered) = node.replica.tiered().filter(|_| writer.is_ready()) else { return false };
+        writer.note_standing(tiered.live_log_bytes());
+        let step = cleaner.step(
+            now,
+            &Parts { replica: &node.replica, tiered, view: &node.view(), log },
+            writer,
+            read,
+        );
+        if step == Step::Finished {
+            node.persist(&node.persisted.lock());
+            writer.release_segment(log);
+        }
+        step != Step::Nothing
+    }
+
+    /// Lets the values of a batch leave memory.
+    fn place(&mut self, task: &Task) {
+        let Self { node, log, writer, cleaner, .. } = self;
+        if let (Task::Write { slot, at, bytes }, Some(tiered)) = (task, node.replica.tiered())
+            && let Some(entry_bytes) = writer.running_entry_bytes()
+        {
+            let parts = Parts { replica: &node.replica, tiered, view: &node.view(), log };
+            cleaner.on_written(&parts, Location { slot: *slot, at: *at as u32 }, bytes, entry_bytes);
+        }
     }
 
     /// The last task is done, or had no room.
     pub fn on_done(&mut self, now: Instant, task: Task, outcome: Outcome) {
         match outcome {
             Outcome::Done => {
+                self.place(&task);
                 self.writer.on_done(now, &self.log, outcome);
                 if let Task::Write { bytes, .. } = task {
                     self.log.recycle(bytes);
@@ -238,7 +306,6 @@ mod tests {
     mod replay;
 
     use super::*;
-    use crate::config::Config;
     use crate::control::Control;
     use crate::ids::{RequestKey, Version};
     use crate::metrics::Metrics;

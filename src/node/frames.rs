@@ -20,11 +20,11 @@ use violet_client::Key;
 
 /// How long a frame took.
 #[derive(Clone, Copy)]
-struct Delay {
+pub(super) struct Delay {
     /// The time beyond that of its sender's fastest frames.
-    late_by: Duration,
+    pub(super) late_by: Duration,
     /// The kernel's timestamp.
-    received_at: Instant,
+    pub(super) received_at: Instant,
 }
 
 impl Node {
@@ -140,9 +140,13 @@ impl Node {
         }
     }
 
-    fn on_message(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, delay: Delay) {
-        let Roles { front_end, coordinator, holder, .. } = &self.roles;
+    pub(super) fn on_message(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, delay: Delay) {
+        let Roles { front_end, coordinator, holder, shared } = &self.roles;
         match *message {
+            Message::Write { ref write, .. }
+            | Message::Chained { ref write, .. }
+            | Message::Hint { ref write }
+                if write.is_set && shared.parks_merge(turn, (from, delay.late_by), message, write) => {}
             Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } => {
                 // Excess network delay counts as queueing delay.
                 let received_at = turn.now - delay.late_by;
@@ -200,7 +204,7 @@ impl Node {
                 self.anti_entropy.on_compared(turn, from, asked_at, since, roots);
             }
             Message::Covered { roots } => self.anti_entropy.on_covered(turn, from, roots),
-            Message::ReadRepair { key, to } => holder.on_read_repair(turn, key, to),
+            Message::ReadRepair { key, to } => holder.on_read_repair(turn, (from, delay.late_by), key, to),
             Message::AskCompletion { token, request: key, session, room } => {
                 holder.on_ask_completion(turn, from, token, RequestId { key, session }, room.as_ref());
             }

@@ -1,7 +1,7 @@
 //! Answers the bulk requests of `violet-client load`: checks each record against the layout and the cluster's clock.
 
 use super::Node;
-use crate::log::Log;
+use crate::log::{Log, ReadSlot};
 use crate::peer::transfer::{self, Copied, Kept, TIME};
 use crate::replica::import::apply;
 use crate::time::Instant;
@@ -19,7 +19,7 @@ impl Node {
     }
 
     /// Answers a loader's request. Returns `false` for any other or an invalid request.
-    pub(super) fn answer_import(&self, request: &[u8], response: &mut Vec<u8>) -> bool {
+    pub(super) fn answer_import(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         let clock = &self.roles.shared.clock;
         let time = clock.latest(now).as_nanos().max(clock.last());
@@ -35,10 +35,11 @@ impl Node {
             return true;
         }
         let time_max = time.saturating_add(AHEAD_NANOS_MAX);
-        self.import(time_max, request, response) || self.import_legacy(now, time_max, request, response)
+        self.import(time_max, request, read, response)
+            || self.import_legacy(now, time_max, request, read, response)
     }
 
-    fn import(&self, time_max: u64, request: &[u8], response: &mut Vec<u8>) -> bool {
+    fn import(&self, time_max: u64, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
         let view = self.view.load();
         let decoded = import::decode_request(request, |layout, record| {
             let outcome = if layout != view.layout() || !self.states.condition().has_joined() {
@@ -52,7 +53,7 @@ impl Node {
             } else if self.replica.is_behind() {
                 Outcome::Busy
             } else {
-                self.import_record(record)
+                self.import_record(read, record)
             };
             response.push(outcome as u8);
         });
@@ -64,7 +65,14 @@ impl Node {
 
     /// Serves clients up to release `5895255`. They never retry and know neither wipeouts nor cluster time, so the node
     /// corrects their versions. `Refused` is the only answer that makes them report a failure.
-    fn import_legacy(&self, now: Instant, time_max: u64, request: &[u8], response: &mut Vec<u8>) -> bool {
+    fn import_legacy(
+        &self,
+        now: Instant,
+        time_max: u64,
+        request: &[u8],
+        read: ReadSlot<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
         // Checked once, so that a request that waited for the disk is accepted whole.
         let is_behind = self.replica.is_behind();
         let decoded = transfer::stored(request, |record| {
@@ -76,7 +84,7 @@ impl Node {
             } else {
                 import::after_wipeout(record.version, self.replica.wiped_at())
             };
-            let kept = match self.import_record(&Copied { version, ..*record }) {
+            let kept = match self.import_record(read, &Copied { version, ..*record }) {
                 Outcome::Stored | Outcome::Unchanged => Kept::Stored,
                 Outcome::Tie | Outcome::Newer => Kept::Newer,
                 Outcome::NotReplica
@@ -92,9 +100,9 @@ impl Node {
         decoded.is_some()
     }
 
-    fn import_record(&self, record: &Copied<'_>) -> Outcome {
+    fn import_record(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
         // The next load or wipeout must get a later version, even within the same tick.
         self.roles.shared.clock.observe(record.version.time);
-        apply(&self.replica, record)
+        apply(&self.replica, read, record)
     }
 }

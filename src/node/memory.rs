@@ -5,7 +5,7 @@
 //! docs/internals/storage.md.
 
 use super::{PROCESS_BYTES, RECORDS_SHARE};
-use crate::config::Config;
+use crate::config::{Config, Values};
 
 const MIB: usize = 1024 * 1024;
 /// The stack, outbox and allocator heap of a worker under load.
@@ -23,6 +23,10 @@ const SLOT_PAIR_BYTES: usize = 2 * 66 * 1024;
 /// The values of `batch-datagrams` and `job-batches` that the fixed overhead covers.
 const BATCH_DATAGRAMS_COVERED: usize = 32;
 const JOB_BATCHES_COVERED: usize = 8;
+/// The reader threads of `values=disk`.
+const READERS: usize = 4;
+/// Their stacks and outboxes, the operations that wait for them, and the buffers of compaction.
+const READERS_BYTES: usize = 2 * MIB;
 /// The default worker count reserves at most this fraction (1/n) of the memory.
 const DEFAULT_WORKERS_SHARE: usize = 16;
 /// The least memory that the reservation must leave for records: two chunks.
@@ -58,6 +62,17 @@ pub fn reserved_bytes(config: &Config) -> usize {
         + config.batch_datagrams.saturating_sub(BATCH_DATAGRAMS_COVERED) * SLOT_PAIR_BYTES
 }
 
+/// The number of reader threads.
+#[must_use]
+pub fn readers(config: &Config) -> usize {
+    if config.values == Values::Disk { READERS } else { 0 }
+}
+
+/// The memory of the process and its threads, which data cannot use.
+pub(super) fn overhead_bytes(config: &Config) -> usize {
+    PROCESS_BYTES + reserved_bytes(config) + if config.values == Values::Disk { READERS_BYTES } else { 0 }
+}
+
 /// The default worker count: one less than the cores, because the listener needs one, and no more than the memory affords.
 #[must_use]
 pub fn default_workers(config: &Config, cores: usize) -> usize {
@@ -88,8 +103,7 @@ pub fn check(config: &Config) -> Result<(), TooLittleMemory> {
         let memory_bytes = config.memory_mib as usize * MIB;
         // The log buffer takes at most as much as records leave to the caches.
         let shares = if config.data.is_some() { 2 } else { 1 };
-        PROCESS_BYTES + reserved_bytes(&config) + shares * memory_bytes / RECORDS_SHARE + RECORD_BYTES_MIN
-            <= memory_bytes
+        overhead_bytes(&config) + shares * memory_bytes / RECORDS_SHARE + RECORD_BYTES_MIN <= memory_bytes
     };
     match (0..).find(fits_with).expect("the reservation is bounded") {
         0 => Ok(()),

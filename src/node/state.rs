@@ -67,6 +67,8 @@ pub struct NodeState {
     pub clock: ClockHealth,
     /// Keys that have a value here.
     pub keys: usize,
+    /// Those of them whose value is only on disk.
+    pub cold_keys: usize,
     /// Deleted keys that await GC.
     pub tombstones: usize,
     /// The number and bytes of hints.
@@ -110,6 +112,7 @@ impl Node {
             redundancy: self.redundancy(),
             clock: self.clock().health(),
             keys: usage.keys,
+            cold_keys: usage.cold_keys,
             tombstones: usage.tombstones,
             hints: self.replica.hints.usage(),
             in_progress: self.roles.in_progress(),
@@ -148,7 +151,7 @@ impl Node {
 
     /// Memory in use by records, hints and the reply cache.
     pub(super) fn used_bytes(&self, usage: &Usage) -> usize {
-        (self.budget.used_bytes() + usage.live_bytes).saturating_sub(usage.held_bytes)
+        (self.budget.used_bytes() + usage.resident_bytes).saturating_sub(usage.held_bytes)
     }
 
     /// Whether all partitions of this node were in sync at some time since it started.

@@ -98,6 +98,7 @@ impl Node {
                 "capacity_bytes": self.replica.capacity_bytes(),
                 "failover_fits": self.failover_fits.load(Ordering::Relaxed),
                 "keys": usage.keys,
+                "cold_keys": usage.cold_keys,
                 "tombstones": usage.tombstones,
                 "payload_bytes": usage.payload_bytes,
                 "engine_bytes": usage.held_bytes,

@@ -2,6 +2,7 @@
 
 use super::Replica;
 use crate::ids::RequestKey;
+use crate::log::ReadSlot;
 use crate::peer::transfer::Copied;
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::siblings::Siblings;
@@ -11,7 +12,7 @@ use violet_client::members::sibling_set::SiblingSet;
 use violet_client::wire::VALUE_BYTES_MAX;
 
 /// Stores a record unless the replica holds a newer one.
-pub fn apply(replica: &Replica, record: &Copied<'_>) -> Outcome {
+pub fn apply(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
     match record.value {
         Some(value) if record.is_set => {
             let Some(set) = SiblingSet::decode(value.bytes).filter(|set| !set.is_empty()) else {
@@ -23,27 +24,31 @@ pub fn apply(replica: &Replica, record: &Copied<'_>) -> Outcome {
             if Siblings::decode(bytes).is_none() {
                 return Outcome::Invalid;
             }
-            store(replica, &Copied { value: Some(Value { bytes, ..value }), ..*record })
+            store(replica, read, &Copied { value: Some(Value { bytes, ..value }), ..*record })
         }
         Some(value) if VALUE_BYTES_MAX < value.bytes.len() => Outcome::Invalid,
-        _ => store(replica, record),
+        _ => store(replica, read, record),
     }
 }
 
-fn store(replica: &Replica, record: &Copied<'_>) -> Outcome {
+fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
     let Copied { partition, key, version, value, is_set } = *record;
     let before = replica.meta(partition, &key);
     if let Some(held) = before.filter(|held| version <= held.version) {
         if held.version.time == version.time && !is_set {
             let is_equal = replica
-                .read_record(partition, &key, &mut Vec::new())
-                .is_some_and(|held| !held.is_set && held.value == value);
+                .read_through(partition, &key, read, &mut Vec::new())
+                .is_ok_and(|held| held.is_some_and(|held| !held.is_set && held.value == value));
             return if is_equal { Outcome::Unchanged } else { Outcome::Tie };
         }
         // Sets of equal version are merged.
         if version < held.version {
             return Outcome::Newer;
         }
+    }
+    if is_set {
+        // A set is merged with the old value.
+        replica.load(partition, &key, read);
     }
     let write = Write { key, version, value, is_set, request: RequestKey(0) };
     match replica.apply(partition, &write, false, false).0 {

@@ -3,19 +3,25 @@
 //! Invariant: a response never reports a range as finished unless it listed all of it.
 
 use super::Replica;
+use super::cold::IsUnreadable;
+use crate::log::ReadSlot;
 use crate::peer::bulk::FRAME_BYTES_MAX;
-use crate::peer::transfer::{self, Answer, Copied, Listed, Request};
+use crate::peer::transfer::{self, ANSWER_BYTES, Answer, Copied, Listed, Request};
 use crate::storage::{Cursor, Meta, Record, Scan};
+use violet_client::Key;
 use violet_client::members::paging::{Page, PageRequest, SUMMARIES_MAX, Summary};
-use violet_client::{Key, Value};
 
 /// Engine scans per response. It bounds the time spent on a request that matches few keys.
 const SCANS_PER_PAGE: usize = 256;
+/// A copied record takes at most this much beside its value, and a page beside its records.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+const PAGE_TRAILER_BYTES: usize = 16;
 
 /// Answers a request. Returns `false` if it is invalid or cannot be answered in full.
 pub fn answer(
     replica: &Replica,
     is_complete: &dyn Fn(u16) -> bool,
+    read: ReadSlot<'_>,
     request: &[u8],
     out: &mut Vec<u8>,
 ) -> bool {
@@ -29,8 +35,7 @@ pub fn answer(
         return true;
     }
     if let Some(request) = PageRequest::decode(request) {
-        page(replica, is_complete, &request, out);
-        return true;
+        return page(replica, is_complete, read, &request, out).is_ok();
     }
     match Request::decode(request) {
         Some(Request::Digests(partitions)) if partitions.len() <= SUMMARIES_MAX => {
@@ -40,15 +45,18 @@ pub fn answer(
             true
         }
         Some(Request::Keys(ranges)) => unpaged_keys(replica, &ranges, out),
-        Some(Request::Records(keys)) => {
-            records(replica, &keys, out);
-            true
-        }
+        Some(Request::Records(keys)) => records(replica, read, &keys, out).is_ok(),
         Some(Request::Digests(_)) | None => false,
     }
 }
 
-fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequest, out: &mut Vec<u8>) {
+fn page(
+    replica: &Replica,
+    is_complete: &dyn Fn(u16) -> bool,
+    read: ReadSlot<'_>,
+    request: &PageRequest,
+    out: &mut Vec<u8>,
+) -> Result<(), IsUnreadable> {
     let (mut answer, mut cursor, with_values) =
         (Answer::new(out), Cursor(request.cursor), request.with_values);
     let (mut ranges, mut all_complete) = (&request.ranges[..], true);
@@ -59,23 +67,30 @@ fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequ
             break;
         };
         all_complete &= is_complete(partition);
+        // Values on disk are read after the scan has released its lock.
+        let (mut cold_keys, mut cold_bytes) = (Vec::new(), 0);
         let next =
             replica.scan_page(partition, Scan { leaves, cursor, with_values }, &mut |key, meta, bytes| {
-                if with_values {
-                    let value = (!meta.removed).then_some(Value { bytes, version: meta.client_version });
-                    answer.copy(&Copied {
-                        partition,
-                        key: *key,
-                        version: meta.version,
-                        value,
-                        is_set: meta.is_set(),
-                    });
-                } else {
-                    answer.list(&listed(partition, key, meta));
+                match bytes {
+                    _ if !with_values => answer.list(&listed(partition, key, meta)),
+                    Ok(bytes) => answer.copy(&copied(partition, key, Record::of(meta, bytes))),
+                    Err(cold) => {
+                        cold_keys.push(*key);
+                        cold_bytes += RECORD_OVERHEAD_BYTES + cold.bytes();
+                    }
                 }
                 entries_left -= 1;
-                0 < entries_left && !answer.is_full()
+                0 < entries_left && answer.bytes() + cold_bytes < ANSWER_BYTES
             });
+        let mut bytes = Vec::new();
+        for key in cold_keys {
+            let record = replica.read_through(partition, &key, read, &mut bytes)?;
+            record.into_iter().for_each(|record| answer.copy(&copied(partition, &key, record)));
+            // An overwrite may have made it longer. The asker repeats the page.
+            if FRAME_BYTES_MAX < answer.bytes() + PAGE_TRAILER_BYTES {
+                return Err(IsUnreadable);
+            }
+        }
         all_complete &= is_complete(partition);
         let next = next.filter(|_| !inject!(replica, listings_are_truncated));
         cursor = next.unwrap_or_default();
@@ -85,6 +100,7 @@ fn page(replica: &Replica, is_complete: &dyn Fn(u16) -> bool, request: &PageRequ
         }
     }
     Page::finish(out, cursor.0, all_complete);
+    Ok(())
 }
 
 /// Serves a reader that cannot page. It takes whatever it gets of a leaf for the whole leaf, so a leaf that does not fit
@@ -110,18 +126,27 @@ fn unpaged_keys(replica: &Replica, ranges: &[(u16, u32)], out: &mut Vec<u8>) -> 
     true
 }
 
-fn records(replica: &Replica, keys: &[(u16, Key)], out: &mut Vec<u8>) {
+fn records(
+    replica: &Replica,
+    read: ReadSlot<'_>,
+    keys: &[(u16, Key)],
+    out: &mut Vec<u8>,
+) -> Result<(), IsUnreadable> {
     let (mut answer, mut bytes) = (Answer::new(out), Vec::new());
     for &(partition, key) in keys.iter().take(replica.limits().entries_per_page) {
         if answer.is_full() {
             break;
         }
-        if let Some(Record { version, value, is_set, .. }) = replica.read_record(partition, &key, &mut bytes)
-        {
-            answer.copy(&Copied { partition, key, version, value, is_set });
+        if let Some(record) = replica.read_through(partition, &key, read, &mut bytes)? {
+            answer.copy(&copied(partition, &key, record));
         }
         answer.cover();
     }
+    Ok(())
+}
+
+fn copied<'a>(partition: u16, key: &Key, Record { version, value, is_set, .. }: Record<'a>) -> Copied<'a> {
+    Copied { partition, key: *key, version, value, is_set }
 }
 
 fn listed(partition: u16, key: &Key, meta: &Meta) -> Listed {

@@ -4,6 +4,7 @@
 
 pub mod anti_entropy;
 pub mod claims;
+pub mod cold;
 pub mod commit_queue;
 pub mod completeness;
 pub mod hint;
@@ -21,8 +22,11 @@ use crate::limits::Limits;
 use crate::log::{Entry, Log, LogState};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::digest::{ALL_LEAVES, Digest};
+use crate::storage::ram::Tiered;
 use crate::storage::siblings::Siblings;
-use crate::storage::{Change, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written};
+use crate::storage::{
+    Change, ColdValue, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written,
+};
 use crate::time::Instant;
 use claims::{Claim, Claims};
 use commit_queue::CommitQueue;
@@ -30,7 +34,7 @@ use completeness::Completeness;
 use hint::Hints;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::{Key, Value};
+use violet_client::Key;
 use witness::Witnesses;
 
 /// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
@@ -50,6 +54,7 @@ pub struct Replica {
     claims: Claims,
     commit_queue: Option<CommitQueue>,
     removals: removals::Removals,
+    unreadable: cold::Unreadable,
     limits: std::sync::OnceLock<Limits>,
     /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
     wipe_floor: AtomicU64,
@@ -70,6 +75,7 @@ impl Replica {
             commit_queue: log.as_ref().and_then(CommitQueue::of),
             claims: Claims::new(log.clone()),
             removals: removals::Removals::default(),
+            unreadable: cold::Unreadable::default(),
             log,
             hints,
             witnesses,
@@ -164,6 +170,9 @@ impl Replica {
 
     /// Atomically updates a key's sibling set; see [`Engine::rewrite`]. The version must come from the local clock, so that
     /// it is later than any wipeout.
+    ///
+    /// # Errors
+    /// The key's value is only on disk.
     pub fn rewrite(
         &self,
         partition: u16,
@@ -171,32 +180,41 @@ impl Replica {
         may_use_reserve: bool,
         change: Change<'_>,
         set: &mut Vec<u8>,
-    ) -> Written {
+    ) -> Result<Written, ColdValue> {
         self.engine.rewrite(partition, (key, request), may_use_reserve, change, set)
     }
 
     /// Looks a key up and appends its value, or its newest sibling, to `value`.
-    pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
+    ///
+    /// # Errors
+    /// The value is only on disk.
+    pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
         let start = value.len();
-        let meta = self.engine.read(partition, key, value)?;
-        if !meta.is_set() {
-            return Some(meta);
-        }
+        let meta = match self.engine.read(partition, key, value) {
+            Ok(Some(meta)) if meta.is_set() => meta,
+            Err(_) if inject!(self, cold_values_are_missing) => return Ok(None),
+            other => return other,
+        };
         let set = value.split_off(start);
         let siblings = Siblings::decode(&set).unwrap_or_default();
         let newest = siblings.newest();
         value.extend_from_slice(newest.unwrap_or_default().bytes);
         let client_version = newest.unwrap_or_default().version;
-        Some(Meta { removed: newest.is_none(), client_version, ..meta })
+        Ok(Some(Meta { removed: newest.is_none(), client_version, ..meta }))
     }
 
     /// Reads a record for replication: a sibling set stays encoded.
-    pub fn read_record<'a>(&self, partition: u16, key: &Key, bytes: &'a mut Vec<u8>) -> Option<Record<'a>> {
+    ///
+    /// # Errors
+    /// The value is only on disk.
+    pub fn read_record<'a>(
+        &self,
+        partition: u16,
+        key: &Key,
+        bytes: &'a mut Vec<u8>,
+    ) -> Result<Option<Record<'a>>, ColdValue> {
         bytes.clear();
-        let meta = self.engine.read(partition, key, bytes)?;
-        let value = Value { bytes, version: meta.client_version };
-        let value = (!meta.removed).then_some(value);
-        Some(Record { version: meta.version, value, is_set: meta.is_set(), ..Record::default() })
+        Ok(self.engine.read(partition, key, bytes)?.map(|meta| Record::of(&meta, bytes)))
     }
 
     /// See [`Engine::prefetch`].
@@ -371,7 +389,8 @@ impl Replica {
                 .for_each(|partition| self.engine.agree(partition, u64::MAX));
         }
         self.engine.sweep(tombstones_before);
-        let are_many = self.capacity_bytes() / CAPACITY_PER_TOMBSTONE <= self.usage().tombstones;
+        let memory_bytes = self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes);
+        let are_many = memory_bytes / CAPACITY_PER_TOMBSTONE <= self.usage().tombstones;
         self.has_many_tombstones.store(are_many, Ordering::Relaxed);
     }
 

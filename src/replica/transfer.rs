@@ -8,6 +8,7 @@
 
 use super::Replica;
 use crate::ids::RequestKey;
+use crate::outbox::ColdRead;
 use crate::peer::transfer::{self, Copied, Listed, Request};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::digest::{Digest, LEAVES, leaf_of};
@@ -22,7 +23,7 @@ const _: () = assert!(LEAVES == transfer::DIGEST_LEAVES && LEAVES == u32::BITS a
 pub enum Step {
     /// Send this request.
     Ask(Vec<u8>),
-    /// The log is behind; call [`Pull::next_step`] again later.
+    /// The log is behind, or values are being read from it; call [`Pull::next_step`] again later.
     WaitForDisk,
     /// The pull has ended; see [`Pull::partitions`].
     Done,
@@ -69,6 +70,8 @@ pub struct Pull {
     is_full: bool,
     /// Records applied.
     pub copied: usize,
+    /// Values on disk that received sets must be merged with. The caller has them read, and the sets are fetched again.
+    pub to_load: Vec<ColdRead>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,7 +130,7 @@ impl Pull {
         } else {
             return Step::Done;
         };
-        if self.stage != Stage::Keys && replica.is_behind() {
+        if self.stage != Stage::Keys && (replica.is_behind() || !self.to_load.is_empty()) {
             return Step::WaitForDisk;
         }
         if self.stage == Stage::Records {
@@ -241,6 +244,12 @@ impl Pull {
     fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
         transfer::records(bytes, |record| {
             let Copied { partition, key, version, value, is_set } = *record;
+            if let Some(cold) = is_set.then(|| replica.cold(partition, &key)).flatten()
+                && !replica.is_unreadable(&cold)
+            {
+                self.to_load.push(ColdRead { waiter: None, key, value: cold });
+                return self.wanted.push_back((partition, key));
+            }
             match replica.replace(partition, &Write { key, version, value, is_set, request: RequestKey(0) }) {
                 WriteOutcome::Applied => self.copied += 1,
                 WriteOutcome::NoSpace => {

@@ -165,6 +165,12 @@ impl Files {
         Ok(&self.open[0].1)
     }
 
+    /// Closes the last slot, which was deleted.
+    pub(super) fn remove(&mut self) {
+        self.count -= 1;
+        self.open.retain(|(slot, _)| *slot != self.count);
+    }
+
     /// Adds a newly created slot.
     pub(super) fn add(&mut self, file: File) {
         self.open.truncate(OPEN_MAX - 1);

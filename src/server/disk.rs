@@ -14,6 +14,7 @@ use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
 use super::job::Runner;
 use super::logging::stderr;
+use super::readers::OpenSlots;
 use super::spawn;
 use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
 use crate::node::Node;
@@ -57,6 +58,8 @@ struct Directory {
     path: PathBuf,
     files: Files,
     inventory: Inventory,
+    /// The same slots, for other threads.
+    open_slots: Arc<OpenSlots>,
     /// The directory and its lock file; each holds a lock while it is open.
     itself: File,
     _lock: File,
@@ -77,12 +80,23 @@ impl Directory {
         // The PID is only for messages, and a full disk may have no space for it.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         let (files, inventory) = (Files::open(path, true)?, Inventory::new(path).map_err(fail)?);
-        Ok(Self { path: path.to_owned(), files, inventory, itself, _lock: lock })
+        Ok(Self {
+            path: path.to_owned(),
+            files,
+            inventory,
+            open_slots: OpenSlots::new(path),
+            itself,
+            _lock: lock,
+        })
     }
 
     /// Does a task. A full disk is an outcome, not an error, wherever the task can be retried.
     fn execute(&mut self, task: &Task, may_retry_fsync: bool) -> io::Result<Outcome> {
-        let may_retry = may_retry_fsync || !matches!(task, Task::Sync { .. });
+        let may_retry = match task {
+            Task::Make { .. } | Task::Write { .. } => true,
+            Task::Sync { .. } => may_retry_fsync,
+            Task::Remove { .. } => false,
+        };
         match self.run(task) {
             Ok(()) => Ok(Outcome::Done),
             Err(error)
@@ -111,6 +125,14 @@ impl Directory {
                 file.write_all_at(bytes, *at as u64)
             }
             Task::Sync { slot } => self.files.get(*slot)?.sync_data(),
+            Task::Remove { slot } => {
+                fs::remove_file(self.path.join(slot_name(*slot)))?;
+                self.files.remove();
+                self.inventory.remove_slot();
+                self.open_slots.close(*slot);
+                // Otherwise a power cut could keep this slot and lose the one before it.
+                self.itself.sync_all()
+            }
         }
     }
 
@@ -258,6 +280,7 @@ pub(super) struct Disk {
     /// It ends when this is dropped.
     runners: flume::Sender<Runner>,
     waker: Unparker,
+    pub(super) open_slots: Arc<OpenSlots>,
 }
 
 impl Disk {
@@ -290,8 +313,10 @@ impl Disk {
             plane.on_done(clock.now(), task, outcome);
         }
         let restored = plane.restored();
-        let log = Arc::clone(log);
+        let (log, open_slots) = (Arc::clone(log), Arc::clone(&directory.open_slots));
+        let ((runners, received), parker) = (flume::bounded(1), Parker::new());
         let mut worker = Worker {
+            received,
             plane,
             directory,
             log,
@@ -301,11 +326,9 @@ impl Disk {
             postponed: None,
             runner: None,
         };
-        let ((runners, received), parker) = (flume::bounded(1), Parker::new());
         let waker = parker.unparker().clone();
         let run = move || {
-            while !received.is_disconnected() {
-                worker.runner = worker.runner.take().or_else(|| received.try_recv().ok());
+            while !worker.received.is_disconnected() {
                 parker.park_timeout(if worker.run_due_tasks() < MANY_BYTES {
                     WRITE_EVERY
                 } else {
@@ -316,7 +339,7 @@ impl Disk {
             Ok(())
         };
         let thread = spawn("v-disk".into(), run).map_err(fail)?;
-        Ok((Self { thread, runners, waker }, restored))
+        Ok((Self { thread, runners, waker, open_slots }, restored))
     }
 
     /// Starts a group commit at once.
@@ -349,6 +372,8 @@ struct Worker {
     loss: Option<Loss>,
     /// The task that was next when the loss was found.
     postponed: Option<Task>,
+    /// Delivers the runner, and disconnects when the node stops.
+    received: flume::Receiver<Runner>,
     /// Set in sync mode.
     runner: Option<Runner>,
 }
@@ -381,6 +406,9 @@ impl Worker {
     }
 
     fn send_committed(&mut self) {
+        if self.runner.is_none() {
+            self.runner = self.received.try_recv().ok();
+        }
         let Some(runner) = &mut self.runner else { return };
         loop {
             let has_more = self.plane.release(&mut runner.outbox, runner.outbox_bytes_max);
@@ -399,8 +427,8 @@ impl Worker {
         if self.loss.is_some() {
             return None;
         }
-        let task = self.postponed.take().or_else(|| self.plane.next_task(now))?;
-        let (Task::Make { slot } | Task::Write { slot, .. } | Task::Sync { slot }) = task;
+        let task = self.postponed.take().or_else(|| self.plan())?;
+        let slot = task.slot();
         // Opening by path must not reach a file that has taken the slot's place.
         if !self.directory.files.is_open(slot) && self.directory.inventory.check([slot]).is_err() {
             self.postponed = Some(task);
@@ -408,6 +436,19 @@ impl Worker {
             return None;
         }
         Some(task)
+    }
+
+    /// The writer's next task. Until there is one, compaction continues.
+    fn plan(&mut self) -> Option<Task> {
+        loop {
+            let (now, files) = (self.clock.now(), &mut self.directory.files);
+            let read = &mut |slot, at, bytes: &mut [u8]| files.get(slot)?.read_exact_at(bytes, at as u64);
+            let has_compacted = !self.received.is_disconnected() && self.plane.compact_from_disk(now, read);
+            let task = self.plane.next_task(now);
+            if task.is_some() || !has_compacted {
+                return task;
+            }
+        }
     }
 
     fn check_files(&mut self) {

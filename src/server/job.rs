@@ -6,6 +6,7 @@
 use super::batch::{Batch, BatchPool, PooledBatch};
 use super::clock::Clock;
 use super::logging::{log_format, request_log, stderr};
+use super::readers::ReadQueue;
 use super::transport::Sender;
 use crate::events::Event;
 use crate::metrics::Metric;
@@ -210,6 +211,8 @@ pub(super) struct Runner {
     pub(super) outbox_bytes_max: usize,
     /// Wakes the disk thread for a group commit.
     pub(super) disk: Unparker,
+    /// Set with `values=disk`.
+    pub(super) readers: Option<ReadQueue>,
 }
 
 impl Runner {
@@ -277,6 +280,10 @@ impl Runner {
     pub(super) fn flush(&mut self) {
         if self.outbox.take_commit_request() {
             self.disk.unpark();
+        }
+        if let Some(readers) = &self.readers {
+            // If the queue is full, the waiter times out.
+            self.outbox.take_cold_reads().for_each(|read| _ = readers.try_send(Some(read)));
         }
         if request_log::is_on() {
             request_log::note_sends(&self.outbox);

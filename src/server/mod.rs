@@ -31,6 +31,7 @@ mod moved;
 mod names;
 mod own_addresses;
 mod portable;
+mod readers;
 mod resources;
 mod sockets;
 pub mod startup;
@@ -48,9 +49,9 @@ use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, Switch};
 use crate::control::claim::Refusal;
 use crate::control::{Control, Planes};
 use crate::ids::MemberId;
-use crate::log::{Damage, Log, ReplayError};
+use crate::log::{Damage, ReplayError};
 use crate::metrics::Metrics;
-use crate::node::disk::Restored;
+use crate::node::disk::{Restored, new_log};
 use crate::node::memory;
 use crate::node::{Boot, Node};
 use crate::outbox::Outbox;
@@ -69,6 +70,7 @@ use logging::stderr;
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
+use readers::{ReadQueue, Readers};
 use sockets::{Plan, SendSockets, Sharing, Sockets};
 use std::io;
 use std::net::SocketAddr;
@@ -140,6 +142,7 @@ pub struct Server {
     data_threads: DataThreads,
     controller: JoinHandle<()>,
     bulk: Bulk,
+    readers: Option<Readers>,
     disk: Option<Disk>,
     restored: Option<Restored>,
     commands: flume::Sender<Command>,
@@ -169,6 +172,7 @@ impl Server {
         resources::warnings(&config, &granted, limit.as_ref()).iter().for_each(|text| warn(text));
         let controller_senders = senders.pop().expect("the plan counts the controller");
         let disk_senders = senders.pop_if(|_| config.durability == Durability::Sync);
+        let reader_senders = senders.split_off(senders.len() - memory::readers(&config));
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
         let Loaded { planes: Planes { node, mut control }, metrics, disk } =
@@ -186,11 +190,14 @@ impl Server {
         let own_addresses = Arc::clone(controller_senders.own_addresses());
         let lanes = receive_lanes((clients, flooders), peers, &own_addresses, config);
         let disk_waker = disk.as_ref().map_or_else(|| Parker::new().unparker().clone(), Disk::waker);
+        let reads = (!reader_senders.is_empty()).then(readers::queue);
+        let storage = Storage { disk: disk_waker, readers: reads.as_ref().map(|(queue, _)| queue.clone()) };
+        let open_slots = disk.as_ref().map(|disk| Arc::clone(&disk.open_slots));
         if let Some((disk, senders)) = disk.as_ref().zip(disk_senders) {
-            disk.send_with(runner(config, clock, &metrics, (senders, &disk_waker)));
+            disk.send_with(runner(config, clock, &metrics, (senders, &storage)));
         }
         let parts = Parts {
-            disk: disk_waker.clone(),
+            storage: storage.clone(),
             lanes,
             gossip: gossip_inlet,
             senders,
@@ -199,9 +206,21 @@ impl Server {
             slot_bytes: SLOT_BYTES,
         };
         let (data_threads, inlet) = start_data_plane(&node, config, parts)?;
+        let start_readers = |(reads, slots)| {
+            let runners = reader_senders.into_iter().map(|senders| Runner {
+                outbox_bytes_max: job::WORKER_OUTBOX_BYTES_MAX,
+                ..runner(config, clock, &metrics, (senders, &storage))
+            });
+            Readers::start((&node, &data_threads.shared, slots), reads, runners)
+        };
+        let readers = reads.zip(open_slots.as_ref()).map(start_readers).transpose()?;
         let (bulk, bulk_line) = bulk::start(bulk::Parts {
             listener: bulk_listener,
-            plane: Arc::new(bulk::NodePlane { node: Arc::clone(&node), directory: config.data.clone() }),
+            plane: Arc::new(bulk::NodePlane {
+                node: Arc::clone(&node),
+                directory: config.data.clone(),
+                open_slots,
+            }),
             identity: identity(config, &boot),
             clock,
             sheet: metrics.sheet(),
@@ -222,7 +241,7 @@ impl Server {
             bulk: bulk_line,
             bulk_refused: Vec::new(),
             shared: Arc::clone(&data_threads.shared),
-            runner: runner(config, clock, &metrics, (controller_senders, &disk_waker)),
+            runner: runner(config, clock, &metrics, (controller_senders, &storage)),
             ticked_at: Instant::ZERO,
             exits_after_leave: config.after_leave == AfterLeave::Exit,
         };
@@ -237,6 +256,7 @@ impl Server {
             data_threads,
             controller,
             bulk,
+            readers,
             disk,
             restored,
             commands,
@@ -301,6 +321,7 @@ impl Server {
         join(self.controller);
         self.bulk.stop();
         self.data_threads.stop();
+        self.readers.into_iter().for_each(Readers::stop);
         self.disk.into_iter().for_each(Disk::stop);
         stderr::finish();
     }
@@ -337,10 +358,7 @@ fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loa
     }
     let wanted_workers = config.workers;
     *config = memory::without_reservation(config);
-    boot.log = boot
-        .log
-        .take()
-        .map(|log| Arc::new(Log::new(log.limit_bytes(), config.partitions_log2).in_sync_mode(log.is_sync())));
+    boot.log = boot.log.take().map(|log| Arc::new(new_log(config, log.limit_bytes())));
     let loaded = load(config, boot, clock)?;
     warn(&format!(
         "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
@@ -359,11 +377,18 @@ fn load(config: &Config, boot: &Boot, clock: Clock) -> Result<Loaded, data::Data
     Ok(Loaded { planes, metrics, disk })
 }
 
+/// How a thread that runs the core reaches the threads that do its disk I/O.
+#[derive(Clone)]
+struct Storage {
+    disk: Unparker,
+    readers: Option<ReadQueue>,
+}
+
 /// What the data plane's threads are made of.
 struct Parts<'a> {
     lanes: Vec<ReceiveLane>,
     gossip: GossipInlet,
-    disk: Unparker,
+    storage: Storage,
     /// One set for each worker, and one for the listener.
     senders: Vec<SendSockets>,
     clock: Clock,
@@ -442,7 +467,7 @@ fn start_data_plane<P: DataPlane>(
         inline_batch: inline_batch(config.inline_batch),
         hands_off_only_backlog: matches!(config.inline_batch, OrAuto::Auto) && parts.senders.len() == 1,
         shared: Arc::clone(&shared),
-        runner: runner(config, clock, metrics, (listener_senders, &parts.disk)),
+        runner: runner(config, clock, metrics, (listener_senders, &parts.storage)),
         ticked_at: Instant::ZERO,
         now: clock.now(),
         floods: Floods::default(),
@@ -458,7 +483,7 @@ fn start_data_plane<P: DataPlane>(
             plane: Arc::clone(plane),
             jobs: jobs_end.clone(),
             shared: Arc::clone(&shared),
-            runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, (senders, &parts.disk)) },
+            runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, (senders, &parts.storage)) },
         };
         let run = move || {
             worker.run();
@@ -473,10 +498,11 @@ fn runner(
     config: &Config,
     clock: Clock,
     metrics: &Metrics,
-    (senders, disk): (SendSockets, &Unparker),
+    (senders, storage): (SendSockets, &Storage),
 ) -> Runner {
     Runner {
-        disk: disk.clone(),
+        disk: storage.disk.clone(),
+        readers: storage.readers.clone(),
         clock,
         outbox: Outbox::new(metrics.sheet()),
         sender: Sender::new(senders, send_means(config)),
@@ -507,8 +533,8 @@ fn plan(config: &Config, workers: usize) -> Plan {
         address: config.listen,
         lanes: config.lanes,
         sharing: Sharing::of(config),
-        // The listener and the controller send too, and in sync mode the disk thread.
-        threads: workers + 2 + usize::from(config.durability == Durability::Sync),
+        // The listener, the controller and the readers send too, and in sync mode the disk thread.
+        threads: workers + 2 + memory::readers(config) + usize::from(config.durability == Durability::Sync),
         segments: config.receive_segments == Switch::On,
         receive_bytes: config.receive_buffer_kib * 1024,
         send_bytes: config.send_buffer_kib * 1024,

@@ -3,10 +3,11 @@
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
 use super::data;
-use crate::config::{AdminCommands, Config, Durability, Switch};
+use crate::config::{AdminCommands, Config, Durability, Switch, Values};
 use crate::ids::Site;
-use crate::log::Log;
+use crate::log::Space;
 use crate::node::Boot;
+use crate::node::disk::new_log;
 use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
 use crate::peer::greeting::Accord;
@@ -49,6 +50,12 @@ pub enum BootError {
     Key { setting: &'static str, reason: String },
     #[error("durability: sync needs a data directory; set data")]
     SyncWithoutData,
+    #[error("values: disk needs a data directory; set data")]
+    DiskValuesWithoutData,
+    #[error("disk-mib: applies only to values=disk")]
+    DiskLimitWithoutDiskValues,
+    #[error("disk-mib: compaction needs at least {0} MiB with this memory-mib")]
+    DiskLimitTooLow(u64),
     #[error("accepted-client-key-file needs client-key-file")]
     SecondClientKeyAlone,
     #[error(
@@ -102,10 +109,7 @@ pub struct Listed {
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
 pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), BootError> {
     check_addresses(config)?;
-    let is_sync = config.durability == Durability::Sync;
-    if is_sync && config.data.is_none() {
-        return Err(BootError::SyncWithoutData);
-    }
+    check_storage(config)?;
     let mut accord = Accord::new(cluster_key(config)?, config.shared());
     if let Some(path) = &config.accepted_key_file {
         accord = accord.accepting(read_key("accepted-key-file", path)?);
@@ -123,10 +127,7 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     }
     check_advertised(config, &members)?;
     let (pid, seed) = (std::process::id(), random_seed()?);
-    let log = config
-        .data
-        .as_ref()
-        .map(|_| Arc::new(Log::new(log_bytes(config), config.partitions_log2).in_sync_mode(is_sync)));
+    let log = config.data.as_ref().map(|_| Arc::new(new_log(config, log_bytes(config))));
     let identity = Identity::default();
     Ok((
         Boot { now, pid, seed, identity, accord, client_keys, members, sites, log, huge_pages: true },
@@ -138,6 +139,20 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
 fn may_start_alone(config: &Config) -> bool {
     let stored = || PersistedState::peek(&mut data::files(config.data.as_ref()?).ok()?).ok()?;
     config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state != PersistedState::default())
+}
+
+/// Refuses storage settings that do not fit together.
+fn check_storage(config: &Config) -> Result<(), BootError> {
+    let disk_mib_min = Space::bytes_min(log_bytes(config)).div_ceil(1 << 20);
+    match (config.values, config.disk_mib) {
+        _ if config.durability == Durability::Sync && config.data.is_none() => {
+            Err(BootError::SyncWithoutData)
+        }
+        (Values::Disk, _) if config.data.is_none() => Err(BootError::DiskValuesWithoutData),
+        (Values::Memory, 1..) => Err(BootError::DiskLimitWithoutDiskValues),
+        (Values::Disk, mib @ 1..) if mib < disk_mib_min => Err(BootError::DiskLimitTooLow(disk_mib_min)),
+        _ => Ok(()),
+    }
 }
 
 /// Size of the log buffer.

@@ -97,8 +97,15 @@ impl Bench {
         let lanes = receive_lanes((clients, flooders), peers, senders[0].own_addresses(), config);
         let clock = Clock::start();
         let disk = Parker::new().unparker().clone();
-        let parts =
-            Parts { disk, lanes, gossip: inlet, senders, clock, metrics: &metrics, slot_bytes: 1_000 };
+        let parts = Parts {
+            storage: super::Storage { disk, readers: None },
+            lanes,
+            gossip: inlet,
+            senders,
+            clock,
+            metrics: &metrics,
+            slot_bytes: 1_000,
+        };
         let (threads, _) = start_data_plane(&plane, config, parts).expect("threads");
         Self { plane, metrics, address, threads, gossip, _poll: poll }
     }

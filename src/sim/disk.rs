@@ -72,16 +72,34 @@ impl Disk {
                     self.unsynced_pages.entry(place).or_insert_with(|| old.unwrap_or(vec![0; PAGE_BYTES]));
                 }
             }
+            Task::Remove { slot } => {
+                assert_eq!(slot + 1, self.slots);
+                self.slots -= 1;
+                for pages in [&mut self.pages, &mut self.unsynced_pages, &mut self.lost_pages] {
+                    pages.retain(|(other, _), _| other != slot);
+                }
+            }
             Task::Sync { slot } => self.unsynced_pages.retain(|(other, _), _| other != slot),
         }
         Outcome::Done
     }
 
-    /// Reads whole pages from this byte of a slot on.
-    pub fn read_at(&self, slot: u32, at: usize, bytes: &mut [u8]) {
-        for (page, at) in bytes.chunks_mut(PAGE_BYTES).zip((at..).step_by(PAGE_BYTES)) {
-            page.copy_from_slice(self.pages.get(&(slot, at)).map_or(&ZEROS, Vec::as_slice));
+    /// Reads from this byte of a slot on.
+    ///
+    /// # Errors
+    /// The slot does not exist.
+    pub fn read_at(&self, slot: u32, mut at: usize, mut bytes: &mut [u8]) -> std::io::Result<()> {
+        if self.slots <= slot {
+            return Err(std::io::ErrorKind::NotFound.into());
         }
+        while !bytes.is_empty() {
+            let start = at % PAGE_BYTES;
+            let (part, rest) = bytes.split_at_mut(bytes.len().min(PAGE_BYTES - start));
+            let page = self.pages.get(&(slot, at - start)).map_or(&ZEROS[..], Vec::as_slice);
+            part.copy_from_slice(&page[start..][..part.len()]);
+            (at, bytes) = (at + part.len(), rest);
+        }
+        Ok(())
     }
 
     /// A sync of this slot fails.

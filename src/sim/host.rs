@@ -334,7 +334,12 @@ impl Host {
     pub fn answer_bulk(&self, from: MemberId, request: &[u8]) -> Option<Vec<u8>> {
         let mut response = Vec::new();
         let process = self.process.as_ref()?;
-        let is_answer = process.node.answer_bulk(from, request, &mut response);
+        let is_answer = process.node.answer_bulk(
+            from,
+            request,
+            &mut |slot, at, bytes| self.disk.read_at(slot, at, bytes),
+            &mut response,
+        );
         is_answer.then_some(response)
     }
 

@@ -44,6 +44,19 @@ impl Chunks {
         self.budget.limit_bytes().saturating_sub(self.leave_bytes) / CHUNK_BYTES
     }
 
+    /// The bytes that chunks could take if they now took `held_bytes`, given what others use.
+    #[must_use]
+    pub fn room_bytes(&self, held_bytes: usize) -> usize {
+        let others = self.budget.used_bytes().saturating_sub(held_bytes);
+        self.budget.limit_bytes().saturating_sub(others.max(self.leave_bytes))
+    }
+
+    /// Whether others have used more than half of what chunks leave to them.
+    #[must_use]
+    pub fn crowd_others(&self) -> bool {
+        self.budget.limit_bytes() < self.budget.used_bytes() + self.leave_bytes / 2
+    }
+
     /// Whether few would be left after this many were returned.
     #[must_use]
     pub fn are_short(&self, returned: usize) -> bool {

@@ -3,9 +3,12 @@
 //! Invariant: writes are idempotent and commutative, so replicas that store the same writes converge.
 
 pub mod chunks;
+mod cold;
 pub mod digest;
 pub mod ram;
 pub mod siblings;
+
+pub use cold::ColdValue;
 
 use crate::ids::{RequestKey, Version};
 use crate::log::SegmentBytes;
@@ -28,6 +31,15 @@ pub struct Record<'a> {
     pub is_set: bool,
     /// The client request on writes; 0 on reads.
     pub request: RequestKey,
+}
+
+impl<'a> Record<'a> {
+    /// The record that a read has returned.
+    #[must_use]
+    pub fn of(meta: &Meta, bytes: &'a [u8]) -> Self {
+        let value = (!meta.removed).then_some(Value { bytes, version: meta.client_version });
+        Self { version: meta.version, value, is_set: meta.is_set(), ..Self::default() }
+    }
 }
 
 /// A record's metadata.
@@ -97,7 +109,12 @@ pub struct Usage {
     /// Bytes taken from the budget.
     pub held_bytes: usize,
     /// Memory that records and their indexes occupy. Unlike `held_bytes` it falls as soon as records are deleted.
+    /// Values on disk count as if they were in memory, so that all members report in the same unit.
     pub live_bytes: usize,
+    /// The part of `live_bytes` that is in memory.
+    pub resident_bytes: usize,
+    /// Keys whose value is only on disk.
+    pub cold_keys: usize,
 }
 
 /// The size of one partition.
@@ -137,7 +154,7 @@ pub struct Logged {
 }
 
 /// Receives a key, its metadata and its value; returns whether the scan continues.
-pub type Visitor<'a> = &'a mut dyn FnMut(&Key, &Meta, &[u8]) -> bool;
+pub type Visitor<'a> = &'a mut dyn FnMut(&Key, &Meta, Result<&[u8], ColdValue>) -> bool;
 
 /// A store of records by key. A write is kept only if it is newer than what is there, and sets are merged,
 /// so writes may come in any order and more than once. Implementations are thread-safe and never block for long.
@@ -157,6 +174,9 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// An atomic read-modify-write of a key's sibling set. `change` must return a newer version and must not call the engine.
     /// `set` receives the encoded result.
+    ///
+    /// # Errors
+    /// The key's value is only on disk.
     fn rewrite(
         &self,
         partition: u16,
@@ -164,7 +184,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         may_use_reserve: bool,
         change: Change<'_>,
         set: &mut Vec<u8>,
-    ) -> Written;
+    ) -> Result<Written, ColdValue>;
 
     /// Reserves memory for the key's next value, for two seconds from `now` (nanoseconds since the epoch). Returns `false` if
     /// it does not fit. Only a key that has a value may use the memory reserve.
@@ -179,7 +199,10 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Looks a key up and appends its value's bytes, if it has a value, to `value`. The bytes of a set are
     /// its encoding.
-    fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta>;
+    ///
+    /// # Errors
+    /// The key has a value, but only on disk.
+    fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue>;
 
     /// Looks a key up without its bytes.
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta>;
@@ -256,6 +279,11 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Record counts and memory use.
     fn usage(&self) -> Usage;
+
+    /// The operations of `values=disk`, if this is its engine.
+    fn tiered(&self) -> Option<&ram::Tiered> {
+        None
+    }
 }
 
 /// The memory that values, hints and the reply cache share.

@@ -202,7 +202,13 @@ impl<'a> Answer<'a> {
     /// Whether the response has reached [`ANSWER_BYTES`].
     #[must_use]
     pub fn is_full(&self) -> bool {
-        ANSWER_BYTES <= self.out.len() - self.start
+        ANSWER_BYTES <= self.bytes()
+    }
+
+    /// The length of the response so far.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.out.len() - self.start
     }
 
     /// Marks one more requested item as covered.

@@ -27,6 +27,7 @@ impl Writer {
     /// Moves pinned slots off the free list, and unpinned ones back. On a full disk it ends the pins that would withhold
     /// a slot, and returns whether there were any.
     pub(super) fn withhold_pinned(&mut self, log: &Log) -> bool {
+        let is_full = self.refused_at.is_some() || self.is_at_limit();
         // In front, because a resumed writer must take the last free slot first.
         self.free.splice(..0, self.withheld.drain(..));
         let mut pins = log.pins.lock();
@@ -35,7 +36,7 @@ impl Writer {
         }
         let holds = |pin: &Pin, slot: u32| matches!(&pin.state, State::Held(pinned) if pinned.has_slot(slot));
         let mut has_yielded = false;
-        if self.refused_at.is_some() && !inject!(self, pins_ignore_full_disks) {
+        if is_full && !inject!(self, pins_ignore_full_disks) {
             for pin in pins.values_mut().filter(|pin| self.free.iter().any(|slot| holds(pin, *slot))) {
                 (pin.state, has_yielded) = (State::Yielded, true);
             }

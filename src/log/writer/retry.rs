@@ -6,6 +6,7 @@
 //! can repeat every write that the fsync covered.
 
 use super::{Log, Outcome, Task, Then, Writer};
+use crate::log::Pressure;
 use crate::time::{Duration, Instant};
 
 /// Pause between attempts.
@@ -63,7 +64,7 @@ impl Writer {
         }
         (self.retry.is_blocked, self.retry.failed_at) = (true, Some(now));
         log.note_read_only(&log.is_blocked, true);
-        log.note_full(true, true);
+        log.note_full(true, Pressure::AllWrites);
     }
 
     /// Whether the log has a segment. A new one has none until the writer is ready.

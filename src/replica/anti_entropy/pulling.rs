@@ -196,6 +196,7 @@ impl Partner {
         step: Step,
     ) {
         turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut running.pull.copied) as u64);
+        running.pull.to_load.drain(..).for_each(|read| turn.outbox.read_cold(read));
         let index = turn.view.index_of(member).filter(|_| running.generation == self.generation);
         match (step, index) {
             (Step::Ask(request), Some(index)) => {

@@ -179,7 +179,10 @@ impl Coordinator {
         let goes_on = |op: &WriteOp| op.phase == Phase::Writing && !self.is_overtaken(turn, token, op);
         let Some((op, _)) = asked.filter(|(op, _)| goes_on(op)) else { return };
         let mut bytes = Vec::new();
-        let write = self.write_as_held(&op, &mut bytes);
+        let write = match self.write_as_held(&op, &mut bytes) {
+            Ok(write) => write,
+            Err(cold) => return self.retransmit_later(turn, token, &op.key, cold),
+        };
         for target in op.targets.iter().filter(|target| target.state == TargetState::Waiting) {
             turn.outbox.count(Metric::Retransmissions);
             self.send_write(turn, token, &op, target, &write);

@@ -20,9 +20,9 @@ use crate::requests::commit::Committed;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::reply_cache::Progress;
 use crate::requests::{Arrival, Client, Coordinator, InlineVec, Turn};
-use crate::storage::Meta;
+use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
-use violet_client::{Format, Response, Status};
+use violet_client::{Format, Key, Response, Status};
 
 /// A tombstone of this age has reached every serving replica, even under load.
 const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
@@ -129,7 +129,10 @@ impl Coordinator {
             let wiped = Version { time: self.shared.replica.wiped_at(), writer: 0 };
             op.version = self.shared.replica.meta(partition, &key).map_or(wiped, |meta| meta.version);
             op.found = Found::Everywhere;
-            return self.replicate(turn, token, op, holders);
+            return self.replicate(turn, token, op, holders).unwrap_or_else(|cold| {
+                self.shared.record(turn, arrival.request, Progress::Replicated);
+                self.restart_later(turn, arrival, &key, cold);
+            });
         }
         let mut write =
             Write { key, version: op.version, value: change.value(), is_set: false, request: op.request };
@@ -150,8 +153,16 @@ impl Coordinator {
         (write.version, write.request) = (op.version, op.recorded_request());
         match if outcome == Some(WriteOutcome::NoSpace) { Plan::Refuse } else { plan } {
             Plan::Refuse => return self.refuse_space(turn, partition, &op.client, op.request),
-            Plan::UpdateSet => return self.run_set_write(turn, token, op, &change, holders),
-            Plan::RepeatTombstone => return self.replicate(turn, token, op, holders),
+            Plan::UpdateSet | Plan::RepeatTombstone => {
+                let started = match plan {
+                    Plan::UpdateSet => self.run_set_write(turn, token, op, &change, holders),
+                    _ => self.replicate(turn, token, op, holders),
+                };
+                return started.unwrap_or_else(|cold| {
+                    self.shared.reply_cache.forget(arrival.request);
+                    self.restart_later(turn, arrival, &key, cold);
+                });
+            }
             Plan::Nothing => {
                 self.add_targets(turn, &mut op, holders);
                 op.targets.iter_mut().for_each(|target| target.state = TargetState::Acknowledged);
@@ -167,6 +178,14 @@ impl Coordinator {
             self.promise(turn, op.client.front_end, fast_path);
         }
         self.wait_or_finish(turn, token, op);
+    }
+
+    /// Runs a mutation again when the key's value is in memory.
+    #[cold]
+    fn restart_later(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: &Key, cold: ColdValue) {
+        if self.shared.park_request(turn, arrival, key, cold).is_err() {
+            self.shed_write(turn, arrival, Metric::ShedColdReads);
+        }
     }
 
     /// Whether a tombstone here may be left from an earlier outage, so that the replicas must decide a REMOVE's status.

@@ -13,12 +13,14 @@ use super::write_op::{Ack, Found, Kind, Phase, Route, Target, TargetState, Write
 use crate::cluster::HolderInfo;
 use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
+use crate::outbox::ColdRead;
 use crate::peer::{Message, Write, WriteOutcome};
 use crate::replica::state::Skip;
 use crate::requests::commit::{Committed, Evidence};
+use crate::requests::shared::cold::Waiter;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
-use crate::storage::{Meta, Record};
+use crate::storage::{ColdValue, Meta, Record};
 use crate::time::Duration;
 use violet_client::Key;
 
@@ -51,30 +53,43 @@ impl Coordinator {
         token: Token,
         mut op: WriteOp,
         holders: &[HolderInfo],
-    ) {
+    ) -> Result<(), ColdValue> {
         let mut bytes = Vec::new();
-        let write = self.write_as_held(&op, &mut bytes);
+        let write = self.write_as_held(&op, &mut bytes)?;
         self.send_writes(turn, token, &mut op, &write, holders);
         self.wait_or_finish(turn, token, op);
+        Ok(())
+    }
+
+    /// Reads the value of a write from the disk, and then retransmits it. Otherwise the next timeout tries again.
+    #[cold]
+    pub(super) fn retransmit_later(&self, turn: &mut Turn<'_>, token: Token, key: &Key, cold: ColdValue) {
+        if self.shared.may_park(&cold, 0).is_ok() {
+            self.shared.park(turn, key, cold, Waiter::Write(token));
+        }
     }
 
     /// The write to retransmit: the current record, which has this version or a newer one.
     ///
     /// The record is gone after a wipeout or handoff. The result is then a tombstone just older than the write. It
     /// removes the overwritten value, and has no effect where the write has arrived.
-    pub(super) fn write_as_held<'a>(&self, op: &WriteOp, bytes: &'a mut Vec<u8>) -> Write<'a> {
+    pub(super) fn write_as_held<'a>(
+        &self,
+        op: &WriteOp,
+        bytes: &'a mut Vec<u8>,
+    ) -> Result<Write<'a>, ColdValue> {
         let removal = op.tombstone();
         if op.kind.polls_holders() {
-            return removal;
+            return Ok(removal);
         }
-        match self.shared.replica.read_record(op.partition, &op.key, bytes) {
+        Ok(match self.shared.replica.read_record(op.partition, &op.key, bytes)? {
             Some(Record { version, value, is_set, .. }) => Write { version, value, is_set, ..removal },
             None if op.kind != Kind::Put => removal,
             None if inject!(self.shared.replica, wiped_writes_are_done) => {
                 Write { version: Version::default(), ..removal }
             }
             None => Write { version: Version { writer: 0, ..op.version }, ..removal },
-        }
+        })
     }
 
     /// Whether a retransmission must wait for a newer write of the key that is in flight.
@@ -406,7 +421,14 @@ impl Coordinator {
             return self.insert_write(turn, token, op);
         }
         let mut bytes = Vec::new();
-        let held = self.write_as_held(&op, &mut bytes);
+        let held = match self.write_as_held(&op, &mut bytes) {
+            Ok(held) => held,
+            Err(value) => {
+                // The retransmission gets the same response.
+                turn.outbox.read_cold(ColdRead { waiter: None, key: op.key, value });
+                return self.insert_write(turn, token, op);
+            }
+        };
         let write = Write { version: self.shared.clock.next(turn.now), ..held };
         if op.kind != Kind::RemoveIfPresent {
             let is_unchanged = |meta: Option<Meta>| (meta?.version == held.version).then_some(write.version);

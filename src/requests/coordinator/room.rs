@@ -21,11 +21,14 @@ impl Coordinator {
             return None;
         }
         let mut bytes = Vec::new();
-        let held = self.shared.replica.read_record(mutation.partition, &mutation.key, &mut bytes)?;
-        let held_bytes = held.value?.bytes.len();
+        let (held_bytes, is_set) =
+            match self.shared.replica.read_record(mutation.partition, &mutation.key, &mut bytes) {
+                Ok(held) => (held?.value?.bytes.len(), held?.is_set),
+                Err(cold) => (cold.bytes(), false),
+            };
         let value_bytes = match mutation.change {
             Change::Remove => return None,
-            Change::Put(value) if !held.is_set => value.bytes.len(),
+            Change::Put(value) if !is_set => value.bytes.len(),
             Change::Put(value) | Change::PutWithContext(_, value) => {
                 held_bytes + value.bytes.len() + SIBLING_OVERHEAD_BYTES
             }

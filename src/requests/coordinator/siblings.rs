@@ -15,7 +15,7 @@ use crate::peer::Write;
 use crate::requests::shared::mutation::Change;
 use crate::requests::{Coordinator, Turn};
 use crate::storage::siblings::{CausalContext, Dot};
-use crate::storage::{Existing, Written};
+use crate::storage::{ColdValue, Existing, Written};
 use crate::time::Instant;
 use violet_client::wire::{self, Accept};
 use violet_client::{Status, Value};
@@ -54,11 +54,11 @@ impl Coordinator {
         mut op: WriteOp,
         change: &Change<'_>,
         holders: &[HolderInfo],
-    ) {
+    ) -> Result<(), ColdValue> {
         let (context, value) = match *change {
             Change::PutWithContext(context, value) => (CausalContext::decode(context.as_bytes()), value),
             Change::Put(value) => (None, value),
-            Change::Remove => return,
+            Change::Remove => return Ok(()),
         };
         let mut set = Vec::new();
         let mut made = None;
@@ -81,12 +81,21 @@ impl Coordinator {
             made = Some((version, dot));
             Some((version, siblings))
         };
-        let written =
-            self.shared.replica.rewrite(op.partition, (&op.key, op.request), existed, &mut update, &mut set);
-        let Some((version, dot)) = made else { return self.refuse_context(turn, &op) };
+        let written = self.shared.replica.rewrite(
+            op.partition,
+            (&op.key, op.request),
+            existed,
+            &mut update,
+            &mut set,
+        )?;
+        let Some((version, dot)) = made else {
+            self.refuse_context(turn, &op);
+            return Ok(());
+        };
         op.version = version;
         if written == Written::NoSpace {
-            return self.refuse_space(turn, op.partition, &op.client, op.request);
+            self.refuse_space(turn, op.partition, &op.client, op.request);
+            return Ok(());
         }
         if let (Some(context), Some(dot)) = (context, dot) {
             op.payload = Some(reply_of(&context.after(dot)));
@@ -95,6 +104,7 @@ impl Coordinator {
         let write = Write { key: op.key, version, value, is_set: true, request: op.request };
         self.send_writes(turn, token, &mut op, &write, holders);
         self.wait_or_finish(turn, token, op);
+        Ok(())
     }
 
     /// Rejects a context that became invalid after admission, which happens only if the clock stepped back.

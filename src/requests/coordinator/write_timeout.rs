@@ -21,7 +21,7 @@ use crate::time::Duration;
 
 impl Coordinator {
     /// Advances a write or rollback whose targets are late.
-    pub(super) fn on_write_timeout(&self, turn: &mut Turn<'_>, token: Token) {
+    pub(crate) fn on_write_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         if self.leave_chain(turn, token, None) {
             return;
         }
@@ -55,7 +55,10 @@ impl Coordinator {
             op.kind = Kind::RemoveAbsent;
         }
         let mut bytes = Vec::new();
-        let held = self.write_as_held(&op, &mut bytes);
+        let held = match self.write_as_held(&op, &mut bytes) {
+            Ok(held) => held,
+            Err(cold) => return self.retransmit_later(turn, token, &op.key, cold),
+        };
         // A fallback replica that was added less than one RTT ago cannot have answered yet.
         let is_late = |target: &&Target| {
             target.state.is_open() && turn.round_trip(target.member) <= turn.now.since(target.sent_at)

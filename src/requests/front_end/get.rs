@@ -14,9 +14,10 @@ use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Answered, Message, ReadRole};
 use crate::replica::state::Reader;
+use crate::requests::shared::cold::{NotParked, Waiter};
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Shared, Turn};
-use crate::storage::Meta;
+use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value};
@@ -70,7 +71,7 @@ impl FrontEnd {
         if is_replica
             && !quorum
             && self.shared.rules.may_read(turn, partition, &key, Reader::Local)
-            && self.answer_if_here(turn, &arrival.client, partition, &key)
+            && self.serve_if_here(turn, arrival, partition, &key)
         {
             return;
         }
@@ -82,7 +83,7 @@ impl FrontEnd {
             let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);
             // A fallback replica may have a stale value from an earlier outage, so replicas take precedence.
             let may_answer = !is_replica && holders.len() == 1 && !quorum && serves;
-            if may_answer && self.answer_if_here(turn, &arrival.client, partition, &key) {
+            if may_answer && self.serve_if_here(turn, arrival, partition, &key) {
                 return;
             }
             let meta = self.shared.replica.meta(partition, &key);
@@ -258,14 +259,54 @@ impl FrontEnd {
     fn answer_from_here(&self, turn: &mut Turn<'_>, token: Token, mut op: ReadOp) {
         let partition = Shared::partition_of(turn, &op.key);
         let serves = self.shared.rules.may_read(turn, partition, &op.key, Reader::Local);
-        if serves && self.answer_if_here(turn, &op.client, partition, &op.key) {
-            self.release(turn, &op);
-            return self.read_repair(turn, &op, None);
+        let mut is_unreadable = false;
+        match if serves { self.answer_if_here(turn, &op.client, partition, &op.key) } else { Ok(false) } {
+            Ok(true) => {
+                self.release(turn, &op);
+                return self.read_repair(turn, &op, None);
+            }
+            Ok(false) => {}
+            Err(cold) => match self.shared.may_park(&cold, 0) {
+                Ok(()) => {
+                    return self.shared.park(turn, &op.key.clone(), cold, Waiter::Read(token, Box::new(op)));
+                }
+                Err(NotParked::Full) => {
+                    self.release(turn, &op);
+                    return self.shared.shed_cold_read(turn, &op.client);
+                }
+                Err(NotParked::Unreadable) => is_unreadable = true,
+            },
         }
         let me = turn.view.member(turn.view.me()).id;
         let meta = self.shared.replica.meta(partition, &op.key);
-        op.set(me, local_state(serves, meta));
+        op.set(me, local_state(serves && !is_unreadable, meta));
+        if is_unreadable && (op.asked.len() == 1 || op.decide() == Decision::NoSuchKey) {
+            self.release(turn, &op);
+            return self.shared.answer_status(turn, &op.client, Status::InternalFailure);
+        }
         self.advance_read(turn, token, op);
+    }
+
+    /// Continues a read that has waited for the local value.
+    pub(crate) fn resume_read(&self, turn: &mut Turn<'_>, token: Token, op: ReadOp) {
+        if READ_MAX <= turn.now.since(op.started) {
+            self.release(turn, &op);
+            return turn.outbox.count(Metric::DroppedColdReads);
+        }
+        self.answer_from_here(turn, token, op);
+    }
+
+    /// Answers with this node's own value, now or after reading it from the disk. Returns `false` if it has none that it
+    /// can read.
+    #[inline]
+    fn serve_if_here(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, partition: u16, key: &Key) -> bool {
+        self.answer_if_here(turn, &arrival.client, partition, key).unwrap_or_else(|cold| {
+            let parked = self.shared.park_request(turn, arrival, key, cold);
+            if parked == Err(NotParked::Full) {
+                self.shared.shed_cold_read(turn, &arrival.client);
+            }
+            parked != Err(NotParked::Unreadable)
+        })
     }
 
     #[cold]
@@ -276,10 +317,18 @@ impl FrontEnd {
     }
 
     /// Answers with this node's own value, if it has one.
-    fn answer_if_here(&self, turn: &mut Turn<'_>, client: &Client, partition: u16, key: &Key) -> bool {
+    fn answer_if_here(
+        &self,
+        turn: &mut Turn<'_>,
+        client: &Client,
+        partition: u16,
+        key: &Key,
+    ) -> Result<bool, ColdValue> {
         let mut bytes = turn.outbox.lend();
-        let meta = self.shared.replica.read(partition, key, &mut bytes).filter(|meta| !meta.removed);
-        if let Some(meta) = meta {
+        let read = self.shared.replica.read(partition, key, &mut bytes);
+        let mut is_answered = false;
+        if let Ok(Some(meta @ Meta { removed: false, .. })) = read {
+            is_answered = true;
             if self.shared.watch.is_on(turn.now) {
                 self.trace_reply(turn, key, turn.now, turn.view.me());
             }
@@ -289,7 +338,7 @@ impl FrontEnd {
             self.shared.answer(turn, client, &response);
         }
         turn.outbox.give_back(bytes);
-        meta.is_some()
+        read.map(|_| is_answered)
     }
 
     /// Handles a holder's report of the version that it has.
@@ -433,7 +482,7 @@ impl FrontEnd {
     }
 
     /// Decrements the in-flight counts of holders that have not responded.
-    pub(super) fn release(&self, turn: &Turn<'_>, op: &ReadOp) {
+    pub(crate) fn release(&self, turn: &Turn<'_>, op: &ReadOp) {
         for asked in op.asked.iter().filter(|asked| asked.is_open()) {
             if let Some(index) = turn.view.index_of(asked.member) {
                 turn.view.member(index).peer.count_reads(-1);

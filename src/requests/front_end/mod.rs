@@ -290,6 +290,18 @@ impl FrontEnd {
         self.dispatch(turn, &arrival, &request);
     }
 
+    /// Runs a request again that has waited for a value on disk.
+    pub(crate) fn resume(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
+        if self.shared.settings.patience < arrival.waited {
+            return turn.outbox.count(Metric::DroppedColdReads);
+        }
+        if let Some(time) = self.shared.states.holds_requests_for() {
+            return self.defer(turn, arrival, turn.now - arrival.waited, time);
+        }
+        let request = wire::decode_request(arrival.datagram, wire::Accept::Auto);
+        self.dispatch(turn, arrival, &request.expect("it was decoded before it was parked"));
+    }
+
     fn dispatch(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, request: &Request<'_>) {
         if let Some((key, change)) = Change::of(&request.operation) {
             if is_acceptable(&change, self.shared.clock.latest(turn.now)) {
@@ -389,9 +401,13 @@ impl FrontEnd {
         reads.min(self.deferred.earliest()).min(gathered)
     }
 
-    /// Requests that wait for other members.
+    /// Requests that wait for other members or the disk.
     pub(super) fn in_progress(&self) -> usize {
-        self.reads.len() + self.siblings_reads.len() + self.deferred.len() + self.shared.batches.len()
+        self.reads.len()
+            + self.siblings_reads.len()
+            + self.deferred.len()
+            + self.shared.batches.len()
+            + self.shared.parked_requests()
     }
 
     /// Drops the requests that began before this node was fenced.

@@ -49,7 +49,9 @@ impl FrontEnd {
                 continue;
             }
             match turn.view.index_of(holder) {
-                Some(to) if to == turn.view.me() => self.holder.on_read_repair(turn, op.key(), member),
+                Some(to) if to == turn.view.me() => {
+                    self.holder.on_read_repair(turn, (to, Duration::ZERO), op.key(), member)
+                }
                 Some(to) => {
                     let message = Message::ReadRepair { key: op.key(), to: member };
                     self.shared.send(turn, to, &message);

@@ -8,6 +8,7 @@ use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, ReadRole};
 use crate::replica::state::Reader;
+use crate::requests::shared::cold::NotParked;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, Shared, Turn};
 use crate::storage::Record;
@@ -101,11 +102,16 @@ impl FrontEnd {
         if siblings_read.read.asked.iter().any(|asked| asked.member == me) {
             let mut bytes = Vec::new();
             let record = self.shared.replica.read_record(partition, &key, &mut bytes);
-            siblings_read.take(
-                me,
-                !self.shared.rules.may_read(turn, partition, &key, Reader::Local),
-                &record.unwrap_or_default(),
-            );
+            match record.map_err(|cold| self.shared.park_request(turn, arrival, &key, cold)) {
+                Ok(record) => {
+                    let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);
+                    siblings_read.take(me, !serves, &record.unwrap_or_default());
+                }
+                Err(Ok(())) => return,
+                Err(Err(NotParked::Full)) => return self.shared.shed_cold_read(turn, &arrival.client),
+                // This node stays "unknown".
+                Err(Err(NotParked::Unreadable)) => {}
+            }
         }
         let token = self.siblings_reads.token();
         self.ask_for_records(turn, token, &mut siblings_read);

@@ -9,7 +9,7 @@ use crate::outbox::Lane;
 use crate::peer::{Message, ReadRole, Write};
 use crate::replica::state::Reader;
 use crate::requests::{Holder, Shared, Turn};
-use crate::storage::Record;
+use crate::storage::{ColdValue, Record};
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value, wire};
@@ -37,12 +37,19 @@ impl Holder {
         );
         let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
         if role == ReadRole::Record {
-            return self.send_record(turn, from, token, &key, serves);
+            let sent = self.send_record(turn, from, token, &key, serves);
+            return sent.unwrap_or_else(|cold| self.read_later(turn, (from, late_by), message, cold));
         }
         let mut bytes = turn.outbox.lend();
         let meta = match role {
             ReadRole::Confirm => self.shared.replica.meta(partition, &key),
-            _ => self.shared.replica.read(partition, &key, &mut bytes),
+            _ => match self.shared.replica.read(partition, &key, &mut bytes) {
+                Ok(meta) => meta,
+                Err(cold) => {
+                    turn.outbox.give_back(bytes);
+                    return self.read_later(turn, (from, late_by), message, cold);
+                }
+            },
         };
         self.shared.reveal(turn, &key);
         let hit = meta.filter(|meta| serves && !meta.removed && at_least <= meta.version);
@@ -73,25 +80,69 @@ impl Holder {
         turn.outbox.give_back(bytes);
     }
 
+    /// Parks a read until its value is in memory. If that is impossible, the front end must ask another holder.
+    #[cold]
+    fn read_later(
+        &self,
+        turn: &mut Turn<'_>,
+        sender: (u16, Duration),
+        message: &Message<'_>,
+        cold: ColdValue,
+    ) {
+        let Message::Read { token, role, key, .. } = *message else { return };
+        if self.shared.park_frame(turn, sender, message, &key, cold).is_err() {
+            let (unknown, version) = (true, Version::default());
+            let refusal = match role {
+                ReadRole::Record => {
+                    Message::ReadRecord { token, unknown, version, value: None, is_set: false }
+                }
+                _ => Message::ReadMiss { token, unknown, removed: version },
+            };
+            self.shared.send(turn, sender.0, &refusal);
+        }
+    }
+
     /// Sends the whole record for a GetSiblings.
-    fn send_record(&self, turn: &mut Turn<'_>, to: u16, token: Token, key: &Key, serves: bool) {
+    fn send_record(
+        &self,
+        turn: &mut Turn<'_>,
+        to: u16,
+        token: Token,
+        key: &Key,
+        serves: bool,
+    ) -> Result<(), ColdValue> {
         let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
         let mut bytes = Vec::new();
-        let record = self.shared.replica.read_record(partition, key, &mut bytes).filter(|_| !unknown);
+        let record = if serves { self.shared.replica.read_record(partition, key, &mut bytes)? } else { None };
         self.shared.reveal(turn, key);
         let Record { version, value, is_set, .. } = record.unwrap_or_default();
         let message = Message::ReadRecord { token, unknown, version, value, is_set };
         self.shared.send(turn, to, &message);
+        Ok(())
     }
 
-    /// Sends this node's record to a replica that a read found stale.
-    pub fn on_read_repair(&self, turn: &mut Turn<'_>, key: Key, to: MemberId) {
+    /// Sends this node's record to a replica that a read found stale, or that cannot read its own copy.
+    pub fn on_read_repair(&self, turn: &mut Turn<'_>, sender: (u16, Duration), key: Key, member: MemberId) {
         let partition = Shared::partition_of(turn, &key);
-        let Some(to) = turn.view.index_of(to).filter(|to| turn.view.is_replica_of(partition, *to)) else {
+        let Some(to) = turn.view.index_of(member).filter(|to| turn.view.is_replica_of(partition, *to)) else {
             return;
         };
         let mut bytes = Vec::new();
-        let Some(record) = self.shared.replica.read_record(partition, &key, &mut bytes) else { return };
+        let record = match self.shared.replica.read_record(partition, &key, &mut bytes) {
+            Ok(Some(record)) => record,
+            Ok(None) => return,
+            Err(cold) => {
+                // Repairs are best effort.
+                let _ = self.shared.park_frame(
+                    turn,
+                    sender,
+                    &Message::ReadRepair { key, to: member },
+                    &key,
+                    cold,
+                );
+                return;
+            }
+        };
         let Record { version, value, is_set, .. } = record;
         let write = Write { key, version, value, is_set, request: RequestKey(0) };
         turn.outbox.count(Metric::ReadRepairs);

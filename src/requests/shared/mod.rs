@@ -4,6 +4,7 @@
 
 pub mod answer;
 pub mod clients;
+pub mod cold;
 pub mod mutation;
 pub mod pending;
 pub mod reply_cache;
@@ -146,6 +147,7 @@ pub struct Shared {
     pub(super) clients: Clients,
     pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
+    pub(crate) waiters: cold::Waiters,
     /// Live request tracing.
     pub watch: Watch,
 }
@@ -192,6 +194,7 @@ impl Shared {
             access: parts.access,
             clients: Clients::new(parts.seed),
             batches: Pending::new(BATCHES_MAX.min(parts.pending_max), parts.seed),
+            waiters: Pending::new(cold::WAITERS_MAX.min(parts.pending_max), parts.seed),
             watch: Watch::default(),
         }
     }

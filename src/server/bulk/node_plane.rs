@@ -4,6 +4,7 @@ use super::BulkPlane;
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
+use crate::server::readers::OpenSlots;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -21,6 +22,7 @@ const FSYNC_POLL_EVERY: Duration = Duration::from_millis(1);
 pub(in crate::server) struct NodePlane {
     pub(in crate::server) node: Arc<Node>,
     pub(in crate::server) directory: Option<PathBuf>,
+    pub(in crate::server) open_slots: Option<Arc<OpenSlots>>,
 }
 
 impl NodePlane {
@@ -52,8 +54,11 @@ impl BulkPlane for NodePlane {
             let file = kept.map_or_else(|| File::open(directory.join(slot_name(slot))), Ok)?;
             open.insert((slot, file)).1.read_exact_at(bytes, at as u64)
         };
+        let mut read_value = |slot, at, bytes: &mut [u8]| {
+            self.open_slots.as_ref().ok_or(io::ErrorKind::NotFound)?.read(slot, at, bytes)
+        };
         let is_answered = self.node.answer_snapshot(request, &mut read, response)
-            || self.node.answer_bulk(from, request, response);
+            || self.node.answer_bulk(from, request, &mut read_value, response);
         // A member logs what it copies itself. A client must not see an import or a record that a power cut could undo.
         is_answered && (from != MemberId::PROGRAM || self.await_fsync())
     }

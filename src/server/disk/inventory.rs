@@ -29,6 +29,11 @@ impl Inventory {
         Ok(())
     }
 
+    /// Forgets the last slot.
+    pub(super) fn remove_slot(&mut self) {
+        self.slots.pop();
+    }
+
     /// Checks the directory and those of these slots that were recorded; the error names the first difference.
     pub(super) fn check(&self, slots: impl IntoIterator<Item = u32>) -> Result<(), Loss> {
         self.directory.check(&self.path).map_err(Loss::Directory)?;

@@ -43,7 +43,10 @@ impl Host {
         let node = &self.process.as_ref()?.node;
         let partition = node.view().partition_of(key.as_bytes());
         let mut value = Vec::new();
-        let meta = node.replica().read(partition, key, &mut value)?;
+        let meta = node.replica().read(partition, key, &mut value).unwrap_or_else(|cold| {
+            cold.read(key, &mut |slot, at, bytes| self.disk.read_at(slot, at, bytes), &mut value);
+            node.replica().meta(partition, key)
+        })?;
         Some((meta.version, (!meta.removed).then_some(value)))
     }
 

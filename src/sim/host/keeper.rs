@@ -75,12 +75,15 @@ impl Host {
             keeper.plane.on_done(local, task, outcome);
         }
         keeper.plane.release(&mut process.outbox, usize::MAX);
+        let read = &mut |slot, at, bytes: &mut [u8]| self.disk.read_at(slot, at, bytes);
+        let has_compacted = keeper.plane.compact_from_disk(local, read);
         keeper.task = keeper.plane.next_task(local);
         let slowness = self.rng.time(Duration::ZERO, self.slow_disk.0);
         let takes = match keeper.task {
+            None if has_compacted => slowness + WRITE_MAX,
             None => LOOK_EVERY,
             Some(Task::Sync { .. }) => self.fsync_delay + slowness + self.rng.time(Duration::ZERO, SYNC_MAX),
-            Some(Task::Write { .. } | Task::Make { .. }) => {
+            Some(Task::Write { .. } | Task::Make { .. } | Task::Remove { .. }) => {
                 slowness + self.rng.time(Duration::ZERO, WRITE_MAX)
             }
         };

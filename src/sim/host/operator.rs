@@ -16,10 +16,7 @@ impl Host {
     #[must_use]
     pub fn answer_snapshot(&self, request: &[u8]) -> Option<Vec<u8>> {
         let node = &self.process.as_ref().filter(|_| self.state == State::Up)?.node;
-        let mut read = |slot, at, bytes: &mut [u8]| {
-            self.disk.read_at(slot, at, bytes);
-            Ok(())
-        };
+        let mut read = |slot, at, bytes: &mut [u8]| self.disk.read_at(slot, at, bytes);
         let mut response = Vec::new();
         node.answer_snapshot(request, &mut read, &mut response).then_some(response)
     }

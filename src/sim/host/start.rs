@@ -3,14 +3,12 @@
 use super::keeper::{self, Keeper};
 use super::thread::Thread;
 use super::{CLIENT_KEY, Host, Plan, Process, State};
-use crate::config::Durability;
 use crate::control::claim::{Claim, Refusal};
 use crate::control::{Control, Planes};
 use crate::ids::OwnAddress;
-use crate::log::Log;
 use crate::metrics::Metrics;
 use crate::node::Boot;
-use crate::node::disk::Start;
+use crate::node::disk::{Start, new_log};
 use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
 use crate::outbox::{Datagram, Outbox};
@@ -41,12 +39,7 @@ impl Host {
             seed,
             accord,
             members: self.members.clone(),
-            log: config.data.as_ref().map(|_| {
-                Arc::new(
-                    Log::new(keeper::LOG_BYTES, config.partitions_log2)
-                        .in_sync_mode(config.durability == Durability::Sync),
-                )
-            }),
+            log: config.data.as_ref().map(|_| Arc::new(new_log(config, keeper::LOG_BYTES))),
             huge_pages: false,
             sites: BTreeMap::new(),
         }

@@ -7,7 +7,7 @@
 //!
 //! A record of up to [`HEAD_BYTES_MAX`] is only a head. A longer one adds pieces whose sizes are powers of two.
 //! Header flags select the optional fields, so a record pays only for those it has. Today there is one, for sibling
-//! sets; the top two bits of the key length are free for an expiry and a log offset.
+//! sets; the top two bits of the key length are free.
 
 use super::pool::PAGE_BYTES;
 use crate::ids::Version;
@@ -93,6 +93,11 @@ impl Header {
         Self { flags: self.flags & (REMOVED | SET) | ((epoch % EPOCHS_MAX) as u8) << EPOCH_SHIFT, ..self }
     }
 
+    /// The six bits that hold the epoch. `values=disk` keeps its own state there.
+    pub(super) fn mark(&self) -> u8 {
+        self.flags >> EPOCH_SHIFT
+    }
+
     /// Whether the record's last log entry is of this epoch.
     pub(super) fn is_of(&self, epoch: u64) -> bool {
         u64::from(self.flags >> EPOCH_SHIFT) == epoch % EPOCHS_MAX
@@ -148,6 +153,15 @@ impl Header {
 
     pub(super) fn payload_bytes(&self) -> usize {
         usize::from(self.key_bytes) + self.value_bytes()
+    }
+
+    pub(super) fn key_bytes(&self) -> usize {
+        self.key_bytes.into()
+    }
+
+    /// The same header for a value of another length.
+    pub(super) fn with_value_bytes(self, value_bytes: usize) -> Self {
+        Self { value_bytes: value_bytes as u16, ..self }
     }
 
     fn key_end(&self) -> usize {

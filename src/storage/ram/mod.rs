@@ -7,7 +7,7 @@
 //! [`Chunks::count_max`] chunks. After every window, replay holds a subset of the original records. It checks only
 //! their cost, because indexes and partly filled pages depend on history and on the shard count.
 //!
-//! There is no eviction: at the limit, new keys are refused.
+//! At the limit, new keys are refused. Only [`Tiered`] evicts.
 
 mod index;
 mod layout;
@@ -18,12 +18,16 @@ mod promises;
 mod replay;
 mod shard;
 mod slabs;
+mod tiered;
 mod tombstone_index;
+
+pub use tiered::Tiered;
 
 use super::chunks::Chunks;
 use super::digest::Digest;
 use super::{
-    Change, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Usage, Visitor, Written,
+    Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Usage,
+    Visitor, Written,
 };
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
@@ -181,9 +185,13 @@ impl Engine for Ram {
         may_use_reserve: bool,
         change: Change<'_>,
         set: &mut Vec<u8>,
-    ) -> Written {
+    ) -> Result<Written, ColdValue> {
         let (shard, place) = self.locate(partition, key);
-        shard.lock().rewrite(place, (key, request), limit(may_use_reserve), (change, set), &self.shards)
+        let mut shard = shard.lock();
+        if let Some(cold) = shard.cold(shard.find(place, key)) {
+            return Err(cold);
+        }
+        Ok(shard.rewrite(place, (key, request), limit(may_use_reserve), (change, set), &self.shards))
     }
 
     fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: u64) -> bool {
@@ -202,9 +210,9 @@ impl Engine for Ram {
         }
     }
 
-    fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
+    fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
         let (shard, place) = self.locate(partition, key);
-        shard.lock().read(place, key, value)
+        Ok(shard.lock().read(place, key, value))
     }
 
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {
@@ -300,7 +308,9 @@ impl Engine for Ram {
     }
 
     fn replay_shard(&self, segment: &SegmentBytes, entries: &[Logged]) -> bool {
-        self.replay_in_groups(segment, entries)
+        self.replay_in_groups(segment, entries, |shard, place, key, record, _| {
+            shard.replace(place, key, record, Limit::Replay)
+        })
     }
 
     fn presize(&self, records: usize, bytes_max: usize) {
@@ -331,6 +341,8 @@ impl Engine for Ram {
                     payload_bytes: sum.payload_bytes + one.payload_bytes,
                     held_bytes: sum.held_bytes + one.held_bytes,
                     live_bytes: sum.live_bytes + one.live_bytes,
+                    resident_bytes: sum.resident_bytes + one.resident_bytes,
+                    cold_keys: sum.cold_keys + one.cold_keys,
                 }
             },
         )

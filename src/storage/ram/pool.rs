@@ -99,6 +99,26 @@ impl Pool {
         (self.limit_bytes() - self.limit_bytes() / RESERVE_SHARE).saturating_sub(self.slack_bytes)
     }
 
+    /// The most quota that could be taken now, on average: only whole chunks are available.
+    pub(super) fn room_bytes(&self) -> usize {
+        self.source.room_bytes(self.held_bytes()).saturating_sub(self.slack_bytes + CHUNK_BYTES / 2)
+    }
+
+    /// The quota that is taken beyond the charged chunks.
+    pub(super) fn overdrawn_bytes(&self) -> usize {
+        (-self.available_bytes.load(Acquire)).max(0) as usize
+    }
+
+    /// The quota to return so that trimming releases a chunk, if the budget's other users need one.
+    pub(super) fn wanted_back_bytes(&self) -> usize {
+        let wanted = (self.reserve_bytes() + 2 * HYSTERESIS_BYTES + CHUNK_BYTES) as isize;
+        if self.source.crowd_others() {
+            (wanted - self.available_bytes.load(Acquire)).max(0) as usize
+        } else {
+            0
+        }
+    }
+
     /// Whether few chunks are left, counting those that trimming is about to return.
     pub(super) fn is_short(&self) -> bool {
         // The first test avoids reading a contended cache line.

@@ -3,11 +3,12 @@
 //! Entries are applied in small groups. The log bytes, index buckets and old records of a group are prefetched before
 //! they are needed, so that their cache misses overlap.
 
-use super::pool::{Limit, prefetch};
+use super::pool::prefetch;
 use super::{FREED_MAX, Place, Ram, Shard};
 use crate::ids::Version;
-use crate::log::{Entry, SegmentBytes};
+use crate::log::{Entry, Location, SegmentBytes};
 use crate::storage::{Logged, Record, Written};
+use violet_client::Key;
 
 /// Entries that are prefetched together; two groups fit the L1 cache.
 const GROUP_ENTRIES: usize = 16;
@@ -16,8 +17,13 @@ const PREFETCHED_BYTES_MAX: usize = 1_280;
 const CACHE_LINE_BYTES: usize = 64;
 
 impl Ram {
-    /// See [`Engine::replay_shard`](crate::storage::Engine::replay_shard).
-    pub(super) fn replay_in_groups(&self, segment: &SegmentBytes, entries: &[Logged]) -> bool {
+    /// See [`Engine::replay_shard`](crate::storage::Engine::replay_shard). `store` applies a record.
+    pub(super) fn replay_in_groups(
+        &self,
+        segment: &SegmentBytes,
+        entries: &[Logged],
+        store: impl Fn(&mut Shard, Place, &Key, &Record<'_>, Location) -> Written,
+    ) -> bool {
         let Some(first) = entries.first() else { return true };
         let number = self.shard_number(first.partition);
         let mut shard = self.shards[number].lock();
@@ -36,9 +42,12 @@ impl Ram {
                 }
             }
             decoded.iter().for_each(|(place, _)| shard.prefetch_record(*place));
-            for (place, entry) in &decoded {
+            for (logged, (place, entry)) in group.iter().zip(&decoded) {
                 ahead.next().into_iter().for_each(|logged| prefetch_entry(segment, logged));
-                if !apply(&mut shard, *place, entry) {
+                let store = |shard: &mut Shard, key: &Key, record: &Record<'_>| {
+                    store(shard, *place, key, record, segment.location(logged.at))
+                };
+                if !apply(&mut shard, *place, entry, store) {
                     return false;
                 }
             }
@@ -63,11 +72,16 @@ fn prefetch_entry(segment: &SegmentBytes, logged: &Logged) {
 
 /// Returns `false` if the operating system has no memory.
 #[inline]
-fn apply(shard: &mut Shard, place: Place, entry: &Entry<'_>) -> bool {
+fn apply(
+    shard: &mut Shard,
+    place: Place,
+    entry: &Entry<'_>,
+    store: impl Fn(&mut Shard, &Key, &Record<'_>) -> Written,
+) -> bool {
     match *entry {
         Entry::Record { ref key, version, value, is_set, request } => {
             let record = Record { version, value, is_set, request };
-            return shard.replace(place, key, &record, Limit::Replay) != Written::NoSpace;
+            return store(shard, key, &record) != Written::NoSpace;
         }
         Entry::Gone { ref key } => shard.undo(place, key, Version { time: u64::MAX, writer: u64::MAX }),
         Entry::Forgotten { partition, .. } => {

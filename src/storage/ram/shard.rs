@@ -1,8 +1,13 @@
 //! Everything under one lock: the records of some partitions, their indexes and their memory accounting.
 
+mod evict;
 mod gc;
+mod located;
 mod scan;
+mod tier;
 mod write;
+
+pub(super) use tier::{Tier, Totals};
 
 use super::index::Index;
 use super::layout::Header;
@@ -17,7 +22,7 @@ use crate::storage::digest::Digest;
 use crate::storage::{Meta, PartitionSize, Record, Usage};
 use std::cmp::Ordering;
 use std::sync::Arc;
-use violet_client::{Key, Value};
+use violet_client::Key;
 
 /// Entries of tombstones looked at in one sweep of one shard.
 pub(super) const SWEEP_MAX: usize = 256;
@@ -62,6 +67,8 @@ pub(super) struct Shard {
     /// The version time of the newest tombstone that was garbage-collected.
     purged_until: u64,
     usage: Usage,
+    /// Set for `values=disk`.
+    tier: Option<Box<Tier>>,
 }
 
 /// The result of a lookup, valid until the shard changes.
@@ -106,6 +113,7 @@ impl Shard {
             has_held_sets: false,
             losses: 0,
             usage: Usage::default(),
+            tier: None,
         }
     }
 
@@ -119,6 +127,7 @@ impl Shard {
         successor.losses = self.losses + u64::from(self.has_held_sets);
         successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
+        successor.tier = self.tier.take().map(Tier::emptied);
         std::mem::replace(self, successor)
     }
 
@@ -156,12 +165,10 @@ impl Shard {
         }
     }
 
+    /// A record that is not cold.
     fn record<'a>(&self, head: u32, header: &Header, bytes: &'a mut Vec<u8>) -> Record<'a> {
-        self.slabs.read(head, header, bytes);
-        let Meta { version, removed, client_version, .. } = header.meta();
-        let value = Value { bytes, version: client_version };
-        let value = (!removed).then_some(value);
-        Record { version, value, is_set: header.is_set(), ..Record::default() }
+        self.value(head, header, bytes).expect("the caller has excluded cold values");
+        Record::of(&header.meta(), bytes)
     }
 
     /// Drops a record unless it is newer than `version`.
@@ -266,11 +273,10 @@ impl Shard {
 
     /// Record counts and memory use, without the pool's chunks.
     pub(super) fn usage(&self) -> Usage {
-        Usage {
-            held_bytes: self.charged_bytes,
-            live_bytes: self.usage.live_bytes + self.charged_bytes,
-            ..self.usage
-        }
+        let live_bytes = self.usage.live_bytes + self.charged_bytes;
+        let usage =
+            Usage { held_bytes: self.charged_bytes, live_bytes, resident_bytes: live_bytes, ..self.usage };
+        self.tier.as_ref().map_or(usage, |tier| tier.complete(usage))
     }
 
     /// The quota that records and reservations hold.
@@ -317,6 +323,9 @@ impl Shard {
     /// Frees a record that is in no index, and returns its quota.
     fn release(&mut self, head: u32) {
         let header = self.slabs.header(head);
+        if self.tier.is_some() {
+            self.count_out_of_tier(head, &header);
+        }
         self.free_cells(head);
         self.count_out(&header);
         self.pool.give(header.cost());

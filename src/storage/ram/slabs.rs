@@ -35,6 +35,13 @@ struct Slab {
     end: usize,
 }
 
+/// A position in the cells of all classes, for a CLOCK sweep.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Hand {
+    class: usize,
+    cell: usize,
+}
+
 #[derive(Clone, Copy)]
 struct Class {
     number: usize,
@@ -162,6 +169,42 @@ impl Slabs {
             self.set_link(self.link(head, at), 0, head);
         }
         Some(moved)
+    }
+
+    /// The first bytes of a value. The head always has six of them, unless the record is a set.
+    pub(super) fn value_start<const BYTES: usize>(&self, head: u32, header: &Header) -> [u8; BYTES] {
+        layout::field(self.cell(head), link_at(header, header.shape().pieces().len()))
+    }
+
+    /// Overwrites [`value_start`](Self::value_start).
+    pub(super) fn set_value_start(&mut self, head: u32, header: &Header, bytes: &[u8]) {
+        let at = link_at(header, header.shape().pieces().len());
+        self.cell_mut(head)[at..][..bytes.len()].copy_from_slice(bytes);
+    }
+
+    /// Moves the hand by one cell and returns the record there. One revolution returns each record that is longer than
+    /// `bytes_min` once, without passing over the cells of shorter ones.
+    pub(super) fn advance(&self, hand: &mut Hand, bytes_min: usize) -> Option<u32> {
+        let class = hand.class.max(Class::of_head(bytes_min).number + 1);
+        let is_piece = HEAD_CLASSES <= class;
+        let bytes = if is_piece {
+            PIECE_BYTES_MIN << (class - HEAD_CLASSES)
+        } else {
+            HEAD_BYTES_MIN + class * UNIT_BYTES
+        };
+        let (slab, per_page) = (&self.classes[class], PAGE_BYTES / bytes);
+        let (page, offset) = (hand.cell / per_page, hand.cell % per_page * bytes);
+        if slab.pages.len() <= page || (slab.pages.len() == page + 1 && slab.end <= offset) {
+            *hand = Hand { class: (class + 1) % CLASSES, cell: 0 };
+            return None;
+        }
+        *hand = Hand { class, cell: hand.cell + 1 };
+        let cell = slab.pages[page] * PAGE_UNITS + (offset / UNIT_BYTES) as u32;
+        if !is_piece {
+            return Some(cell).filter(|head| !self.header(*head).has_pieces());
+        }
+        // A record with pieces is represented by its first one.
+        Some(self.link(cell, 0)).filter(|head| self.link(*head, link_at(&self.header(*head), 0)) == cell)
     }
 
     /// See [`PageTable::evacuate`].

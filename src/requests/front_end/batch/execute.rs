@@ -134,8 +134,8 @@ impl FrontEnd {
                 && shared.rules.state(turn.view, partition) == ReplicaState::InSync
         };
         bytes.clear();
-        let response = match shared.replica.read(partition, &request.key, bytes).filter(|meta| !meta.removed)
-        {
+        let Ok(meta) = shared.replica.read(partition, &request.key, bytes) else { return false };
+        let response = match meta.filter(|meta| !meta.removed) {
             Some(meta) => Response {
                 value: Some(Value { bytes, version: meta.client_version }),
                 ..Response::of_status(request.id, Status::Success)

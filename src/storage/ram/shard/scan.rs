@@ -33,11 +33,9 @@ impl Shard {
                 return true;
             }
             let header = self.slabs.header(head);
-            if scan.with_values {
-                value.clear();
-                self.slabs.read(head, &header, &mut value);
-            }
-            visit(&key, &header.meta(), &value)
+            value.clear();
+            let read = if scan.with_values { self.value(head, &header, &mut value) } else { Ok(()) };
+            visit(&key, &header.meta(), read.map(|()| &value[..]))
         })
     }
 

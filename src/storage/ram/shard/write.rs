@@ -108,11 +108,21 @@ impl Shard {
         record: &Record<'_>,
         limit: Limit,
     ) -> Written {
+        if self.tier.is_some() {
+            return self.put_in_tier(place, key, self.find(place, key), record, limit);
+        }
         self.put(place, key, self.find(place, key), record, limit)
     }
 
     #[inline(never)]
-    fn join(&mut self, place: Place, key: &Key, old: Found, record: &Record<'_>, limit: Limit) -> Written {
+    pub(super) fn join(
+        &mut self,
+        place: Place,
+        key: &Key,
+        old: Found,
+        record: &Record<'_>,
+        limit: Limit,
+    ) -> Written {
         let mut bytes = Vec::new();
         let joined = siblings::join(&self.record(old.head, &old.header, &mut bytes), record);
         let mut set = Vec::new();
@@ -164,7 +174,7 @@ impl Shard {
     }
 
     #[inline(never)]
-    fn insert(&mut self, place: Place, key: &Key, new: Header, value: &[u8]) {
+    pub(super) fn insert(&mut self, place: Place, key: &Key, new: Header, value: &[u8]) {
         let head = self.slabs.insert(&new, key, value);
         self.change(place.slot, |partition, slabs, hasher| {
             partition.insert(place.hash, key, head, slabs, hasher)
@@ -172,7 +182,7 @@ impl Shard {
     }
 
     #[inline(always)]
-    fn overwrite(&mut self, place: Place, key: &Key, old: Found, new: Header, value: &[u8]) {
+    pub(super) fn overwrite(&mut self, place: Place, key: &Key, old: Found, new: Header, value: &[u8]) {
         self.partitions[place.slot].replace(key, &old.header, &new);
         self.count_out(&old.header);
         if new.has_layout_of(&old.header) {
@@ -190,20 +200,20 @@ impl Shard {
         }
     }
 
-    fn take_quota(&self, bytes: usize, limit: Limit) -> bool {
+    pub(super) fn take_quota(&self, bytes: usize, limit: Limit) -> bool {
         (self.quota_bytes() + bytes) as u64 <= SHARD_BYTES_MAX && self.pool.take(bytes, limit)
     }
 
     /// Whether a full disk refuses a write, so that freeing memory would not help.
     #[inline]
-    fn lacks_disk(&self, limit: Limit) -> bool {
+    pub(super) fn lacks_disk(&self, limit: Limit) -> bool {
         limit == Limit::Normal && self.log.as_ref().is_some_and(|log| log.is_full())
     }
 }
 
 /// Overwrites and deletes may always use the reserve.
 #[inline]
-fn limit_for(old: Option<Found>, record: &Record<'_>, limit: Limit) -> Limit {
+pub(super) fn limit_for(old: Option<Found>, record: &Record<'_>, limit: Limit) -> Limit {
     let is_urgent = record.value.is_none() || old.is_some_and(Found::is_value);
     if limit == Limit::Normal && is_urgent { Limit::Reserve } else { limit }
 }

@@ -1,0 +1,89 @@
+//! The division of the disk under `values=disk`: live data, garbage, and the slots that compaction needs.
+//!
+//! Invariant: writes stop while the buffered entries and one segment's live records still fit, so compaction can always
+//! make progress within `disk-mib`.
+
+use super::SEGMENT_BYTES;
+
+/// Slots for the rest of the newest segment, the copy of the oldest one, and one that is waiting for an fsync.
+const COMPACTION_SLOTS: usize = 3;
+/// Padding can make a copy longer than its original by one part in this many.
+const PADDING_SHARE: usize = 32;
+/// Slots between the point where all writes stop and the point where compaction must be running.
+const MARGIN_SLOTS: usize = 2;
+/// The smallest part of `disk-mib` that is left for the log.
+const USABLE_SLOTS_MIN: usize = 4;
+/// The percentage of the usable slots that new keys may fill, and that overwrites may.
+const NEW_KEYS_PERCENT: usize = 75;
+const OVERWRITES_PERCENT: usize = 85;
+
+/// The limits that follow from `disk-mib` and the size of the log buffer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    slots_max: Option<usize>,
+    buffer_slots: usize,
+}
+
+impl Space {
+    /// The limits for a directory of at most `disk_bytes`; 0 leaves only the filesystem's limit.
+    #[must_use]
+    pub fn new(disk_bytes: u64, buffer_bytes: usize) -> Self {
+        let slots_max = (0 < disk_bytes).then_some((disk_bytes / SEGMENT_BYTES as u64) as usize);
+        Self { slots_max, buffer_slots: buffer_bytes.div_ceil(SEGMENT_BYTES) }
+    }
+
+    /// The smallest `disk_bytes` that works with this buffer.
+    #[must_use]
+    pub fn bytes_min(buffer_bytes: usize) -> u64 {
+        let works = |bytes: &u64| Self::new(*bytes, buffer_bytes).usable_slots() >= Some(USABLE_SLOTS_MIN);
+        (1..).map(|slots| slots * SEGMENT_BYTES as u64).find(works).expect("the reserve grows slower")
+    }
+
+    /// The most slots in the directory.
+    #[must_use]
+    pub fn slots_max(&self) -> Option<usize> {
+        self.slots_max
+    }
+
+    /// The bytes of live entries at which new keys are refused; with `may_use_reserve`, also larger values.
+    #[must_use]
+    pub fn capacity_bytes(&self, may_use_reserve: bool) -> usize {
+        let percent = if may_use_reserve { OVERWRITES_PERCENT } else { NEW_KEYS_PERCENT };
+        self.usable_slots().map_or(usize::MAX, |slots| slots * SEGMENT_BYTES / 100 * percent)
+    }
+
+    /// Whether a node may start with this many bytes of live entries. Concurrent writes can exceed the capacity a little.
+    #[must_use]
+    pub fn admits_stored(&self, live_bytes: usize) -> bool {
+        live_bytes <= self.capacity_bytes(true).saturating_add(SEGMENT_BYTES / 8)
+    }
+
+    /// The free slots at which all writes stop, for a log of this many slots.
+    pub(super) fn reserve_slots(&self, slots: usize) -> usize {
+        COMPACTION_SLOTS + self.buffer_slots + slots / PADDING_SHARE
+    }
+
+    /// The free slots that such a log should have.
+    pub(super) fn spare_slots(&self, slots: usize) -> usize {
+        self.reserve_slots(slots) + MARGIN_SLOTS + slots / PADDING_SHARE
+    }
+
+    /// The slots that segments may take without backpressure.
+    pub(super) fn usable_slots(&self) -> Option<usize> {
+        self.slots_max.map(|slots| slots.saturating_sub(self.spare_slots(slots)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_disk_holds_seven_tenths_of_its_size_and_the_smallest_holds_something() {
+        let large = Space::new(10_000 * SEGMENT_BYTES as u64, SEGMENT_BYTES);
+        assert_eq!(large.capacity_bytes(false) / SEGMENT_BYTES / 100, 70);
+        let bytes = Space::bytes_min(SEGMENT_BYTES);
+        assert_eq!(Space::new(bytes, SEGMENT_BYTES).usable_slots(), Some(USABLE_SLOTS_MIN));
+        assert_eq!(Space::new(0, SEGMENT_BYTES).capacity_bytes(false), usize::MAX);
+    }
+}

@@ -1,0 +1,115 @@
+//! The writer's side of `values=disk`: frees the log one segment at a time, keeps it within `disk-mib`, and deletes
+//! slots that it no longer needs.
+//!
+//! Slots are numbered without gaps, so only the last one can be deleted. New segments take the lowest free slot, and
+//! after a large delete compaction runs until the high slots are free.
+
+use super::{LOG_BYTES_MIN, LOG_SHARE, Log, SEGMENT_BYTES, Task, Then, Writer};
+use crate::log::{PinnedLog, Pressure, Space};
+use crate::time::Instant;
+
+/// Garbage below one part in this many of the live data is not worth a pass, even on a full disk.
+const GARBAGE_SHARE: usize = 256;
+
+impl Writer {
+    /// The oldest segment, if it should be compacted. Append its live records again, then call
+    /// [`Writer::release_segment`].
+    #[must_use]
+    pub fn segment_to_compact(&self, now: Instant, log: &Log) -> Option<PinnedLog> {
+        let space = self.space?;
+        let is_urgent = self.room(&space) <= space.spare_slots(self.slots_max(&space)) && self.has_garbage();
+        // Entries also record requests, which a restarted node must recognise within the reply window.
+        let is_old = self.times.keep_for <= now.since(*self.closed_at.front()?);
+        let is_long = self.bytes_max(&space) < self.segments.len() * SEGMENT_BYTES;
+        let is_due = is_urgent || (is_old && (is_long || self.segments.iter().any(self.must_vacate(log))));
+        (is_due && self.release.is_none())
+            .then(|| PinnedLog::new(self.log, self.first, vec![self.segments[0]], SEGMENT_BYTES))
+    }
+
+    /// No live record has its last entry in the oldest segment any more.
+    pub fn release_segment(&mut self, log: &Log) {
+        let first = self.first + 1;
+        self.release = Some((first, log.end()));
+        while self.epochs.get(1).is_some_and(|next| next.segment < first) {
+            self.epochs.pop_front();
+        }
+    }
+
+    /// Plans the work of an idle writer: a new segment in a better slot, or a slot more or less.
+    pub(super) fn adjust_slots(&mut self, now: Instant, log: &Log, space: &Space) {
+        if let Some(slot) = log.damaged_slot().filter(|slot| !self.segments.contains(slot)) {
+            log.forget_damaged_slot(slot);
+        }
+        let (last, spares) = (self.made.saturating_sub(1), space.spare_slots(self.segments.len()));
+        let is_above_limit = space.slots_max().is_some_and(|slots| slots < self.made as usize);
+        let must_vacate = self.must_vacate(log);
+        if self.segments.back().is_some_and(&must_vacate) && !self.free.iter().all(&must_vacate) {
+            self.turn(now);
+        } else if self.free.contains(&last) && (is_above_limit || 2 * spares < self.free.len()) {
+            self.free.retain(|slot| *slot != last);
+            self.made = last;
+            self.tasks.push_back((Task::Remove { slot: last }, Then::Nothing));
+        } else if self.free.len() < spares && (self.made as usize) < self.slots_max(space) {
+            self.make_slot(now);
+        } else if self.refused_at.is_some() {
+            // Only another attempt shows whether the filesystem has space again.
+            self.make_slot(now);
+        }
+    }
+
+    /// Whether `disk-mib` keeps the writer from creating a slot.
+    pub(super) fn is_at_limit(&self) -> bool {
+        self.space.is_some_and(|space| {
+            space.slots_max().is_some_and(|slots| slots <= self.made as usize)
+                && self.room(&space) <= space.reserve_slots(self.made as usize) + 1
+        })
+    }
+
+    /// Which writes must wait for compaction.
+    pub(super) fn pressure(&self, space: &Space) -> Pressure {
+        let (room, reserve) = (self.room(space), space.reserve_slots(self.slots_max(space)));
+        match room.checked_sub(reserve) {
+            // Compaction cannot help, and deletes must get through.
+            _ if 1 < room && !self.has_garbage() => Pressure::None,
+            None => Pressure::AllWrites,
+            Some(0) => Pressure::ClientWrites,
+            Some(1..) => Pressure::None,
+        }
+    }
+
+    /// The most slots that `disk-mib` and the filesystem allow at present.
+    fn slots_max(&self, space: &Space) -> usize {
+        let allowed = space.slots_max().unwrap_or(u32::MAX as usize);
+        if self.refused_at.is_some() { allowed.min(self.made as usize) } else { allowed }
+    }
+
+    /// The slots that are available for new segments, or will be after the next fsync.
+    fn room(&self, space: &Space) -> usize {
+        self.slots_max(space).saturating_sub(self.segments.len() + self.withheld.len())
+    }
+
+    fn has_garbage(&self) -> bool {
+        let live = self.standing_bytes;
+        let is_padded = 2 + (live + live / 8).div_ceil(SEGMENT_BYTES) < self.segments.len();
+        is_padded || live + live / GARBAGE_SHARE + SEGMENT_BYTES / 2 < self.filled.iter().sum()
+    }
+
+    /// The length at which compaction starts. It leaves room for the writes that arrive while it copies a long run of
+    /// live records.
+    fn bytes_max(&self, space: &Space) -> usize {
+        let live = self.standing_bytes;
+        let usable = space.usable_slots().map_or(usize::MAX / 4, |slots| slots * SEGMENT_BYTES);
+        let within_limit = live + (usable.saturating_sub(live) / 4 * 3).max(live / 8 + 2 * SEGMENT_BYTES);
+        LOG_BYTES_MIN.max(LOG_SHARE * live).min(within_limit)
+    }
+
+    /// Whether a segment should leave a slot, because the slot is damaged or keeps the directory far too large.
+    fn must_vacate(&self, log: &Log) -> impl Fn(&u32) -> bool + use<> {
+        let space = self.space.expect("only called with values on disk");
+        let needed = self.segments.len().max(self.bytes_max(&space) / SEGMENT_BYTES);
+        let kept = needed + needed / 4 + 2 * space.spare_slots(needed);
+        let allowed = space.slots_max().filter(|slots| self.segments.len() + self.withheld.len() < *slots);
+        let (kept, damaged) = (kept.min(allowed.unwrap_or(kept)), log.damaged_slot());
+        move |slot| kept <= *slot as usize || Some(*slot) == damaged
+    }
+}

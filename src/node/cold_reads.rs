@@ -1,0 +1,101 @@
+//! Completes the disk reads of `values=disk`, and requests the repair of values that cannot be read.
+//!
+//! Invariant: an operation that was parked before this node was fenced does not continue.
+
+use super::Node;
+use super::frames::Delay;
+use crate::cluster::Turn;
+use crate::events::Level;
+use crate::log::slot_name;
+use crate::metrics::Metric;
+use crate::outbox::{ColdRead, Outbox};
+use crate::peer::Message;
+use crate::requests::Roles;
+use crate::requests::shared::cold::Waiter;
+use crate::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+
+/// The shortest interval between two warnings about unreadable values.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// Takes the result of a read that an outbox has asked for, which is `None` after an I/O error, and continues the
+    /// operation that waits for it. Any thread may call this; it never blocks.
+    pub fn on_cold_read(&self, now: Instant, read: &ColdRead, bytes: Option<&[u8]>, outbox: &mut Outbox) {
+        outbox.count(Metric::ColdReads);
+        let partition = self.view.load().partition_of(read.key.as_bytes());
+        self.replica.on_read(partition, &read.key, &read.value, bytes);
+        let Some((parked_at, waiter)) = read.waiter.and_then(|token| self.roles.shared.unpark(token)) else {
+            return;
+        };
+        match self.replica.commit_queue() {
+            None => self.resume(now, parked_at, waiter, outbox),
+            Some(queue) => queue.around(outbox, |outbox| self.resume(now, parked_at, waiter, outbox)),
+        }
+    }
+
+    fn resume(&self, now: Instant, parked_at: Instant, waiter: Waiter, outbox: &mut Outbox) {
+        self.detect_worker_pause(now, outbox);
+        let view = self.view.load();
+        let turn = &mut Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
+        if parked_at < self.states.fenced_at() {
+            return self.drop_waiter(turn, waiter, Metric::DroppedFenced);
+        }
+        let Roles { front_end, coordinator, .. } = &self.roles;
+        match waiter {
+            Waiter::Request(request) => front_end.resume(turn, &request.arrival(now.since(parked_at))),
+            Waiter::Read(token, op) => front_end.resume_read(turn, token, *op),
+            Waiter::Write(token) => coordinator.on_write_timeout(turn, token),
+            Waiter::Frame { from, late_by, body } => {
+                let delay = Delay { late_by: late_by + now.since(parked_at), received_at: parked_at };
+                match view.index_of(from).zip(Message::decode(&body)) {
+                    Some((from, message)) if delay.late_by < self.stale_after => {
+                        self.on_message(turn, from, &message, delay);
+                    }
+                    _ => turn.outbox.count(Metric::PeerStale),
+                }
+            }
+        }
+    }
+
+    fn drop_waiter(&self, turn: &mut Turn<'_>, waiter: Waiter, reason: Metric) {
+        match waiter {
+            Waiter::Request(_) => turn.outbox.count(reason),
+            Waiter::Read(_, op) => {
+                self.roles.front_end.release(turn, &op);
+                turn.outbox.count(reason);
+            }
+            // The sender or the timer repeats them.
+            Waiter::Frame { .. } | Waiter::Write(_) => {}
+        }
+    }
+
+    /// Drops the operations that have waited too long, and asks the other replicas for the unreadable values.
+    pub(super) fn review_cold_reads(&self, turn: &mut Turn<'_>) {
+        let shared = &self.roles.shared;
+        while let Some((_, waiter)) = shared.waiters.due(turn.now).and_then(|token| shared.unpark(token)) {
+            self.drop_waiter(turn, waiter, Metric::DroppedColdReads);
+        }
+        let unreadable = self.replica.take_unreadable();
+        turn.outbox.count_many(Metric::ColdReadsFailed, unreadable.len() as u64);
+        for (key, _) in
+            unreadable.iter().filter(|_| !inject!(self.replica, unreadable_values_are_not_repaired))
+        {
+            let replicas = turn.view.replicas_of(turn.view.partition_of(key.as_bytes()));
+            for &replica in replicas.iter().filter(|replica| **replica != turn.view.me()) {
+                self.answer_peer(turn, replica, &Message::ReadRepair { key: *key, to: self.me });
+            }
+        }
+        let warned_at = Instant::from_nanos(self.unreadable_warned_at.load(Ordering::Relaxed));
+        if let Some((key, cold)) = unreadable.front().filter(|_| WARN_EVERY <= turn.now.since(warned_at)) {
+            self.unreadable_warned_at.store(turn.now.as_nanos(), Ordering::Relaxed);
+            let key: String = key.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+            let text = format!(
+                "the value of key {key} (hex) cannot be read from {}; check the disk. Other replicas are asked for it. \
+                 If none has it, overwrite or delete the key",
+                slot_name(cold.entry.slot)
+            );
+            turn.outbox.say(Level::Warn, "unreadable", text);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Log compaction for `values=disk`: reads the oldest segment, appends its live records again, and frees it.
+//!
+//! It runs on the disk thread, a batch at a time between the writer's tasks. If a batch is damaged, the index says which
+//! records were in the segment.
+//!
+//! Invariant: a segment is freed only when no record points into it. An unreadable value keeps it until that value is
+//! replaced.
+
+use crate::cluster::ClusterView;
+use crate::log::{Entry, Location, Log, PinnedLog, PinnedReader, ReadSlot, Writer, entries_of};
+use crate::replica::Replica;
+use crate::storage::ram::Tiered;
+use crate::storage::{Cursor, Record};
+use crate::time::{Duration, Instant};
+use violet_client::Key;
+use violet_client::members::snapshot::Locator;
+
+/// The bytes that one step reads, about.
+const STEP_BYTES: usize = 256 << 10;
+/// While entries are waiting, compaction reads this many bytes for each that is written.
+const PACE: usize = 2;
+/// Index pages that one step of a rescue visits, at most.
+const RESCUE_PAGES_PER_STEP: usize = 32;
+/// The pause before unreadable values are tried again.
+const RESCUE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// The state of compaction.
+#[derive(Debug, Default)]
+pub(super) struct Cleaner {
+    segment: Option<(PinnedLog, Stage)>,
+    /// The bytes that it may read before the writer has caught up.
+    credit_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Reading(Locator),
+    Rescuing(Rescue),
+    Done,
+}
+
+/// One pass over the index.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rescue {
+    not_before: Instant,
+    next: (u16, Cursor),
+    is_repeated: bool,
+    has_unreadable: bool,
+}
+
+/// What a step works on.
+pub(super) struct Parts<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) tiered: &'a Tiered,
+    pub(super) view: &'a ClusterView,
+    pub(super) log: &'a Log,
+}
+
+/// What a step has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Nothing,
+    Progress,
+    /// The oldest segment may be released.
+    Finished,
+}
+
+impl Cleaner {
+    pub(super) fn is_running(&self) -> bool {
+        self.segment.is_some()
+    }
+
+    /// Points the records of a batch that was just written to their entries.
+    pub(super) fn on_written(
+        &mut self,
+        parts: &Parts<'_>,
+        start: Location,
+        batch: &[u8],
+        entry_bytes: usize,
+    ) {
+        self.credit_bytes = (self.credit_bytes + PACE * batch.len()).min(2 * PACE * STEP_BYTES);
+        for (location, entry) in entries_of(start, batch, entry_bytes) {
+            if let Some((partition, key, record)) = parts.record_of(&entry) {
+                parts.tiered.place(partition, &key, &record, location);
+            }
+        }
+    }
+
+    /// Does a bounded amount of work, if any is due.
+    pub(super) fn step(
+        &mut self,
+        now: Instant,
+        parts: &Parts<'_>,
+        writer: &Writer,
+        read: ReadSlot<'_>,
+    ) -> Step {
+        let is_its_turn = STEP_BYTES <= self.credit_bytes || parts.log.waiting_bytes() == 0;
+        if !is_its_turn || !parts.log.admits_compaction() {
+            return Step::Nothing;
+        }
+        if self.segment.is_none() {
+            self.segment = writer.segment_to_compact(now, parts.log).map(|segment| {
+                let start = segment.range().start;
+                (segment, Stage::Reading(start))
+            });
+        }
+        let Some((segment, stage)) = &mut self.segment else { return Step::Nothing };
+        *stage = match *stage {
+            Stage::Reading(at) => parts.copy_live(segment, at, read),
+            Stage::Rescuing(rescue) if now < rescue.not_before => return Step::Nothing,
+            Stage::Rescuing(rescue) => {
+                parts.rescue(now, segment.location(segment.range().start).slot, rescue, read)
+            }
+            Stage::Done => Stage::Done,
+        };
+        self.credit_bytes = self.credit_bytes.saturating_sub(STEP_BYTES);
+        let finished = self.segment.take_if(|(_, stage)| matches!(stage, Stage::Done));
+        if finished.is_some() { Step::Finished } else { Step::Progress }
+    }
+}
+
+impl Parts<'_> {
+    fn record_of<'a>(&self, entry: &Entry<'a>) -> Option<(u16, Key, Record<'a>)> {
+        let Entry::Record { key, version, value, is_set, request } = *entry else { return None };
+        Some((self.view.partition_of(key.as_bytes()), key, Record { version, value, is_set, request }))
+    }
+
+    fn copy_live(&self, segment: &PinnedLog, mut at: Locator, read: ReadSlot<'_>) -> Stage {
+        let mut reader = PinnedReader::new(segment, read);
+        while reader.has_batch_of(at) || reader.read_bytes() < STEP_BYTES {
+            let Some((entry, next)) = reader.entry(at) else {
+                let skips = inject!(self.replica, damaged_segments_are_freed);
+                return if skips { Stage::Done } else { Stage::Rescuing(Rescue::default()) };
+            };
+            if let Some((partition, key, record)) = entry.as_ref().and_then(|entry| self.record_of(entry)) {
+                if inject!(self.replica, compaction_copies_dead_entries) {
+                    self.log.append(&Entry::Record {
+                        key,
+                        version: record.version,
+                        value: record.value,
+                        is_set: record.is_set,
+                        request: record.request,
+                    });
+                }
+                self.tiered.relog(partition, &key, &record, segment.location(at));
+            }
+            if segment.range().end <= next {
+                return Stage::Done;
+            }
+            at = next;
+        }
+        Stage::Reading(at)
+    }
+
+    fn rescue(&self, now: Instant, slot: u32, mut rescue: Rescue, read: ReadSlot<'_>) -> Stage {
+        let (mut cold_values, mut bytes, start) = (Vec::new(), Vec::new(), self.log.end());
+        for _ in (0..RESCUE_PAGES_PER_STEP).take_while(|_| self.log.end() < start + STEP_BYTES as u64) {
+            let partition = rescue.next.0;
+            let next = self.tiered.rescue(rescue.next, (slot, !rescue.is_repeated), &mut cold_values);
+            for (key, cold) in cold_values.drain(..) {
+                match self.replica.read_through(partition, &key, read, &mut bytes) {
+                    Ok(Some(record)) => self.tiered.relog(partition, &key, &record, cold.entry),
+                    Ok(None) => {}
+                    Err(_) => rescue.has_unreadable = true,
+                }
+            }
+            rescue.next = (partition + u16::from(next.is_none()), next.unwrap_or_default());
+            if rescue.next.0 == self.view.partitions() {
+                let again =
+                    Rescue { not_before: now + RESCUE_AGAIN_AFTER, is_repeated: true, ..Rescue::default() };
+                return if rescue.has_unreadable { Stage::Rescuing(again) } else { Stage::Done };
+            }
+        }
+        Stage::Rescuing(rescue)
+    }
+}

@@ -1,0 +1,262 @@
+//! The engine of `values=disk`: keys and hot values in memory, all values in the log, as in Bitcask.
+//!
+//! It is [`Ram`] with other read and write paths, so the default mode pays nothing for it. It does no I/O: a read of a
+//! cold value returns a [`ColdValue`], and the caller [installs](Tiered::install) the bytes.
+
+use super::pool::Limit;
+use super::shard::Totals;
+use super::{Ram, limit};
+use crate::ids::{RequestKey, Version};
+use crate::log::{Location, SegmentBytes, Space};
+use crate::storage::digest::Digest;
+use crate::storage::{
+    Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Usage,
+    Visitor, Written,
+};
+use std::sync::Arc;
+use violet_client::Key;
+
+/// Hot values keep one part in this many of the memory, however much hints and the reply cache want.
+const CACHE_SHARE_MIN: usize = 16;
+/// With few records, the capacity is estimated as if this many bytes of large values were stored too.
+const PRIOR_BYTES: usize = 64 << 10;
+/// The memory and the disk space that those values would take.
+const PRIOR_USED_BYTES: [usize; 2] = [PRIOR_BYTES / 128, PRIOR_BYTES];
+
+/// See the module documentation.
+#[derive(Debug)]
+pub struct Tiered {
+    ram: Ram,
+    totals: Arc<Totals>,
+}
+
+impl Tiered {
+    /// Takes over an empty engine that has a log.
+    #[must_use]
+    pub fn new(ram: Ram, space: Space) -> Self {
+        let totals = Arc::new(Totals::new(Arc::clone(&ram.pool), space));
+        ram.shards.iter().for_each(|shard| shard.lock().enable_tier(Arc::clone(&totals)));
+        Self { ram, totals }
+    }
+
+    /// The length of the log entries of all records.
+    #[must_use]
+    pub fn live_log_bytes(&self) -> usize {
+        self.totals.used()[1]
+    }
+
+    /// The memory for records.
+    #[must_use]
+    pub fn memory_capacity_bytes(&self) -> usize {
+        self.ram.capacity_bytes()
+    }
+
+    /// The key's value, if it is only on disk.
+    #[must_use]
+    pub fn cold(&self, partition: u16, key: &Key) -> Option<ColdValue> {
+        let (shard, place) = self.ram.locate(partition, key);
+        let shard = shard.lock();
+        shard.cold(shard.find(place, key))
+    }
+
+    /// Caches bytes from the disk, if the key's value is cold and `accepts` takes them for it.
+    pub fn install(&self, partition: u16, key: &Key, value: &[u8], accepts: impl FnOnce(&ColdValue) -> bool) {
+        let (shard, place) = self.ram.locate(partition, key);
+        shard.lock().install(place, key, value, accepts);
+    }
+
+    /// Evicts about this many bytes of values, evenly from all shards.
+    pub fn evict(&self, bytes: usize) {
+        for shard in &self.ram.shards {
+            shard.lock().evict(bytes.div_ceil(self.ram.shards.len()));
+        }
+    }
+
+    /// Records where an entry was written. Call it for all entries, in log order.
+    pub fn place(&self, partition: u16, key: &Key, logged: &Record<'_>, location: Location) {
+        let (shard, place) = self.ram.locate(partition, key);
+        shard.lock().place(place, key, logged, location);
+    }
+
+    /// Log compaction: appends the record of an old entry again, if that is its last one.
+    pub fn relog(&self, partition: u16, key: &Key, logged: &Record<'_>, location: Location) {
+        let (shard, place) = self.ram.locate(partition, key);
+        shard.lock().relog(place, key, logged, location);
+    }
+
+    /// Compacts a slot that cannot be read, one page of a partition at a time. Appends the slot's hot values again, and
+    /// perhaps its resident records, and lists its cold values. Returns where to continue, or `None` at the end.
+    pub fn rescue(
+        &self,
+        (partition, cursor): (u16, Cursor),
+        slot_and_with_residents: (u32, bool),
+        cold: &mut Vec<(Key, ColdValue)>,
+    ) -> Option<Cursor> {
+        let (shard, slot) = self.ram.place(partition);
+        shard.lock().rescue((slot, cursor), slot_and_with_residents, cold)
+    }
+
+    /// The cache fills all free memory, so it must shrink when the indexes, hints or the reply cache grow.
+    fn yield_memory(&self) {
+        let (pool, usage) = (&self.ram.pool, self.ram.usage());
+        let index_bytes = usage.held_bytes.saturating_sub(pool.held_bytes());
+        let cached_bytes = usage.resident_bytes.saturating_sub(index_bytes + self.totals.used()[0]);
+        let spare_bytes = cached_bytes.saturating_sub(pool.capacity_bytes() / CACHE_SHARE_MIN);
+        let wanted_bytes = Some(pool.wanted_back_bytes()).filter(|bytes| *bytes <= spare_bytes);
+        self.evict(wanted_bytes.unwrap_or(0).max(pool.overdrawn_bytes()));
+    }
+}
+
+impl Engine for Tiered {
+    fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written {
+        let (shard, place) = self.ram.locate(partition, key);
+        let mut shard = shard.lock();
+        let old = shard.find(place, key);
+        shard.write_in_tier(place, key, old, record, limit(may_use_reserve), &self.ram.shards)
+    }
+
+    fn write_if(
+        &self,
+        partition: u16,
+        key: &Key,
+        mut record: Record<'_>,
+        precondition: Precondition<'_>,
+    ) -> Option<Written> {
+        let (shard, place) = self.ram.locate(partition, key);
+        let mut shard = shard.lock();
+        let old = shard.find(place, key);
+        record.version = precondition(old.map(|old| old.header.meta()))?;
+        Some(shard.write_in_tier(place, key, old, &record, Limit::Normal, &self.ram.shards))
+    }
+
+    fn rewrite(
+        &self,
+        partition: u16,
+        key_and_request: (&Key, RequestKey),
+        may_use_reserve: bool,
+        change: Change<'_>,
+        set: &mut Vec<u8>,
+    ) -> Result<Written, ColdValue> {
+        self.ram.rewrite(partition, key_and_request, may_use_reserve, change, set)
+    }
+
+    /// Reserves nothing: a write can always evict, so a margin below the limits is enough.
+    fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, _: u64) -> bool {
+        let (shard, place) = self.ram.locate(partition, key);
+        shard.lock().has_room(place, key, value_bytes)
+    }
+
+    fn is_short(&self) -> bool {
+        self.totals.is_short()
+    }
+
+    fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
+        let (shard, place) = self.ram.locate(partition, key);
+        shard.lock().read_cached(place, key, value)
+    }
+
+    /// Assumes that the partition's records are of average size.
+    fn size(&self, partition: u16) -> PartitionSize {
+        let (records, usage) = (self.ram.size(partition).records, self.ram.usage());
+        PartitionSize {
+            records,
+            live_bytes: usage.live_bytes / (usage.keys + usage.tombstones).max(1) * records,
+        }
+    }
+
+    /// Assumes that further records are like those that are stored.
+    fn capacity_bytes(&self) -> usize {
+        let (usage, [pinned_bytes, log_bytes]) = (self.ram.usage(), self.totals.used());
+        let index_bytes = usage.held_bytes.saturating_sub(self.ram.pool.held_bytes());
+        let record_bytes = (usage.live_bytes.saturating_sub(index_bytes) + PRIOR_BYTES) as u128;
+        let limits = self.totals.limits(self.ram.pool.room_bytes(), false);
+        let at_limit = |(at, used): (usize, usize)| {
+            record_bytes * limits[at] as u128 / (used + PRIOR_USED_BYTES[at]) as u128
+        };
+        at_limit((0, pinned_bytes)).min(at_limit((1, log_bytes))) as usize + index_bytes
+    }
+
+    fn sweep(&self, older_than: u64) {
+        self.yield_memory();
+        self.ram.sweep(older_than);
+    }
+
+    /// Records carry no epoch here; see [`Tiered::relog`].
+    fn compact(&self, _: u16, _: u64, _: Cursor) -> Option<Cursor> {
+        unreachable!("this log is compacted by segment")
+    }
+
+    fn replay_shard(&self, segment: &SegmentBytes, entries: &[Logged]) -> bool {
+        self.ram.replay_in_groups(segment, entries, |shard, place, key, record, location| {
+            shard.restore(place, key, record, location)
+        })
+    }
+
+    fn tiered(&self) -> Option<&Self> {
+        Some(self)
+    }
+
+    fn prefetch(&self, keys: &[(u16, &Key)]) {
+        self.ram.prefetch(keys);
+    }
+
+    fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {
+        self.ram.meta(partition, key)
+    }
+
+    fn undo(&self, partition: u16, key: &Key, version: Version) {
+        self.ram.undo(partition, key, version);
+    }
+
+    fn wipe(&self) {
+        self.ram.wipe();
+    }
+
+    fn digest(&self, partition: u16) -> Digest {
+        self.ram.digest(partition)
+    }
+
+    fn scan(&self, partition: u16, leaves: u32, visit: &mut dyn FnMut(&Key, &Meta)) {
+        self.ram.scan(partition, leaves, visit);
+    }
+
+    fn scan_page(&self, partition: u16, scan: Scan, visit: Visitor<'_>) -> Option<Cursor> {
+        self.ram.scan_page(partition, scan, visit)
+    }
+
+    fn purged_until(&self) -> u64 {
+        self.ram.purged_until()
+    }
+
+    fn forget_partition(&self, partition: u16) {
+        self.ram.forget_partition(partition);
+    }
+
+    fn partitions_held(&self) -> Vec<u16> {
+        self.ram.partitions_held()
+    }
+
+    fn agree(&self, partition: u16, up_to: u64) {
+        self.ram.agree(partition, up_to);
+    }
+
+    fn presize(&self, records: usize, bytes_max: usize) {
+        self.ram.presize(records, bytes_max);
+    }
+
+    fn finish_replay(&self) {
+        self.ram.finish_replay();
+    }
+
+    fn replay_fits(&self) -> bool {
+        self.ram.replay_fits()
+    }
+
+    fn shard_of(&self, partition: u16) -> usize {
+        self.ram.shard_of(partition)
+    }
+
+    fn usage(&self) -> Usage {
+        self.ram.usage()
+    }
+}
