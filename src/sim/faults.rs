@@ -6,7 +6,7 @@ mod network;
 
 pub use network::LONG_PARTITION;
 
-use super::host::{Host, State};
+use super::host::{Host, ReadFaults, State};
 use super::profile::{FaultProfile, Variant};
 use super::world::World;
 use crate::time::{Duration, Instant};
@@ -29,6 +29,8 @@ pub enum Fault {
     SlowDisk(usize, Duration),
     /// The disk has no room for more, or has again.
     FullDisk(usize, bool),
+    /// Reads of values from the disk have these faults.
+    BadReads(usize, ReadFaults),
     /// The cluster is told, by this node, to have so many replicas.
     Replicas(usize, u8),
     /// The disk dies, and the process with it; or a bit of it is flipped.
@@ -101,6 +103,7 @@ impl Fault {
             }
             Self::SlowDisk(node, time) => world.hosts[*node].slow_disk_down(*time),
             Self::FullDisk(node, is_full) => world.hosts[*node].fill_disk(*is_full),
+            Self::BadReads(node, faults) => world.hosts[*node].read_faults = *faults,
             Self::Replicas(node, replicas) => {
                 world.change_replicas(*node, *replicas);
             }
@@ -243,10 +246,13 @@ pub fn plan(
     if profile == FaultProfile::Busy {
         plan_burdens(nodes, &mut plan, from, until, rng);
     }
-    if profile == FaultProfile::Disks {
+    if profile == FaultProfile::Cold {
+        plan_bad_reads(nodes, &mut plan, from, rng);
+    }
+    if matches!(profile, FaultProfile::Disks | FaultProfile::Cold) {
         plan_bad_disks(nodes, &mut plan, from, until, rng);
     }
-    if matches!(profile, FaultProfile::Power | FaultProfile::Disks) {
+    if matches!(profile, FaultProfile::Power | FaultProfile::Disks | FaultProfile::Cold) {
         plan_power_cuts(nodes, &mut plan, from, until, rng);
         if rng.chance(500_000) {
             plan_changes(&mut plan, from, until, rng);
@@ -402,6 +408,19 @@ fn plan_bad_disks(nodes: usize, plan: &mut Faults, from: Instant, until: Instant
         (at, Fault::LoseDisk(node, rng.chance(500_000))),
         (at + rng.time(Duration::ZERO, Duration::from_secs(5)), Fault::Start(node)),
     ]);
+}
+
+/// All caches are emptied often, and each disk has each kind of bad read or not.
+fn plan_bad_reads(nodes: usize, plan: &mut Faults, from: Instant, rng: &mut Rng) {
+    for node in 0..nodes {
+        let faults = ReadFaults {
+            slowness: Duration::from_millis([0, 0, 10, 300][rng.index(4)]),
+            failure: [0, 0, 50_000, 500_000][rng.index(4)],
+            misdirection: [0, 50_000][rng.index(2)],
+            eviction: [100_000, 1_000_000][rng.index(2)],
+        };
+        plan.push((from, Fault::BadReads(node, faults)));
+    }
 }
 
 /// All machines lose power at once, or some, or one, or a process is killed. Each comes back when it likes.

@@ -9,11 +9,13 @@ mod controller;
 mod inspection;
 mod keeper;
 mod operator;
+mod reads;
 mod start;
 mod thread;
 
 pub use controller::Preemption;
 pub use inspection::Report;
+pub use reads::ReadFaults;
 
 use super::Bugs;
 use super::disk::Disk;
@@ -138,6 +140,8 @@ pub struct Host {
     pub burdened_by: Duration,
     /// Each fsync takes this much longer.
     pub fsync_delay: Duration,
+    /// What goes wrong with values on its disk.
+    pub read_faults: ReadFaults,
     /// When its controller is descheduled inside a tick.
     pub preemption: Preemption,
     /// The end of a CPU stall that is not in the fault log yet.
@@ -193,6 +197,7 @@ impl Host {
             starved_by: Duration::ZERO,
             burdened_by: Duration::ZERO,
             fsync_delay: Duration::ZERO,
+            read_faults: ReadFaults::default(),
             preemption: Preemption::Never,
             starved_until: None,
             resumed_at: Instant::ZERO,
@@ -268,6 +273,11 @@ impl Host {
     /// Other programs fill its disk up, or make room again.
     pub fn fill_disk(&mut self, is_full: bool) {
         self.disk.limit(if is_full { self.disk.count().max(1) } else { 0 });
+    }
+
+    /// Its disk has room for this many slots.
+    pub fn limit_disk(&mut self, slots: u32) {
+        self.disk.limit(slots);
     }
 
     /// Its disk dies with the process, and it gets an empty one.

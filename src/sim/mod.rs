@@ -41,6 +41,8 @@ mod apart_tests;
 #[cfg(test)]
 mod bad_node_tests;
 #[cfg(test)]
+mod cold_tests;
+#[cfg(test)]
 mod disk_tests;
 #[cfg(test)]
 mod limit_tests;

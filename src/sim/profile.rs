@@ -58,6 +58,8 @@ pub enum FaultProfile {
     Moves,
     /// Nodes with `durability=sync` all lose power at the moment of a reply.
     Sync,
+    /// As disks, with `values=disk`, caches of a few values, packet loss, and reads that are slow, fail or are misdirected.
+    Cold,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -97,14 +99,14 @@ impl Variant {
             preemption: one_in(2, &[Split, Pauses, Crashes, Forget, Churn, Rolling, Power, Upgrades]),
             moves: matches!(profile, Power | FaultProfile::Disks) && rng.below(2) == 0,
             sync: profile == FaultProfile::Sync
-                || (matches!(profile, Power | FaultProfile::Disks) && rng.below(3) == 0),
+                || (matches!(profile, Power | FaultProfile::Disks | FaultProfile::Cold) && rng.below(3) == 0),
         }
     }
 }
 
 impl FaultProfile {
     /// All profiles that a seed may choose.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -128,6 +130,7 @@ impl FaultProfile {
         Self::Clocks,
         Self::Moves,
         Self::Sync,
+        Self::Cold,
     ];
 
     /// Its name on the command line.
@@ -157,6 +160,7 @@ impl FaultProfile {
             Self::Clocks => "clocks",
             Self::Moves => "moves",
             Self::Sync => "sync",
+            Self::Cold => "cold",
             Self::Timeline => "timeline",
         }
     }
@@ -176,7 +180,7 @@ impl FaultProfile {
             | Self::Upgrades => 1,
             Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
             Self::Everything => 15,
-            Self::Churn | Self::Rolling | Self::Power | Self::Disks => 20,
+            Self::Churn | Self::Rolling | Self::Power | Self::Disks | Self::Cold => 20,
             Self::Forget | Self::Clocks | Self::Moves => 30,
             Self::Tombstones | Self::Full | Self::Restores => 60,
         })
@@ -198,6 +202,7 @@ impl FaultProfile {
                 | Self::Everything
                 | Self::Power
                 | Self::Disks
+                | Self::Cold
                 | Self::Full
                 | Self::Restores
                 | Self::Moves
@@ -216,6 +221,9 @@ impl FaultProfile {
             links.corrupt = per_million(PERCENT);
             links.duplicate = per_million(10 * PERCENT);
             links.reorder = per_million(20 * PERCENT);
+        }
+        if self == Self::Cold {
+            links.loss = Loss::Each(per_million(3 * PERCENT));
         }
         let millis = |rng: &mut Rng, most| rng.time(Duration::ZERO, Duration::from_millis(most));
         links.delay = Duration::from_micros(50) + millis(rng, 2);

@@ -53,7 +53,11 @@ impl Cluster {
     }
 
     fn of_seed(nodes: usize, format: Format, seed: u64) -> Self {
-        let settings = BTreeMap::from([("partitions-log2", "6")]);
+        Self::with_settings(nodes, format, seed, &[])
+    }
+
+    fn with_settings(nodes: usize, format: Format, seed: u64, settings: &[(&str, &str)]) -> Self {
+        let settings: BTreeMap<_, _> = settings.iter().copied().chain([("partitions-log2", "6")]).collect();
         let flag = |name: &str| settings.get(name).map(|value| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).expect("good settings");
         let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
@@ -165,7 +169,13 @@ impl Cluster {
             let partition = process.node.view().partition_of(key().as_bytes());
             digests.push(process.node.replica().digest(partition));
             let mut bytes = Vec::new();
-            let record = process.node.replica().read_record(partition, &key(), &mut bytes).expect("a record");
+            let record = process
+                .node
+                .replica()
+                .read_record(partition, &key(), &mut bytes)
+                .ok()
+                .flatten()
+                .expect("a record");
             let set = Siblings::of_record(&record).expect("a set");
             let values: Vec<&[u8]> = set.values().iter().map(|value| value.bytes).collect();
             let expected: Vec<&[u8]> = expected.iter().map(|text| text.as_bytes()).collect();
@@ -422,4 +432,33 @@ fn no_trouble_loses_a_value_or_brings_one_back() {
         }
     }
     assert!(300 < acknowledged && 60 < concurrent, "{acknowledged} writes, {concurrent} beside others");
+}
+
+#[test]
+fn a_value_on_disk_becomes_a_sibling_at_the_coordinator_and_at_each_replica() {
+    const OLD: &str = "a plain value that is long enough to leave memory";
+    for is_replica_away in [false, true] {
+        let settings = [("data", "data"), ("values", "disk"), ("hint-keep-s", "10")];
+        let mut cluster = Cluster::with_settings(3, Format::Protobuf, 1, &settings);
+        cluster.ask(0, Operation::Put { key: key(), value: value(OLD.as_bytes()) });
+        let empty_caches = |cluster: &mut Cluster| {
+            cluster.world.run_for(Duration::from_secs(1));
+            cluster.world.hosts.iter().for_each(|host| host.empty_cache());
+        };
+        empty_caches(&mut cluster);
+        assert_eq!(cluster.values(1), [OLD]);
+        empty_caches(&mut cluster);
+        let replicas = cluster.replicas();
+        if is_replica_away {
+            cluster.world.crash(replicas[2]);
+        }
+        cluster.put(replicas[1], BLIND, b"new");
+        if is_replica_away {
+            // The hint expires, so the set arrives by anti-entropy.
+            cluster.world.run_for(REPAIR);
+            cluster.world.start(replicas[2]);
+            cluster.world.run_for(REPAIR);
+        }
+        cluster.assert_equal_at_replicas(&["new", OLD]);
+    }
 }

@@ -298,6 +298,7 @@ impl Stage {
             | FaultProfile::FarCrashes
             | FaultProfile::Busy
             | FaultProfile::Power
+            | FaultProfile::Cold
             | FaultProfile::Disks => AFTERMATH,
             FaultProfile::Timeline => AFTERMATH + self.far() * 10,
         }

@@ -419,3 +419,10 @@ fn sync_durability_loses_nothing_acknowledged_or_read() {
     ];
     bugs.into_iter().for_each(|bug| check_changes(bug, include_str!("scenarios/sync.txt")));
 }
+
+#[test]
+fn values_on_disk_are_never_missing_or_wrong() {
+    check(FaultProfile::Cold, 6);
+    check_is_found(Bugs { cold_values_are_missing: true, ..Bugs::default() }, FaultProfile::Cold, 5);
+    check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 5);
+}

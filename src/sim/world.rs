@@ -4,6 +4,7 @@
 //! seed. [`World::trace_hash`] covers the time, place and bytes of every event.
 
 mod bulk;
+mod cold_reads;
 mod datagrams;
 mod events;
 mod identity;
@@ -320,6 +321,7 @@ impl World {
                     }
                 }
                 Event::Client { client } => self.poke(client),
+                Event::ColdRead(read) => self.continue_cold_read(read),
                 Event::Question { ask, request } => self.answer_bulk(ask, &request),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
             }
@@ -411,6 +413,7 @@ impl World {
 
     /// Sends what a node wants sent.
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
+        self.start_cold_reads(node, leaves_at);
         let Self { hosts, network, events, sequence, history, .. } = self;
         let host = &hosts[node];
         let Some(process) = &host.process else { return };

@@ -55,6 +55,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         assert!(node.answer_bulk(
             MemberId::PROGRAM,
             &legacy_request(&record(time, &[0; 10_000])),
+            &mut |_, _, _| unreachable!(),
             &mut response
         ));
     }

@@ -202,5 +202,5 @@ fn store(engine: &Ram, table: &PartitionTable, time: &mut u64, key: &Key, value:
 fn look_up(engine: &Ram, table: &PartitionTable, key: &Key, found: &mut Vec<u8>) -> i32 {
     found.clear();
     let meta = engine.read(table.partition_of(key.as_bytes()), key, found);
-    meta.expect("every key is there").client_version
+    meta.ok().flatten().expect("every key is there").client_version
 }

@@ -27,7 +27,8 @@ fn replica(memory_mib: usize, keys: usize) -> Replica {
 
 fn respond(source: &Replica, request: &[u8]) -> Option<Vec<u8>> {
     let mut response = Vec::new();
-    listing::answer(source, &|_| true, request, &mut response).then_some(response)
+    listing::answer(source, &|_| true, &mut |_, _, _| unreachable!(), request, &mut response)
+        .then_some(response)
 }
 
 /// The outcome and the bytes transferred; `None` if the source refused a request.
@@ -116,7 +117,10 @@ fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
     };
     assert_eq!([add_sibling(&target, 10), add_sibling(&source, 20)], [WriteOutcome::Applied; 2]);
     let held = || {
-        Siblings::of_record(&target.read_record(0, &key, &mut Vec::new()).unwrap()).unwrap().values().len()
+        Siblings::of_record(&target.read_record(0, &key, &mut Vec::new()).unwrap().unwrap())
+            .unwrap()
+            .values()
+            .len()
     };
     let fillers = (0..5_000_u32).map(|number| Key::parse(&number.to_le_bytes()).unwrap());
     fillers.clone().for_each(|filler| _ = write(&target, filler, 1, &[0; 1_000], false));

@@ -67,6 +67,9 @@ impl Host {
 
     /// Ends one task and begins the next.
     pub(super) fn step_disk(&mut self, now: Instant) -> Option<Stepped> {
+        if 0 < self.read_faults.eviction && self.rng.chance(self.read_faults.eviction) {
+            self.empty_cache();
+        }
         let local = self.local(now);
         let process = self.process.as_mut()?;
         let keeper = process.keeper.as_mut()?;

@@ -4,7 +4,7 @@ use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES
 use crate::sim::checker::Violation;
 use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
 use crate::sim::history::{Action, Op, OpId, Seen};
-use crate::sim::host::{Host, Preemption, State};
+use crate::sim::host::{Host, Preemption, ReadFaults, State};
 use crate::sim::network::quiet;
 use crate::sim::profile::FaultProfile;
 use crate::sim::world::World;
@@ -39,6 +39,8 @@ impl Stage {
             world.hosts[node].slow_disk_down(Duration::ZERO);
             world.hosts[node].preemption = Preemption::Never;
             world.hosts[node].fill_disk(false);
+            let eviction = world.hosts[node].read_faults.eviction;
+            world.hosts[node].read_faults = ReadFaults { eviction, ..ReadFaults::default() };
             if world.hosts[node].state == State::Paused {
                 world.resume(node);
             }

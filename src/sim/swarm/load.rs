@@ -37,6 +37,7 @@ impl Stage {
             | FaultProfile::Busy
             | FaultProfile::Power
             | FaultProfile::Disks
+            | FaultProfile::Cold
             | FaultProfile::Sync
             | FaultProfile::Upgrades => 3 + self.rng.index(6),
         };

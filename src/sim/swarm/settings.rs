@@ -2,7 +2,7 @@
 //!
 //! Invariant: a node accepts every drawn setting, so the guarantees must hold with it.
 
-use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
+use crate::config::{Config, FanOut, ReadRule, ReplyMode, Values, WriteRule};
 use crate::limits::Limits;
 use crate::sim::profile::FaultProfile;
 use violet_link::Rng;
@@ -20,7 +20,8 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         _ => ReplyMode::Auto,
     };
     match profile {
-        FaultProfile::Power | FaultProfile::Disks | FaultProfile::Sync => {
+        FaultProfile::Power | FaultProfile::Disks | FaultProfile::Sync | FaultProfile::Cold => {
+            config.values = if profile == FaultProfile::Cold { Values::Disk } else { Values::Memory };
             config.data = Some("yes".into());
             config.flush_ms = [20, 100, 1_000][rng.index(3)];
             config.hint_keep_s = [10, 3_600][rng.index(2)];

@@ -1,6 +1,7 @@
 //! The queue of events, ordered by time and then by when they were made.
 
 use super::bulk::Ask;
+use super::cold_reads::Read;
 use crate::sim::host::Plane;
 use crate::time::Instant;
 use std::net::SocketAddr;
@@ -19,6 +20,8 @@ pub(super) enum Event {
     Client {
         client: usize,
     },
+    /// A read from a node's disk takes or delivers its bytes.
+    ColdRead(Box<Read>),
     /// A question of the bulk transport reaches its member.
     Question {
         ask: Ask,

@@ -63,7 +63,7 @@ fn remove(engine: &Ram, number: u32, time: u64) -> Written {
 
 fn get(engine: &Ram, number: u32) -> Option<Vec<u8>> {
     let mut value = Vec::new();
-    let meta = engine.read(partition_of(number), &key(number), &mut value)?;
+    let meta = engine.read(partition_of(number), &key(number), &mut value).expect("it is in memory")?;
     (!meta.removed).then_some(value)
 }
 

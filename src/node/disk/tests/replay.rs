@@ -77,7 +77,7 @@ fn check_records(node: &Node, expected: &BTreeMap<Vec<u8>, Expected>) {
     for (key, record) in expected {
         let (partition, key, mut value) =
             (node.view().partition_of(key), Key::parse(key).expect("a key"), Vec::new());
-        assert_eq!(node.replica.read(partition, &key, &mut value), Some(record.meta), "{key:?}");
+        assert_eq!(node.replica.read(partition, &key, &mut value), Ok(Some(record.meta)), "{key:?}");
         assert_eq!(value, record.value, "{key:?}");
         digests[usize::from(partition)].add(&key, &record.meta);
     }

@@ -25,7 +25,7 @@ fn check(extra: u32, leaves: u32, disturb: impl Fn(&Ram, u32)) -> usize {
     let mut next = Some(Cursor::default());
     while let Some(cursor) = next {
         next = engine.scan_page(0, Scan { leaves, cursor, with_values: true }, &mut |key, _, value| {
-            assert_eq!(key.as_bytes(), value);
+            assert_eq!(Ok(key.as_bytes()), value);
             seen.insert(*key);
             visits += 1;
             !visits.is_multiple_of(100)

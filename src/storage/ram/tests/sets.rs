@@ -20,7 +20,9 @@ fn write_set(engine: &Ram, number: u32, time: u64, set: &Siblings) -> Written {
 /// The values that are held of a key, newest first, a plain one as a set.
 fn held(engine: &Ram, number: u32) -> Vec<String> {
     let mut bytes = Vec::new();
-    let Some(meta) = engine.read(partition_of(number), &key(number), &mut bytes) else { return Vec::new() };
+    let Some(meta) = engine.read(partition_of(number), &key(number), &mut bytes).unwrap() else {
+        return Vec::new();
+    };
     let value = (!meta.removed).then_some(Value { bytes: &bytes, version: meta.client_version });
     let record = Record { version: meta.version, value, is_set: meta.is_set(), ..Record::default() };
     let set = Siblings::of_record(&record).expect("a record");
@@ -76,7 +78,7 @@ fn a_set_as_long_as_it_can_be_is_kept() {
     assert!(50_000 < bytes.len(), "{}", bytes.len());
     assert_eq!(write_set(&engine, 1, 19, &set), Written::Stored { existed: false });
     let mut read = Vec::new();
-    let meta = engine.read(partition_of(1), &key(1), &mut read).expect("it is there");
+    let meta = engine.read(partition_of(1), &key(1), &mut read).unwrap().expect("it is there");
     assert!(meta.is_set() && read == bytes);
     assert_eq!(engine.usage().payload_bytes, 4 + bytes.len());
 }
@@ -90,11 +92,12 @@ fn add(engine: &Ram, number: u32, time: u64) -> u64 {
         Some((at(time), set_of(b"", &time.to_le_bytes(), writer, time, &existing.siblings)))
     };
     let mut bytes = Vec::new();
-    let written =
-        engine.rewrite(partition_of(number), (&key(number), RequestKey(0)), false, &mut change, &mut bytes);
+    let written = engine
+        .rewrite(partition_of(number), (&key(number), RequestKey(0)), false, &mut change, &mut bytes)
+        .unwrap();
     assert!(matches!(written, Written::Stored { .. }));
     let mut read = Vec::new();
-    engine.read(partition_of(number), &key(number), &mut read);
+    engine.read(partition_of(number), &key(number), &mut read).unwrap();
     assert_eq!(read, bytes);
     writer
 }
@@ -141,7 +144,7 @@ proptest! {
                         let writer = writer * 2 + to as u64;
                         Some((at(time), set_of(context, &[time as u8], writer, time, &existing.siblings)))
                     };
-                    engine.rewrite(0, (&key(0), RequestKey(0)), false, &mut change, &mut bytes);
+                    engine.rewrite(0, (&key(0), RequestKey(0)), false, &mut change, &mut bytes).unwrap();
                     let mut seen = Vec::new();
                     Siblings::decode(&bytes).expect("a set").context().encode(&mut seen);
                     contexts.push(seen);
@@ -160,7 +163,7 @@ proptest! {
         for _ in 0..2 {
             for (from, to) in [(0, 1), (1, 0)] {
                 let mut bytes = Vec::new();
-                let Some(meta) = engines[from].read(0, &key(0), &mut bytes) else { continue };
+                let Some(meta) = engines[from].read(0, &key(0), &mut bytes).unwrap() else { continue };
                 write(&engines[to], &(meta.version.time, (!meta.removed).then_some(bytes), meta.is_set()));
             }
         }

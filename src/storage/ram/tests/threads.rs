@@ -26,7 +26,7 @@ fn stress(engine: &Ram, keys: u64, length_max: u64, mut background: impl FnMut()
                 _ => _ = put(engine, number, time, &value_at(time)),
             }
             let (other, mut value) = (rng.below(keys) as u32, Vec::new());
-            if let Some(meta) = engine.read(partition_of(other), &super::key(other), &mut value) {
+            if let Some(meta) = engine.read(partition_of(other), &super::key(other), &mut value).unwrap() {
                 assert!(meta.removed || value == value_at(meta.version.time), "key {other}");
             }
         }
