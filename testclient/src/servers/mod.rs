@@ -5,3 +5,4 @@ pub mod given;
 pub mod health;
 pub mod nodes;
 pub mod own;
+pub mod scratch;

@@ -19,10 +19,10 @@ use violet_cli_support::child;
 use violet_client::{AccessKey, Client, Error, Format, RetryPolicy};
 
 use super::held_back;
-use super::many_keys::scratch::Scratch;
 use super::trial::Trial;
 use crate::cluster::{Finding, StageResult};
 use crate::servers::nodes::{Nodes, Recipe};
+use crate::servers::scratch::Scratch;
 use violet_measure::bench::with_loopback_mtu;
 
 /// The default number of keys in the batch commands.

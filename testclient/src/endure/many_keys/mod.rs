@@ -4,7 +4,6 @@
 //! of them. `--set partitions-log2=N` selects a single partition count.
 
 mod cost;
-pub mod scratch;
 mod steps;
 
 use std::path::PathBuf;

@@ -13,10 +13,10 @@ use violet_cli_support::child;
 
 use super::Setup;
 use super::cost::{Cost, JoinBudget, MIB, Meter};
-use super::scratch::Scratch;
 use crate::cluster::{Finding, StageResult};
 use crate::endure::trial::Trial;
 use crate::servers::health::Account;
+use crate::servers::scratch::Scratch;
 
 /// The interval between samples.
 const POLL: Duration = Duration::from_millis(100);
