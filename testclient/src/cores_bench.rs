@@ -136,7 +136,8 @@ fn start(
             .ok_or("--port: too few ports above it; use a lower port")?;
         let directory = parent.join(format!("workers-{workers}"));
         let settings = arguments.settings.iter().cloned().chain([format!("workers={workers}")]).collect();
-        let home = Home { violet: violet.clone(), directory, port, admin_port: None, settings };
+        let home =
+            Home { violet: violet.clone(), directory, port, admin_port: None, settings, has_data: false };
         OwnCluster::start(&home, 1, &Stop::default())
     };
     workers.iter().enumerate().map(start_one).collect()

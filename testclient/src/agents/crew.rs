@@ -137,7 +137,7 @@ impl Loader for Crew {
         let planned = Duration::from_secs_f64(order.settings.seconds) + LEAD;
         let limit = match order.work {
             Work::Mixed | Work::PutGet { .. } => Some(Instant::now() + planned + OVERTIME_MAX),
-            Work::Fill => None,
+            Work::Fill | Work::Scan => None,
         };
         let failure = gathering.gather(self, &news, limit, stop, watch);
         if let Some(why) = failure {

@@ -140,10 +140,23 @@ pub fn violet(
         port,
         admin_port: None,
         settings: settings.to_vec(),
+        has_data: false,
     };
     let cluster = OwnCluster::start(&home, nodes, &Stop::default())?;
     let (servers, pids) = (cluster.servers.clone(), cluster.pids());
     Ok(Running { servers, pids, processes: Processes::Own(cluster) })
+}
+
+/// Runs `command` and waits until it accepts TCP connections on `port`.
+///
+/// # Errors
+/// If the port is taken or the server does not start.
+pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running, String> {
+    let servers = ports(port, 1);
+    TcpListener::bind(servers[0]).map_err(|error| format!("port {port} for {name}: {error}; see --port"))?;
+    let mut children = Children::start(vec![command], directory, name)?;
+    children.await_ready(name, || TcpStream::connect(servers[0]).is_ok())?;
+    Ok(running(servers, children))
 }
 
 /// The bare relay.

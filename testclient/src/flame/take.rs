@@ -202,6 +202,7 @@ pub fn try_to_take(
         port: how.port,
         admin_port: Some(admin_port),
         settings: settings.clone(),
+        has_data: false,
     };
     let cluster = OwnCluster::start(&home, load.nodes, &Stop::default())?;
     store_keys(&cluster.servers, episode.traffic)?;

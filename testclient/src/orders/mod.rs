@@ -25,6 +25,8 @@ pub enum Work {
     Mixed,
     /// Every key is written once, in order; the phase ends when that is done.
     Fill,
+    /// Every key is read once, in order; the phase ends when that is done.
+    Scan,
     /// The graders' loop: a new key, read back and compared, and so on. Only in a closed loop.
     PutGet {
         /// Each client keeps to one key.

@@ -19,7 +19,7 @@ use crate::workload::{KeyOrder, Keys, Route, Target};
 use violet_results::cell::{Asked, Cell};
 use violet_results::result::{Loop, Phase};
 
-/// How often a bulk load asks again after "overloaded".
+/// How often a bulk load or a scan asks again after "overloaded".
 const OVERLOAD_RESTARTS: u32 = 1_000;
 
 /// Makes loads here.
@@ -185,6 +185,13 @@ fn phase_plan(order: &Order) -> PhasePlan {
             overload_restarts: OVERLOAD_RESTARTS,
             // As the load command stores them.
             batch: 1,
+            ..mixed
+        },
+        Work::Scan => PhasePlan {
+            seconds: 0.0,
+            work: load::Work::ReadAll,
+            key_order: KeyOrder::Sequential,
+            overload_restarts: OVERLOAD_RESTARTS,
             ..mixed
         },
     }

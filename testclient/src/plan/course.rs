@@ -476,7 +476,7 @@ fn cut_short(order: &Order, phase: &Phase) -> Option<String> {
     let (good, keys) = (phase.counts.good, order.settings.keys);
     let (gone, whole) = (phase.window_seconds, order.settings.seconds);
     match order.work {
-        Work::Fill => {
+        Work::Fill | Work::Scan => {
             (good < keys).then(|| format!("after {} of {} keys", words::count(good), words::count(keys)))
         }
         Work::Mixed | Work::PutGet { .. } => {

@@ -12,7 +12,7 @@ use violet_results::words;
 
 /// What a conformance stage takes, in seconds, on a healthy cluster.
 const STAGE_SECONDS: f64 = 1.0;
-/// Transactions a second that a bulk load is taken to reach.
+/// Transactions a second that a bulk load or a scan is taken to reach.
 const BULK_RATE: f64 = 5_000.0;
 /// Filling a cluster and emptying it.
 const CAPACITY_SECONDS: f64 = 30.0;
@@ -45,10 +45,14 @@ fn describe(step: &Step) -> (String, f64, bool) {
             let what: Vec<String> = rates.chain(clients).collect();
             let fill = if kind.fill { settings.keys as f64 / BULK_RATE } else { 0.0 };
             let runs = what.len() * settings.repeats;
+            let (length, each) = match kind.scan {
+                true => (format!("over {} keys", settings.keys), settings.keys as f64 / BULK_RATE),
+                false => (format!("of {} s", settings.seconds), each),
+            };
             (
-                format!("{} × {} of {} s", settings.repeats, what.join(", "), settings.seconds),
+                format!("{} × {} {length}", settings.repeats, what.join(", ")),
                 runs as f64 * each + fill,
-                !kind.fill,
+                !kind.fill && !kind.scan,
             )
         }
         Kind::Grid(kind) => {

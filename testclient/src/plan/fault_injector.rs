@@ -112,7 +112,7 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Starts killed nodes again, empty.
+    /// Starts killed nodes again.
     ///
     /// # Errors
     /// A sentence, when they are not ours.

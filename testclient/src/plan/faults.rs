@@ -98,8 +98,12 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<
     for &victim in victims.iter().filter(|_| stay_away) {
         course.alive[victim] = false;
     }
-    // The load's keys may have lost values by what was done to the servers.
-    course.forget();
+    // The load's keys may have lost values by what was done to the servers. If nodes persist their data and the step
+    // allows no loss, later steps keep verifying those keys.
+    let is_lossless = course.plan.cluster.data && kind.strict && kind.lost_percent_max == 0.0;
+    if !is_lossless {
+        course.forget();
+    }
     outcome
 }
 

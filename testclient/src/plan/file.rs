@@ -23,7 +23,7 @@ const STEP_WORDS: [&str; 2] = ["do", "name"];
 /// The tables of a plan beside the words of its head.
 const TABLES: [&str; 3] = ["cluster", "defaults", "step"];
 const HEAD_WORDS: [&str; 4] = ["name", "description", "seed", "thresholds"];
-const CLUSTER_WORDS: [&str; 2] = ["nodes", "settings"];
+const CLUSTER_WORDS: [&str; 3] = ["nodes", "settings", "data"];
 
 /// One `--set NAME=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]

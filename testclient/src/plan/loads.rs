@@ -7,8 +7,8 @@ use violet_client::Format;
 use super::course::Course;
 use super::step::{self, Step};
 use crate::load::course_policy;
-use crate::orders::Work;
 use crate::orders::settings::Settings;
+use crate::orders::{Order, Work};
 use crate::workload::{KeyOrder, Route};
 use violet_results::cell::Asked;
 use violet_results::result::Loop;
@@ -96,9 +96,27 @@ pub fn load(course: &mut Course<'_>, step: &Step, kind: &step::Load) -> Result<(
             }
             let name = if is_alone { step.name.clone() } else { format!("{} {word}", step.name) };
             let order = course.order(&name, &name, *timing, &step.settings);
-            course.load(&order)?;
+            if kind.scan {
+                scan(course, order)?;
+            } else {
+                course.load(&order)?;
+            }
         }
     }
+    Ok(())
+}
+
+/// Reads every key once. A key without a correct reply fails the check.
+fn scan(course: &mut Course<'_>, order: Order) -> Result<(), String> {
+    let keys = order.settings.keys;
+    let phase = course.load(&Order { work: Work::Scan, ..order })?;
+    if phase.cut_short.is_some() {
+        return Err("the scan is incomplete".to_owned());
+    }
+    let (good, seconds) = (phase.counts.good, phase.window_seconds);
+    let megabytes = phase.counts.value_bytes as f64 / 1e6;
+    let text = format!("{good} of {keys} keys, {megabytes:.0} MB of values, in {seconds:.1} s");
+    course.check(&format!("{}: every key is read", phase.name), Some(good == keys), text);
     Ok(())
 }
 

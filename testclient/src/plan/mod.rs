@@ -228,6 +228,7 @@ fn home(arguments: &RunPlanArguments, plan: &Plan) -> Result<Option<Home>, Strin
         port: arguments.port,
         admin_port: None,
         settings: plan.cluster.settings.clone(),
+        has_data: plan.cluster.data,
     }))
 }
 
@@ -318,6 +319,7 @@ fn settings_of(plan: &Plan) -> BTreeMap<String, String> {
         ("cluster.nodes".to_owned(), plan.cluster.nodes.to_string()),
         ("cluster.settings".to_owned(), plan.cluster.settings.join(" ")),
     ]);
+    all.extend(plan.cluster.data.then(|| ("cluster.data".to_owned(), "true".to_owned())));
     for (index, step) in plan.steps.iter().enumerate() {
         let namesakes = plan.steps[..index].iter().filter(|other| other.name == step.name).count();
         let name =

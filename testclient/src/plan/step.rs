@@ -86,11 +86,13 @@ pub struct ClusterSettings {
     pub nodes: usize,
     /// Settings of every node, NAME=VALUE; see `violet serve --help`.
     pub settings: Vec<String>,
+    /// Gives each node an empty data directory, which is removed at the end.
+    pub data: bool,
 }
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self { nodes: 5, settings: Vec::new() }
+        Self { nodes: 5, settings: Vec::new(), data: false }
     }
 }
 
@@ -175,6 +177,8 @@ pub struct Load {
     pub clients: Vec<usize>,
     /// Writes all keys first.
     pub fill: bool,
+    /// Each phase reads every key once, in order, instead of running `mix` for `seconds`.
+    pub scan: bool,
 }
 
 /// `do = "grid"`: each cell on an empty cluster.
@@ -301,7 +305,7 @@ pub struct Faults {
     /// How long wrong answers may go on after the load before they count as lasting, in seconds.
     #[serde(default = "settle")]
     pub settle_seconds: f64,
-    /// Whether killed servers are started again, empty. Only for a cluster that the plan has started.
+    /// Whether killed servers are started again, empty unless the cluster has `data`. Only for a cluster that the plan has started.
     #[serde(default)]
     pub restart: bool,
     /// Whether a wrong answer on the way is a failure, even if all is right in the end.

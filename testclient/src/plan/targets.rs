@@ -61,7 +61,9 @@ mod tests {
         };
         let nodes = Nodes::new(recipe, &servers).unwrap();
         assert!(
-            TargetServers::Own(OwnCluster { nodes, servers: servers.clone() }).beside_new_nodes().is_none()
+            TargetServers::Own(OwnCluster { nodes, servers: servers.clone(), scratch: None })
+                .beside_new_nodes()
+                .is_none()
         );
         assert!(TargetServers::Given(servers).beside_new_nodes().is_some());
         std::fs::remove_dir_all(directory).unwrap();

@@ -9,6 +9,7 @@ use violet_client::Format;
 
 use super::health::HealthPoller;
 use super::nodes::{Nodes, Recipe};
+use super::scratch::Scratch;
 use crate::interrupt::Stop;
 
 /// How long nodes may take to find each other.
@@ -29,6 +30,8 @@ pub struct Home {
     pub admin_port: Option<u16>,
     /// Settings of every node, NAME=VALUE.
     pub settings: Vec<String>,
+    /// Gives each node an empty data directory, which is removed with the cluster.
+    pub has_data: bool,
 }
 
 /// Nodes that this process has started. They end when this is dropped.
@@ -38,6 +41,8 @@ pub struct OwnCluster {
     pub nodes: Nodes,
     /// Where they listen.
     pub servers: Vec<SocketAddr>,
+    /// Holds the data directories. It is declared last, so that the nodes end before it is removed.
+    pub scratch: Option<Scratch>,
 }
 
 impl OwnCluster {
@@ -61,18 +66,41 @@ impl OwnCluster {
         };
         let nodes = Nodes::new(recipe, &servers)?;
         nodes.check_ports().map_err(|error| format!("{error}; choose other ports with --port"))?;
-        let mut cluster = Self { nodes, servers };
+        let scratch = home.has_data.then(|| Scratch::create(&home.directory)).transpose();
+        let scratch = scratch.map_err(|error| format!("{}: {error}", home.directory.display()))?;
+        let mut cluster = Self { nodes, servers, scratch };
         let everyone: Vec<usize> = (0..count).collect();
         for &node in &everyone {
-            if let Some(first) = home.admin_port {
-                cluster.nodes.set(node, &[&format!("admin={}", nth(first, node)?)]);
-            }
+            let admin = home.admin_port.map(|first| nth(first, node)).transpose()?;
+            let admin = admin.map(|address| format!("admin={address}"));
+            let data = cluster.data(node).map(|path| format!("data={}", path.display()));
+            cluster.nodes.set(node, &admin.iter().chain(&data).map(String::as_str).collect::<Vec<_>>());
             cluster.nodes.start(node, &everyone)?;
         }
-        let mut poller = HealthPoller::new(&cluster.servers, Format::Protobuf)?;
+        cluster.await_members(stop)?;
+        Ok(cluster)
+    }
+
+    /// Restarts a node with SIGTERM and waits until each counts all again.
+    ///
+    /// # Errors
+    /// One sentence.
+    pub fn restart(&mut self, node: usize) -> Result<(), String> {
+        self.nodes.terminate(node)?;
+        self.nodes.start_again(node)?;
+        self.await_members(&Stop::default())
+    }
+
+    /// The data directory of a node, if it has one.
+    pub fn data(&self, node: usize) -> Option<PathBuf> {
+        self.scratch.as_ref().map(|scratch| scratch.join(&format!("data-{node}")))
+    }
+
+    fn await_members(&mut self, stop: &Stop) -> Result<(), String> {
+        let mut poller = HealthPoller::new(&self.servers, Format::Protobuf)?;
         let since = Instant::now();
-        while let Err(why) = poller.await_counts(&cluster.servers, START_LOOK) {
-            if let Some(dead) = cluster.nodes.dead_by_themselves().first() {
+        while let Err(why) = poller.await_counts(&self.servers, START_LOOK) {
+            if let Some(dead) = self.nodes.dead_by_themselves().first() {
                 return Err(format!("the cluster did not start: {dead}"));
             }
             if stop.is_set() {
@@ -82,7 +110,7 @@ impl OwnCluster {
                 return Err(format!("the cluster did not start: {why}"));
             }
         }
-        Ok(cluster)
+        Ok(())
     }
 
     /// The processes of all nodes that run.

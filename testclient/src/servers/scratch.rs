@@ -13,6 +13,7 @@ use violet_cli_support::child;
 const WATCHDOG: &str = r#"trap '' INT TERM HUP; read line; rm -rf -- "$1"; sleep 3; rm -rf -- "$1""#;
 
 /// The directory and its watchdog.
+#[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
     watchdog: Child,
@@ -44,6 +45,12 @@ impl Drop for Scratch {
         let _ = self.watchdog.kill();
         let _ = self.watchdog.wait();
     }
+}
+
+/// The total length of the files in a directory. Files that vanish meanwhile count as empty.
+pub fn directory_bytes(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum()
 }
 
 #[cfg(test)]
