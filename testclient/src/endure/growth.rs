@@ -65,7 +65,13 @@ fn light_load(trial: &mut Trial, via: &[usize]) -> Result<Traffic, Finding> {
     trial.load_of(&kind)
 }
 
-fn join(trial: &mut Trial, traffic: &Traffic, living: &mut Vec<usize>, newcomers: &[usize]) -> StageResult {
+/// Starts these nodes and verifies every key.
+pub(super) fn join(
+    trial: &mut Trial,
+    traffic: &Traffic,
+    living: &mut Vec<usize>,
+    newcomers: &[usize],
+) -> StageResult {
     let since = Instant::now();
     for &newcomer in newcomers {
         let known = living[trial.random.below(living.len())];
@@ -76,7 +82,13 @@ fn join(trial: &mut Trial, traffic: &Traffic, living: &mut Vec<usize>, newcomers
     step(trial, traffic, living, &when, since)
 }
 
-fn leave(trial: &mut Trial, traffic: &Traffic, living: &mut Vec<usize>, leavers: &[usize]) -> StageResult {
+/// Drains these nodes and verifies every key.
+pub(super) fn leave(
+    trial: &mut Trial,
+    traffic: &Traffic,
+    living: &mut Vec<usize>,
+    leavers: &[usize],
+) -> StageResult {
     living.retain(|node| !leavers.contains(node));
     traffic.ask_via(living);
     let since = Instant::now();
@@ -107,7 +119,14 @@ fn leave(trial: &mut Trial, traffic: &Traffic, living: &mut Vec<usize>, leavers:
     step(trial, traffic, living, &when, since)
 }
 
-fn step(trial: &mut Trial, traffic: &Traffic, living: &[usize], when: &str, since: Instant) -> StageResult {
+/// Waits for repair, then verifies every key and what the load has read.
+pub(super) fn step(
+    trial: &mut Trial,
+    traffic: &Traffic,
+    living: &[usize],
+    when: &str,
+    since: Instant,
+) -> StageResult {
     trial.await_healed(when, living);
     traffic.ask_via(living);
     trial.sweep(when, living, since, Tolerance::None)?;

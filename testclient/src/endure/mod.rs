@@ -21,6 +21,7 @@ mod power_loss;
 mod restarts;
 mod rounds;
 mod trial;
+mod values_on_disk;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -134,6 +135,15 @@ const SCENARIOS: &[Scenario] = &[
         settings: &[],
         layout: Layout::Loopback,
         run: kept::old_copy,
+    },
+    Scenario {
+        name: "values-on-disk",
+        about: "values=disk through compaction, kill -9, restarts, join, leave and a full log: every read is right",
+        nodes: 4,
+        keys: values_on_disk::KEYS,
+        settings: values_on_disk::SETTINGS,
+        layout: Layout::Loopback,
+        run: values_on_disk::run,
     },
     Scenario {
         name: "rolling-restart",

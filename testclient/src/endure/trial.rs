@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use violet_client::Format;
+use violet_client::{Format, Status};
 
 use super::EndureArguments;
 use super::network::Network;
@@ -132,6 +132,12 @@ impl Trial {
             started: Instant::now(),
             busy: (key_count / 3).max(LOAD_CLIENTS as u64),
         })
+    }
+
+    /// Chooses other value sizes. No key may have been written yet.
+    pub fn set_sizes(&mut self, sizes: Sizes) {
+        let keys = KeySet::drawn(&mut self.random, self.judge.keys.count, sizes);
+        self.judge = Arc::new(Judge::new(keys, self.format));
     }
 
     /// Prints a line with the time.
@@ -258,10 +264,18 @@ impl Trial {
         operation: OperationKind,
         numbers: impl IntoIterator<Item = u64>,
     ) -> Result<Vec<u64>, Finding> {
+        Ok(self.refusals(via, operation, numbers)?.into_iter().map(|(number, _)| number).collect())
+    }
+
+    /// The same, with the status of each reply.
+    pub fn refusals(
+        &mut self,
+        via: &[usize],
+        operation: OperationKind,
+        numbers: impl IntoIterator<Item = u64>,
+    ) -> Result<Vec<(u64, Option<Status>)>, Finding> {
         let via = Via { servers: &self.servers, format: self.format, nodes: via };
-        let refused = writes::write_once(&via, &self.judge, &mut self.random, operation, numbers);
-        refused
-            .map(|refused| refused.into_iter().map(|(number, _)| number).collect())
+        writes::write_once(&via, &self.judge, &mut self.random, operation, numbers)
             .map_err(Finding::Undecided)
     }
 

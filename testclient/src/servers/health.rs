@@ -39,6 +39,12 @@ pub struct Account {
     pub bulk_bytes_in: u64,
     /// Bytes sent over the bulk transport since it started.
     pub bulk_bytes_out: u64,
+    /// Writes applied since it started.
+    pub writes_applied: u64,
+    /// Writes refused as "out of space" since it started.
+    pub refused_space: u64,
+    /// Values read from the log since it started.
+    pub cold_reads: u64,
 }
 
 impl Account {
@@ -56,6 +62,9 @@ impl Account {
             owned_partitions: number("/placement/owned"),
             bulk_bytes_in: number("/counters/bulk_bytes_in"),
             bulk_bytes_out: number("/counters/bulk_bytes_out"),
+            writes_applied: number("/counters/writes_applied"),
+            refused_space: number("/counters/refused_space"),
+            cold_reads: number("/counters/cold_reads"),
         })
     }
 

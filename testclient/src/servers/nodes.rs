@@ -148,6 +148,11 @@ impl Nodes {
         &self.recipe.program
     }
 
+    /// The value of a setting that all nodes share.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        self.recipe.settings.iter().find_map(|setting| setting.strip_prefix(name)?.strip_prefix('='))
+    }
+
     /// The path of the cluster key.
     pub fn key_file(&self) -> &Path {
         &self.key
