@@ -164,7 +164,7 @@ bench: build ## Benchmark against an echo server, memcached, Redis and Valkey (2
 	$(BENCH)
 
 .PHONY: bench-goals
-bench-goals: build ## Measure the speed goals against Redis and Valkey (9 minutes, needs an idle machine; ROWS=a,b selects rows); results in DIR/bench-goals.md
+bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b or ROWS=storage selects rows); results in DIR/bench-goals.md
 	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md

@@ -40,6 +40,16 @@ pub fn processor_nanos(pids: &[u32]) -> Option<u64> {
     pids.iter().map(of_process).sum()
 }
 
+/// The number after `label` in a file such as `/proc/PID/io`.
+pub fn proc_number(path: &str, label: &str) -> Option<u64> {
+    fs::read_to_string(path).ok()?.split_once(label)?.1.split_whitespace().next()?.parse().ok()
+}
+
+/// The same in MiB, for files that count in KiB, such as `/proc/PID/status`.
+pub fn proc_mib(path: &str, label: &str) -> Option<f64> {
+    proc_number(path, label).map(|kib| kib as f64 / 1024.0)
+}
+
 /// The one-minute load average.
 pub fn load_average() -> Option<f64> {
     fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()

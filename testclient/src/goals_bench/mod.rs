@@ -1,13 +1,15 @@
-//! `bench --goals`: Violet's speed goals on default settings, against Redis and Valkey.
+//! `bench --goals`: Violet's speed goals, against Redis, Valkey and memcached.
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
-//! those to a verdict, and [`report`] formats it. See "Speed goals" in `docs/benchmarks.md`.
+//! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk.
+//! See "Speed goals" in `docs/benchmarks.md`.
 
 mod outcome;
 mod report;
 mod rows;
 mod runner;
 mod sample;
+mod storage;
 
 use std::time::Instant;
 

@@ -6,8 +6,8 @@ use serde::Serialize;
 use violet_measure::bench::Peer;
 use violet_results::statistics::Estimate;
 
-use super::rows::{Comparison, Goal, Method, Row};
-use super::sample::{PEAK, Sample, VIOLET};
+use super::rows::{Comparison, Goal, Method, Row, Storage};
+use super::sample::{BARE_IO, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO, WRITE_CALLS};
 use crate::load::IdKind;
 
 /// The median and range of some figures.
@@ -63,7 +63,8 @@ impl Outcome {
     }
 
     pub fn of(row: Row, samples: Vec<Sample>) -> Self {
-        let ratios = ratios(&samples);
+        let is_ratio = !matches!(row.method, Method::Storage(storage) if storage.quantity().is_some());
+        let ratios = if is_ratio { ratios(&samples) } else { BTreeMap::new() };
         let baseline = baseline(row.method, &ratios);
         let total = |count: fn(&Sample) -> u64| series(&samples, VIOLET).map(count).sum::<u64>();
         let unserved = total(|sample| sample.refused + sample.lost);
@@ -76,7 +77,14 @@ impl Outcome {
             Method::SustainedBatches(IdKind::Course) | Method::SustainedOpen(_) => {
                 Summary::of(range.map(|range| range.min / mean))
             }
-            Method::Compare(_) | Method::Overload(_) | Method::Memory => baseline.map(|name| ratios[name]),
+            Method::Compare(_) | Method::Overload(_) | Method::Memory | Method::Storage(Storage::GetRate) => {
+                baseline.map(|name| ratios[name])
+            }
+            Method::Storage(Storage::ColdLatency | Storage::SyncLatency) => added_latency(&samples),
+            Method::Storage(Storage::Amplification(_)) => Summary::of(series(&samples, VIOLET).map(compared)),
+            Method::Storage(Storage::PeakRss(_)) => {
+                Summary::of(samples.iter().map(compared).reduce(f64::max))
+            }
         };
         let mut notes = faults(row.method, &samples);
         let verdict = match (figure.map(|figure| figure.median), row.goal) {
@@ -97,7 +105,9 @@ impl Outcome {
 
 /// The names of all series, in report order.
 pub fn series_names() -> impl Iterator<Item = &'static str> {
-    [VIOLET, PEAK].into_iter().chain(Peer::ALL.map(Peer::name))
+    [VIOLET, PEAK, MEMCACHED, WITHOUT_IO, BARE_IO, WRITE_CALLS, RESTARTED]
+        .into_iter()
+        .chain(Peer::ALL.map(Peer::name))
 }
 
 pub fn series<'a>(samples: &'a [Sample], name: &'a str) -> impl Iterator<Item = &'a Sample> {
@@ -105,7 +115,14 @@ pub fn series<'a>(samples: &'a [Sample], name: &'a str) -> impl Iterator<Item = 
 }
 
 fn compared(sample: &Sample) -> f64 {
-    sample.rss_growth_bytes_per_key.unwrap_or(sample.answered_per_second)
+    sample.quantity.or(sample.rss_growth_bytes_per_key).unwrap_or(sample.answered_per_second)
+}
+
+/// What waiting for the disk adds to a request, in units of the bare I/O.
+fn added_latency(samples: &[Sample]) -> Option<Summary> {
+    let p50 = |name| series(samples, name).map(compared);
+    let rounds = p50(VIOLET).zip(p50(WITHOUT_IO)).zip(p50(BARE_IO));
+    Summary::of(rounds.map(|((with, without), bare)| (with - without) / bare))
 }
 
 fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
@@ -142,7 +159,8 @@ fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
         if 0 < fragments && matches!(method, Method::Compare(Comparison { mtu: Some(_), .. })) {
             faults.push(format!("{name}: {fragments} IP fragments"));
         }
-        if series(samples, name).map(compared).reduce(f64::max) == Some(0.0) {
+        let rates = series(samples, name).filter(|sample| sample.quantity.is_none());
+        if rates.map(compared).reduce(f64::max) == Some(0.0) {
             faults.push(format!("{name}: no request succeeded"));
         }
     }
@@ -156,11 +174,13 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     let offered = Summary::of(rounds.map(|(open, peak)| open.sent_per_second / peak.answered_per_second));
     notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
     // An overloaded node is expected to shed load.
-    let name = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
-    let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
-    let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
-    if 0 < refused + lost {
-        notes.push(format!("{name}: {refused} refused, {lost} lost"));
+    let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
+    for name in [own, MEMCACHED] {
+        let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
+        let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
+        if 0 < refused + lost {
+            notes.push(format!("{name}: {refused} refused, {lost} lost"));
+        }
     }
     if matches!(method, Method::Compare(_) | Method::Memory) {
         let missing = Peer::ALL.into_iter().filter(|peer| series(samples, peer.name()).next().is_none());
@@ -199,6 +219,18 @@ mod tests {
         check("n1-d64-mtu", &samples, Some(2.0), Verdict::Failed);
         samples[5].wrong = 1;
         check("n1-d16", &samples, Some(2.0), Verdict::Failed);
+    }
+
+    #[test]
+    fn storage_rows_subtract_the_baseline_and_take_the_higher_peak() {
+        let latency = |p50| [(VIOLET, p50), (WITHOUT_IO, 20.0), (BARE_IO, 40.0)];
+        let samples = |all: &[(&'static str, f64)]| -> Vec<Sample> {
+            all.iter().map(|&(series, quantity)| Sample::of_quantity(series, quantity)).collect()
+        };
+        check("disk-cold-p50", &samples(&latency(80.0)), Some(1.5), Verdict::Reached);
+        check("sync-p50", &samples(&latency(80.0)), Some(1.5), Verdict::Missed);
+        check("rss-disk", &samples(&[(VIOLET, 0.0), (RESTARTED, 9.0)]), Some(9.0), Verdict::Missed);
+        check("disk-get", &rates(VIOLET, &[5.0]), None, Verdict::Skipped);
     }
 
     #[test]

@@ -26,15 +26,14 @@ impl Record {
     pub fn markdown(&self, seed: u64) -> String {
         let Machine { processor, processors, kernel, commit, .. } = &self.machine;
         let Self { rounds, sample_ms, took_seconds, .. } = self;
-        let settings =
-            if self.settings.is_empty() { "default settings".into() } else { self.settings.join(", ") };
+        let settings = self.settings.iter().map(|setting| format!("{setting}, ")).collect::<String>();
         let mut goals = Table::new(&["row", "figure", "relative to", "goal", "verdict", "notes"], 6);
         self.rows.iter().for_each(|outcome| goals.row(summary(outcome).to_vec()));
         let sections: String =
             self.rows.iter().filter(|outcome| !outcome.samples.is_empty()).map(section).collect();
         format!(
             "# Speed goals\n\n- {processor}, {processors} CPUs, Linux {kernel}, commit {commit}\n\
-             - Violet with {settings}; {}\n\
+             - Violet with {settings}the settings that a row names, and defaults otherwise; {}\n\
              - seed {seed}; {rounds} rounds of {sample_ms} ms; {took_seconds:.0} s in total\n\
              - Figures are medians (min..max). CPU time and packets are per successful operation.\n\n{}\n{sections}",
             self.peers.join("; "),
@@ -83,6 +82,10 @@ fn section(outcome: &Outcome) -> String {
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }
+        Method::Storage(storage) => match storage.quantity() {
+            Some(heading) => table(outcome, &[heading], quantity_cells),
+            None => table(outcome, &RATE_HEADINGS, rate_cells),
+        },
     };
     format!("\n## {}\n\n{}\n\n{body}\n", outcome.row.name, outcome.row.what)
 }
@@ -125,6 +128,10 @@ fn memory_cells(samples: &[&Sample]) -> Vec<String> {
         with_range(Summary::of(samples.iter().filter_map(|sample| sample.rss_growth_bytes_per_key)), 0),
         with_range(Summary::of(samples.iter().filter_map(|sample| sample.rss_bytes_per_key)), 0),
     ]
+}
+
+fn quantity_cells(samples: &[&Sample]) -> Vec<String> {
+    vec![with_range(Summary::of(samples.iter().filter_map(|sample| sample.quantity)), 2)]
 }
 
 fn timeline(seconds: &[Sample]) -> String {

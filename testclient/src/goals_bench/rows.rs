@@ -4,9 +4,15 @@ use serde::Serialize;
 use violet_client::Format;
 
 use crate::load::IdKind;
+use crate::workload::KeyOrder;
 
 /// Sockets, or connections per master, in the batched rows.
 pub const CLIENTS: usize = 16;
+
+/// The skew of the storage rows.
+pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
+/// Selects every row with a [`Storage`] method.
+const STORAGE: &str = "storage";
 
 /// The target for a row's median.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -40,6 +46,30 @@ pub enum Method {
     Compare(Comparison),
     Overload(Format),
     Memory,
+    Storage(Storage),
+}
+
+/// How a row that depends on the disk is measured.
+#[derive(Clone, Copy, Debug)]
+pub enum Storage {
+    GetRate,
+    ColdLatency,
+    SyncLatency,
+    Amplification(KeyOrder),
+    /// Of a node with this setting.
+    PeakRss(&'static str),
+}
+
+impl Storage {
+    /// The heading of its samples' `quantity`, if they have one.
+    pub fn quantity(self) -> Option<&'static str> {
+        match self {
+            Self::GetRate => None,
+            Self::ColdLatency | Self::SyncLatency => Some("p50, µs"),
+            Self::Amplification(_) => Some("bytes written per byte PUT"),
+            Self::PeakRss(_) => Some("peak RSS - memory-mib, MiB"),
+        }
+    }
 }
 
 /// One figure of the report.
@@ -120,13 +150,13 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "sync-d16",
-        what: "one node, fsynced writes, 16 clients at depth 16",
+        what: "one node, durability=sync, 16 clients at depth 16",
         method: Method::Compare(Comparison { depth: 16, is_sync: true, ..BATCHED }),
         goal: Some(Goal::AtLeast(1.2)),
     },
     Row {
         name: "sync-d1",
-        what: "one node, fsynced writes, 256 unbatched clients",
+        what: "one node, durability=sync, 256 unbatched clients",
         method: Method::Compare(Comparison { clients: 256, depth: 1, is_sync: true, ..BATCHED }),
         goal: Some(Goal::AtLeast(1.2)),
     },
@@ -166,15 +196,67 @@ pub const ROWS: &[Row] = &[
         method: Method::Compare(Comparison { nodes: 15, ..ETHERNET }),
         goal: None,
     },
+    Row {
+        name: "sync-p50",
+        what: "durability=sync, one PUT in flight: (p50 - buffered p50) / bare write and fdatasync",
+        method: Method::Storage(Storage::SyncLatency),
+        goal: Some(Goal::AtMost(1.3)),
+    },
+    Row {
+        name: "disk-get",
+        what: "values=disk, data 5 times RAM, zipf 0.99: GET/s / memcached with extstore",
+        method: Method::Storage(Storage::GetRate),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "disk-cold-p50",
+        what: "values=disk, one GET in flight: (cold p50 - RAM p50) / bare read",
+        method: Method::Storage(Storage::ColdLatency),
+        goal: Some(Goal::AtMost(1.5)),
+    },
+    Row {
+        name: "disk-writes-uniform",
+        what: "values=disk, uniform overwrites: write amplification",
+        method: Method::Storage(Storage::Amplification(KeyOrder::Uniform)),
+        goal: Some(Goal::AtMost(1.5)),
+    },
+    Row {
+        name: "disk-writes-zipf",
+        what: "values=disk, zipf 0.99 overwrites: write amplification",
+        method: Method::Storage(Storage::Amplification(ZIPF)),
+        goal: Some(Goal::AtMost(2.1)),
+    },
+    Row {
+        name: "rss-buffered",
+        what: "durability=buffered, full and restarted: peak RSS - memory-mib, in MiB",
+        method: Method::Storage(Storage::PeakRss("durability=buffered")),
+        goal: Some(Goal::AtMost(8.0)),
+    },
+    Row {
+        name: "rss-sync",
+        what: "durability=sync, full and restarted: peak RSS - memory-mib, in MiB",
+        method: Method::Storage(Storage::PeakRss("durability=sync")),
+        goal: Some(Goal::AtMost(8.0)),
+    },
+    Row {
+        name: "rss-disk",
+        what: "values=disk, full and restarted: peak RSS - memory-mib, in MiB",
+        method: Method::Storage(Storage::PeakRss("values=disk")),
+        goal: Some(Goal::AtMost(8.0)),
+    },
 ];
 
 /// The named rows, or all of them.
 pub fn select(names: &[String]) -> Result<Vec<Row>, String> {
-    let find = |name: &String| {
-        ROWS.iter().copied().find(|row| row.name == name).ok_or_else(|| {
+    let mut rows = if names.is_empty() { ROWS.to_vec() } else { Vec::new() };
+    for name in names {
+        let is_named =
+            |row: &&Row| row.name == name || (name == STORAGE && matches!(row.method, Method::Storage(_)));
+        if !ROWS.iter().any(|row| is_named(&row)) {
             let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
-            format!("unknown row \"{name}\"; choose from {}", known.join(", "))
-        })
-    };
-    if names.is_empty() { Ok(ROWS.to_vec()) } else { names.iter().map(find).collect() }
+            return Err(format!("unknown row \"{name}\"; choose from {}, or {STORAGE}", known.join(", ")));
+        }
+        rows.extend(ROWS.iter().filter(is_named));
+    }
+    Ok(rows)
 }

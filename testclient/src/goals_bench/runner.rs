@@ -17,6 +17,7 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
+use super::storage;
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
@@ -33,9 +34,9 @@ const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
 
 /// What all rows share.
 pub struct Runner<'a> {
-    arguments: &'a BenchArguments,
-    violet: PathBuf,
-    directory: PathBuf,
+    pub arguments: &'a BenchArguments,
+    pub violet: PathBuf,
+    pub directory: PathBuf,
     processors: Processors,
     peers: Vec<Peer>,
     sustained_seconds: u32,
@@ -82,6 +83,7 @@ impl<'a> Runner<'a> {
             Method::Compare(comparison) => self.compare(comparison),
             Method::Overload(format) => self.overload(format),
             Method::Memory => self.memory(),
+            Method::Storage(method) => return storage::measure(self, row, method),
         };
         match samples {
             Ok(samples) => Outcome::of(row, samples),
@@ -101,11 +103,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Starts servers, which inherit this thread's affinity, then moves this thread to the generator's CPUs.
-    fn pinned(
-        &self,
-        pinning: Pinning,
-        start: impl FnOnce() -> Result<Running, String>,
-    ) -> io::Result<Running> {
+    pub fn pinned<T>(&self, pinning: Pinning, start: impl FnOnce() -> Result<T, String>) -> io::Result<T> {
         let cluster = pin_this_thread(self.processors.of_server(pinning)).and_then(|()| start());
         pin_this_thread(self.processors.of_client(pinning)).and(cluster).map_err(io::Error::other)
     }
@@ -319,7 +317,7 @@ impl Subject {
 }
 
 /// Discards round 0, but not its wrong replies.
-fn unless_warm_up(round: u32, samples: Vec<Sample>) -> io::Result<Vec<Sample>> {
+pub fn unless_warm_up(round: u32, samples: Vec<Sample>) -> io::Result<Vec<Sample>> {
     match samples.iter().find(|sample| 0 < sample.wrong) {
         _ if 0 < round => Ok(samples),
         Some(Sample { series, wrong, .. }) => {

@@ -7,12 +7,22 @@ use serde::Serialize;
 use violet_measure::bench::Stream;
 
 use crate::cluster_bench::counters::Counters;
-use crate::machine::processor_nanos;
+use crate::machine::{proc_number, processor_nanos};
 
 /// The series that every row judges.
 pub const VIOLET: &str = "violet";
 /// The closed-loop series of an overload row.
 pub const PEAK: &str = "violet peak";
+/// The peer of the `disk-get` row.
+pub const MEMCACHED: &str = "memcached";
+/// In a latency row, the same request where it does not wait for the disk.
+pub const WITHOUT_IO: &str = "violet without I/O";
+/// In a latency row, the system calls alone.
+pub const BARE_IO: &str = "bare I/O";
+/// In an amplification row, the bytes that the node passed to the kernel.
+pub const WRITE_CALLS: &str = "write calls";
+/// The second process of an RSS row.
+pub const RESTARTED: &str = "violet restarted";
 
 /// One round of one series, or one second of a sustained run. Costs are per correct reply.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -30,6 +40,15 @@ pub struct Sample {
     pub packets_per_request: Option<f64>,
     pub rss_bytes_per_key: Option<f64>,
     pub rss_growth_bytes_per_key: Option<f64>,
+    /// What a storage row measures instead of a rate, as named by `Storage::quantity`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quantity: Option<f64>,
+}
+
+impl Sample {
+    pub fn of_quantity(series: &'static str, quantity: f64) -> Self {
+        Self { series, quantity: Some(quantity), ..Self::default() }
+    }
 }
 
 /// Warms up, then samples `count` consecutive intervals.
@@ -79,8 +98,6 @@ pub fn take(
 
 /// A process's resident set size.
 pub fn rss_bytes(pid: u32) -> io::Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
-    kib.map(|kib: f64| kib * 1_024.0).ok_or_else(|| io::Error::other(format!("process {pid} has no RSS")))
+    let kib = proc_number(&format!("/proc/{pid}/status"), "VmRSS:");
+    kib.map(|kib| kib as f64 * 1_024.0).ok_or_else(|| io::Error::other(format!("process {pid} has no RSS")))
 }

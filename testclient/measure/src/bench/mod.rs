@@ -34,6 +34,7 @@ mod subjects;
 mod tables;
 
 pub use arguments::{BenchArguments, EchoArguments};
+pub use contents::{Contents, KEY_BYTES};
 pub use engine::{GeneratorArguments, run as compare_generators};
 pub use generator::{Pace, with_bursts};
 pub use load::Stream;

@@ -6,6 +6,7 @@ use std::fs;
 use violet_cli_support::process::Status;
 use violet_client::members::questions::DIGEST_LEAVES;
 
+use crate::machine::proc_mib;
 use crate::servers::nodes::Nodes;
 use crate::workload::dataset::PAYLOAD_BYTES;
 
@@ -105,12 +106,6 @@ impl JoinBudget {
 /// The memory that new processes can use, or `None` without `/proc`.
 pub fn available_mib() -> Option<f64> {
     proc_mib("/proc/meminfo", "MemAvailable:")
-}
-
-fn proc_mib(path: &str, label: &str) -> Option<f64> {
-    let text = fs::read_to_string(path).ok()?;
-    let kib: f64 = text.split_once(label)?.1.split_whitespace().next()?.parse().ok()?;
-    Some(kib / 1024.0)
 }
 
 fn cpu_seconds(nodes: &Nodes) -> impl Iterator<Item = (i32, f64)> {

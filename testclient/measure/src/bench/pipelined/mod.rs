@@ -1,9 +1,10 @@
-//! A closed-loop load with the same pipeline depth for Violet, Redis and Valkey.
+//! A closed-loop load with the same pipeline depth for Violet, Redis, Valkey and memcached.
 //!
 //! Each client sends `depth` operations to the server that owns all their keys, waits for every reply, and repeats.
-//! One thread drives all clients. Only the encoding differs between servers ([`udp`], [`resp`]), and both encoders
-//! patch a template, so the generator costs about the same for each. Nothing is retried except during a preload.
+//! One thread drives all clients. Only the encoding differs between servers ([`udp`], [`resp`], [`memcached`]), and the
+//! generator costs about the same for each. Nothing is retried except during a preload.
 
+mod memcached;
 mod resp;
 mod udp;
 
@@ -22,11 +23,14 @@ use super::speakers::master_of;
 use crate::load::IdKind;
 use crate::routes::Routes;
 use crate::values::Random;
+use crate::workload::{Draw, KeyOrder};
 
 /// The interval between timeout checks.
 const TICK: Duration = Duration::from_millis(5);
-/// A preload fails after this long. It spans several reply windows of a node that refuses writes.
+/// A preload fails after this long without progress. It spans several reply windows of a node that refuses writes.
 const PRELOAD_TIME_MAX: Duration = Duration::from_secs(60);
+/// A prime that scatters key ranks, so that popular keys are not neighbours in a server's files.
+const RANK_STRIDE: u64 = 2_654_435_761;
 /// Events per `epoll_wait`.
 const EVENTS_MAX: usize = 64;
 
@@ -39,6 +43,8 @@ pub enum Protocol {
     VioletSplit(u16),
     /// RESP. A pipeline with writes ends in `WAIT` for this many replicas, unless that is 0.
     Resp(usize),
+    /// memcached's text protocol over TCP, for one server. The workload must be all GETs or all PUTs.
+    Memcached,
 }
 
 /// The parameters that all compared servers share.
@@ -100,6 +106,8 @@ pub struct Pipelined {
     clients: Vec<Client>,
     epoll: OwnedFd,
     random: Random,
+    /// Draws key ranks, unless keys are uniform.
+    ranks: Option<Draw>,
     next_tick: Instant,
     send_buffer: Vec<u8>,
     receive_buffer: Vec<u8>,
@@ -122,6 +130,7 @@ impl Pipelined {
                 Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
                 Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
                 Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
+                Protocol::Memcached => Box::new(memcached::Memcached::connect(servers[0], &contents)?),
             };
             for (index, socket) in transport.sockets().into_iter().enumerate() {
                 let token = epoll::EventData::new_u64((client as u64) << 32 | index as u64);
@@ -135,6 +144,7 @@ impl Pipelined {
             clients,
             epoll,
             random: Random::new(workload.seed.wrapping_add(run.into())),
+            ranks: None,
             next_tick: Instant::now(),
             send_buffer: Vec::new(),
             receive_buffer: vec![0; 256 << 10],
@@ -142,23 +152,46 @@ impl Pipelined {
         })
     }
 
+    /// Draws keys in this order instead of uniformly. Only for a single server.
+    #[must_use]
+    pub fn with_order(self, order: KeyOrder) -> Self {
+        Self { ranks: Some(Draw::new(order, self.workload.keys as usize)), ..self }
+    }
+
     /// Writes every key, retrying refused and lost writes.
     ///
     /// # Errors
     /// If a write fails or the preload times out.
     pub fn preload(mut self) -> io::Result<()> {
-        let started = Instant::now();
-        while self.tally.answered < self.workload.keys.into() {
+        if self.preload_until_failure()? < self.workload.keys { Err(self.preload_error()) } else { Ok(()) }
+    }
+
+    /// Writes keys in ascending order until a write fails, as on a full server. Every key below the result is stored.
+    ///
+    /// # Errors
+    /// If the preload times out.
+    pub fn preload_until_failure(&mut self) -> io::Result<u32> {
+        self.keys.iter_mut().for_each(|keys| keys.reverse());
+        let mut progressed_at = Instant::now();
+        while self.tally.answered < self.workload.keys.into() && self.tally.wrong == 0 {
+            let before = self.tally.answered;
             self.poll(Mode::Preload)?;
-            let Tally { answered, wrong, refused, lost, .. } = self.tally;
-            if 0 < wrong || PRELOAD_TIME_MAX < started.elapsed() {
-                return Err(io::Error::other(format!(
-                    "preload stored {answered} of {} keys: {wrong} failed (out of space?), {refused} refused, {lost} lost",
-                    self.workload.keys
-                )));
+            if before < self.tally.answered {
+                progressed_at = Instant::now();
+            } else if PRELOAD_TIME_MAX < progressed_at.elapsed() {
+                return Err(self.preload_error());
             }
         }
-        Ok(())
+        let in_flight = self.clients.iter().flat_map(|client| &client.operations).map(|write| write.key);
+        Ok(self.keys.iter().flatten().copied().chain(in_flight).min().unwrap_or(self.workload.keys))
+    }
+
+    fn preload_error(&self) -> io::Error {
+        let Tally { answered, wrong, refused, lost, .. } = self.tally;
+        io::Error::other(format!(
+            "preload stored {answered} of {} keys: {wrong} failed (out of space?), {refused} refused, {lost} lost",
+            self.workload.keys
+        ))
     }
 
     fn poll(&mut self, mode: Mode) -> io::Result<()> {
@@ -221,7 +254,12 @@ impl Pipelined {
             client.operations.extend((0..self.workload.depth).map(|_| {
                 let is_get = self.random.below(100) < self.workload.get_percent as usize;
                 let kind = if is_get { Kind::Get } else { Kind::Put };
-                let drawn = self.random.below(keys.len());
+                let drawn = match &mut self.ranks {
+                    Some(ranks) => {
+                        (ranks.next(&mut self.random) as u64 * RANK_STRIDE % keys.len() as u64) as usize
+                    }
+                    None => self.random.below(keys.len()),
+                };
                 // Skipping the table saves a cache miss.
                 let key = if keys.len() == self.workload.keys as usize { drawn as u32 } else { keys[drawn] };
                 Operation { kind, key, answer: None }
@@ -279,7 +317,7 @@ fn keys_by_server(
         return Ok(vec![(0..count).collect()]);
     }
     let routes = match protocol {
-        Protocol::Resp(_) => None,
+        Protocol::Resp(_) | Protocol::Memcached => None,
         Protocol::Violet(..) | Protocol::VioletSplit(_) => {
             Some(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
         }

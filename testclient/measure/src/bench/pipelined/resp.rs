@@ -13,7 +13,7 @@ use super::super::redis::{self, Reply};
 use super::{Operation, Transport};
 
 /// TCP loses nothing, so a server that is silent for this long has failed.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The offset of the key in both GET and SET.
 const KEY_AT: usize = "*2\r\n$3\r\nGET\r\n$32\r\n".len();
 
@@ -33,12 +33,6 @@ pub struct Resp {
 
 impl Resp {
     pub fn connect(masters: &[SocketAddr], contents: &Contents, replicas: usize) -> io::Result<Self> {
-        let connect = |master| {
-            let stream = TcpStream::connect_timeout(master, TIMEOUT)?;
-            stream.set_nodelay(true)?;
-            stream.set_write_timeout(Some(TIMEOUT))?;
-            Ok(stream)
-        };
         let (mut get, mut set) = (Vec::new(), Vec::new());
         redis::write_request(&contents.key(0), None, &mut get);
         redis::write_request(&contents.key(0), Some(&contents.value(0, 0)), &mut set);
@@ -133,6 +127,14 @@ impl Transport for Resp {
     fn udp_port(&self) -> Option<u16> {
         None
     }
+}
+
+/// Opens a connection without Nagle's algorithm.
+pub fn connect(server: &SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(server, TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    Ok(stream)
 }
 
 #[cfg(test)]
