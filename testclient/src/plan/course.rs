@@ -254,7 +254,7 @@ impl<'a> Course<'a> {
             self.is_groundless = started.is_err();
             let cluster = started?;
             self.note_servers(&cluster.servers);
-            self.targets = Some(TargetServers::Own(cluster));
+            self.targets = Some(TargetServers::Own(Box::new(cluster)));
         }
         let servers = self.all_servers();
         let alive = match self.alive.len() == servers.len() {

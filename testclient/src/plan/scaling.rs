@@ -41,7 +41,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result
             let done = OwnCluster::start(&home, nodes, &course.stop).and_then(|cluster| {
                 course.alive = vec![true; nodes];
                 course.note_servers(&cluster.servers);
-                course.targets = Some(TargetServers::Own(cluster));
+                course.targets = Some(TargetServers::Own(Box::new(cluster)));
                 one(course, step, kind, nodes)
             });
             // The next cluster needs the ports.

@@ -13,7 +13,7 @@ pub enum TargetServers {
     /// Named on the command line.
     Given(Vec<SocketAddr>),
     /// Started here.
-    Own(OwnCluster),
+    Own(Box<OwnCluster>),
 }
 
 impl TargetServers {
@@ -61,7 +61,7 @@ mod tests {
         };
         let nodes = Nodes::new(recipe, &servers).unwrap();
         assert!(
-            TargetServers::Own(OwnCluster { nodes, servers: servers.clone(), scratch: None })
+            TargetServers::Own(Box::new(OwnCluster { nodes, servers: servers.clone(), scratch: None }))
                 .beside_new_nodes()
                 .is_none()
         );
