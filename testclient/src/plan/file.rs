@@ -619,7 +619,7 @@ pause-seconds = 0.5
         check("stedy.seconds=1", "--set stedy.seconds=1: unknown step \"stedy\"; did you mean \"steady\"?");
         check(
             "steady.cells=1",
-            "--set steady.cells=1: unknown key \"cells\"; allowed: rates, clients, fill, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, in-flight-max, batch, threads, do, name",
+            "--set steady.cells=1: unknown key \"cells\"; allowed: rates, clients, fill, scan, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, in-flight-max, batch, threads, do, name",
         );
         check("nodes=0", "--set nodes=0: \"nodes\" of [cluster] must be 1 to 256, not 0");
         assert!(Change::parse("seconds").unwrap_err().contains("must be NAME=VALUE"));
