@@ -254,7 +254,7 @@ impl<'a> Course<'a> {
             self.is_groundless = started.is_err();
             let cluster = started?;
             self.note_servers(&cluster.servers);
-            self.targets = Some(TargetServers::Own(cluster));
+            self.targets = Some(TargetServers::Own(Box::new(cluster)));
         }
         let servers = self.all_servers();
         let alive = match self.alive.len() == servers.len() {
@@ -476,7 +476,7 @@ fn cut_short(order: &Order, phase: &Phase) -> Option<String> {
     let (good, keys) = (phase.counts.good, order.settings.keys);
     let (gone, whole) = (phase.window_seconds, order.settings.seconds);
     match order.work {
-        Work::Fill => {
+        Work::Fill | Work::Scan => {
             (good < keys).then(|| format!("after {} of {} keys", words::count(good), words::count(keys)))
         }
         Work::Mixed | Work::PutGet { .. } => {
