@@ -11,8 +11,10 @@ pub mod claim;
 mod duplicates;
 mod event_log;
 mod gossip;
+pub mod heartbeat;
 mod identity;
 mod layouts;
+mod loading;
 mod replica_count;
 #[cfg(test)]
 mod tests;
@@ -43,6 +45,7 @@ use claim::Refusal;
 use duplicates::Challenges;
 use event_log::EventLog;
 use layouts::{site_numbers, view_of};
+use loading::Load;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,6 +88,8 @@ pub struct Control {
     layouts: Layouts,
     /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
     unplaced: BTreeSet<MemberId>,
+    /// The known members that have sent heartbeats while replaying their logs.
+    loads: BTreeMap<MemberId, Load>,
     awaited: Awaited,
     await_for: Duration,
     /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the
@@ -169,6 +174,7 @@ impl Control {
             peers,
             layouts,
             unplaced: BTreeSet::new(),
+            loads: BTreeMap::new(),
             awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),
             isolated_until: (Instant::ZERO, 0),

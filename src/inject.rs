@@ -161,6 +161,12 @@ pub struct Bugs {
     pub startup_barrier_is_skipped: bool,
     /// New members join while all their peers wait for members with newer data.
     pub new_members_skip_barrier: bool,
+    /// Heartbeats of a member that replays its log are ignored.
+    pub loading_members_are_evicted: bool,
+    /// Heartbeats keep a member in the layout although another member has evicted it.
+    pub eviction_is_deferred_without_agreement: bool,
+    /// A node that evicted a loading member during its own pause or isolation does not follow its peers.
+    pub resumed_nodes_evict_loading_members: bool,
     /// The first holder in a chain acknowledges the write without forwarding it.
     pub chains_end_early: bool,
     /// A node attributes its own queueing delay to replicas.

@@ -31,6 +31,9 @@ impl Control {
             return outbox.count(Metric::GossipRejected);
         };
         let is_member = greeting.is_signed && self.applicants.accord().separation(&greeting).is_none();
+        if is_member && greeting.report.heartbeat != 0 {
+            return self.on_heartbeat(now, datagram, &greeting, outbox);
+        }
         if is_member && self.on_id_greeting(datagram.from, &greeting, outbox) {
             return;
         }

@@ -30,6 +30,7 @@ const CATCH_UP_LOG_AFTER: Duration = Duration::from_secs(3);
 enum MemberChange {
     Joined,
     Down,
+    Loading,
     Evicted,
     Back,
     Left,
@@ -45,6 +46,12 @@ impl MemberChange {
         match self {
             Self::Joined => (Level::Info, "member-joined", "has joined", "have joined"),
             Self::Down => (Level::Warn, "member-down", "is down", "are down"),
+            Self::Loading => (
+                Level::Info,
+                "member-loading",
+                "is replaying its log; eviction is deferred",
+                "are replaying their logs; eviction is deferred",
+            ),
             Self::Evicted => (
                 Level::Warn,
                 "member-given-up",
@@ -74,6 +81,8 @@ struct MemberSnapshot {
     name: Name,
     is_forgotten: bool,
     is_down: bool,
+    /// It is down, and replays its log.
+    is_loading: bool,
     is_evicted: bool,
     is_leaving: bool,
     is_ejected: bool,
@@ -154,7 +163,8 @@ impl Control {
                 name,
                 is_forgotten: standing == Standing::Forgotten,
                 is_down: state != MemberState::Alive,
-                is_evicted: matches!(state, MemberState::Down(since) if self.forget_after < now.since(since)),
+                is_loading: state != MemberState::Alive && self.is_loading(now, name.id),
+                is_evicted: self.is_evicted(now, name.id, state),
                 is_leaving: status.leaving || standing.is_gone(),
                 is_ejected: status.ejected,
             };
@@ -180,6 +190,9 @@ impl Control {
             if was.name.address != is.name.address {
                 event_log
                     .enqueue(MemberChange::Moved, format!("{} (was {})", is.name.address, was.name.address));
+            }
+            if is.is_loading && !was.is_loading {
+                event_log.enqueue(MemberChange::Loading, label(is.name));
             }
             let change = match (was, *is) {
                 (MemberSnapshot { is_forgotten: false, .. }, MemberSnapshot { is_forgotten: true, .. }) => {

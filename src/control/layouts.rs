@@ -57,11 +57,7 @@ impl Control {
     /// down for too long.
     fn which_hold_data(&self, now: Instant) -> Vec<bool> {
         let is_placed = |(id, known): (&MemberId, &Known)| {
-            let is_evicted = match known.state {
-                MemberState::Alive => false,
-                MemberState::Down(since) => self.forget_after < now.since(since),
-            };
-            (!is_evicted || self.awaited.members.contains(id))
+            (!self.is_evicted(now, *id, known.state) || self.awaited.members.contains(id))
                 && !known.standing.is_gone()
                 && !self.unplaced.contains(id)
                 && !self.peers.get(id).is_some_and(|peer| peer.member_status().leaving)

@@ -1,6 +1,6 @@
 //! Crash recovery by log replay, and incremental log compaction: the sans-IO half of the disk thread.
 //!
-//! Invariant: [`DiskPlane::open`] replays the whole log before the node sends any datagram. The thread then runs one
+//! Invariant: [`DiskPlane::open`] replays the whole log before the node sends any frame or reply. The thread then runs one
 //! [`Task`] at a time, and compacts between tasks when the log is much larger than the live data.
 
 use super::Node;

@@ -52,6 +52,8 @@ pub const NOTICES_SINCE: u8 = 3;
 pub const SESSIONS_SINCE: u8 = 3;
 /// Since this version a member's ID need not derive from its address.
 pub const OWN_IDS_SINCE: u8 = 4;
+/// Since this version the heartbeats of a member that replays its log defer its eviction.
+pub const HEARTBEATS_SINCE: u8 = 4;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -115,7 +115,7 @@ impl Directory {
     }
 
     /// Records the existing slots in the inventory, and allocates the holes that a sparse copy has.
-    fn adopt_slots(&mut self) -> io::Result<()> {
+    fn adopt_slots(&mut self, on_progress: &mut dyn FnMut()) -> io::Result<()> {
         for slot in 0..self.files.count() {
             let file = self.files.get(slot)?;
             if file.metadata()?.blocks() * BLOCK_BYTES < SEGMENT_BYTES as u64 {
@@ -126,6 +126,7 @@ impl Directory {
                 }
             }
             self.inventory.add_slot()?;
+            on_progress();
         }
         Ok(())
     }
@@ -261,7 +262,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Restores the node from its directory, and keeps its data there from now on.
+    /// Restores the node from its directory, and keeps its data there from now on. It calls `on_progress` after each step.
     ///
     /// # Errors
     /// [`DataError`]; no slot was modified.
@@ -271,19 +272,23 @@ impl Disk {
         log: &Arc<Log>,
         (seed, flush_after): (u64, Duration),
         clock: Clock,
+        on_progress: &mut dyn FnMut(),
     ) -> Result<(Self, Restored), DataError> {
         let mut directory = Directory::open(path)?;
         let fail = |error| DataError::io(path, error);
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
         let threads = ReplayThreads::start(super::cores());
         let mut lines = ProgressLines::new(clock.now());
-        let on_progress =
-            &mut |progress| lines.line(clock.now(), progress).into_iter().for_each(stderr::write);
-        let begin = Start { id: seed, now: clock.now(), flush_after, executor: &threads, on_progress };
+        let on_window = &mut |progress| {
+            lines.line(clock.now(), progress).into_iter().for_each(stderr::write);
+            on_progress();
+        };
+        let begin =
+            Start { id: seed, now: clock.now(), flush_after, executor: &threads, on_progress: on_window };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), &mut directory.files, begin);
         drop(threads);
         let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
-        directory.adopt_slots().map_err(fail)?;
+        directory.adopt_slots(on_progress).map_err(fail)?;
         while !plane.may_serve() {
             let task = plane.next_task(clock.now()).ok_or_else(|| DataError::DiskFull(path.to_owned()))?;
             let outcome = directory.execute(&task, true).map_err(fail)?;

@@ -22,6 +22,7 @@ mod controller;
 pub mod data;
 mod disk;
 mod floods;
+mod heartbeat;
 pub mod huge_pages;
 mod job;
 mod job_size;
@@ -53,7 +54,7 @@ use crate::metrics::Metrics;
 use crate::node::disk::Restored;
 use crate::node::memory;
 use crate::node::{Boot, Node};
-use crate::outbox::Outbox;
+use crate::outbox::{Lane, Outbox};
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::Instant;
 use alarm::Alarm;
@@ -63,6 +64,7 @@ use controller::{Command, Controller, GossipInlet};
 use crossbeam_utils::sync::{Parker, Unparker};
 use disk::Disk;
 use floods::Floods;
+use heartbeat::HeartbeatSender;
 use job::{DataPlane, Job, JobInlet, Runner, Shared};
 use listener::{Intended, Listener, ReceiveLane};
 use logging::stderr;
@@ -158,7 +160,7 @@ impl Server {
             if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
         memory::check(&Config { workers, ..config.clone() })
             .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
-        claim::run(config, &mut boot, clock)?;
+        let heartbeat = claim::run(config, &mut boot, clock)?;
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
@@ -171,8 +173,11 @@ impl Server {
         let disk_senders = senders.pop_if(|_| config.durability == Durability::Sync);
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
+        let socket = controller_senders.of(Lane::Gossip);
+        let mut heartbeat = heartbeat.map(|it| HeartbeatSender::new(it, socket, &config, clock));
+        let on_progress = move || heartbeat.iter_mut().for_each(HeartbeatSender::on_progress);
         let Loaded { planes: Planes { node, mut control }, metrics, disk } =
-            load_to_fit(&mut config, &mut boot, clock)?;
+            load_to_fit(&mut config, &mut boot, clock, on_progress)?;
         let (config, workers, (disk, restored)) = (&config, config.workers, disk.unzip());
         senders.truncate(workers + 1);
         IS_LOADING.store(false, Ordering::SeqCst);
@@ -326,9 +331,14 @@ struct Loaded {
 }
 
 /// Builds the node and replays its log. If the data needs the memory that is reserved for threads, it lowers their settings.
-fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loaded, data::DataError> {
+fn load_to_fit(
+    config: &mut Config,
+    boot: &mut Boot,
+    clock: Clock,
+    mut on_progress: impl FnMut(),
+) -> Result<Loaded, data::DataError> {
     let reserved_mib = memory::reserved_bytes(config).div_ceil(1 << 20);
-    match load(config, boot, clock) {
+    match load(config, boot, clock, &mut on_progress) {
         Err(data::DataError::Damaged {
             source: Damage::Refused { source: ReplayError::MemoryLimit, .. },
             ..
@@ -341,7 +351,7 @@ fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loa
         .log
         .take()
         .map(|log| Arc::new(Log::new(log.limit_bytes(), config.partitions_log2).in_sync_mode(log.is_sync())));
-    let loaded = load(config, boot, clock)?;
+    let loaded = load(config, boot, clock, &mut on_progress)?;
     warn(&format!(
         "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
          and at most the default batch sizes; raise memory-mib by {} or delete keys, then restart it",
@@ -350,11 +360,17 @@ fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loa
     Ok(loaded)
 }
 
-fn load(config: &Config, boot: &Boot, clock: Clock) -> Result<Loaded, data::DataError> {
+fn load(
+    config: &Config,
+    boot: &Boot,
+    clock: Clock,
+    on_progress: &mut dyn FnMut(),
+) -> Result<Loaded, data::DataError> {
     let metrics = Arc::new(Metrics::default());
     let planes = Control::start(config, boot, Arc::clone(&metrics));
     let flush_after = Duration::from_millis(config.flush_ms);
-    let start = |(path, log)| Disk::start(path, &planes.node, log, (boot.seed, flush_after), clock);
+    let start =
+        |(path, log)| Disk::start(path, &planes.node, log, (boot.seed, flush_after), clock, on_progress);
     let disk = config.data.as_deref().zip(boot.log.as_ref()).map(start).transpose()?;
     Ok(Loaded { planes, metrics, disk })
 }

@@ -17,7 +17,7 @@ pub enum IdMode {
     InUse,
 }
 
-/// What a process adds to a claim, or to an answer about an ID.
+/// What a process adds to a claim, a heartbeat or an answer about an ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IdReport {
     /// The sender has not started yet, and intends to use the greeting's ID.
@@ -37,6 +37,8 @@ pub struct IdReport {
     /// This generation of the receiver must exit: `holder` runs with its ID and `directory` or, if there is no holder, a
     /// member's release does not support the ID. 0 = none.
     pub refused: Generation,
+    /// The sender is replaying its log, and this is the number of its heartbeat; 0 otherwise.
+    pub heartbeat: u64,
 }
 
 impl IdReport {
@@ -49,6 +51,7 @@ impl IdReport {
             ("id-mode", self.mode as u64),
             ("holder-down", u64::from(self.is_holder_down)),
             ("refused", self.refused),
+            ("heartbeat", self.heartbeat),
         ];
         for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
             writeln!(text, "{name} {number}").expect("a string takes any text");
@@ -73,6 +76,7 @@ impl IdReport {
             holder: value("holder").and_then(|address| address.parse().ok()),
             is_holder_down: number("holder-down") != 0,
             refused: number("refused"),
+            heartbeat: number("heartbeat"),
         }
     }
 }

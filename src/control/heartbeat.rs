@@ -1,0 +1,75 @@
+//! The heartbeats of a process that replays its log. They keep it in the layout; see [`super::loading`] for the receiver.
+//!
+//! A heartbeat is a signed greeting, not a gossip frame, so the member stays down and gets no requests. Invariant: only replay
+//! progress produces one, so a stalled process is as silent as a dead one.
+
+use super::claim::ASKS_PER_ROUND_MAX;
+use crate::config::Config;
+use crate::node::Boot;
+use crate::node::persisted_state::PersistedState;
+use crate::peer::greeting::{Accord, Greeting, IdReport};
+use crate::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+/// A quarter of the lowest `forget-after-ms`, so that a lost heartbeat causes no eviction.
+pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
+
+/// The sender of one process's heartbeats.
+#[derive(Debug)]
+pub struct Heartbeat {
+    accord: Accord,
+    /// The last one sent.
+    greeting: Greeting,
+    recalled: Vec<SocketAddr>,
+    /// The recalled members and the seeds.
+    targets: Vec<SocketAddr>,
+    next_target: usize,
+    due_at: Instant,
+}
+
+impl Heartbeat {
+    /// For a process whose claim is complete. `None` if its directory makes it a member of no cluster.
+    #[must_use]
+    pub fn new(config: &Config, boot: &Boot, stored: &PersistedState) -> Option<Self> {
+        if stored.cluster == 0 || boot.identity.is_split_off {
+            return None;
+        }
+        let report = IdReport { cluster: stored.cluster, ..IdReport::default() };
+        let mut heartbeat = Self {
+            accord: boot.accord.clone(),
+            greeting: Greeting {
+                id: boot.id(config),
+                report,
+                ..Greeting::new(config.address(), boot.generation())
+            },
+            recalled: stored.members().iter().map(|name| name.address).collect(),
+            targets: Vec::new(),
+            next_target: 0,
+            due_at: Instant::ZERO,
+        };
+        heartbeat.update_seeds(&boot.members);
+        Some(heartbeat)
+    }
+
+    /// Takes the addresses that the seed list resolves to now.
+    pub fn update_seeds(&mut self, seeds: &[SocketAddr]) {
+        let all: BTreeSet<SocketAddr> = self.recalled.iter().chain(seeds).copied().collect();
+        self.targets = all.into_iter().filter(|target| *target != self.greeting.address).collect();
+    }
+
+    /// Call it whenever the replay has advanced. Appends a heartbeat for each of the next targets, if one is due.
+    pub fn on_progress(&mut self, now: Instant, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
+        if now < self.due_at {
+            return;
+        }
+        self.due_at = now + HEARTBEAT_EVERY;
+        self.greeting.report.heartbeat += 1;
+        let mut datagram = Vec::new();
+        self.greeting.seal(&self.accord, &mut datagram);
+        for _ in 0..self.targets.len().min(ASKS_PER_ROUND_MAX) {
+            self.next_target = (self.next_target + 1) % self.targets.len();
+            sends.push((self.targets[self.next_target], datagram.clone()));
+        }
+    }
+}

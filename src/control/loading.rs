@@ -1,0 +1,147 @@
+//! Defers the eviction of a member that replays its log: each of its [heartbeats](super::heartbeat) restarts the
+//! `forget-after-ms` timer. In all other respects the member is down.
+//!
+//! Invariant: a heartbeat counts only while the members agree on the layout. If one evicts the loading member all the same,
+//! the others follow within `forget-after-ms`, so layouts converge. See "Slow starts" in docs/internals/membership.md.
+
+use super::{Control, EVICTED_WITHIN};
+use crate::cluster::{ClusterView, Member, MemberState};
+use crate::ids::{Generation, MemberId};
+use crate::outbox::{Datagram, Lane, Outbox};
+use crate::peer::HEARTBEATS_SINCE;
+use crate::peer::greeting::Greeting;
+use crate::time::Instant;
+
+/// Consecutive processes of a member whose heartbeats count. A crash loop must not prevent re-replication.
+const LOADS_MAX: u32 = 3;
+/// A new heartbeat is relayed to this many successors by ID, because its sender may not know or reach every member.
+const RELAYS: usize = 2;
+
+/// The heartbeats of one member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    /// The generation and number of the newest.
+    newest: (Generation, u64),
+    /// The processes that have sent any since the member last gossiped.
+    processes: u32,
+    /// When one last restarted the eviction timer.
+    deferred_at: Instant,
+}
+
+impl Load {
+    /// Records a heartbeat; `false` for a duplicate, a replay or a crash loop. `gossiped` is the member's generation in gossip.
+    fn accept(&mut self, heartbeat @ (start, _): (Generation, u64), gossiped: Generation) -> bool {
+        if start <= gossiped || heartbeat <= self.newest {
+            return false;
+        }
+        let (previous, _) = std::mem::replace(&mut self.newest, heartbeat);
+        if previous <= gossiped {
+            self.processes = 0;
+        }
+        self.processes += u32::from(previous != start);
+        self.processes <= LOADS_MAX
+    }
+}
+
+impl Control {
+    /// Handles a signed greeting that is a heartbeat.
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        greeting: &Greeting,
+        outbox: &mut Outbox,
+    ) {
+        let (view, id) = (self.node.view(), greeting.id);
+        let is_placed = view.is_placed(id);
+        // This node may have evicted the member while it was paused or isolated. Only a peer that places it relays.
+        let is_relayed = datagram.from != greeting.address && view.is_address_of_member(datagram.from);
+        let follows_peer = is_relayed
+            && now.since(self.node.states().fenced_at()) < EVICTED_WITHIN
+            && !inject!(self.node.replica(), resumed_nodes_evict_loading_members);
+        let is_member = greeting.report.cluster == self.membership.name()
+            && self.membership.known().contains_key(&id)
+            && (is_placed || follows_peer);
+        if !is_member || self.has_member_without_heartbeats(&view, id) {
+            return;
+        }
+        let defers = follows_peer
+            || self.is_layout_agreed(now, &view, id)
+            || inject!(self.node.replica(), eviction_is_deferred_without_agreement);
+        let load = self.loads.entry(id).or_default();
+        if !load.accept((greeting.start, greeting.report.heartbeat), self.membership.latest_start_of(id)) {
+            return;
+        }
+        if defers && !inject!(self.node.replica(), loading_members_are_evicted) {
+            load.deferred_at = now;
+        }
+        if is_placed {
+            for member in self.reachable_successors(now, &view, id).take(RELAYS) {
+                outbox.send(Lane::Gossip, member.address, |out| out.extend_from_slice(datagram.bytes));
+            }
+        }
+    }
+
+    /// Whether a member has been down, and has sent no heartbeat, for `forget-after-ms`.
+    pub(super) fn is_evicted(&self, now: Instant, id: MemberId, state: MemberState) -> bool {
+        let MemberState::Down(since) = state else { return false };
+        let deferred_at = self.loads.get(&id).map_or(Instant::ZERO, |load| load.deferred_at);
+        self.forget_after < now.since(since.max(deferred_at))
+    }
+
+    /// Whether heartbeats of a process that has not gossiped yet defer a member's eviction.
+    pub(super) fn is_loading(&self, now: Instant, id: MemberId) -> bool {
+        self.loads.get(&id).is_some_and(|load| {
+            now.since(load.deferred_at) <= self.forget_after
+                && self.membership.latest_start_of(id) < load.newest.0
+        })
+    }
+
+    /// Whether a live member runs a release that ignores heartbeats, and so is going to evict the loading one.
+    fn has_member_without_heartbeats(&self, view: &ClusterView, loading: MemberId) -> bool {
+        let live = view.members().iter().filter(|it| it.id != loading && it.state == MemberState::Alive);
+        let mut versions = live.map(|member| member.peer.newest_frames()).chain([self.key.newest()]);
+        versions.any(|newest| (1..HEARTBEATS_SINCE).contains(&newest))
+    }
+
+    fn is_layout_agreed(&self, now: Instant, view: &ClusterView, loading: MemberId) -> bool {
+        let statuses = self.reachable_successors(now, view, loading).map(|it| it.peer.member_status());
+        statuses.filter(|theirs| theirs.joined && !theirs.paused).all(|theirs| theirs.layout == view.layout())
+    }
+
+    /// The other reachable members except the loading one, in the order of their IDs from this node's on.
+    fn reachable_successors<'a>(
+        &self,
+        now: Instant,
+        view: &'a ClusterView,
+        loading: MemberId,
+    ) -> impl Iterator<Item = &'a Member> + use<'a> {
+        let suspect_after = self.node.suspect_after(now);
+        let successors = (view.me() + 1..view.members().len() as u16).chain(0..view.me());
+        successors
+            .filter(move |index| view.is_usable(*index, now, suspect_after))
+            .map(|index| view.member(index))
+            .filter(move |member| member.id != loading && member.state == MemberState::Alive)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replayed_heartbeats_do_not_count() {
+        let mut load = Load::default();
+        let accepted = [(20, 2), (20, 2), (20, 1), (15, 9), (20, 3)].map(|it| load.accept(it, 10));
+        assert_eq!(accepted, [true, false, false, false, true]);
+        assert!(!load.accept((20, 4), 20), "that process has finished loading");
+    }
+
+    #[test]
+    fn a_crash_loop_stops_deferring_eviction() {
+        let mut load = Load::default();
+        let accepted = [(20, 1), (30, 1), (40, 1), (40, 2), (50, 1), (50, 2)].map(|it| load.accept(it, 10));
+        assert_eq!(accepted, [true, true, true, true, false, false]);
+        assert!(load.accept((60, 1), 50), "a complete start resets the count");
+    }
+}

@@ -1,0 +1,63 @@
+//! Sends a [`Heartbeat`] from the thread that replays the log.
+//!
+//! A slow replay also looks up the seed list again, on its own thread, because the other members may move meanwhile.
+
+use super::clock::Clock;
+use super::startup;
+use crate::config::Config;
+use crate::control::heartbeat::Heartbeat;
+use crate::time::{Duration, Instant};
+use std::net::{SocketAddr, UdpSocket};
+
+/// Well below the default `forget-after-ms`. A shorter replay starts no thread.
+const LOOKUP_EVERY: Duration = Duration::from_secs(2);
+
+/// The I/O of a process's heartbeats.
+pub(super) struct HeartbeatSender<'a> {
+    heartbeat: Heartbeat,
+    socket: &'a UdpSocket,
+    clock: Clock,
+    /// When to start the lookups, and their settings; `None` once they run, or if there is no seed list.
+    first_lookup: Option<(Instant, Config)>,
+    /// The thread ends when this is dropped.
+    seeds: Option<flume::Receiver<Vec<SocketAddr>>>,
+}
+
+impl<'a> HeartbeatSender<'a> {
+    pub(super) fn new(heartbeat: Heartbeat, socket: &'a UdpSocket, config: &Config, clock: Clock) -> Self {
+        let first_lookup = config.servers.is_some().then(|| (clock.now() + LOOKUP_EVERY, config.clone()));
+        Self { heartbeat, socket, clock, first_lookup, seeds: None }
+    }
+
+    /// Sends the heartbeats that are due.
+    pub(super) fn on_progress(&mut self) {
+        let now = self.clock.now();
+        if let Some((_, config)) = self.first_lookup.take_if(|(at, _)| *at <= now) {
+            self.seeds = Some(start_lookups(config));
+        }
+        if let Some(seeds) = self.seeds.as_ref().and_then(|seeds| seeds.try_recv().ok()) {
+            self.heartbeat.update_seeds(&seeds);
+        }
+        let mut sends = Vec::new();
+        self.heartbeat.on_progress(now, &mut sends);
+        for (to, bytes) in sends {
+            // A failed send is the same as a lost datagram.
+            let _ = self.socket.send_to(&bytes, to);
+        }
+    }
+}
+
+fn start_lookups(config: Config) -> flume::Receiver<Vec<SocketAddr>> {
+    let (results, received) = flume::bounded(1);
+    let look = move || {
+        while !results.is_disconnected() {
+            if let Ok(listed) = startup::members(&config) {
+                let _ = results.send(listed.members.into_iter().map(|(address, _)| address).collect());
+            }
+            std::thread::sleep(LOOKUP_EVERY);
+        }
+    };
+    // Without the thread, heartbeats go to the addresses known at startup.
+    let _ = std::thread::Builder::new().name("v-load-names".into()).spawn(look);
+    received
+}
