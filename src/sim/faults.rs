@@ -27,6 +27,10 @@ pub enum Fault {
     CutPower(Vec<usize>),
     /// Each task on the disk takes up to so much longer.
     SlowDisk(usize, Duration),
+    /// Each later process takes this long to replay its log.
+    SlowReplay(usize, Duration),
+    /// Log replay stops making progress, or continues.
+    StallReplay(usize, bool),
     /// The disk has no room for more, or has again.
     FullDisk(usize, bool),
     /// The cluster is told, by this node, to have so many replicas.
@@ -88,18 +92,20 @@ impl Fault {
             Self::Resume(node) => world.resume(*node),
             Self::ResumeUnaware(node) => world.resume_unaware(*node),
             Self::Crash(node) => {
-                if world.hosts[*node].state != State::Down {
+                if world.hosts[*node].has_process() {
                     tally.crashes += 1;
                     world.crash(*node);
                 }
             }
             Self::CutPower(nodes) => {
                 tally.power_cuts += 1;
-                let is_there = |node: &usize| world.hosts[*node].state != State::Down;
+                let is_there = |node: &usize| world.hosts[*node].has_process();
                 let nodes: Vec<usize> = nodes.iter().copied().filter(is_there).collect();
                 world.cut_power(&nodes);
             }
             Self::SlowDisk(node, time) => world.hosts[*node].slow_disk_down(*time),
+            Self::SlowReplay(node, time) => world.slow_replay_down(*node, *time),
+            Self::StallReplay(node, is_stalled) => world.stall_replay(*node, *is_stalled),
             Self::FullDisk(node, is_full) => world.hosts[*node].fill_disk(*is_full),
             Self::Replicas(node, replicas) => {
                 world.change_replicas(*node, *replicas);
@@ -110,7 +116,7 @@ impl Fault {
             }
             // A node that has left in the meantime stays away.
             Self::Start(node) => {
-                if !world.hosts[*node].is_gone && world.hosts[*node].state == State::Down {
+                if !world.hosts[*node].is_gone && !world.hosts[*node].has_process() {
                     revive(world, *node);
                 }
             }
@@ -285,6 +291,9 @@ pub fn plan(
         }
         plan.splice(0..0, moves);
     }
+    if variant.slow_replay {
+        plan_slow_replays(nodes, &mut plan, from, until, rng);
+    }
     // A stable sort: what was planned first happens first.
     plan.sort_by_key(|(at, _)| *at);
     plan
@@ -402,6 +411,18 @@ fn plan_bad_disks(nodes: usize, plan: &mut Faults, from: Instant, until: Instant
         (at, Fault::LoseDisk(node, rng.chance(500_000))),
         (at + rng.time(Duration::ZERO, Duration::from_secs(5)), Fault::Start(node)),
     ]);
+}
+
+/// Half of the nodes replay their logs slowly, often for longer than `forget-after-ms`, and one replay may stall.
+fn plan_slow_replays(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
+    for node in 0..nodes {
+        if rng.chance(500_000) {
+            plan.push((from, Fault::SlowReplay(node, rng.time(Duration::ZERO, Duration::from_secs(18)))));
+        }
+    }
+    let (at, node) = (from + rng.time(Duration::ZERO, until.since(from)), rng.index(nodes));
+    let end = at + rng.time(Duration::ZERO, Duration::from_secs(12));
+    plan.extend([(at, Fault::StallReplay(node, true)), (end, Fault::StallReplay(node, false))]);
 }
 
 /// All machines lose power at once, or some, or one, or a process is killed. Each comes back when it likes.

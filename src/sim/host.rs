@@ -8,12 +8,14 @@
 mod controller;
 mod inspection;
 mod keeper;
+mod loading;
 mod operator;
 mod start;
 mod thread;
 
 pub use controller::Preemption;
 pub use inspection::Report;
+pub use loading::REPLAY_STEP;
 
 use super::Bugs;
 use super::disk::Disk;
@@ -29,6 +31,7 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::{Duration, Instant};
 use keeper::Keeper;
+use loading::Loading;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,7 +73,7 @@ pub enum State {
     Up,
     /// It was stopped and can go on.
     Paused,
-    /// There is none.
+    /// There is none, or it is still replaying its log.
     Down,
 }
 
@@ -138,6 +141,10 @@ pub struct Host {
     pub burdened_by: Duration,
     /// Each fsync takes this much longer.
     pub fsync_delay: Duration,
+    /// How long each process takes to replay its log.
+    pub replay_time: Duration,
+    /// A replay makes no progress.
+    pub is_replay_stalled: bool,
     /// When its controller is descheduled inside a tick.
     pub preemption: Preemption,
     /// The end of a CPU stall that is not in the fault log yet.
@@ -160,6 +167,7 @@ pub struct Host {
     pub members: Vec<SocketAddr>,
     /// The batch sizes of its processes.
     pub limits: Limits,
+    loading: Option<Loading>,
     /// A copy of its disk.
     backup: Disk,
     plan: Plan,
@@ -193,6 +201,9 @@ impl Host {
             starved_by: Duration::ZERO,
             burdened_by: Duration::ZERO,
             fsync_delay: Duration::ZERO,
+            replay_time: Duration::ZERO,
+            is_replay_stalled: false,
+            loading: None,
             preemption: Preemption::Never,
             starved_until: None,
             resumed_at: Instant::ZERO,
@@ -236,9 +247,15 @@ impl Host {
         Instant::from_nanos(local.as_nanos().saturating_add_signed(-self.plan.skew_nanos))
     }
 
+    /// Whether it has a process, in any state.
+    #[must_use]
+    pub fn has_process(&self) -> bool {
+        self.state != State::Down || self.is_loading()
+    }
+
     /// Kills the process: memory and queues are lost.
     pub fn crash(&mut self) {
-        self.state = State::Down;
+        (self.state, self.loading) = (State::Down, None);
         if self.process.take().is_some_and(|process| process.keeper.is_some()) {
             let kept = keeper::contents(&mut self.disk);
             self.kept = kept.unwrap_or_else(|damage| panic!("unexpected log corruption: {damage}"));

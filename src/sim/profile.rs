@@ -77,6 +77,8 @@ pub struct Variant {
     pub moves: bool,
     /// The nodes have `durability=sync`.
     pub sync: bool,
+    /// Log replay takes seconds, and may stall.
+    pub slow_replay: bool,
 }
 
 impl Variant {
@@ -98,6 +100,7 @@ impl Variant {
             moves: matches!(profile, Power | FaultProfile::Disks) && rng.below(2) == 0,
             sync: profile == FaultProfile::Sync
                 || (matches!(profile, Power | FaultProfile::Disks) && rng.below(3) == 0),
+            slow_replay: matches!(profile, Power | FaultProfile::Disks) && rng.below(3) == 0,
         }
     }
 }

@@ -110,6 +110,7 @@ impl Script {
     ///                                      'resume NODE unaware': its clock stood still, too
     /// power NODE                           crash, and its disk loses what was not synced (with 'data=yes')
     /// fsync NODE TIME                      each fsync takes TIME longer
+    /// replay NODE TIME|stalls|continues    its later processes take TIME to replay their logs / that stops / goes on
     /// join NODE via NODE / leave NODE      a spare, or a member that has left, becomes one; it leaves as planned
     /// stall NODE TIME                      the threads that work on requests stand still, its controller does not
     /// starve NODE TIME                     its threads lose their core for up to TIME now and then
@@ -168,9 +169,8 @@ impl Script {
                 self.identity(command, rest)
             }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
-            | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync" => {
-                self.disturb(command, rest)
-            }
+            | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync"
+            | "replay" => self.disturb(command, rest),
             "partition" | "cut" | "heal" => self.divide(command, rest),
             "drop-above" => self.drop_above(rest),
             "set" => self.change_links(rest),
@@ -343,6 +343,10 @@ impl Script {
                 world.hosts[node].configure(setting, value)?;
             }
             "fsync" => world.hosts[node].fsync_delay = time_of(argument)?,
+            "replay" if matches!(argument, "stalls" | "continues") => {
+                world.stall_replay(node, argument == "stalls")
+            }
+            "replay" => world.slow_replay_down(node, time_of(argument)?),
             "pause" => world.pause(node),
             "resume" if argument == "unaware" => world.resume_unaware(node),
             "resume" => world.resume(node),

@@ -406,6 +406,16 @@ fn bugs_of_identity_are_found() {
 }
 
 #[test]
+fn bugs_of_slow_starts_are_found() {
+    let none = Bugs::default();
+    let (slow, faults) =
+        (include_str!("scenarios/slow_replay.txt"), include_str!("scenarios/slow_replay_faults.txt"));
+    check_changes(Bugs { loading_members_are_evicted: true, ..none }, slow);
+    check_changes(Bugs { eviction_is_deferred_without_agreement: true, ..none }, faults);
+    check_changes(Bugs { resumed_nodes_evict_loading_members: true, ..none }, faults);
+}
+
+#[test]
 fn sync_durability_loses_nothing_acknowledged_or_read() {
     check(FaultProfile::Sync, 3);
     let none = Bugs::default();

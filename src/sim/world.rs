@@ -7,6 +7,7 @@ mod bulk;
 mod datagrams;
 mod events;
 mod identity;
+mod loading;
 mod operator;
 mod partitions;
 
@@ -108,13 +109,17 @@ impl World {
     }
 
     fn launch(&mut self, node: usize) {
-        if self.hosts[node].state != State::Down {
+        if self.hosts[node].has_process() {
             self.end(node);
         }
         self.note("start", node as u64, 0);
         let boot = self.hosts[node].boot(self.now);
         let claimed = self.claim(node, &boot);
         self.hosts[node].start(self.now, boot, claimed);
+        self.continue_start(node);
+    }
+
+    fn on_started(&mut self, node: usize) {
         if self.hosts[node].state == State::Up {
             self.history.faults.end_outage(node, self.now);
         }
@@ -319,6 +324,7 @@ impl World {
                         self.step(node, plane);
                     }
                 }
+                Event::Replay { node, boot } => self.step_replay(node, boot),
                 Event::Client { client } => self.poke(client),
                 Event::Question { ask, request } => self.answer_bulk(ask, &request),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),

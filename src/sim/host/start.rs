@@ -81,13 +81,8 @@ impl Host {
         answer.inspect(|_| outbox.withdraw_last())
     }
 
-    /// Starts a process that knows nothing but what is on its disk, unless its claim was refused.
-    pub fn start(&mut self, now: Instant, mut boot: Boot, claimed: Result<Identity, Refusal>) {
-        match claimed {
-            Ok(identity) => boot.set_identity(identity),
-            Err(refusal) => return self.news.push(format!("not started: {refusal}")),
-        }
-        self.id = boot.id(&self.plan.config);
+    /// Builds the node from its disk and starts its threads.
+    pub(super) fn finish_start(&mut self, now: Instant, boot: Boot) {
         let metrics = Arc::new(Metrics::default());
         let outbox = Outbox::new(metrics.sheet());
         let Planes { node, mut control } = planes(&self.plan, &boot, Arc::clone(&metrics));
@@ -107,7 +102,7 @@ impl Host {
                 // Its user reads that, and starts it again when there is room.
                 return self.news.push("the disk is full".into());
             }
-            control.recall(boot.now);
+            control.recall(self.local(now));
         }
         self.kept.clear();
         let (data, controller, unflushed) =

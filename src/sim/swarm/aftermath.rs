@@ -4,7 +4,7 @@ use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES
 use crate::sim::checker::Violation;
 use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
 use crate::sim::history::{Action, Op, OpId, Seen};
-use crate::sim::host::{Host, Preemption, State};
+use crate::sim::host::{Host, Preemption, REPLAY_STEP, State};
 use crate::sim::network::quiet;
 use crate::sim::profile::FaultProfile;
 use crate::sim::world::World;
@@ -39,15 +39,20 @@ impl Stage {
             world.hosts[node].slow_disk_down(Duration::ZERO);
             world.hosts[node].preemption = Preemption::Never;
             world.hosts[node].fill_disk(false);
+            (world.hosts[node].replay_time, world.hosts[node].is_replay_stalled) = (Duration::ZERO, false);
             if world.hosts[node].state == State::Paused {
                 world.resume(node);
             }
         }
         for node in 0..world.hosts.len() {
             let host = &world.hosts[node];
-            if host.state == State::Down && 0 < host.boots && !host.is_gone {
+            if !host.has_process() && 0 < host.boots && !host.is_gone {
                 faults::revive(world, node);
             }
+        }
+        while world.hosts.iter().any(Host::is_loading) {
+            world.run_for(REPLAY_STEP);
+            self.mended_at = world.now;
         }
         let aftermath = self.aftermath();
         self.world.run_for(aftermath);

@@ -16,6 +16,11 @@ pub(super) enum Event {
         node: usize,
         plane: Plane,
     },
+    /// A step in the log replay of a machine's process with this number.
+    Replay {
+        node: usize,
+        boot: u32,
+    },
     Client {
         client: usize,
     },

@@ -8,7 +8,7 @@ use crate::control::claim::{ASK_EVERY, Refusal};
 use crate::node::Boot;
 use crate::node::identity::Identity;
 use crate::peer::OWN_IDS_SINCE;
-use crate::sim::host::{Host, State};
+use crate::sim::host::Host;
 use crate::sim::network::Place;
 use violet_client::members::operations::forget::DONE;
 
@@ -68,7 +68,7 @@ impl World {
     }
 
     fn end_if_running(&mut self, node: usize) {
-        if self.hosts[node].state != State::Down {
+        if self.hosts[node].has_process() {
             self.end(node);
         }
     }

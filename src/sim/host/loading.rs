@@ -1,0 +1,65 @@
+//! A process whose log replay takes virtual time.
+//!
+//! Until it ends, the machine counts as [down](super::State::Down) and sends only heartbeats. The log is read at the end.
+
+use super::Host;
+use crate::control::claim::Refusal;
+use crate::control::heartbeat::Heartbeat;
+use crate::node::Boot;
+use crate::node::identity::Identity;
+use crate::node::persisted_state::PersistedState;
+use crate::peer::HEARTBEATS_SINCE;
+use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
+
+/// The time that one replay window takes.
+pub const REPLAY_STEP: Duration = Duration::from_millis(50);
+
+/// A replay in progress.
+#[derive(Debug)]
+pub(super) struct Loading {
+    boot: Boot,
+    heartbeat: Option<Heartbeat>,
+    remaining: Duration,
+}
+
+impl Host {
+    /// Starts a process that knows nothing but what is on its disk, unless its claim was refused.
+    pub fn start(&mut self, now: Instant, mut boot: Boot, claimed: Result<Identity, Refusal>) {
+        match claimed {
+            Ok(identity) => boot.set_identity(identity),
+            Err(refusal) => return self.news.push(format!("not started: {refusal}")),
+        }
+        self.id = boot.id(&self.plan.config);
+        if self.replay_time.is_zero() || boot.log.is_none() {
+            return self.finish_start(now, boot);
+        }
+        let stored = PersistedState::peek(&mut self.disk).ok().flatten();
+        let stored = stored.filter(|_| HEARTBEATS_SINCE <= boot.accord.frame_versions().newest);
+        let heartbeat = stored.and_then(|(state, _)| Heartbeat::new(&self.plan.config, &boot, &state));
+        self.loading = Some(Loading { boot, heartbeat, remaining: self.replay_time });
+    }
+
+    /// Whether it has a process that replays its log.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.loading.is_some()
+    }
+
+    /// Replays for [`REPLAY_STEP`], and returns the datagrams to send.
+    pub fn step_replay(&mut self, now: Instant) -> Vec<(SocketAddr, Vec<u8>)> {
+        let (local, mut sends) = (self.local(now), Vec::new());
+        let Some(loading) = self.loading.as_mut().filter(|_| !self.is_replay_stalled) else { return sends };
+        loading.remaining = loading.remaining.saturating_sub(REPLAY_STEP);
+        if let Some(heartbeat) = &mut loading.heartbeat {
+            heartbeat.update_seeds(&self.members);
+            heartbeat.on_progress(local, &mut sends);
+        }
+        if let Some(loaded) = self.loading.take_if(|loading| loading.remaining.is_zero()) {
+            self.finish_start(now, loaded.boot);
+            // As in the server, the seed list is looked up again after the replay.
+            self.rename_seeds(now, |seed| seed);
+        }
+        sends
+    }
+}
