@@ -4,6 +4,8 @@
 #[path = "kept_data/identity.rs"]
 mod identity;
 mod ports;
+#[path = "kept_data/slow_replay.rs"]
+mod slow_replay;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};

@@ -15,14 +15,14 @@ use violet_client::members::operations::{FORGET, forget};
 /// Only a hung test takes this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Node {
-    process: Child,
-    address: SocketAddr,
+pub struct Node {
+    pub process: Child,
+    pub address: SocketAddr,
     admin: SocketAddr,
 }
 
 impl Node {
-    fn start(data: &Path, address: SocketAddr, flags: &str) -> Self {
+    pub fn start(data: &Path, address: SocketAddr, flags: &str) -> Self {
         let (mut command, admin) = (serve(data, address), free_address());
         command.args(["--admin", &admin.to_string()]).args(flags.split_whitespace());
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary runs");
@@ -39,11 +39,11 @@ impl Node {
         response.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.trim_end().to_owned())
     }
 
-    fn stats(&self) -> Value {
+    pub fn stats(&self) -> Value {
         serde_json::from_str(&self.http("/stats")).unwrap_or_default()
     }
 
-    fn await_readyz(&self, text: &str) {
+    pub fn await_readyz(&self, text: &str) {
         wait_until(text, || self.http("/readyz") == text);
     }
 
@@ -57,7 +57,7 @@ impl Node {
         });
     }
 
-    fn stop(mut self) {
+    pub fn stop(mut self) {
         let pid = rustix::process::Pid::from_child(&self.process);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
         assert!(self.process.wait().expect("it ends").success());
@@ -87,7 +87,7 @@ fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Starts a node on a new address for each directory.
-fn start_cluster(directories: &[PathBuf], flags: &str) -> Vec<Node> {
+pub fn start_cluster(directories: &[PathBuf], flags: &str) -> Vec<Node> {
     let addresses: Vec<_> = directories.iter().map(|_| free_address()).collect();
     let seeds = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let start =
