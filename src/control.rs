@@ -319,15 +319,26 @@ impl Control {
             && verdict.cluster_synced
             && self.node.is_empty()
             && self.node.commit_leave();
-        // Irreversible: after announcing its departure the node ignores gossip.
-        if is_done || self.announce_leave_until.is_some() {
-            let until = *self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
-            self.leave(now, outbox);
-            if until <= now {
-                outbox.request_exit();
-            }
+        if is_done {
+            self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
         }
         verdict
+    }
+
+    /// Announces a completed leave, and then ends the process. Irreversible: from now on the node ignores gossip. Call it after
+    /// [`Control::advertise_status`], because older releases recognize a leave only by the final status in these frames.
+    fn announce_leave(&mut self, now: Instant, outbox: &mut Outbox) {
+        let Some(until) = self.announce_leave_until else { return };
+        if inject!(self.node.replica(), leaves_are_not_gossiped) {
+            self.leave(now, outbox);
+        } else {
+            let mut sends = Vec::new();
+            self.membership.bury_self(&mut sends);
+            self.send(now, sends, outbox);
+        }
+        if until <= now {
+            outbox.request_exit();
+        }
     }
 
     fn advance_join(&mut self, now: Instant, verdict: Verdict) {

@@ -49,7 +49,7 @@ impl Control {
         }
     }
 
-    /// Gossips tombstones for the members that an operator has forgotten, and for those seen to complete a leave.
+    /// Gossips tombstones for the members that an operator has forgotten, and for those that left without sending their own.
     pub(super) fn bury_members(&mut self, now: Instant, outbox: &mut Outbox) {
         let (view, mut sends) = (self.node.view(), Vec::new());
         for member in view.members().iter().filter(|member| member.has_left() && !member.peer.is_gone()) {

@@ -75,6 +75,7 @@ impl Control {
             Step::Status(verdict) => {
                 self.note_shared_history();
                 self.advertise_status(now, verdict, outbox);
+                self.announce_leave(now, outbox);
                 Step::Housekeeping
             }
             Step::Housekeeping => {

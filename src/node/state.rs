@@ -170,12 +170,14 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use super::ReportedState;
     use crate::config::Config;
     use crate::sim::Bugs;
     use crate::sim::host::Plan;
     use crate::sim::network::quiet;
     use crate::sim::world::World;
     use crate::time::Duration;
+    use violet_link::Settings;
 
     fn unready(world: &World, node: usize) -> Option<String> {
         world.hosts[node].process.as_ref().expect("it runs").node.unready()
@@ -200,6 +202,36 @@ mod tests {
     }
 
     #[test]
+    fn a_leaving_member_is_never_reported_down() {
+        let config = Config { partitions_log2: 6, ..Config::default() };
+        let plan =
+            || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+        let mut world = World::new(1, (0..7).map(|_| plan()).collect(), 7, quiet());
+        for node in 0..7 {
+            world.start(node);
+            // Their ticks must not coincide.
+            world.run_for(Duration::from_millis(7));
+        }
+        world.run_for(Duration::from_secs(5));
+        // The two lanes of a real node are served by different threads, so frames overtake each other.
+        let (reorder, reorder_by) = (500_000, Duration::from_millis(20));
+        world.network.links.set_base(Settings { reorder, reorder_by, ..quiet() });
+        let count = |world: &World, state: ReportedState| -> usize {
+            let processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
+            processes.flat_map(|it| it.node.state().members).filter(|member| member.doing == state).count()
+        };
+        for (left, node) in (1..).zip((3..7).rev()) {
+            assert!(world.leave(node));
+            let deadline = world.now + Duration::from_secs(60);
+            while !world.hosts[node].is_gone && world.now < deadline {
+                world.run_for(Duration::from_millis(2));
+                assert_eq!(count(&world, ReportedState::Down), 0, "while n{node} leaves");
+            }
+            assert_eq!(count(&world, ReportedState::Left), left * node);
+        }
+    }
+
+    #[test]
     fn a_node_is_ready_with_its_data_and_stays_so_when_others_die() {
         let plan =
             || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
@@ -214,7 +246,7 @@ mod tests {
             assert!((0..3).all(|node| unready(&world, node).is_none()), "at {:?}", world.now);
         }
         let state = world.hosts[0].process.as_ref().expect("it runs").node.state();
-        let down = state.members.iter().filter(|member| member.doing == super::ReportedState::Down);
+        let down = state.members.iter().filter(|member| member.doing == ReportedState::Down);
         assert_eq!((state.members.len(), down.count(), state.syncing.0), (4, 1, 0));
         world.start(3);
         let mut reasons = Vec::new();

@@ -178,6 +178,22 @@ impl Membership {
         }
     }
 
+    /// Ends a planned leave by sending this node's own tombstone to every live member; call it a few times, then stop. Unlike a
+    /// plain Down record, it cannot be taken for a failure, in whatever order it arrives.
+    pub fn bury_self(&mut self, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
+        let name = self.own_name();
+        let record = Member::new(Name { generation: name.generation + 1, ..name }, LEFT, State::Down);
+        self.send_to_all(&record, sends);
+        self.leaving = true;
+    }
+
+    fn send_to_all(&self, record: &Member<Name>, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
+        for to in self.foca.iter_members() {
+            let packets = record_packets(&self.myself(), to.id(), &[record], 0);
+            sends.extend(packets.into_iter().map(|packet| (to.id().address, packet)));
+        }
+    }
+
     /// Applies a tombstone whose generation is known, such as one of the previous process.
     pub fn apply_tombstone(
         &mut self,
@@ -190,10 +206,7 @@ impl Membership {
         let record = Member::new(name, incarnation, State::Down);
         if standing == Standing::Forgotten {
             // Only this node knows, and the operator expects the alerts to clear now.
-            for to in self.foca.iter_members() {
-                let packets = record_packets(&self.myself(), to.id(), &[&record], 0);
-                sends.extend(packets.into_iter().map(|packet| (to.id().address, packet)));
-            }
+            self.send_to_all(&record, sends);
         }
         self.believe(now, [record], sends);
         self.refresh(now);
