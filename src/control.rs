@@ -45,7 +45,7 @@ use claim::Refusal;
 use duplicates::Challenges;
 use event_log::EventLog;
 use layouts::{site_numbers, view_of};
-use loading::Load;
+use loading::Loads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ pub struct Control {
     /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
     unplaced: BTreeSet<MemberId>,
     /// The known members that have sent heartbeats while replaying their logs.
-    loads: BTreeMap<MemberId, Load>,
+    loads: Loads,
     awaited: Awaited,
     await_for: Duration,
     /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the

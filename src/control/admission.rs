@@ -31,8 +31,12 @@ impl Control {
             return outbox.count(Metric::GossipRejected);
         };
         let is_member = greeting.is_signed && self.applicants.accord().separation(&greeting).is_none();
-        if is_member && greeting.report.heartbeat != 0 {
-            return self.on_heartbeat(now, datagram, &greeting, outbox);
+        if greeting.report.heartbeat != 0 {
+            // It is no reason for a refusal: its sender may not have read its stored settings yet.
+            if is_member {
+                self.on_heartbeat(now, datagram, &greeting, outbox);
+            }
+            return;
         }
         if is_member && self.on_id_greeting(datagram.from, &greeting, outbox) {
             return;

@@ -5,15 +5,16 @@
 
 use super::claim::ASKS_PER_ROUND_MAX;
 use crate::config::Config;
+use crate::ids::MemberId;
 use crate::node::Boot;
 use crate::node::persisted_state::PersistedState;
-use crate::peer::greeting::{Accord, Greeting, IdReport};
+use crate::peer::greeting::{Accord, Greeting};
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// A quarter of the lowest `forget-after-ms`, so that a lost heartbeat causes no eviction.
-pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
 
 /// The sender of one process's heartbeats.
 #[derive(Debug)]
@@ -29,27 +30,32 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// For a process whose claim is complete. `None` if its directory makes it a member of no cluster.
+    /// For a process that has yet to find its identity in the log, which takes a read of every slot. Until then heartbeats go
+    /// to the seeds, name no cluster, and identify the member by `node-id` or by its address.
     #[must_use]
-    pub fn new(config: &Config, boot: &Boot, stored: &PersistedState) -> Option<Self> {
-        if stored.cluster == 0 || boot.identity.is_split_off {
-            return None;
-        }
-        let report = IdReport { cluster: stored.cluster, ..IdReport::default() };
+    pub fn new(config: &Config, boot: &Boot, now: Instant) -> Self {
+        let address = config.address();
+        let id = config.node_id.get().map_or(MemberId::of(address), MemberId::named);
         let mut heartbeat = Self {
-            accord: boot.accord.clone(),
-            greeting: Greeting {
-                id: boot.id(config),
-                report,
-                ..Greeting::new(config.address(), boot.generation())
-            },
-            recalled: stored.members().iter().map(|name| name.address).collect(),
+            accord: boot.accord.clone().separated(config.separate_cluster.get().unwrap_or_default()),
+            greeting: Greeting { id, ..Greeting::new(address, boot.generation()) },
+            recalled: Vec::new(),
             targets: Vec::new(),
             next_target: 0,
-            due_at: Instant::ZERO,
+            due_at: now + HEARTBEAT_EVERY,
         };
         heartbeat.update_seeds(&boot.members);
-        Some(heartbeat)
+        heartbeat
+    }
+
+    /// Applies the outcome of the claim. Heartbeats end if the directory makes the process a member of no cluster.
+    pub fn identify(&mut self, config: &Config, boot: &Boot, stored: &PersistedState) {
+        let is_member = stored.cluster != 0 && !boot.identity.is_split_off;
+        self.due_at = if is_member { Instant::ZERO } else { Instant::FAR };
+        self.accord = boot.accord.clone();
+        (self.greeting.id, self.greeting.report.cluster) = (boot.id(config), stored.cluster);
+        self.recalled = stored.members().iter().map(|name| name.address).collect();
+        self.update_seeds(&boot.members);
     }
 
     /// Takes the addresses that the seed list resolves to now.

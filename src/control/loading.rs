@@ -11,13 +11,15 @@ use crate::outbox::{Datagram, Lane, Outbox};
 use crate::peer::HEARTBEATS_SINCE;
 use crate::peer::greeting::Greeting;
 use crate::time::Instant;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 /// Consecutive processes of a member whose heartbeats count. A crash loop must not prevent re-replication.
 const LOADS_MAX: u32 = 3;
 /// A new heartbeat is relayed to this many successors by ID, because its sender may not know or reach every member.
 const RELAYS: usize = 2;
 
-/// The heartbeats of one member.
+/// The heartbeats of one member from one address.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Load {
     /// The generation and number of the newest.
@@ -35,13 +37,13 @@ impl Load {
             return false;
         }
         let (previous, _) = std::mem::replace(&mut self.newest, heartbeat);
-        if previous <= gossiped {
-            self.processes = 0;
-        }
         self.processes += u32::from(previous != start);
         self.processes <= LOADS_MAX
     }
 }
+
+/// By member and source address, so that a process with a mistaken ID cannot supersede the member's own heartbeats.
+pub(super) type Loads = BTreeMap<MemberId, BTreeMap<SocketAddr, Load>>;
 
 impl Control {
     /// Handles a signed greeting that is a heartbeat.
@@ -52,24 +54,24 @@ impl Control {
         greeting: &Greeting,
         outbox: &mut Outbox,
     ) {
-        let (view, id) = (self.node.view(), greeting.id);
+        let Some(id) = self.sender_of_heartbeat(greeting) else { return };
+        let view = self.node.view();
         let is_placed = view.is_placed(id);
         // This node may have evicted the member while it was paused or isolated. Only a peer that places it relays.
         let is_relayed = datagram.from != greeting.address && view.is_address_of_member(datagram.from);
         let follows_peer = is_relayed
             && now.since(self.node.states().fenced_at()) < EVICTED_WITHIN
             && !inject!(self.node.replica(), resumed_nodes_evict_loading_members);
-        let is_member = greeting.report.cluster == self.membership.name()
-            && self.membership.known().contains_key(&id)
-            && (is_placed || follows_peer);
-        if !is_member || self.has_member_without_heartbeats(&view, id) {
+        if !(is_placed || follows_peer) || self.has_member_without_heartbeats(&view, id) {
             return;
         }
         let defers = follows_peer
             || self.is_layout_agreed(now, &view, id)
             || inject!(self.node.replica(), eviction_is_deferred_without_agreement);
-        let load = self.loads.entry(id).or_default();
-        if !load.accept((greeting.start, greeting.report.heartbeat), self.membership.latest_start_of(id)) {
+        let (loads, gossiped) = (self.loads.entry(id).or_default(), self.membership.latest_start_of(id));
+        loads.retain(|_, load| gossiped < load.newest.0);
+        let load = loads.entry(greeting.address).or_default();
+        if !load.accept((greeting.start, greeting.report.heartbeat), gossiped) {
             return;
         }
         if defers && !inject!(self.node.replica(), loading_members_are_evicted) {
@@ -82,16 +84,30 @@ impl Control {
         }
     }
 
+    /// The known member that a heartbeat is about.
+    fn sender_of_heartbeat(&self, greeting: &Greeting) -> Option<MemberId> {
+        let id = match greeting.report.cluster {
+            0 if greeting.id == MemberId::of(greeting.address) => self.membership.id_at(greeting.address)?,
+            cluster if cluster == 0 || cluster == self.membership.name() => greeting.id,
+            _ => return None,
+        };
+        self.membership.known().contains_key(&id).then_some(id)
+    }
+
+    fn loads_of(&self, id: MemberId) -> impl Iterator<Item = &Load> {
+        self.loads.get(&id).into_iter().flat_map(BTreeMap::values)
+    }
+
     /// Whether a member has been down, and has sent no heartbeat, for `forget-after-ms`.
     pub(super) fn is_evicted(&self, now: Instant, id: MemberId, state: MemberState) -> bool {
         let MemberState::Down(since) = state else { return false };
-        let deferred_at = self.loads.get(&id).map_or(Instant::ZERO, |load| load.deferred_at);
-        self.forget_after < now.since(since.max(deferred_at))
+        self.forget_after
+            < now.since(self.loads_of(id).map(|load| load.deferred_at).fold(since, Instant::max))
     }
 
     /// Whether heartbeats of a process that has not gossiped yet defer a member's eviction.
     pub(super) fn is_loading(&self, now: Instant, id: MemberId) -> bool {
-        self.loads.get(&id).is_some_and(|load| {
+        self.loads_of(id).any(|load| {
             now.since(load.deferred_at) <= self.forget_after
                 && self.membership.latest_start_of(id) < load.newest.0
         })
@@ -142,6 +158,5 @@ mod tests {
         let mut load = Load::default();
         let accepted = [(20, 1), (30, 1), (40, 1), (40, 2), (50, 1), (50, 2)].map(|it| load.accept(it, 10));
         assert_eq!(accepted, [true, true, true, true, false, false]);
-        assert!(load.accept((60, 1), 50), "a complete start resets the count");
     }
 }

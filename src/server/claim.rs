@@ -4,30 +4,37 @@
 
 use super::clock::Clock;
 use super::data;
+use super::heartbeat::{HeartbeatSender, ReportingSlots};
 use crate::config::Config;
 use crate::control::claim::{ASK_EVERY, Claim, Refusal};
-use crate::control::heartbeat::Heartbeat;
 use crate::node::Boot;
 use crate::node::persisted_state::PersistedState;
 use crate::peer::JOINED_BYTES_MAX;
+use std::cell::RefCell;
 use std::net::UdpSocket;
 
-/// Fills in the identity of `boot`. Returns the heartbeat for the replay, if the directory belongs to a cluster.
+/// Fills in the identity of `boot` and of the heartbeats.
 ///
 /// # Errors
 /// The node must not start.
-pub(super) fn run(config: &Config, boot: &mut Boot, clock: Clock) -> Result<Option<Heartbeat>, Refusal> {
+pub(super) fn run(
+    config: &Config,
+    boot: &mut Boot,
+    clock: Clock,
+    sender: &RefCell<HeartbeatSender>,
+) -> Result<(), Refusal> {
     // A directory that cannot be read, or a port that is taken, fails the next step with a better message.
     let files = config.data.as_deref().filter(|path| data::has_log(path)).map(data::files);
-    let Ok(mut files) = files.transpose() else { return Ok(None) };
-    let Ok(stored) = files.as_mut().map_or(Ok(None), |files| PersistedState::peek(files)) else {
-        return Ok(None);
-    };
+    let Ok(mut files) = files.transpose() else { return Ok(()) };
     let socket = UdpSocket::bind(config.listen).and_then(|socket| {
         socket.set_read_timeout(Some(ASK_EVERY / 2))?;
         Ok(socket)
     });
-    let mut claim = Claim::new(config, boot, stored.clone(), clock.now())?;
+    let on_read = &|| socket.iter().for_each(|socket| sender.borrow_mut().on_progress(socket));
+    let stored = files.as_mut().map(|slots| PersistedState::peek(&mut ReportingSlots { slots, on_read }));
+    let Ok(stored) = stored.unwrap_or(Ok(None)) else { return Ok(()) };
+    let state = stored.as_ref().map(|(state, _)| state.clone()).unwrap_or_default();
+    let mut claim = Claim::new(config, boot, stored, clock.now())?;
     let (mut sends, mut datagram) = (Vec::new(), [0; JOINED_BYTES_MAX]);
     loop {
         let result = claim.tick(clock.now(), &mut sends);
@@ -37,7 +44,8 @@ pub(super) fn run(config: &Config, boot: &mut Boot, clock: Clock) -> Result<Opti
         }
         if let Some(identity) = result {
             boot.set_identity(identity?);
-            return Ok(stored.and_then(|(state, _)| Heartbeat::new(config, boot, &state)));
+            sender.borrow_mut().heartbeat.identify(config, boot, &state);
+            return Ok(());
         }
         match socket.as_ref().map(|socket| socket.recv_from(&mut datagram)) {
             Ok(Ok((length, from))) => claim.handle(clock.now(), from, &datagram[..length], &mut sends),

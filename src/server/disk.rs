@@ -12,6 +12,7 @@ mod replay_threads;
 
 use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
+use super::heartbeat::ReportingSlots;
 use super::job::Runner;
 use super::logging::stderr;
 use super::spawn;
@@ -115,7 +116,7 @@ impl Directory {
     }
 
     /// Records the existing slots in the inventory, and allocates the holes that a sparse copy has.
-    fn adopt_slots(&mut self, on_progress: &mut dyn FnMut()) -> io::Result<()> {
+    fn adopt_slots(&mut self, on_progress: &dyn Fn()) -> io::Result<()> {
         for slot in 0..self.files.count() {
             let file = self.files.get(slot)?;
             if file.metadata()?.blocks() * BLOCK_BYTES < SEGMENT_BYTES as u64 {
@@ -272,7 +273,7 @@ impl Disk {
         log: &Arc<Log>,
         (seed, flush_after): (u64, Duration),
         clock: Clock,
-        on_progress: &mut dyn FnMut(),
+        on_progress: &dyn Fn(),
     ) -> Result<(Self, Restored), DataError> {
         let mut directory = Directory::open(path)?;
         let fail = |error| DataError::io(path, error);
@@ -285,7 +286,8 @@ impl Disk {
         };
         let begin =
             Start { id: seed, now: clock.now(), flush_after, executor: &threads, on_progress: on_window };
-        let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), &mut directory.files, begin);
+        let slots = &mut ReportingSlots { slots: &mut directory.files, on_read: on_progress };
+        let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), slots, begin);
         drop(threads);
         let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
         directory.adopt_slots(on_progress).map_err(fail)?;

@@ -6,16 +6,18 @@ use super::clock::Clock;
 use super::startup;
 use crate::config::Config;
 use crate::control::heartbeat::Heartbeat;
+use crate::log::Slots;
+use crate::node::Boot;
 use crate::time::{Duration, Instant};
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
 /// Well below the default `forget-after-ms`. A shorter replay starts no thread.
 const LOOKUP_EVERY: Duration = Duration::from_secs(2);
 
 /// The I/O of a process's heartbeats.
-pub(super) struct HeartbeatSender<'a> {
-    heartbeat: Heartbeat,
-    socket: &'a UdpSocket,
+pub(super) struct HeartbeatSender {
+    pub(super) heartbeat: Heartbeat,
     clock: Clock,
     /// When to start the lookups, and their settings; `None` once they run, or if there is no seed list.
     first_lookup: Option<(Instant, Config)>,
@@ -23,14 +25,14 @@ pub(super) struct HeartbeatSender<'a> {
     seeds: Option<flume::Receiver<Vec<SocketAddr>>>,
 }
 
-impl<'a> HeartbeatSender<'a> {
-    pub(super) fn new(heartbeat: Heartbeat, socket: &'a UdpSocket, config: &Config, clock: Clock) -> Self {
+impl HeartbeatSender {
+    pub(super) fn new(config: &Config, boot: &Boot, clock: Clock) -> Self {
         let first_lookup = config.servers.is_some().then(|| (clock.now() + LOOKUP_EVERY, config.clone()));
-        Self { heartbeat, socket, clock, first_lookup, seeds: None }
+        Self { heartbeat: Heartbeat::new(config, boot, clock.now()), clock, first_lookup, seeds: None }
     }
 
     /// Sends the heartbeats that are due.
-    pub(super) fn on_progress(&mut self) {
+    pub(super) fn on_progress(&mut self, socket: &UdpSocket) {
         let now = self.clock.now();
         if let Some((_, config)) = self.first_lookup.take_if(|(at, _)| *at <= now) {
             self.seeds = Some(start_lookups(config));
@@ -42,8 +44,28 @@ impl<'a> HeartbeatSender<'a> {
         self.heartbeat.on_progress(now, &mut sends);
         for (to, bytes) in sends {
             // A failed send is the same as a lost datagram.
-            let _ = self.socket.send_to(&bytes, to);
+            let _ = socket.send_to(&bytes, to);
         }
+    }
+}
+
+/// Slots that report each completed read as progress.
+pub(super) struct ReportingSlots<'a> {
+    pub(super) slots: &'a mut dyn Slots,
+    pub(super) on_read: &'a dyn Fn(),
+}
+
+impl Slots for ReportingSlots<'_> {
+    fn count(&self) -> u32 {
+        self.slots.count()
+    }
+
+    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()> {
+        self.slots.read(slot, bytes, read).inspect(|()| (self.on_read)())
+    }
+
+    fn prepare(&mut self, slot: u32) {
+        self.slots.prepare(slot);
     }
 }
 

@@ -72,6 +72,7 @@ use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
 use sockets::{Plan, SendSockets, Sharing, Sockets};
+use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -160,7 +161,8 @@ impl Server {
             if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
         memory::check(&Config { workers, ..config.clone() })
             .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
-        let heartbeat = claim::run(config, &mut boot, clock)?;
+        let heartbeat = RefCell::new(HeartbeatSender::new(config, &boot, clock));
+        claim::run(config, &mut boot, clock, &heartbeat)?;
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
@@ -174,8 +176,7 @@ impl Server {
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
         let socket = controller_senders.of(Lane::Gossip);
-        let mut heartbeat = heartbeat.map(|it| HeartbeatSender::new(it, socket, &config, clock));
-        let on_progress = move || heartbeat.iter_mut().for_each(HeartbeatSender::on_progress);
+        let on_progress = move || heartbeat.borrow_mut().on_progress(socket);
         let Loaded { planes: Planes { node, mut control }, metrics, disk } =
             load_to_fit(&mut config, &mut boot, clock, on_progress)?;
         let (config, workers, (disk, restored)) = (&config, config.workers, disk.unzip());
@@ -335,10 +336,10 @@ fn load_to_fit(
     config: &mut Config,
     boot: &mut Boot,
     clock: Clock,
-    mut on_progress: impl FnMut(),
+    on_progress: impl Fn(),
 ) -> Result<Loaded, data::DataError> {
     let reserved_mib = memory::reserved_bytes(config).div_ceil(1 << 20);
-    match load(config, boot, clock, &mut on_progress) {
+    match load(config, boot, clock, &on_progress) {
         Err(data::DataError::Damaged {
             source: Damage::Refused { source: ReplayError::MemoryLimit, .. },
             ..
@@ -351,7 +352,7 @@ fn load_to_fit(
         .log
         .take()
         .map(|log| Arc::new(Log::new(log.limit_bytes(), config.partitions_log2).in_sync_mode(log.is_sync())));
-    let loaded = load(config, boot, clock, &mut on_progress)?;
+    let loaded = load(config, boot, clock, &on_progress)?;
     warn(&format!(
         "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
          and at most the default batch sizes; raise memory-mib by {} or delete keys, then restart it",
@@ -364,7 +365,7 @@ fn load(
     config: &Config,
     boot: &Boot,
     clock: Clock,
-    on_progress: &mut dyn FnMut(),
+    on_progress: &dyn Fn(),
 ) -> Result<Loaded, data::DataError> {
     let metrics = Arc::new(Metrics::default());
     let planes = Control::start(config, boot, Arc::clone(&metrics));

@@ -14,12 +14,16 @@ use std::net::SocketAddr;
 
 /// The time that one replay window takes.
 pub const REPLAY_STEP: Duration = Duration::from_millis(50);
+/// The first part of a replay, in which the process has not read its identity yet.
+const HEADER_SCAN: Duration = Duration::from_secs(2);
 
 /// A replay in progress.
 #[derive(Debug)]
 pub(super) struct Loading {
     boot: Boot,
     heartbeat: Option<Heartbeat>,
+    /// The stored state, until only this much of the replay remains.
+    unread: Option<(Duration, PersistedState)>,
     remaining: Duration,
 }
 
@@ -35,9 +39,10 @@ impl Host {
             return self.finish_start(now, boot);
         }
         let stored = PersistedState::peek(&mut self.disk).ok().flatten();
-        let stored = stored.filter(|_| HEARTBEATS_SINCE <= boot.accord.frame_versions().newest);
-        let heartbeat = stored.and_then(|(state, _)| Heartbeat::new(&self.plan.config, &boot, &state));
-        self.loading = Some(Loading { boot, heartbeat, remaining: self.replay_time });
+        let has_heartbeats = stored.is_some() && HEARTBEATS_SINCE <= boot.accord.frame_versions().newest;
+        let heartbeat = has_heartbeats.then(|| Heartbeat::new(&self.plan.config, &boot, boot.now));
+        let unread = stored.map(|(state, _)| (self.replay_time.saturating_sub(HEADER_SCAN), state));
+        self.loading = Some(Loading { boot, heartbeat, unread, remaining: self.replay_time });
     }
 
     /// Whether it has a process that replays its log.
@@ -52,6 +57,9 @@ impl Host {
         let Some(loading) = self.loading.as_mut().filter(|_| !self.is_replay_stalled) else { return sends };
         loading.remaining = loading.remaining.saturating_sub(REPLAY_STEP);
         if let Some(heartbeat) = &mut loading.heartbeat {
+            if let Some((_, state)) = loading.unread.take_if(|(at, _)| loading.remaining <= *at) {
+                heartbeat.identify(&self.plan.config, &loading.boot, &state);
+            }
             heartbeat.update_seeds(&self.members);
             heartbeat.on_progress(local, &mut sends);
         }
