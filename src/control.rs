@@ -11,8 +11,10 @@ pub mod claim;
 mod duplicates;
 mod event_log;
 mod gossip;
+pub mod heartbeat;
 mod identity;
 mod layouts;
+mod loading;
 mod replica_count;
 #[cfg(test)]
 mod tests;
@@ -43,6 +45,7 @@ use claim::Refusal;
 use duplicates::Challenges;
 use event_log::EventLog;
 use layouts::{site_numbers, view_of};
+use loading::Loads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,6 +88,8 @@ pub struct Control {
     layouts: Layouts,
     /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
     unplaced: BTreeSet<MemberId>,
+    /// The known members that have sent heartbeats while replaying their logs.
+    loads: Loads,
     awaited: Awaited,
     await_for: Duration,
     /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the
@@ -169,6 +174,7 @@ impl Control {
             peers,
             layouts,
             unplaced: BTreeSet::new(),
+            loads: BTreeMap::new(),
             awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),
             isolated_until: (Instant::ZERO, 0),
@@ -313,15 +319,26 @@ impl Control {
             && verdict.cluster_synced
             && self.node.is_empty()
             && self.node.commit_leave();
-        // Irreversible: after announcing its departure the node ignores gossip.
-        if is_done || self.announce_leave_until.is_some() {
-            let until = *self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
-            self.leave(now, outbox);
-            if until <= now {
-                outbox.request_exit();
-            }
+        if is_done {
+            self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
         }
         verdict
+    }
+
+    /// Announces a completed leave, and then ends the process. Irreversible: from now on the node ignores gossip. Call it after
+    /// [`Control::advertise_status`], because older releases recognize a leave only by the final status in these frames.
+    fn announce_leave(&mut self, now: Instant, outbox: &mut Outbox) {
+        let Some(until) = self.announce_leave_until else { return };
+        if inject!(self.node.replica(), leaves_are_not_gossiped) {
+            self.leave(now, outbox);
+        } else {
+            let mut sends = Vec::new();
+            self.membership.bury_self(&mut sends);
+            self.send(now, sends, outbox);
+        }
+        if until <= now {
+            outbox.request_exit();
+        }
     }
 
     fn advance_join(&mut self, now: Instant, verdict: Verdict) {

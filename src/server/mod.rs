@@ -22,6 +22,7 @@ mod controller;
 pub mod data;
 mod disk;
 mod floods;
+mod heartbeat;
 pub mod huge_pages;
 mod job;
 mod job_size;
@@ -54,7 +55,7 @@ use crate::metrics::Metrics;
 use crate::node::disk::{Restored, new_log};
 use crate::node::memory;
 use crate::node::{Boot, Node};
-use crate::outbox::Outbox;
+use crate::outbox::{Lane, Outbox};
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::Instant;
 use alarm::Alarm;
@@ -64,6 +65,7 @@ use controller::{Command, Controller, GossipInlet};
 use crossbeam_utils::sync::{Parker, Unparker};
 use disk::Disk;
 use floods::Floods;
+use heartbeat::HeartbeatSender;
 use job::{DataPlane, Job, JobInlet, Runner, Shared};
 use listener::{Intended, Listener, ReceiveLane};
 use logging::stderr;
@@ -72,6 +74,7 @@ use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
 use readers::{ReadQueue, Readers};
 use sockets::{Plan, SendSockets, Sharing, Sockets};
+use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -161,7 +164,8 @@ impl Server {
             if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
         memory::check(&Config { workers, ..config.clone() })
             .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
-        claim::run(config, &mut boot, clock)?;
+        let heartbeat = RefCell::new(HeartbeatSender::new(config, &boot, clock));
+        claim::run(config, &mut boot, clock, &heartbeat)?;
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
@@ -175,8 +179,10 @@ impl Server {
         let reader_senders = senders.split_off(senders.len() - memory::readers(&config));
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
+        let socket = controller_senders.of(Lane::Gossip);
+        let on_progress = move || heartbeat.borrow_mut().on_progress(socket);
         let Loaded { planes: Planes { node, mut control }, metrics, disk } =
-            load_to_fit(&mut config, &mut boot, clock)?;
+            load_to_fit(&mut config, &mut boot, clock, on_progress)?;
         let (config, workers, (disk, restored)) = (&config, config.workers, disk.unzip());
         senders.truncate(workers + 1);
         IS_LOADING.store(false, Ordering::SeqCst);
@@ -347,9 +353,14 @@ struct Loaded {
 }
 
 /// Builds the node and replays its log. If the data needs the memory that is reserved for threads, it lowers their settings.
-fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loaded, data::DataError> {
+fn load_to_fit(
+    config: &mut Config,
+    boot: &mut Boot,
+    clock: Clock,
+    on_progress: impl Fn(),
+) -> Result<Loaded, data::DataError> {
     let reserved_mib = memory::reserved_bytes(config).div_ceil(1 << 20);
-    match load(config, boot, clock) {
+    match load(config, boot, clock, &on_progress) {
         Err(data::DataError::Damaged {
             source: Damage::Refused { source: ReplayError::MemoryLimit, .. },
             ..
@@ -359,7 +370,7 @@ fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loa
     let wanted_workers = config.workers;
     *config = memory::without_reservation(config);
     boot.log = boot.log.take().map(|log| Arc::new(new_log(config, log.limit_bytes())));
-    let loaded = load(config, boot, clock)?;
+    let loaded = load(config, boot, clock, &on_progress)?;
     warn(&format!(
         "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
          and at most the default batch sizes; raise memory-mib by {} or delete keys, then restart it",
@@ -368,11 +379,17 @@ fn load_to_fit(config: &mut Config, boot: &mut Boot, clock: Clock) -> Result<Loa
     Ok(loaded)
 }
 
-fn load(config: &Config, boot: &Boot, clock: Clock) -> Result<Loaded, data::DataError> {
+fn load(
+    config: &Config,
+    boot: &Boot,
+    clock: Clock,
+    on_progress: &dyn Fn(),
+) -> Result<Loaded, data::DataError> {
     let metrics = Arc::new(Metrics::default());
     let planes = Control::start(config, boot, Arc::clone(&metrics));
     let flush_after = Duration::from_millis(config.flush_ms);
-    let start = |(path, log)| Disk::start(path, &planes.node, log, (boot.seed, flush_after), clock);
+    let start =
+        |(path, log)| Disk::start(path, &planes.node, log, (boot.seed, flush_after), clock, on_progress);
     let disk = config.data.as_deref().zip(boot.log.as_ref()).map(start).transpose()?;
     Ok(Loaded { planes, metrics, disk })
 }

@@ -8,6 +8,7 @@
 mod controller;
 mod inspection;
 mod keeper;
+mod loading;
 mod operator;
 mod reads;
 mod start;
@@ -15,6 +16,7 @@ mod thread;
 
 pub use controller::Preemption;
 pub use inspection::Report;
+pub use loading::REPLAY_STEP;
 pub use reads::ReadFaults;
 
 use super::Bugs;
@@ -31,6 +33,7 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::{Duration, Instant};
 use keeper::Keeper;
+use loading::Loading;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -72,7 +75,7 @@ pub enum State {
     Up,
     /// It was stopped and can go on.
     Paused,
-    /// There is none.
+    /// There is none, or it is still replaying its log.
     Down,
 }
 
@@ -142,6 +145,10 @@ pub struct Host {
     pub fsync_delay: Duration,
     /// What goes wrong with values on its disk.
     pub read_faults: ReadFaults,
+    /// How long each process takes to replay its log.
+    pub replay_time: Duration,
+    /// A replay makes no progress.
+    pub is_replay_stalled: bool,
     /// When its controller is descheduled inside a tick.
     pub preemption: Preemption,
     /// The end of a CPU stall that is not in the fault log yet.
@@ -164,6 +171,7 @@ pub struct Host {
     pub members: Vec<SocketAddr>,
     /// The batch sizes of its processes.
     pub limits: Limits,
+    loading: Option<Loading>,
     /// A copy of its disk.
     backup: Disk,
     plan: Plan,
@@ -198,6 +206,9 @@ impl Host {
             burdened_by: Duration::ZERO,
             fsync_delay: Duration::ZERO,
             read_faults: ReadFaults::default(),
+            replay_time: Duration::ZERO,
+            is_replay_stalled: false,
+            loading: None,
             preemption: Preemption::Never,
             starved_until: None,
             resumed_at: Instant::ZERO,
@@ -241,9 +252,15 @@ impl Host {
         Instant::from_nanos(local.as_nanos().saturating_add_signed(-self.plan.skew_nanos))
     }
 
+    /// Whether it has a process, in any state.
+    #[must_use]
+    pub fn has_process(&self) -> bool {
+        self.state != State::Down || self.is_loading()
+    }
+
     /// Kills the process: memory and queues are lost.
     pub fn crash(&mut self) {
-        self.state = State::Down;
+        (self.state, self.loading) = (State::Down, None);
         if self.process.take().is_some_and(|process| process.keeper.is_some()) {
             let kept = keeper::contents(&mut self.disk);
             self.kept = kept.unwrap_or_else(|damage| panic!("unexpected log corruption: {damage}"));

@@ -79,6 +79,8 @@ pub struct Variant {
     pub moves: bool,
     /// The nodes have `durability=sync`.
     pub sync: bool,
+    /// Log replay takes seconds, and may stall.
+    pub slow_replay: bool,
 }
 
 impl Variant {
@@ -100,6 +102,7 @@ impl Variant {
             moves: matches!(profile, Power | FaultProfile::Disks) && rng.below(2) == 0,
             sync: profile == FaultProfile::Sync
                 || (matches!(profile, Power | FaultProfile::Disks | FaultProfile::Cold) && rng.below(3) == 0),
+            slow_replay: matches!(profile, Power | FaultProfile::Disks) && rng.below(3) == 0,
         }
     }
 }
