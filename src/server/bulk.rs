@@ -66,6 +66,10 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn is_member(&self, id: MemberId) -> bool;
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
+    /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.
+    fn begin_commit(&self, from: MemberId) -> Option<u64>;
+    /// Whether the log is fsynced up to an offset.
+    fn is_durable(&self, offset: u64) -> bool;
 }
 
 /// How long the other side may take for what.
@@ -333,6 +337,7 @@ impl<P: BulkPlane> BulkThread<P> {
             }
             self.asking.deliver(&mut self.tools);
             self.take_asks();
+            self.answering.release_durable(&mut self.tools);
             self.drive_ready();
             self.answering.expire(&mut self.tools);
             self.asking.expire(&mut self.tools);
@@ -345,7 +350,7 @@ impl<P: BulkPlane> BulkThread<P> {
         let now = self.tools.now();
         let has_asks = self.asking.takes_more() && !self.asks.is_empty();
         let has_work = has_asks || !self.tools.ready.is_empty();
-        let deadline = self.answering.next_deadline().min(self.asking.next_deadline()).min(self.accept_at);
+        let deadline = self.answering.next_deadline(now).min(self.asking.next_deadline()).min(self.accept_at);
         let time = if has_work { Duration::ZERO } else { deadline.since(now).min(SLEEP_MAX) };
         match self.poll.poll(events, Some(time)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),

@@ -201,7 +201,11 @@ impl Server {
         let (data_threads, inlet) = start_data_plane(&node, config, parts)?;
         let (bulk, bulk_line) = bulk::start(bulk::Parts {
             listener: bulk_listener,
-            plane: Arc::new(bulk::NodePlane { node: Arc::clone(&node), directory: config.data.clone() }),
+            plane: Arc::new(bulk::NodePlane {
+                node: Arc::clone(&node),
+                directory: config.data.clone(),
+                disk: disk_waker.clone(),
+            }),
             identity: identity(config, &boot),
             clock,
             sheet: metrics.sheet(),

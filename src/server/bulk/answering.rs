@@ -6,13 +6,16 @@
 //! then is the next request read. So that the buffers of requests and responses are bounded, only
 //! [`WORKING_MAX`] connections are at work at a time; the others wait in line, with their requests in
 //! the kernel.
+//!
+//! In sync mode a client's response is held until the log is fsynced. That connection gives up its place among those at
+//! work, so that clients that wait for a slow disk delay no member.
 
 use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn, new_nonce};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use mio::Token;
 use mio::net::TcpStream;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,8 +28,10 @@ pub(super) const INBOUND_MAX: usize = 64;
 pub(super) const INBOUND_PER_MEMBER_MAX: usize = 4;
 /// Proven connections of all clients together: `dump` and `load` open several each.
 const INBOUND_OF_PROGRAMS_MAX: usize = 24;
-/// Connections with a request or a response in memory.
-const WORKING_MAX: usize = 16;
+/// Connections with a request or a response in memory, apart from responses that wait or waited for an fsync.
+pub(super) const WORKING_MAX: usize = 16;
+/// How often the durable offset is read while a response is held.
+const FSYNC_POLL_EVERY: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -40,6 +45,10 @@ enum Step {
     Receiving,
     /// A response is being written.
     Answering,
+    /// A response waits until the log is fsynced up to this offset.
+    Held(u64),
+    /// A response that was held is being written.
+    Released,
 }
 
 struct Inbound {
@@ -55,7 +64,7 @@ impl Inbound {
     fn is_working(&self) -> bool {
         match self.step {
             Step::Receiving | Step::Answering => true,
-            Step::Unproven | Step::Idle | Step::InLine => false,
+            Step::Unproven | Step::Idle | Step::InLine | Step::Held(_) | Step::Released => false,
         }
     }
 }
@@ -104,9 +113,23 @@ impl<P: BulkPlane> Answering<P> {
         self.connections.insert(token, inbound);
     }
 
-    /// When the next connection is too late.
-    pub(super) fn next_deadline(&self) -> Instant {
-        self.connections.values().map(|inbound| inbound.pipe.deadline).min().unwrap_or(Instant::FAR)
+    /// When the next connection is too late, or held responses are checked again.
+    pub(super) fn next_deadline(&self, now: Instant) -> Instant {
+        let deadline = |inbound: &Inbound| {
+            if matches!(inbound.step, Step::Held(_)) { now + FSYNC_POLL_EVERY } else { inbound.pipe.deadline }
+        };
+        self.connections.values().map(deadline).min().unwrap_or(Instant::FAR)
+    }
+
+    /// Schedules the held responses whose fsync is done.
+    pub(super) fn release_durable(&mut self, tools: &mut Tools) {
+        for (token, inbound) in &mut self.connections {
+            if matches!(inbound.step, Step::Held(offset) if self.plane.is_durable(offset)) {
+                inbound.step = Step::Released;
+                inbound.pipe.deadline = tools.now() + tools.times.transfer;
+                tools.ready.push_back(*token);
+            }
+        }
     }
 
     /// Closes connections that are too late.
@@ -130,15 +153,15 @@ impl<P: BulkPlane> Answering<P> {
 
     fn go_on(&mut self, token: Token, inbound: &mut Inbound, tools: &mut Tools) -> Result<Turn, End> {
         loop {
-            if !inbound.pipe.write(tools)? {
+            if matches!(inbound.step, Step::Held(_)) || !inbound.pipe.write(tools)? {
                 return Ok(Turn::Waits);
             }
             match inbound.step {
-                Step::Answering => {
+                Step::Answering | Step::Released => {
                     self.rest(inbound, tools);
                     return Ok(Turn::MayGoOn);
                 }
-                Step::InLine => return Ok(Turn::Waits),
+                Step::InLine | Step::Held(_) => return Ok(Turn::Waits),
                 Step::Receiving if inbound.has_request => {
                     self.answer(inbound, tools)?;
                     continue;
@@ -198,7 +221,7 @@ impl<P: BulkPlane> Answering<P> {
         }
     }
 
-    fn answer(&mut self, inbound: &mut Inbound, tools: &Tools) -> Result<(), End> {
+    fn answer(&mut self, inbound: &mut Inbound, tools: &mut Tools) -> Result<(), End> {
         let from = inbound.from.expect("only a proven asker's requests are received");
         inbound.has_request = false;
         // It may have left since it was admitted.
@@ -216,17 +239,23 @@ impl<P: BulkPlane> Answering<P> {
             Err(_) => return Err(End::Panicked),
         }
         self.response.shrink_to(FRAME_BYTES_MAX);
-        inbound.step = Step::Answering;
+        inbound.step = self.plane.begin_commit(from).map_or(Step::Answering, Step::Held);
         inbound.pipe.deadline = tools.now() + tools.times.transfer;
+        if !inbound.is_working() {
+            tools.count(Metric::CommitQueued, 1);
+            self.on_work_done(tools);
+        }
         Ok(())
     }
 
     /// The response is written.
     fn rest(&mut self, inbound: &mut Inbound, tools: &mut Tools) {
         tools.count(Metric::BulkServed, 1);
+        if inbound.is_working() {
+            self.on_work_done(tools);
+        }
         inbound.step = Step::Idle;
         inbound.pipe.deadline = tools.now() + tools.times.idle;
-        self.on_work_done(tools);
     }
 
     /// Lets the next one in line work.

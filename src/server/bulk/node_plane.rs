@@ -4,6 +4,7 @@ use super::BulkPlane;
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
+use crossbeam_utils::sync::Unparker;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -13,26 +14,13 @@ use std::time::Duration;
 
 /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
 const DELAYS_MAX: usize = 200;
-/// In sync mode, a client's request fails if the log is not fsynced within about two seconds.
-const FSYNC_POLLS_MAX: usize = 2_000;
-const FSYNC_POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// A node and its data directory, if it has one.
 pub(in crate::server) struct NodePlane {
     pub(in crate::server) node: Arc<Node>,
     pub(in crate::server) directory: Option<PathBuf>,
-}
-
-impl NodePlane {
-    /// In sync mode, waits until the current end of the log is fsynced. Returns `false` on timeout.
-    fn await_fsync(&self) -> bool {
-        let Some(queue) = self.node.replica().commit_queue() else { return true };
-        let end = queue.end();
-        for _ in (0..FSYNC_POLLS_MAX).take_while(|_| !queue.is_durable(end)) {
-            std::thread::sleep(FSYNC_POLL_EVERY);
-        }
-        queue.is_durable(end)
-    }
+    /// Wakes the disk thread for a group commit.
+    pub(in crate::server) disk: Unparker,
 }
 
 impl BulkPlane for NodePlane {
@@ -52,9 +40,17 @@ impl BulkPlane for NodePlane {
             let file = kept.map_or_else(|| File::open(directory.join(slot_name(slot))), Ok)?;
             open.insert((slot, file)).1.read_exact_at(bytes, at as u64)
         };
-        let is_answered = self.node.answer_snapshot(request, &mut read, response)
-            || self.node.answer_bulk(from, request, response);
+        self.node.answer_snapshot(request, &mut read, response)
+            || self.node.answer_bulk(from, request, response)
+    }
+
+    fn begin_commit(&self, from: MemberId) -> Option<u64> {
         // A member logs what it copies itself. A client must not see an import or a record that a power cut could undo.
-        is_answered && (from != MemberId::PROGRAM || self.await_fsync())
+        let queue = self.node.replica().commit_queue().filter(|_| from == MemberId::PROGRAM)?;
+        Some(queue.end()).filter(|end| !queue.is_durable(*end)).inspect(|_| self.disk.unpark())
+    }
+
+    fn is_durable(&self, offset: u64) -> bool {
+        self.node.replica().commit_queue().is_none_or(|queue| queue.is_durable(offset))
     }
 }

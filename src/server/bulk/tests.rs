@@ -4,6 +4,7 @@
 //! connection, with a generous limit. Where a limit must run out it is a short one.
 
 mod foe;
+mod held;
 mod hostile;
 
 use super::answering::{INBOUND_MAX, INBOUND_PER_MEMBER_MAX};
@@ -16,6 +17,7 @@ use foe::Foe;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener as StdTcpListener;
+use std::sync::atomic::AtomicU64;
 
 const KEY: [u8; 32] = [1; 32];
 /// Limits that do not run out, however slow the machine is.
@@ -28,6 +30,11 @@ const SHORT: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 struct Stand {
     members: Mutex<BTreeSet<MemberId>>,
+    /// The members whose responses wait for an fsync.
+    awaiting_fsync: Mutex<BTreeSet<MemberId>>,
+    /// Each of those responses advances the log's end by one.
+    log_end: AtomicU64,
+    durable: AtomicU64,
 }
 
 impl BulkPlane for Stand {
@@ -47,6 +54,14 @@ impl BulkPlane for Stand {
             _ => response.extend(request.iter().rev()),
         }
         true
+    }
+
+    fn begin_commit(&self, from: MemberId) -> Option<u64> {
+        self.awaiting_fsync.lock().contains(&from).then(|| self.log_end.fetch_add(1, Ordering::SeqCst) + 1)
+    }
+
+    fn is_durable(&self, offset: u64) -> bool {
+        offset <= self.durable.load(Ordering::SeqCst)
     }
 }
 
