@@ -20,7 +20,7 @@ impl Shared {
     /// Whether acknowledgements wait for an fsync. Chains and witnesses, which do not, are off then.
     #[inline]
     pub(super) fn is_sync(&self) -> bool {
-        self.settings.is_sync
+        self.replica.commit_queue().is_some()
     }
 
     /// Makes the reply wait for the last change of a key that was just read.
@@ -42,17 +42,13 @@ impl Shared {
     /// The end of the log in sync mode, otherwise 0.
     #[inline]
     pub(super) fn log_end(&self) -> u64 {
-        if self.is_sync() { self.replica.commit_queue().map_or(0, |queue| queue.end()) } else { 0 }
+        self.replica.commit_queue().map_or(0, |queue| queue.end())
     }
 
     /// What the handler depends on so far, for a batch that is answered by a later one.
     #[inline]
     pub(super) fn required(&self, turn: &Turn<'_>) -> u64 {
-        if self.is_sync() {
-            self.replica.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
-        } else {
-            0
-        }
+        self.replica.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
     }
 
     #[cold]

@@ -42,7 +42,6 @@ const PEER_SHARE: usize = 8;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(super) replicas: usize,
-    pub(super) is_sync: bool,
     pub(super) write_rule: WriteRule,
     pub(super) read_rule: ReadRule,
     pub(super) fan_out: FanOut,
@@ -68,7 +67,6 @@ impl Settings {
     pub fn new(config: &Config) -> Self {
         Self {
             replicas: config.replicas,
-            is_sync: config.durability == crate::config::Durability::Sync,
             write_rule: config.write_rule,
             read_rule: config.read_rule,
             fan_out: config.fan_out,
