@@ -9,6 +9,7 @@
 mod inventory;
 mod progress;
 mod replay_threads;
+mod zero_ahead;
 
 use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
@@ -32,6 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use violet_cli_support::text::shown;
+use zero_ahead::ZeroAhead;
 
 /// How long entries are batched before a write, normally and under load. Under load they are written while still in
 /// the CPU cache.
@@ -57,6 +59,8 @@ struct Directory {
     path: PathBuf,
     files: Files,
     inventory: Inventory,
+    /// Set in sync mode.
+    zero_ahead: Option<ZeroAhead>,
     /// The directory and its lock file; each holds a lock while it is open.
     itself: File,
     _lock: File,
@@ -77,7 +81,7 @@ impl Directory {
         // The PID is only for messages, and a full disk may have no space for it.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         let (files, inventory) = (Files::open(path, true)?, Inventory::new(path).map_err(fail)?);
-        Ok(Self { path: path.to_owned(), files, inventory, itself, _lock: lock })
+        Ok(Self { path: path.to_owned(), files, inventory, zero_ahead: None, itself, _lock: lock })
     }
 
     /// Does a task. A full disk is an outcome, not an error, wherever the task can be retried.
@@ -98,6 +102,7 @@ impl Directory {
         match task {
             Task::Make { slot } => {
                 self.files.add(self.make(*slot)?);
+                self.zero_ahead.iter_mut().for_each(|zeros| zeros.note_created(*slot));
                 self.inventory.add_slot()
             }
             Task::Write { slot, at, bytes } => {
@@ -107,6 +112,9 @@ impl Directory {
                     let filled = preallocate(file);
                     self.inventory.note_resized(*slot, file.metadata()?.len());
                     filled?;
+                }
+                if let Some(zeros) = &mut self.zero_ahead {
+                    zeros.prepare(file, *slot, *at..at + bytes.len())?;
                 }
                 file.write_all_at(bytes, *at as u64)
             }
@@ -275,6 +283,7 @@ impl Disk {
         let mut directory = Directory::open(path)?;
         let fail = |error| DataError::io(path, error);
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
+        directory.zero_ahead = log.is_sync().then(ZeroAhead::default);
         let threads = ReplayThreads::start(super::cores());
         let mut lines = ProgressLines::new(clock.now());
         let on_progress =
