@@ -21,7 +21,7 @@ use crate::report::Failure;
 use bar::Bar;
 use files::Target;
 use violet_client::members::dump_writer::has_value;
-use violet_client::members::snapshot::{Error, Refusal, Snapshot, Step};
+use violet_client::members::snapshot::{Ask, Error, Refusal, Snapshot, Step};
 use violet_client::{Client, Placement};
 
 /// How often a member is asked whether it has written its log, and for how long in one attempt.
@@ -84,17 +84,30 @@ fn pin_once(cluster: &Cluster<'_>, placement: &Placement) -> Result<Snapshot, Er
     let members: Vec<_> = live_nodes(placement).collect();
     let mut snapshot = Snapshot::new(id, placement.version(), placement.partitions(), &members);
     let started = Instant::now();
+    let pinned = await_pins(&mut snapshot, &mut ask(cluster), || {
+        std::thread::sleep(POLL_EVERY);
+        started.elapsed()
+    });
+    pinned.map(|()| snapshot)
+}
+
+/// Polls until all logs are pinned, and releases them on failure. `pause` sleeps, and returns the time waited so far.
+fn await_pins(
+    snapshot: &mut Snapshot,
+    ask: Ask<'_>,
+    mut pause: impl FnMut() -> Duration,
+) -> Result<(), Error> {
     let error = loop {
-        match snapshot.pin(&mut ask(cluster)) {
-            Ok(None) => return Ok(snapshot),
-            Ok(Some(_)) if started.elapsed() < PIN_WAIT_MAX => std::thread::sleep(POLL_EVERY),
+        match snapshot.pin(ask) {
+            Ok(None) => return Ok(()),
+            Ok(Some(_)) if pause() < PIN_WAIT_MAX => {}
             Ok(Some(node)) => {
                 break Error::Io(io::Error::other(format!("{node}: its disk is not keeping up")));
             }
             Err(error) => break error,
         }
     };
-    snapshot.release(&mut ask(cluster));
+    snapshot.release(ask);
     Err(error)
 }
 
@@ -136,5 +149,37 @@ fn failure(error: Error) -> Failure {
         Error::Refused(..) => Failure::Refused(message),
         Error::Io(error) if error.kind() == ErrorKind::Unsupported => Failure::Refused(message),
         _ => Failure::NotReached(format!("{message}. Run the same command again")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use violet_client::members::snapshot::{ACCEPTED, Action, PinStatus, Request};
+
+    /// Pins a member that writes its log after this time. Returns the result and the last request.
+    fn pin_written_after(written_after: Duration) -> (Result<(), String>, Option<Action>) {
+        let (waited, mut last) = (Cell::new(Duration::ZERO), None);
+        let mut ask = |_, request: &[u8]| {
+            last = Request::decode(request).map(|request| request.action);
+            let (pinned, mut response) = ((written_after <= waited.get()).then_some(0..1), vec![ACCEPTED]);
+            PinStatus { layout: 1, time: 1, purged_until: 0, pinned, complete: vec![true] }
+                .encode(&mut response);
+            Ok(response)
+        };
+        let mut snapshot = Snapshot::new(7, 1, 1, &[([127, 0, 0, 1], 1).into()]);
+        let result = await_pins(&mut snapshot, &mut ask, || {
+            waited.set(waited.get() + POLL_EVERY);
+            waited.get()
+        });
+        (result.map_err(|error| error.to_string()), last)
+    }
+
+    #[test]
+    fn a_pin_that_is_not_granted_in_time_is_released() {
+        assert_eq!(pin_written_after(PIN_WAIT_MAX - POLL_EVERY), (Ok(()), Some(Action::Renew)));
+        let late = Err("127.0.0.1:1: its disk is not keeping up".into());
+        assert_eq!(pin_written_after(PIN_WAIT_MAX + POLL_EVERY), (late, Some(Action::Release)));
     }
 }
