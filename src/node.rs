@@ -17,6 +17,7 @@ pub mod memory;
 pub mod operations;
 mod outdated;
 pub mod persisted_state;
+pub mod room;
 mod snapshot;
 pub mod state;
 mod statistics;

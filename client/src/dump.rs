@@ -86,6 +86,9 @@ pub struct RestoreArguments {
     /// Restore only keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
+    /// Start even if a node seems to lack memory or disk space; the restore may then be incomplete
+    #[arg(long)]
+    skip_capacity_check: bool,
     #[command(flatten)]
     options: Options,
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use violet_client::{Format, Status};
 
 /// What an entry of the log takes beside key and value.
-const ENTRY_BYTES: usize = 48;
+pub(super) const ENTRY_BYTES: usize = 48;
 /// How exactly the log knows until when the node was there, as a part of the time for which others remember removals for it.
 const SEEN_SHARE: u32 = 144;
 /// Records that are looked at between two tasks, about.

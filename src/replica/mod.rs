@@ -327,6 +327,12 @@ impl Replica {
         self.engine.capacity_bytes()
     }
 
+    /// About what a new record with this length of key plus value adds to the live bytes.
+    #[must_use]
+    pub fn record_cost(&self, payload_bytes: usize) -> usize {
+        self.engine.record_cost(payload_bytes)
+    }
+
     /// The non-empty partitions.
     #[must_use]
     pub fn partitions_held(&self) -> Vec<u16> {

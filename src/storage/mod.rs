@@ -212,6 +212,9 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// The [`Usage::live_bytes`] at which new keys are refused.
     fn capacity_bytes(&self) -> usize;
 
+    /// About what a new record with this length of key plus value adds to [`Usage::live_bytes`], with its index entry.
+    fn record_cost(&self, payload_bytes: usize) -> usize;
+
     /// The version time of the newest tombstone that was garbage-collected; 0 if none was.
     fn purged_until(&self) -> u64;
 

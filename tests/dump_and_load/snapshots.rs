@@ -23,7 +23,7 @@ fn offline(program: &str, arguments: &str, code: i32, message: &str) -> String {
 }
 
 /// A directory that is deleted at the end, and a path in it.
-fn scratch() -> (TempDir, String) {
+pub(super) fn scratch() -> (TempDir, String) {
     let parent = TempDir::new().unwrap();
     let path = parent.path().join("backups/monday").display().to_string();
     (parent, path)

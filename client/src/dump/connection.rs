@@ -8,6 +8,7 @@ use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
 use violet_client::members::line::Line;
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 use violet_client::members::questions::{self, Copied, DIGEST_LEAVES, Kept, Listed, Request, TIME};
+use violet_client::members::room::{Demand, Room};
 
 /// Keys per request for records.
 const FETCH_KEYS_MAX: usize = 512;
@@ -192,6 +193,14 @@ impl Connection {
             }
         })?;
         Ok(outcomes)
+    }
+
+    /// Asks whether records would fit. Fails with [`ErrorKind::Unsupported`] if the node does not know the request.
+    pub fn room(&mut self, demand: &Demand) -> io::Result<Room> {
+        match self.line.ask(&demand.encode()) {
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => Err(ErrorKind::Unsupported.into()),
+            response => valid(Room::decode(&response?)),
+        }
     }
 
     /// Sends a [snapshot request](violet_client::members::snapshot::Request).

@@ -34,6 +34,8 @@ pub struct Job<'a> {
     pub source: String,
     /// What to run after a failure.
     pub again: &'static str,
+    /// Ends the message of a failure that leaves some records applied.
+    pub undo: &'static str,
     pub replace: bool,
     pub missing: bool,
     pub prefix: Option<&'a str>,
@@ -51,6 +53,7 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
         command: "load",
         source,
         again,
+        undo: "",
         replace,
         missing,
         prefix: None,
@@ -62,7 +65,7 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
 
 /// Writes the records of a dump to the cluster.
 pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(), Failure> {
-    let Job { command, source: name, again, .. } = job;
+    let Job { command, source: name, again, undo, .. } = job;
     let versions = Versions::read(&cluster).map_err(|error| {
         Failure::NotReached(format!("cannot read the cluster's time: {error}. Nothing was loaded"))
     })?;
@@ -72,7 +75,7 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
     let tally = &load.tally;
     if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster, job.awaits_fsync)) {
         return Err(Failure::NotReached(format!(
-            "the {command} is incomplete: {error}. Confirmed so far: {tally}. Run {again}"
+            "the {command} is incomplete: {error}. Confirmed so far: {tally}. Run {again}{undo}"
         )));
     }
     if let Err(BadLine { number, reason }) = parsed {
@@ -85,7 +88,7 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
     }
     if 0 < tally.count(Count::NoSpace) {
         return Err(Failure::NoRoom(format!(
-            "the {command} is incomplete: {tally}. Add nodes, memory or disk space, and run {again}"
+            "the {command} is incomplete: {tally}. Add nodes, memory or disk space, and run {again}{undo}"
         )));
     }
     say(&format!("{}: {tally}", load.progress.summary()));

@@ -1,7 +1,9 @@
 //! `violet-client restore`: loads a snapshot into a cluster of any size.
 //!
-//! Invariant: nothing is written before the whole snapshot is verified and the cluster is known to be empty, unless
-//! `--merge` was given.
+//! Invariant: nothing is written before the whole snapshot is verified, the cluster is known to be empty unless
+//! `--merge` was given, and the members have confirmed that the records fit ([`capacity`]).
+
+mod capacity;
 
 use std::io;
 
@@ -12,16 +14,26 @@ use super::snapshot::stored::Verified;
 use crate::report::Failure;
 use violet_client::Client;
 
+const UNDO_BY_WIPEOUT: &str = ". The cluster was empty and now holds a part of the snapshot. To undo the restore instead, run \
+     'wipeout' on all nodes, which also erases what clients have written since";
+const UNDO_BY_ROLLBACK: &str = ". A part of the snapshot's keys now have their value from the snapshot, and no other key has \
+     changed. To undo the merge instead, run 'wipeout' on all nodes and restore a snapshot from before it";
+
 /// Restores a snapshot.
 pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) -> Result<(), Failure> {
-    let RestoreArguments { directory, merge, replace, missing, prefix, options } = arguments;
+    let RestoreArguments { directory, merge, replace, missing, prefix, skip_capacity_check, options } =
+        arguments;
     let snapshot = Verified::open(directory)?;
     let cluster = Cluster::connect(client, list, options)?;
-    check_target(&cluster, *merge)?;
+    let was_empty = check_target(&cluster, *merge)?;
+    if !skip_capacity_check {
+        capacity::check(&cluster, &snapshot, arguments)?;
+    }
     let job = Job {
         command: "restore",
         source: directory.display().to_string(),
         again: if *merge { "the same command again" } else { "the command again with --merge" },
+        undo: if was_empty { UNDO_BY_WIPEOUT } else { UNDO_BY_ROLLBACK },
         replace: *replace,
         missing: *missing,
         prefix: prefix.as_deref(),
@@ -31,7 +43,8 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
     load::run(cluster, &job, snapshot.into_records())
 }
 
-fn check_target(cluster: &Cluster<'_>, merges: bool) -> Result<(), Failure> {
+/// Returns whether the cluster is empty.
+fn check_target(cluster: &Cluster<'_>, merges: bool) -> Result<bool, Failure> {
     let readings = cluster.retry(|placement, _| {
         let mut partitions = (0..=u16::MAX).take(placement.partitions());
         match partitions.find(|partition| live_replicas(placement, *partition).next().is_none()) {
@@ -42,9 +55,10 @@ fn check_target(cluster: &Cluster<'_>, merges: bool) -> Result<(), Failure> {
         }
     });
     let readings = readings.map_err(|error| Failure::NotReached(format!("nothing was restored: {error}")))?;
-    let Some(reading) = readings.iter().find(|reading| !merges && !reading.status.is_empty) else {
-        return Ok(());
-    };
+    let Some(reading) = readings.iter().find(|reading| !reading.status.is_empty) else { return Ok(true) };
+    if merges {
+        return Ok(false);
+    }
     let problem = match reading.is_legacy {
         true => format!("{} runs an older release that cannot report whether it is empty", reading.node),
         false => format!("the cluster is not empty: {} holds keys or tombstones", reading.node),

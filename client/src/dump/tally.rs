@@ -28,7 +28,7 @@ const LABELS: [(Count, &str); 9] = [
     (Count::Present, "skipped because the key exists"),
     (Count::Newer, "skipped because the key was written or deleted later (see --replace and --missing)"),
     (Count::EmptySet, "skipped because the sibling set has no value"),
-    (Count::NoSpace, "refused by a full replica"),
+    (Count::NoSpace, "refused by a full replica (other replicas may hold them)"),
     (Count::Invalid, "rejected as corrupt"),
     (Count::Future, "had a future timestamp and got the cluster's time"),
     (Count::UnderReplicated, "have a replica that is down and must catch up"),

@@ -13,6 +13,7 @@ pub mod line;
 pub mod operations;
 pub mod paging;
 pub mod questions;
+pub mod room;
 pub mod sibling_set;
 pub mod snapshot;
 pub mod whole;

@@ -4,13 +4,15 @@ use super::BulkPlane;
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
+use crate::node::room::Filesystem;
 use crossbeam_utils::sync::Unparker;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use violet_client::members::room::Demand;
 
 /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
 const DELAYS_MAX: usize = 200;
@@ -23,12 +25,26 @@ pub(in crate::server) struct NodePlane {
     pub(in crate::server) disk: Unparker,
 }
 
+impl NodePlane {
+    /// `None` without a data directory, or if the filesystem reports no size.
+    fn filesystem(&self) -> Option<Filesystem> {
+        let directory = self.directory.as_ref()?;
+        let space = rustix::fs::statvfs(directory).ok().filter(|space| 0 < space.f_blocks)?;
+        let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
+        Some(Filesystem { device: directory.metadata().ok()?.dev(), free_bytes })
+    }
+}
+
 impl BulkPlane for NodePlane {
     fn is_member(&self, id: MemberId) -> bool {
         self.node.accepts_bulk_from(id)
     }
 
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        if let Some(demand) = Demand::decode(request) {
+            self.node.room_for(&demand, self.filesystem()).encode(response);
+            return true;
+        }
         for _ in (0..DELAYS_MAX).take_while(|_| self.node.should_delay_bulk(request)) {
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -6,6 +6,8 @@
 use super::pool::prefetch;
 
 const BUCKET_ENTRIES: usize = 12;
+/// The memory per entry just after the index has doubled.
+pub(super) const ENTRY_BYTES_MAX: usize = 12;
 /// The index shrinks when fewer than one position in this many is used.
 const SPARSE: usize = 8;
 

@@ -231,6 +231,11 @@ pub(super) fn cost_max(key: &Key, value_bytes: usize) -> usize {
     COSTS[bytes.div_ceil(UNIT_BYTES)] as usize
 }
 
+/// The quota of a plain value with this length of key plus value.
+pub(super) fn cost_of_value(payload_bytes: usize) -> usize {
+    COSTS[(HEADER_BYTES + payload_bytes).max(HEAD_BYTES_MIN).div_ceil(UNIT_BYTES).min(UNITS_MAX)] as usize
+}
+
 #[inline]
 pub(super) fn key_of(head: &[u8]) -> &[u8] {
     &head[HEADER_BYTES..][..usize::from(head[0])]

@@ -254,6 +254,10 @@ impl Engine for Ram {
         self.pool.capacity_bytes()
     }
 
+    fn record_cost(&self, payload_bytes: usize) -> usize {
+        layout::cost_of_value(payload_bytes) + index::ENTRY_BYTES_MAX
+    }
+
     fn purged_until(&self) -> u64 {
         self.shards.iter().map(|shard| shard.lock().purged_until()).max().unwrap_or(0)
     }

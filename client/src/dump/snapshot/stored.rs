@@ -10,7 +10,7 @@ use super::files::{MANIFEST, RECORDS};
 use super::manifest::{MANIFEST_BYTES_MAX, Manifest, hex};
 use crate::dump::progress::grouped;
 use crate::dump::{DumpArguments, has_prefix};
-use crate::dump_line::{self, BadLine, Reader};
+use crate::dump_line::{self, BadLine, Reader, Record};
 use crate::report::Failure;
 use sha2::{Digest, Sha256};
 
@@ -31,6 +31,15 @@ impl Verified {
             Ok(Self { manifest, records })
         });
         verified.map_err(|why| Failure::Usage(format!("{}: {why}", directory.display())))
+    }
+
+    /// Visits the records, and rewinds.
+    pub fn each_record(&self, mut visit: impl FnMut(&Record) -> io::Result<()>) -> io::Result<()> {
+        let mut reader = Reader::new(BufReader::with_capacity(READ_BYTES, &self.records));
+        while let Some((_, record)) = reader.next_record().map_err(changed)? {
+            visit(&record)?;
+        }
+        (&self.records).rewind()
     }
 
     /// The records, as a dump.
@@ -63,8 +72,6 @@ fn print_records(mut reader: Reader<BufReader<File>>, arguments: &DumpArguments)
     if !arguments.keys {
         dump_line::begin(&mut line);
     }
-    let changed =
-        |bad: BadLine| io::Error::other(format!("{RECORDS} changed while it was read: {}", bad.reason));
     while let Some((_, record)) = reader.next_record().map_err(changed)? {
         if has_prefix(&record.key, arguments.prefix.as_deref()) {
             dump_line::push(&record.copied(0, record.written.unwrap_or_default()), arguments.keys, &mut line);
@@ -77,6 +84,10 @@ fn print_records(mut reader: Reader<BufReader<File>>, arguments: &DumpArguments)
         dump_line::end(keys, 0, &mut line);
     }
     out.write_all(&line).and_then(|()| out.flush())
+}
+
+fn changed(bad: BadLine) -> io::Error {
+    io::Error::other(format!("{RECORDS} changed while it was read: {}", bad.reason))
 }
 
 fn printed(result: io::Result<()>) -> Result<(), Failure> {
