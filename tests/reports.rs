@@ -11,6 +11,8 @@ mod ports;
 mod read_only;
 #[path = "reports/snapshots.rs"]
 mod snapshots;
+#[path = "reports/sync.rs"]
+mod sync;
 
 use held_back::HeldBack;
 use rustix::process::{Pid, Signal, kill_process};
