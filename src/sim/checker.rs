@@ -107,6 +107,8 @@ pub struct Findings {
     pub lost_writes: usize,
     /// Keys for which the search for an order gave up.
     pub undecided: usize,
+    /// Snapshots that were completed and checked.
+    pub snapshots: usize,
 }
 
 /// Checks a history. The hosts only add detail to the reports.

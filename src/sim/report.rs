@@ -27,6 +27,7 @@ pub struct Summary {
     staleness: Vec<Duration>,
     lost_writes: usize,
     undecided: usize,
+    snapshots: usize,
     counts: Counts,
     tally: Tally,
     datagrams: u64,
@@ -50,6 +51,7 @@ impl Summary {
         self.staleness.extend_from_slice(&findings.staleness);
         self.lost_writes += findings.lost_writes;
         self.undecided += findings.undecided;
+        self.snapshots += findings.snapshots;
         self.counts.add(&run.counts);
         self.tally.pauses += run.tally.pauses;
         self.tally.crashes += run.tally.crashes;
@@ -86,7 +88,7 @@ impl Summary {
     /// The summary as text.
     #[must_use]
     pub fn text(&self) -> String {
-        let Self { reads, statuses, retries, oversized, .. } = self;
+        let Self { reads, statuses, retries, oversized, snapshots, .. } = self;
         let Counts { sent, duplicated, reordered, corrupted, .. } = self.counts;
         let (lost, cut) = (self.counts.lost(Cause::Chance), self.counts.lost(Cause::Cut));
         let Tally { pauses, crashes, power_cuts, disks_lost, starved, burdened, splits, joins, leaves } =
@@ -101,6 +103,7 @@ impl Summary {
              reads: {reads}\n\
              REMOVE statuses: {statuses}\n\
              retried writes: {retries}\n\
+             snapshots: {snapshots} checked\n\
              {}, {} writes lost with all their copies, {} keys with undecided order\n\
              {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,

@@ -246,6 +246,9 @@ impl Stage {
         let until = from + trouble;
         self.add_clients(until + self.aftermath());
         self.add_reader(until + self.aftermath().min(MENDED_WITHIN));
+        if self.config.data.is_some() {
+            self.world.take_snapshots(until + self.aftermath());
+        }
         if let Some(timeline) = self.timeline.clone() {
             self.violations.extend(timeline.play(&mut self.world, &mut self.tally));
         }
@@ -368,8 +371,10 @@ impl Stage {
                 self.violations.push(Violation { claim: "no healthy member is declared down", story });
             }
         }
+        self.violations.append(&mut self.world.snapshots.violations);
         let world = &self.world;
         let mut findings = checker::check(&world.history, &world.hosts, &self.model());
+        findings.snapshots = world.snapshots.checked;
         // What the simulator saw itself explains more than what clients saw of it.
         self.violations.append(&mut findings.violations);
         findings.violations = self.violations;

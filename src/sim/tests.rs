@@ -81,7 +81,13 @@ fn long_ways_lose_nothing() {
 
 #[test]
 fn what_is_on_disks_outlives_power_cuts() {
-    check(FaultProfile::Power, 16);
+    let power = check(FaultProfile::Power, 16);
+    assert!(!power.text().contains("snapshots: 0 "), "{}", power.text());
+}
+
+#[test]
+fn a_snapshot_that_lacks_buffered_writes_is_found() {
+    check_is_found(Bugs { pins_skip_buffered_entries: true, ..Bugs::default() }, FaultProfile::Power, 20);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod events;
 mod identity;
 mod operator;
 mod partitions;
+mod snapshots;
 
 use super::client::{Client, ClientDatagram};
 use super::fault_log::{Outage, OutageKind, Window};
@@ -22,6 +23,7 @@ use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
 use datagrams::{damaged, joined, note_duplicate};
 use events::{Entry, Event};
+use snapshots::Snapshots;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
@@ -54,6 +56,8 @@ pub struct World {
     pub is_traced: bool,
     /// Datagrams that arrived and their bytes, by kind, while they are counted.
     pub counted: Option<BTreeMap<trace::Kind, (u64, u64)>>,
+    /// The results of [`World::take_snapshots`].
+    pub snapshots: Snapshots,
     events: BinaryHeap<Reverse<Entry>>,
     sequence: u64,
     hash: u64,
@@ -83,6 +87,7 @@ impl World {
             journal: Vec::new(),
             is_traced: false,
             counted: None,
+            snapshots: Snapshots::default(),
             events: BinaryHeap::new(),
             sequence: 0,
             hash: seed,
@@ -322,6 +327,7 @@ impl World {
                 Event::Client { client } => self.poke(client),
                 Event::Question { ask, request } => self.answer_bulk(ask, &request),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
+                Event::Snapshot(taker) => self.step_snapshot(taker),
             }
         }
         self.now = self.now.max(end);

@@ -1,6 +1,7 @@
 //! The queue of events, ordered by time and then by when they were made.
 
 use super::bulk::Ask;
+use super::snapshots::Taker;
 use crate::sim::host::Plane;
 use crate::time::Instant;
 use std::net::SocketAddr;
@@ -29,6 +30,8 @@ pub(super) enum Event {
         ask: Ask,
         response: Option<Vec<u8>>,
     },
+    /// The client that takes snapshots makes its next step.
+    Snapshot(Box<Taker>),
 }
 
 #[derive(Debug)]

@@ -1,0 +1,151 @@
+//! Snapshots at random moments of a run, taken by the client's own [`Snapshot`] through whatever faults occur.
+//!
+//! Invariant: a snapshot that completes holds, for each key, the newest write acknowledged before it began or a later one.
+//! Writes that lost all their copies are exempt, and so are those that only nodes outside the snapshot held.
+
+use super::World;
+use super::events::Event;
+use crate::ids::Version;
+use crate::sim::checker::{self, Violation};
+use crate::sim::history::{Action, Op, OpId, Seen};
+use crate::sim::host::Host;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use violet_client::Key;
+use violet_client::members::snapshot::{Error, Refusal, Snapshot, Step};
+use violet_link::Rng;
+
+/// The longest time between two snapshots, and between pinning and copying.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// As in the client.
+const POLL_EVERY: Duration = Duration::from_millis(5);
+
+/// The snapshots of a run.
+#[derive(Debug, Default)]
+pub struct Snapshots {
+    /// How many were completed and checked.
+    pub checked: usize,
+    /// What the checks found.
+    pub violations: Vec<Violation>,
+}
+
+/// The state of the client that takes them.
+#[derive(Debug)]
+pub(super) struct Taker {
+    rng: Rng,
+    until: Instant,
+    attempt: Option<Attempt>,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    snapshot: Snapshot,
+    is_pinned: bool,
+    /// For each key, the version and the request of the write that the snapshot must cover.
+    required: Vec<(usize, Version, OpId)>,
+}
+
+impl World {
+    /// Takes one snapshot after another until then.
+    pub fn take_snapshots(&mut self, until: Instant) {
+        let taker = Taker { rng: Rng::of_part(self.seed, "snapshots", 0), until, attempt: None };
+        self.push(self.now, Event::Snapshot(Box::new(taker)));
+    }
+
+    pub(super) fn step_snapshot(&mut self, mut taker: Box<Taker>) {
+        let mut pause = taker.rng.time(POLL_EVERY, PAUSE_MAX);
+        if let Some(mut attempt) = taker.attempt.take().or_else(|| self.begin_snapshot(&mut taker.rng)) {
+            let ask = &mut |member, request: &[u8]| ask(&self.hosts, member, request);
+            match (!attempt.is_pinned).then(|| attempt.snapshot.pin(ask)) {
+                Some(Ok(waiting)) => {
+                    attempt.is_pinned = waiting.is_none();
+                    pause = if attempt.is_pinned { pause } else { POLL_EVERY };
+                    taker.attempt = Some(attempt);
+                }
+                Some(Err(_)) => attempt.snapshot.release(ask),
+                None => self.finish_snapshot(&attempt),
+            }
+        }
+        if self.now < taker.until || taker.attempt.is_some() {
+            self.push(self.now + pause, Event::Snapshot(taker));
+        }
+    }
+
+    /// Uses the placement of a random node, if that is running.
+    fn begin_snapshot(&self, rng: &mut Rng) -> Option<Attempt> {
+        let seed = &self.hosts[rng.index(self.hosts.len())];
+        let (view, members) = (seed.process.as_ref()?.node.view(), seed.alive());
+        let is_only_elsewhere = |key: usize, version: Version| {
+            let holds = |host: &&Host| Some(version) <= host.version_of(&self.history.keys[key]);
+            let mut holders = self.hosts.iter().filter(holds).peekable();
+            holders.peek().is_some() && holders.all(|host| !members.contains(&host.address))
+        };
+        let required =
+            self.history.newest_kept().filter(|(key, version, _)| !is_only_elsewhere(*key, *version));
+        let snapshot = Snapshot::new(rng.below(u64::MAX), view.layout(), view.partitions().into(), &members);
+        Some(Attempt { snapshot, is_pinned: false, required: required.collect() })
+    }
+
+    fn finish_snapshot(&mut self, Attempt { snapshot, required, .. }: &Attempt) {
+        let (mut copied, ask) =
+            (BTreeMap::new(), &mut |member, request: &[u8]| ask(&self.hosts, member, request));
+        let result = snapshot.copy(ask, &mut |step| {
+            if let Step::Fetched(record, _) = step {
+                copied.insert(record.key, (record.version, record.value.unwrap_or_default().bytes.to_vec()));
+            }
+            Ok(())
+        });
+        snapshot.release(ask);
+        let story = match result {
+            Ok(()) => {
+                self.snapshots.checked += 1;
+                required.iter().find_map(|required| self.check_copied(*required, &copied))
+            }
+            Err(error @ (Error::Malformed(_) | Error::Refused(_, Refusal::Damaged))) => {
+                Some(error.to_string())
+            }
+            // A member has stopped, restarted or filled its disk.
+            Err(_) => None,
+        };
+        if let Some(story) = story.filter(|_| self.snapshots.violations.is_empty()) {
+            self.snapshots
+                .violations
+                .push(Violation { claim: "a snapshot holds every earlier write", story });
+        }
+    }
+
+    /// Describes what is wrong with a key in a snapshot.
+    fn check_copied(
+        &self,
+        (key, version, id): (usize, Version, OpId),
+        copied: &BTreeMap<Key, (Version, Vec<u8>)>,
+    ) -> Option<String> {
+        let (history, write) = (&self.history, &self.history.ops[id]);
+        let may_follow = |op: &Op| {
+            let deletes =
+                matches!(op.action, Action::Wipe { .. }) || (op.action == Action::Remove && op.key == key);
+            deletes && (!op.is_acknowledged() || write.invoked <= op.window().until)
+        };
+        let problem = match copied.get(&history.keys[key]) {
+            Some((_, bytes)) if matches!(history.writer_of(key, bytes, None), Seen::Invented(_)) => {
+                "an invented value"
+            }
+            _ if write.lost_at.is_some() => return None,
+            Some((copied, _)) if *copied < version => "an older value",
+            Some(_) => return None,
+            None if history.is_removed_after(key, Some(version), Instant::FAR) => return None,
+            None if history.ops.iter().any(may_follow) => return None,
+            None => "no value",
+        };
+        let (name, told) = (checker::name_of(history, key), checker::tell(history, &self.hosts, key, &[id]));
+        Some(format!("the snapshot has {problem} for {name}, written by op {id}\n{told}"))
+    }
+}
+
+/// The client reaches every running node, whatever the links between the nodes.
+fn ask(hosts: &[Host], member: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
+    let response = Host::at(hosts, member).and_then(|node| hosts[node].answer_snapshot(request));
+    response.ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
+}
