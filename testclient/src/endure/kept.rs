@@ -20,8 +20,7 @@ const BACK_WITHIN_MILLIS: usize = 3_000;
 
 /// Directories for all nodes, empty.
 pub(super) fn give_directories(trial: &mut Trial, everyone: &[usize]) -> Result<Vec<PathBuf>, Finding> {
-    let directory = |node: &usize| trial.nodes.directory().join(format!("data-{node}"));
-    let directories: Vec<PathBuf> = everyone.iter().map(directory).collect();
+    let directories: Vec<PathBuf> = everyone.iter().map(|&node| directory_of(trial, node)).collect();
     for (&node, directory) in everyone.iter().zip(&directories) {
         // Of the last run; there may be none.
         let _ = fs::remove_dir_all(directory);
@@ -30,24 +29,33 @@ pub(super) fn give_directories(trial: &mut Trial, everyone: &[usize]) -> Result<
     Ok(directories)
 }
 
+/// A node's data directory.
+pub(super) fn directory_of(trial: &Trial, node: usize) -> PathBuf {
+    trial.nodes.directory().join(format!("data-{node}"))
+}
+
 /// All nodes are killed at the same moment under load, and come back one after the other.
 pub fn restart_full(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     give_directories(trial, &everyone)?;
-    end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_| Ok(()))
+    end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_, _| Ok(()), |_| Ok(()))
 }
 
 /// The same, and each disk loses what was not synced.
 pub fn power_cut(trial: &mut Trial) -> StageResult {
-    cut_power(trial, Some(SAFE_WITHIN))
+    cut_power(trial, Some(SAFE_WITHIN), |_, _| Ok(()))
 }
 
 /// The same with `durability=sync`, so without a grace period.
 pub fn power_cut_sync(trial: &mut Trial) -> StageResult {
-    cut_power(trial, None)
+    cut_power(trial, None, |_, _| Ok(()))
 }
 
-fn cut_power(trial: &mut Trial, grace: Option<Duration>) -> StageResult {
+/// What is done to the filled cluster before the first fault.
+type Prepare = fn(&mut Trial, &[usize]) -> StageResult;
+
+/// Cuts the power of all nodes repeatedly. Writes that were acknowledged within `grace` before a cut may be lost.
+pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Prepare) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let directories = give_directories(trial, &everyone)?;
     let mut machines = Vec::new();
@@ -58,7 +66,7 @@ fn cut_power(trial: &mut Trial, grace: Option<Duration>) -> StageResult {
         machines.push(machine);
     }
     let mut pages = 0;
-    end_all_again_and_again(trial, &everyone, grace, |trial| {
+    end_all_again_and_again(trial, &everyone, grace, prepare, |trial| {
         for (machine, data) in machines.iter().zip(&directories) {
             pages += machine.strike(data, &mut trial.random).map_err(Finding::Undecided)?;
         }
@@ -73,11 +81,13 @@ fn end_all_again_and_again(
     trial: &mut Trial,
     everyone: &[usize],
     grace: Option<Duration>,
+    prepare: Prepare,
     mut strike: impl FnMut(&mut Trial) -> StageResult,
 ) -> StageResult {
     trial.start_cluster(everyone)?;
     trial.fill()?;
     trial.leave_some_unread();
+    prepare(trial, everyone)?;
     std::thread::sleep(grace.unwrap_or_default());
     for round in 1..=trial.rounds_or(10) {
         let when = format!("round {round}");

@@ -20,6 +20,7 @@ mod network;
 mod power_loss;
 mod restarts;
 mod rounds;
+mod sync;
 mod trial;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -125,6 +126,24 @@ const SCENARIOS: &[Scenario] = &[
         settings: &["durability=sync"],
         layout: Layout::Loopback,
         run: kept::power_cut_sync,
+    },
+    Scenario {
+        name: "switch-to-sync",
+        about: "rolling restarts between buffered and sync under load, then power cuts: no data loss",
+        nodes: 4,
+        keys: 2_000,
+        settings: &[],
+        layout: Layout::Loopback,
+        run: sync::switch,
+    },
+    Scenario {
+        name: "slow-disk",
+        about: "with durability=sync, one node's fsyncs take 2 s: reads stay fast and no node is declared down",
+        nodes: 4,
+        keys: 2_000,
+        settings: &["durability=sync"],
+        layout: Layout::Loopback,
+        run: sync::slow_disk,
     },
     Scenario {
         name: "old-copy",

@@ -84,9 +84,16 @@ fn one_by_one(trial: &mut Trial, ways: [(&str, Down); 2]) -> StageResult {
     trial.start_cluster(&everyone)?;
     trial.fill()?;
     trial.leave_some_unread();
-    let traffic = trial.load(&everyone)?;
+    roll(trial, &everyone, &ways)?;
+    trial.final_sweep(&everyone)?;
+    Ok(())
+}
+
+/// One rolling restart under load for each of the ways.
+pub(super) fn roll(trial: &mut Trial, everyone: &[usize], ways: &[(&str, Down)]) -> StageResult {
+    let traffic = trial.load(everyone)?;
     for (name, take_down) in ways {
-        for &node in &everyone {
+        for &node in everyone {
             std::thread::sleep(trial.seconds_or(LOAD_BETWEEN_SECONDS));
             let when = format!("{name} of node {node}");
             let others: Vec<usize> = everyone.iter().copied().filter(|&other| other != node).collect();
@@ -94,20 +101,19 @@ fn one_by_one(trial: &mut Trial, ways: [(&str, Down); 2]) -> StageResult {
             let since = Instant::now();
             take_down(trial, node, &when);
             trial.nodes.start_again(node).map_err(Finding::Undecided)?;
-            trial.await_healed(&when, &everyone);
-            traffic.ask_via(&everyone);
-            trial.sweep(&when, &everyone, since, Tolerance::None)?;
+            trial.await_healed(&when, everyone);
+            traffic.ask_via(everyone);
+            trial.sweep(&when, everyone, since, Tolerance::None)?;
             trial.judge_load(&when);
             trial.check_processes();
         }
     }
     trial.end_load(traffic)?;
-    trial.final_sweep(&everyone)?;
     Ok(())
 }
 
 /// Tells a node to end, so that it may say good-bye, and kills it if it does not.
-fn end(trial: &mut Trial, node: usize, when: &str) {
+pub(super) fn end(trial: &mut Trial, node: usize, when: &str) {
     match trial.nodes.terminate(node) {
         Ok(took) => trial.figure(format!("{when}: ended after"), took.as_secs_f64(), "s"),
         Err(why) => {
