@@ -9,6 +9,7 @@
 mod inventory;
 mod progress;
 mod replay_threads;
+mod zero_ahead;
 
 use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
@@ -34,6 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use violet_cli_support::text::shown;
+use zero_ahead::ZeroAhead;
 
 /// How long entries are batched before a write, normally and under load. Under load they are written while still in
 /// the CPU cache.
@@ -61,6 +63,8 @@ struct Directory {
     inventory: Inventory,
     /// The same slots, for other threads.
     open_slots: Arc<OpenSlots>,
+    /// Set in sync mode.
+    zero_ahead: Option<ZeroAhead>,
     /// The directory and its lock file; each holds a lock while it is open.
     itself: File,
     _lock: File,
@@ -86,6 +90,7 @@ impl Directory {
             files,
             inventory,
             open_slots: OpenSlots::new(path),
+            zero_ahead: None,
             itself,
             _lock: lock,
         })
@@ -113,6 +118,7 @@ impl Directory {
         match task {
             Task::Make { slot } => {
                 self.files.add(self.make(*slot)?);
+                self.zero_ahead.iter_mut().for_each(|zeros| zeros.note_created(*slot));
                 self.inventory.add_slot()
             }
             Task::Write { slot, at, bytes } => {
@@ -122,6 +128,9 @@ impl Directory {
                     let filled = preallocate(file);
                     self.inventory.note_resized(*slot, file.metadata()?.len());
                     filled?;
+                }
+                if let Some(zeros) = &mut self.zero_ahead {
+                    zeros.prepare(file, *slot, *at..at + bytes.len())?;
                 }
                 file.write_all_at(bytes, *at as u64)
             }
@@ -301,6 +310,7 @@ impl Disk {
         let mut directory = Directory::open(path)?;
         let fail = |error| DataError::io(path, error);
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
+        directory.zero_ahead = log.is_sync().then(ZeroAhead::default);
         let threads = ReplayThreads::start(super::cores());
         let mut lines = ProgressLines::new(clock.now());
         let on_window = &mut |progress| {

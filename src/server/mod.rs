@@ -226,6 +226,7 @@ impl Server {
                 node: Arc::clone(&node),
                 directory: config.data.clone(),
                 open_slots,
+                disk: storage.disk.clone(),
             }),
             identity: identity(config, &boot),
             clock,

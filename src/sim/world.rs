@@ -11,6 +11,7 @@ mod identity;
 mod loading;
 mod operator;
 mod partitions;
+mod snapshots;
 
 use super::client::{Client, ClientDatagram};
 use super::fault_log::{Outage, OutageKind, Window};
@@ -24,6 +25,7 @@ use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
 use datagrams::{damaged, joined, note_duplicate};
 use events::{Entry, Event};
+use snapshots::Snapshots;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
@@ -56,6 +58,8 @@ pub struct World {
     pub is_traced: bool,
     /// Datagrams that arrived and their bytes, by kind, while they are counted.
     pub counted: Option<BTreeMap<trace::Kind, (u64, u64)>>,
+    /// The results of [`World::take_snapshots`].
+    pub snapshots: Snapshots,
     events: BinaryHeap<Reverse<Entry>>,
     sequence: u64,
     hash: u64,
@@ -85,6 +89,7 @@ impl World {
             journal: Vec::new(),
             is_traced: false,
             counted: None,
+            snapshots: Snapshots::default(),
             events: BinaryHeap::new(),
             sequence: 0,
             hash: seed,
@@ -330,6 +335,7 @@ impl World {
                 Event::ColdRead(read) => self.continue_cold_read(read),
                 Event::Question { ask, request } => self.answer_bulk(ask, &request),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
+                Event::Snapshot(taker) => self.step_snapshot(taker),
             }
         }
         self.now = self.now.max(end);

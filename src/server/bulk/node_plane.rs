@@ -4,36 +4,36 @@ use super::BulkPlane;
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
+use crate::node::room::Filesystem;
 use crate::server::readers::OpenSlots;
+use crossbeam_utils::sync::Unparker;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use violet_client::members::room::Demand;
 
 /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
 const DELAYS_MAX: usize = 200;
-/// In sync mode, a client's request fails if the log is not fsynced within about two seconds.
-const FSYNC_POLLS_MAX: usize = 2_000;
-const FSYNC_POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// A node and its data directory, if it has one.
 pub(in crate::server) struct NodePlane {
     pub(in crate::server) node: Arc<Node>,
     pub(in crate::server) directory: Option<PathBuf>,
     pub(in crate::server) open_slots: Option<Arc<OpenSlots>>,
+    /// Wakes the disk thread for a group commit.
+    pub(in crate::server) disk: Unparker,
 }
 
 impl NodePlane {
-    /// In sync mode, waits until the current end of the log is fsynced. Returns `false` on timeout.
-    fn await_fsync(&self) -> bool {
-        let Some(queue) = self.node.replica().commit_queue() else { return true };
-        let end = queue.end();
-        for _ in (0..FSYNC_POLLS_MAX).take_while(|_| !queue.is_durable(end)) {
-            std::thread::sleep(FSYNC_POLL_EVERY);
-        }
-        queue.is_durable(end)
+    /// `None` without a data directory, or if the filesystem reports no size.
+    fn filesystem(&self) -> Option<Filesystem> {
+        let directory = self.directory.as_ref()?;
+        let space = rustix::fs::statvfs(directory).ok().filter(|space| 0 < space.f_blocks)?;
+        let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
+        Some(Filesystem { device: directory.metadata().ok()?.dev(), free_bytes })
     }
 }
 
@@ -43,6 +43,10 @@ impl BulkPlane for NodePlane {
     }
 
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        if let Some(demand) = Demand::decode(request) {
+            self.node.room_for(&demand, self.filesystem()).encode(response);
+            return true;
+        }
         for _ in (0..DELAYS_MAX).take_while(|_| self.node.should_delay_bulk(request)) {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -57,9 +61,17 @@ impl BulkPlane for NodePlane {
         let mut read_value = |slot, at, bytes: &mut [u8]| {
             self.open_slots.as_ref().ok_or(io::ErrorKind::NotFound)?.read(slot, at, bytes)
         };
-        let is_answered = self.node.answer_snapshot(request, &mut read, response)
-            || self.node.answer_bulk(from, request, &mut read_value, response);
+        self.node.answer_snapshot(request, &mut read, response)
+            || self.node.answer_bulk(from, request, &mut read_value, response)
+    }
+
+    fn begin_commit(&self, from: MemberId) -> Option<u64> {
         // A member logs what it copies itself. A client must not see an import or a record that a power cut could undo.
-        is_answered && (from != MemberId::PROGRAM || self.await_fsync())
+        let queue = self.node.replica().commit_queue().filter(|_| from == MemberId::PROGRAM)?;
+        Some(queue.end()).filter(|end| !queue.is_durable(*end)).inspect(|_| self.disk.unpark())
+    }
+
+    fn is_durable(&self, offset: u64) -> bool {
+        self.node.replica().commit_queue().is_none_or(|queue| queue.is_durable(offset))
     }
 }

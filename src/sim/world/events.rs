@@ -2,6 +2,7 @@
 
 use super::bulk::Ask;
 use super::cold_reads::Read;
+use super::snapshots::Taker;
 use crate::sim::host::Plane;
 use crate::time::Instant;
 use std::net::SocketAddr;
@@ -37,6 +38,8 @@ pub(super) enum Event {
         ask: Ask,
         response: Option<Vec<u8>>,
     },
+    /// The client that takes snapshots makes its next step.
+    Snapshot(Box<Taker>),
 }
 
 #[derive(Debug)]

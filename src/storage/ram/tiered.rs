@@ -15,6 +15,7 @@ use crate::storage::{
 };
 use std::sync::Arc;
 use violet_client::Key;
+use violet_client::wire::KEY_BYTES_MAX;
 
 /// Hot values keep one part in this many of the memory, however much hints and the reply cache want.
 const CACHE_SHARE_MIN: usize = 16;
@@ -43,6 +44,19 @@ impl Tiered {
     #[must_use]
     pub fn live_log_bytes(&self) -> usize {
         self.totals.used()[1]
+    }
+
+    /// The memory and the log bytes that new keys can still take.
+    #[must_use]
+    pub fn free_bytes(&self) -> [usize; 2] {
+        let (used, limits) = (self.totals.used(), self.totals.limits(self.ram.pool.room_bytes(), false));
+        [0, 1].map(|at| limits[at].saturating_sub(used[at]))
+    }
+
+    /// About how much of that memory a new record with this length of key plus value takes.
+    #[must_use]
+    pub fn memory_cost(&self, payload_bytes: usize) -> usize {
+        self.ram.record_cost(payload_bytes.min(KEY_BYTES_MAX + ColdValue::BYTES))
     }
 
     /// The memory for records.
@@ -222,6 +236,10 @@ impl Engine for Tiered {
 
     fn scan_page(&self, partition: u16, scan: Scan, visit: Visitor<'_>) -> Option<Cursor> {
         self.ram.scan_page(partition, scan, visit)
+    }
+
+    fn record_cost(&self, payload_bytes: usize) -> usize {
+        self.ram.record_cost(payload_bytes)
     }
 
     fn purged_until(&self) -> u64 {
