@@ -30,11 +30,13 @@ const OPEN_MAX: usize = 256;
 /// Replies that a reader sends at once, so that the first ones do not wait for the last read.
 const REPLIES_PER_FLUSH: usize = 8;
 
+type OpenSlot = (u32, Arc<File>);
+
 /// A direct-mapped cache of read-only slot files, shared by all threads that read values.
 #[derive(Debug)]
 pub(super) struct OpenSlots {
     directory: PathBuf,
-    open: Vec<Mutex<Option<(u32, Arc<File>)>>>,
+    open: Vec<Mutex<Option<OpenSlot>>>,
 }
 
 impl OpenSlots {
