@@ -33,7 +33,7 @@ pub trait Slots {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message documents its variant")]
 pub enum ReplayError {
-    #[error("the data needs more memory than memory-mib allows")]
+    #[error("the data needs more memory than memory-mib allows; with values=disk only the keys must fit")]
     MemoryLimit,
     #[error("the operating system could not allocate memory for the data")]
     Allocation,

@@ -20,6 +20,7 @@ mod pinned;
 mod pins;
 mod salvage;
 mod space;
+mod superseded;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use salvage::{Salvaged, salvage};
 pub use space::Space;
+pub use superseded::Superseded;
 pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
 pub use writer::{Outcome, Task, Times, Writer};
 

@@ -10,7 +10,7 @@ use super::persisted_state::PersistedState;
 use crate::config::{Config, Durability, Values};
 use crate::log::{
     Damage, Entry, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress, SEGMENT_BYTES,
-    SegmentBytes, Slots, Task, Times, Writer, load_windows,
+    SegmentBytes, Slots, Superseded, Task, Times, Writer, load_windows,
 };
 use crate::outbox::Outbox;
 use crate::replica::restore::Restorer;
@@ -61,6 +61,8 @@ pub struct Start<'a> {
     pub flush_after: Duration,
     /// The threads that replay the log.
     pub executor: &'a dyn Executor,
+    /// Records that replay skips.
+    pub superseded: &'a Superseded,
     /// Called after each window of the replay.
     pub on_progress: &'a mut dyn FnMut(ReplayProgress),
 }
@@ -87,6 +89,9 @@ struct Recovery<'a> {
     requests: ReplayedRequests,
     persisted: PersistedState,
     restorer: Restorer<'a>,
+    superseded: &'a Superseded,
+    /// The number of entries so far.
+    entries: usize,
     on_progress: &'a mut dyn FnMut(ReplayProgress),
 }
 
@@ -104,7 +109,8 @@ impl Replay for Recovery<'_> {
             Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } => {}
         }
         self.persisted.learn(entry);
-        self.restorer.add(entry, bytes)
+        self.entries += 1;
+        !self.superseded.contains(self.entries - 1) && self.restorer.add(entry, bytes)
     }
 
     fn apply(&mut self, segment: &SegmentBytes, progress: ReplayProgress) -> Result<(), ReplayError> {
@@ -123,13 +129,20 @@ impl DiskPlane {
         node: Arc<Node>,
         log: Arc<Log>,
         slots: &mut dyn Slots,
-        Start { id, now, flush_after, executor, on_progress }: Start<'_>,
+        Start { id, now, flush_after, executor, superseded, on_progress }: Start<'_>,
     ) -> Result<Self, Damage> {
         let window = node.roles.shared.settings.reply_window();
         let requests = ReplayedRequests::new(node.roles.shared.reply_cache());
         let view = node.view();
         let restorer = Restorer::new(&node.replica, &view, &log, executor);
-        let mut recovery = Recovery { requests, persisted: PersistedState::default(), restorer, on_progress };
+        let mut recovery = Recovery {
+            requests,
+            persisted: PersistedState::default(),
+            restorer,
+            superseded,
+            entries: 0,
+            on_progress,
+        };
         let loaded = load_windows(slots, &log, &mut recovery)?;
         let Recovery { requests, mut persisted, restorer, .. } = recovery;
         restorer.finish();
@@ -303,6 +316,7 @@ impl DiskPlane {
 
 #[cfg(test)]
 mod tests {
+    mod modes;
     mod replay;
 
     use super::*;
@@ -321,7 +335,16 @@ mod tests {
     }
 
     fn start_with(config: &Config, disk: &mut Disk, now: Instant) -> Result<(Arc<Node>, DiskPlane), Damage> {
-        let log = Arc::new(Log::new(1 << 20, config.partitions_log2));
+        start_skipping(config, disk, now, &Superseded::default())
+    }
+
+    fn start_skipping(
+        config: &Config,
+        disk: &mut Disk,
+        now: Instant,
+        superseded: &Superseded,
+    ) -> Result<(Arc<Node>, DiskPlane), Damage> {
+        let log = Arc::new(new_log(config, 1 << 20));
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
@@ -340,6 +363,7 @@ mod tests {
             now,
             flush_after: Duration::from_millis(1),
             executor: &Inline(3),
+            superseded,
             on_progress: &mut drop,
         };
         let plane = DiskPlane::open(Arc::clone(&node), log, disk, start)?;

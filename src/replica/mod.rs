@@ -192,7 +192,6 @@ impl Replica {
         let start = value.len();
         let meta = match self.engine.read(partition, key, value) {
             Ok(Some(meta)) if meta.is_set() => meta,
-            Err(_) if inject!(self, cold_values_are_missing) => return Ok(None),
             other => return other,
         };
         let set = value.split_off(start);

@@ -18,7 +18,7 @@ use super::job::Runner;
 use super::logging::stderr;
 use super::readers::OpenSlots;
 use super::spawn;
-use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Task, Times, Writer, slot_name};
+use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Superseded, Task, Times, Writer, slot_name};
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Restored, Start};
 use crate::time::{Duration, Instant};
@@ -303,7 +303,7 @@ impl Disk {
         path: &Path,
         node: &Arc<Node>,
         log: &Arc<Log>,
-        (seed, flush_after): (u64, Duration),
+        (seed, flush_after, superseded): (u64, Duration, &Superseded),
         clock: Clock,
         on_progress: &dyn Fn(),
     ) -> Result<(Self, Restored), DataError> {
@@ -317,8 +317,14 @@ impl Disk {
             lines.line(clock.now(), progress).into_iter().for_each(stderr::write);
             on_progress();
         };
-        let begin =
-            Start { id: seed, now: clock.now(), flush_after, executor: &threads, on_progress: on_window };
+        let begin = Start {
+            id: seed,
+            now: clock.now(),
+            flush_after,
+            executor: &threads,
+            superseded,
+            on_progress: on_window,
+        };
         let slots = &mut ReportingSlots { slots: &mut directory.files, on_read: on_progress };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), slots, begin);
         drop(threads);

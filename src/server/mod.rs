@@ -27,6 +27,7 @@ pub mod huge_pages;
 mod job;
 mod job_size;
 mod listener;
+mod loading;
 pub mod logging;
 mod moved;
 mod names;
@@ -47,12 +48,11 @@ pub use clock::Clock;
 pub use sockets::{Granted, OpenError};
 
 use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, Switch};
+use crate::control::Planes;
 use crate::control::claim::Refusal;
-use crate::control::{Control, Planes};
 use crate::ids::MemberId;
-use crate::log::{Damage, ReplayError};
 use crate::metrics::Metrics;
-use crate::node::disk::{Restored, new_log};
+use crate::node::disk::Restored;
 use crate::node::memory;
 use crate::node::{Boot, Node};
 use crate::outbox::{Lane, Outbox};
@@ -68,6 +68,7 @@ use floods::Floods;
 use heartbeat::HeartbeatSender;
 use job::{DataPlane, Job, JobInlet, Runner, Shared};
 use listener::{Intended, Listener, ReceiveLane};
+use loading::{Loaded, load_to_fit};
 use logging::stderr;
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
@@ -344,55 +345,6 @@ impl Server {
 fn warn(text: &str) {
     stderr::write(format!("violet: warning: {}\n", violet_cli_support::text::shown(text)));
     stderr::finish();
-}
-
-/// A node with its data.
-struct Loaded {
-    planes: Planes,
-    metrics: Arc<Metrics>,
-    disk: Option<(Disk, Restored)>,
-}
-
-/// Builds the node and replays its log. If the data needs the memory that is reserved for threads, it lowers their settings.
-fn load_to_fit(
-    config: &mut Config,
-    boot: &mut Boot,
-    clock: Clock,
-    on_progress: impl Fn(),
-) -> Result<Loaded, data::DataError> {
-    let reserved_mib = memory::reserved_bytes(config).div_ceil(1 << 20);
-    match load(config, boot, clock, &on_progress) {
-        Err(data::DataError::Damaged {
-            source: Damage::Refused { source: ReplayError::MemoryLimit, .. },
-            ..
-        }) if 0 < reserved_mib => {}
-        result => return result,
-    }
-    let wanted_workers = config.workers;
-    *config = memory::without_reservation(config);
-    boot.log = boot.log.take().map(|log| Arc::new(new_log(config, log.limit_bytes())));
-    let loaded = load(config, boot, clock, &on_progress)?;
-    warn(&format!(
-        "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
-         and at most the default batch sizes; raise memory-mib by {} or delete keys, then restart it",
-        reserved_mib + reserved_mib.div_ceil(4) + 2
-    ));
-    Ok(loaded)
-}
-
-fn load(
-    config: &Config,
-    boot: &Boot,
-    clock: Clock,
-    on_progress: &dyn Fn(),
-) -> Result<Loaded, data::DataError> {
-    let metrics = Arc::new(Metrics::default());
-    let planes = Control::start(config, boot, Arc::clone(&metrics));
-    let flush_after = Duration::from_millis(config.flush_ms);
-    let start =
-        |(path, log)| Disk::start(path, &planes.node, log, (boot.seed, flush_after), clock, on_progress);
-    let disk = config.data.as_deref().zip(boot.log.as_ref()).map(start).transpose()?;
-    Ok(Loaded { planes, metrics, disk })
 }
 
 /// How a thread that runs the core reaches the threads that do its disk I/O.

@@ -159,3 +159,26 @@ impl Reader {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_that_share_a_descriptor_are_read_from_their_own_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let (slots, other) = (OpenSlots::new(directory.path()), OPEN_MAX as u32);
+        let path = |slot| directory.path().join(slot_name(slot));
+        let read = |slot| {
+            let mut byte = [0];
+            slots.read(slot, 0, &mut byte).ok().map(|()| byte[0])
+        };
+        std::fs::write(path(0), [1]).and_then(|()| std::fs::write(path(other), [2])).unwrap();
+        assert_eq!([0, other, 0].map(read), [Some(1), Some(2), Some(1)]);
+        std::fs::remove_file(path(0)).unwrap();
+        slots.close(0);
+        assert_eq!(read(0), None);
+        std::fs::write(path(0), [3]).unwrap();
+        assert_eq!(read(0), Some(3));
+    }
+}

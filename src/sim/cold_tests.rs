@@ -10,10 +10,13 @@ use crate::config::{Config, Values};
 use crate::log::SEGMENT_BYTES;
 use crate::metrics::Metric;
 use crate::node::Node;
+use crate::replica::cold::UNREADABLE_MAX;
+use crate::requests::shared::cold::{LONG_WAITERS_MAX, WAITERS_MAX};
 use crate::time::Duration;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use violet_client::{Format, Key, RetryPolicy, Status};
+use violet_client::wire::{self, Context};
+use violet_client::{Format, Key, MessageId, Operation, Request, RetryPolicy, Status, Value};
 
 const CLIENTS: usize = 20;
 const VALUE_BYTES: usize = 9_000;
@@ -151,7 +154,7 @@ fn churn(bugs: Bugs) -> Vec<(usize, Seen)> {
         cluster.remove(round * 20..round * 20 + 50);
         cluster.rest(1);
     }
-    assert!(cluster.log_bytes() < 32 << 20, "{}", cluster.log_bytes());
+    assert!(cluster.log_bytes() < 32 << 20 || bugs.compaction_copies_dead_entries, "{}", cluster.log_bytes());
     let mut wrong = cluster.wrong_keys();
     cluster.restart();
     wrong.extend(cluster.wrong_keys());
@@ -217,6 +220,23 @@ fn a_damaged_value_is_read_from_another_replica_and_repaired() {
 }
 
 #[test]
+fn more_damaged_values_than_one_tick_requests_are_all_repaired() {
+    let (mut cluster, keys) = (Cluster::start(2, 0, Bugs::default()), 0..UNREADABLE_MAX + 50);
+    cluster.put(keys.clone());
+    cluster.empty_caches();
+    assert!(keys.clone().all(|number| cluster.world.hosts[0].damage_value(&key(number))));
+    // One read starts compaction, which finds the rest of that segment.
+    for _ in 0..2 {
+        assert_eq!(cluster.wrong_keys(), []);
+        cluster.rest(3);
+    }
+    cluster.empty_caches();
+    assert!(
+        keys.map(key).all(|key| cluster.world.hosts[0].record(&key) == cluster.world.hosts[1].record(&key))
+    );
+}
+
+#[test]
 fn the_only_copy_of_a_damaged_value_is_an_error_until_it_is_overwritten() {
     let run = |bugs| {
         let mut cluster = damage(1, bugs);
@@ -265,8 +285,8 @@ fn values_stay_in_memory_until_a_slow_disk_has_them() {
     let failed_reads = |bugs| {
         let mut cluster = Cluster::start(1, 0, bugs);
         cluster.world.hosts[0].slow_disk_down(Duration::from_secs(20));
-        cluster.put(0..20);
-        for _ in 0..10 {
+        for round in 0..40 {
+            cluster.put(round..round + 1);
             cluster.empty_caches();
             let _ = cluster.wrong_keys();
         }
@@ -296,26 +316,25 @@ fn a_handoff_copies_cold_values_without_caching_them() {
 
 #[test]
 fn reads_beyond_the_limit_of_waiters_are_shed_and_slow_ones_dropped() {
-    let mut cluster = Cluster::start(1, 0, Bugs::default());
-    cluster.put(0..1);
-    cluster.empty_caches();
-    cluster.world.hosts[0].read_faults.slowness = Duration::from_secs(100_000);
-    let waiters = crate::requests::shared::cold::WAITERS_MAX;
-    for number in 0..waiters + 5 {
-        let (id, mut bytes) =
-            (violet_client::MessageId((number as u128 | 1 << 127).to_be_bytes()), Vec::new());
-        let request = violet_client::Request {
-            format: Format::Raw,
-            id,
-            operation: violet_client::Operation::Get { key: key(0) },
-        };
-        violet_client::wire::encode_request(&request, &mut bytes);
-        cluster.world.send_by_hand(0, 7_000, 0, bytes);
-        cluster.world.run_for(Duration::from_micros(100));
+    let (context, value) = (Context::parse(b"").unwrap(), Value { bytes: &[7; 300], version: 0 });
+    let long = Operation::PutWithContext { key: key(0), context, value };
+    for (operation, limit) in [(Operation::Get { key: key(0) }, WAITERS_MAX), (long, LONG_WAITERS_MAX)] {
+        let mut cluster = Cluster::start(1, 0, Bugs::default());
+        cluster.put(0..1);
+        cluster.empty_caches();
+        cluster.world.hosts[0].read_faults.slowness = Duration::from_secs(1_000_000);
+        for number in 0..limit + 5 {
+            let (id, mut bytes) = (MessageId((number as u128 | 1 << 127).to_be_bytes()), Vec::new());
+            wire::encode_request(&Request { format: Format::Protobuf, id, operation }, &mut bytes);
+            cluster.world.send_by_hand(0, 7_000, 0, bytes);
+            cluster.world.run_for(Duration::from_micros(100));
+        }
+        cluster.rest(2);
+        let totals =
+            [Metric::ShedColdReads, Metric::DroppedColdReads].map(|it| cluster.node(0).metrics().total(it));
+        assert_eq!(totals, [5, limit as u64]);
+        assert!(
+            cluster.world.reports().iter().all(|(_, report)| report.adds_up() && report.in_progress == 0)
+        );
     }
-    cluster.rest(2);
-    let totals =
-        [Metric::ShedColdReads, Metric::DroppedColdReads].map(|it| cluster.node(0).metrics().total(it));
-    assert_eq!(totals, [5, waiters as u64]);
-    assert!(cluster.world.reports().iter().all(|(_, report)| report.adds_up() && report.in_progress == 0));
 }

@@ -40,8 +40,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory"
-          description: "PUTs are refused at the limit. Add nodes or raise memory-mib."
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its capacity"
+          description: "PUTs are refused at the limit. Add nodes, or raise memory-mib or disk-mib."
       - alert: VioletDiskNearlyFull
         expr: violet_disk_free_bytes / violet_disk_size_bytes < 0.1 or violet_disk_full == 1
         for: 5m

@@ -301,6 +301,10 @@ impl FrontEnd {
     #[inline]
     fn serve_if_here(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, partition: u16, key: &Key) -> bool {
         self.answer_if_here(turn, &arrival.client, partition, key).unwrap_or_else(|cold| {
+            if inject!(self.shared.replica, cold_values_are_missing) {
+                self.reply_missing(turn, &arrival.client);
+                return true;
+            }
             let parked = self.shared.park_request(turn, arrival, key, cold);
             if parked == Err(NotParked::Full) {
                 self.shared.shed_cold_read(turn, &arrival.client);

@@ -21,7 +21,8 @@ use violet_client::Key;
 pub const WAITERS_MAX: usize = 2_048;
 /// A request or frame longer than this may wait only while fewer than [`LONG_WAITERS_MAX`] operations do.
 const SHORT_BYTES_MAX: usize = 256;
-const LONG_WAITERS_MAX: usize = 16;
+/// Bounds the memory of waiters with values.
+pub const LONG_WAITERS_MAX: usize = 16;
 /// The timeout after which a waiter is dropped. Its sender retries.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
 

@@ -6,6 +6,7 @@ use super::{CLIENT_KEY, Host, Plan, Process, State};
 use crate::control::claim::{Claim, Refusal};
 use crate::control::{Control, Planes};
 use crate::ids::OwnAddress;
+use crate::log::Superseded;
 use crate::metrics::Metrics;
 use crate::node::Boot;
 use crate::node::disk::{Start, new_log};
@@ -88,6 +89,7 @@ impl Host {
                 now: boot.now,
                 flush_after,
                 executor: &keeper::EXECUTOR,
+                superseded: &Superseded::default(),
                 on_progress: &mut drop,
             };
             keeper = Keeper::start(&node, log, &mut self.disk, begin, Thread::new(now));

@@ -7,6 +7,7 @@ mod paging;
 mod replay;
 mod sets;
 mod threads;
+mod tiered;
 mod tombstones;
 
 use super::shard::{SWEEP_MAX, TOMBSTONE_NANOS_MIN};

@@ -10,15 +10,18 @@ use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
 use crate::storage::{
-    Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Usage,
-    Visitor, Written,
+    Budget, Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan,
+    Usage, Visitor, Written,
 };
+use parking_lot::Mutex;
 use std::sync::Arc;
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
 
 /// Hot values keep one part in this many of the memory, however much hints and the reply cache want.
 const CACHE_SHARE_MIN: usize = 16;
+/// The time constant with which the charge for outgrown indexes decays: five seconds.
+const GROWTH_SWEEPS: usize = 50;
 /// With few records, the capacity is estimated as if this many bytes of large values were stored too.
 const PRIOR_BYTES: usize = 64 << 10;
 /// The memory and the disk space that those values would take.
@@ -29,6 +32,25 @@ const PRIOR_USED_BYTES: [usize; 2] = [PRIOR_BYTES / 128, PRIOR_BYTES];
 pub struct Tiered {
     ram: Ram,
     totals: Arc<Totals>,
+    /// A leaf lock.
+    growth: Mutex<IndexGrowth>,
+}
+
+/// The allocator keeps the memory of outgrown indexes for a while, so recent growth is charged twice.
+#[derive(Debug, Default)]
+struct IndexGrowth {
+    index_bytes: Option<usize>,
+    charged_bytes: usize,
+}
+
+impl IndexGrowth {
+    fn update(&mut self, index_bytes: usize, budget: &Budget) {
+        let grown = index_bytes.saturating_sub(self.index_bytes.replace(index_bytes).unwrap_or(index_bytes));
+        let decayed = self.charged_bytes.div_ceil(GROWTH_SWEEPS);
+        budget.charge(grown);
+        budget.give(decayed);
+        self.charged_bytes = self.charged_bytes + grown - decayed;
+    }
 }
 
 impl Tiered {
@@ -37,7 +59,7 @@ impl Tiered {
     pub fn new(ram: Ram, space: Space) -> Self {
         let totals = Arc::new(Totals::new(Arc::clone(&ram.pool), space));
         ram.shards.iter().for_each(|shard| shard.lock().enable_tier(Arc::clone(&totals)));
-        Self { ram, totals }
+        Self { ram, totals, growth: Mutex::default() }
     }
 
     /// The length of the log entries of all records.
@@ -114,6 +136,7 @@ impl Tiered {
     fn yield_memory(&self) {
         let (pool, usage) = (&self.ram.pool, self.ram.usage());
         let index_bytes = usage.held_bytes.saturating_sub(pool.held_bytes());
+        self.growth.lock().update(index_bytes, pool.budget());
         let cached_bytes = usage.resident_bytes.saturating_sub(index_bytes + self.totals.used()[0]);
         let spare_bytes = cached_bytes.saturating_sub(pool.capacity_bytes() / CACHE_SHARE_MIN);
         let wanted_bytes = Some(pool.wanted_back_bytes()).filter(|bytes| *bytes <= spare_bytes);
