@@ -186,16 +186,20 @@ impl Run<'_> {
     }
 
     fn delete_most(&mut self) -> StageResult {
-        let half = self.largest_directory() / 2;
+        // A log keeps a minimum length and spare slots, which are about half of this small `disk-mib`.
+        let target = self.largest_directory() / 3 * 2;
         let removed = self.trial.judge.readable().filter(|number| number % KEPT_ONE_IN != 0);
         self.trial.settle_all(&self.living, OperationKind::Remove, removed)?;
         let since = Instant::now();
-        while half < self.largest_directory() && since.elapsed() < SHRINK_MAX {
+        while target < self.largest_directory() && since.elapsed() < SHRINK_MAX {
             thread::sleep(POLL);
         }
-        let has_shrunk = self.largest_directory() <= half;
+        let has_shrunk = self.largest_directory() <= target;
         self.trial.claim(has_shrunk, || {
-            format!("a data directory did not halve within {} s of the deletes", SHRINK_MAX.as_secs())
+            format!(
+                "a data directory did not shrink by a third within {} s of the deletes",
+                SHRINK_MAX.as_secs()
+            )
         });
         self.check_size("after the deletes");
         Ok(())
