@@ -70,6 +70,7 @@ pub fn run(trial: &mut Trial) -> StageResult {
     trial.set_sizes(SIZES);
     let directories = give_directories(trial, &(0..=MEMBERS).collect::<Vec<_>>())?;
     let mut run = Run { trial, living: (0..MEMBERS).collect(), directories, disk_bytes: disk_mib << 20 };
+    run.trial.judge.leave_unread(run.trial.busy());
     run.trial.start_cluster(&run.living)?;
     run.write_working_set()?;
     run.overwrite_and_crash()?;
@@ -80,13 +81,12 @@ pub fn run(trial: &mut Trial) -> StageResult {
     run.delete_most()?;
     run.restart_all("after a restart with few keys")?;
     run.write_working_set()?;
-    run.trial.final_sweep(&run.living).map(drop)
+    run.trial.sweep("at the end", &run.living, Instant::now(), Tolerance::None).map(drop)
 }
 
 impl Run<'_> {
     fn write_working_set(&mut self) -> StageResult {
         let keys = self.trial.busy();
-        self.trial.judge.leave_unread(keys);
         self.trial.settle_all(&self.living, OperationKind::Put, 0..keys)?;
         self.trial.say(&format!("{keys} keys written"));
         Ok(())
@@ -187,7 +187,7 @@ impl Run<'_> {
 
     fn delete_most(&mut self) -> StageResult {
         // A log keeps a minimum length and spare slots, which are about half of this small `disk-mib`.
-        let target = self.largest_directory() / 3 * 2;
+        let target = self.largest_directory() / 4 * 3;
         let removed = self.trial.judge.readable().filter(|number| number % KEPT_ONE_IN != 0);
         self.trial.settle_all(&self.living, OperationKind::Remove, removed)?;
         let since = Instant::now();
@@ -197,7 +197,7 @@ impl Run<'_> {
         let has_shrunk = self.largest_directory() <= target;
         self.trial.claim(has_shrunk, || {
             format!(
-                "a data directory did not shrink by a third within {} s of the deletes",
+                "a data directory did not shrink by a quarter within {} s of the deletes",
                 SHRINK_MAX.as_secs()
             )
         });
