@@ -70,6 +70,7 @@ pub fn run(trial: &mut Trial) -> StageResult {
     trial.set_sizes(SIZES);
     let directories = give_directories(trial, &(0..=MEMBERS).collect::<Vec<_>>())?;
     let mut run = Run { trial, living: (0..MEMBERS).collect(), directories, disk_bytes: disk_mib << 20 };
+    run.trial.judge.leave_unread(run.trial.busy());
     run.trial.start_cluster(&run.living)?;
     run.write_working_set()?;
     run.overwrite_and_crash()?;
@@ -80,13 +81,12 @@ pub fn run(trial: &mut Trial) -> StageResult {
     run.delete_most()?;
     run.restart_all("after a restart with few keys")?;
     run.write_working_set()?;
-    run.trial.final_sweep(&run.living).map(drop)
+    run.trial.sweep("at the end", &run.living, Instant::now(), Tolerance::None).map(drop)
 }
 
 impl Run<'_> {
     fn write_working_set(&mut self) -> StageResult {
         let keys = self.trial.busy();
-        self.trial.judge.leave_unread(keys);
         self.trial.settle_all(&self.living, OperationKind::Put, 0..keys)?;
         self.trial.say(&format!("{keys} keys written"));
         Ok(())
@@ -186,16 +186,20 @@ impl Run<'_> {
     }
 
     fn delete_most(&mut self) -> StageResult {
-        let half = self.largest_directory() / 2;
+        // A log keeps a minimum length and spare slots, which are about half of this small `disk-mib`.
+        let target = self.largest_directory() / 4 * 3;
         let removed = self.trial.judge.readable().filter(|number| number % KEPT_ONE_IN != 0);
         self.trial.settle_all(&self.living, OperationKind::Remove, removed)?;
         let since = Instant::now();
-        while half < self.largest_directory() && since.elapsed() < SHRINK_MAX {
+        while target < self.largest_directory() && since.elapsed() < SHRINK_MAX {
             thread::sleep(POLL);
         }
-        let has_shrunk = self.largest_directory() <= half;
+        let has_shrunk = self.largest_directory() <= target;
         self.trial.claim(has_shrunk, || {
-            format!("a data directory did not halve within {} s of the deletes", SHRINK_MAX.as_secs())
+            format!(
+                "a data directory did not shrink by a quarter within {} s of the deletes",
+                SHRINK_MAX.as_secs()
+            )
         });
         self.check_size("after the deletes");
         Ok(())
