@@ -25,6 +25,8 @@ mod statistics;
 mod sweep;
 mod timeouts;
 
+pub use cold_reads::COLD_READS_MAX;
+
 use crate::clock::HybridClock;
 use crate::cluster::layout::Layout;
 use crate::cluster::link::Link;

@@ -13,7 +13,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("events", &[]),
     ("ids", &[]),
     ("metrics", &[]),
-    ("outbox", &["events", "ids", "metrics", "time"]),
+    ("outbox", &["events", "ids", "metrics", "storage", "time"]),
     ("peer", &["ids", "time"]),
     ("inject", &[]),
     ("time", &[]),

@@ -4,9 +4,8 @@
 //! `values=disk`. Replay that skips these records needs only the memory of the last state.
 
 use super::{Damage, Entry, Log, ReplayError, Slots, load};
-use crate::cluster::placement::key_hash;
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The memory per key during the search, about.
 const KEY_BYTES: usize = 48;
@@ -25,7 +24,7 @@ impl Superseded {
     pub fn find(slots: &mut dyn Slots, memory_bytes: usize) -> Result<Self, Damage> {
         // Ordered by the placement hash, so that a partition is a range. The second hash rules out collisions.
         let mut last: BTreeMap<(u64, u64), usize> = BTreeMap::new();
-        let hashes = |key: &[u8]| (key_hash(key), xxh3_64_with_seed(key, 1));
+        let hashes = |key: &[u8]| (xxh3_64(key), xxh3_64_with_seed(key, 1));
         let (mut found, mut numbers) = (Self::default(), 0..);
         load(slots, &Log::new(0, 0), &mut |entries| {
             for (entry, number) in entries.iter().zip(&mut numbers) {

@@ -11,10 +11,12 @@ use crate::metrics::Metric;
 use crate::outbox::{ColdRead, Outbox};
 use crate::peer::Message;
 use crate::requests::Roles;
-use crate::requests::shared::cold::Waiter;
+use crate::requests::shared::cold::{WAITERS_MAX, Waiter};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 
+/// The reads that a driver should queue: one for every waiter, and as many that nobody waits for.
+pub const COLD_READS_MAX: usize = 2 * WAITERS_MAX;
 /// The shortest interval between two warnings about unreadable values.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 

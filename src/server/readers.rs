@@ -8,9 +8,8 @@ use super::job::{Runner, Shared};
 use super::spawn;
 use crate::log::slot_name;
 use crate::metrics::Metric;
-use crate::node::Node;
+use crate::node::{COLD_READS_MAX, Node};
 use crate::outbox::ColdRead;
-use crate::requests::shared::cold::WAITERS_MAX;
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
@@ -84,9 +83,8 @@ impl OpenSlots {
 /// The queue of reads; `None` ends one reader.
 pub(super) type ReadQueue = Sender<Option<ColdRead>>;
 
-/// A queue with room for every waiter, and as many reads that nobody waits for.
 pub(super) fn queue() -> (ReadQueue, Receiver<Option<ColdRead>>) {
-    crossbeam_channel::bounded(2 * WAITERS_MAX)
+    crossbeam_channel::bounded(COLD_READS_MAX)
 }
 
 /// The running threads.
