@@ -41,7 +41,9 @@ pub use writer::{Outcome, Task, Times, Writer};
 
 use crate::ids::RequestKey;
 use buffer::{Batch, Buffer};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use sync::SyncState;
 use violet_client::Key;
 
@@ -53,9 +55,6 @@ const COMMIT_QUEUE_SHARE: usize = 4;
 
 /// The log was read.
 const IS_READ: u64 = u64::MAX;
-
-/// Stands for no slot.
-const NO_SLOT: u32 = u32::MAX;
 
 /// Which writes wait because compaction needs the remaining disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +87,8 @@ pub struct Log {
     pressure: AtomicU8,
     /// Set for `values=disk`.
     space: Option<Space>,
-    /// The last slot from which a value could not be read, until compaction has freed it.
-    damaged_slot: AtomicU32,
+    /// Slots from which a value could not be read, until compaction has freed them. A leaf lock.
+    damaged_slots: Mutex<BTreeSet<u32>>,
     /// Compaction is under way and will free slots.
     is_compacting: AtomicBool,
     /// The disk has no space even for writes into existing slots.
@@ -134,7 +133,7 @@ impl Log {
             is_full: AtomicBool::new(false),
             pressure: AtomicU8::new(Pressure::None as u8),
             space: None,
-            damaged_slot: AtomicU32::new(NO_SLOT),
+            damaged_slots: Mutex::default(),
             is_compacting: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
@@ -164,16 +163,7 @@ impl Log {
 
     /// Has compaction free a slot from which a value could not be read, because replay would refuse it.
     pub fn note_damaged_slot(&self, slot: u32) {
-        self.damaged_slot.store(slot, Ordering::Relaxed);
-    }
-
-    fn damaged_slot(&self) -> Option<u32> {
-        Some(self.damaged_slot.load(Ordering::Relaxed)).filter(|slot| *slot != NO_SLOT)
-    }
-
-    fn forget_damaged_slot(&self, slot: u32) {
-        // Another slot may have been reported meanwhile.
-        let _ = self.damaged_slot.compare_exchange(slot, NO_SLOT, Ordering::Relaxed, Ordering::Relaxed);
+        self.damaged_slots.lock().insert(slot);
     }
 
     /// See [`Log::in_sync_mode`].

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use violet_client::Key;
 
-/// Unreadable values that are remembered until the next tick requests their repair. Older ones are found again later.
-pub const UNREADABLE_MAX: usize = 256;
+/// Unreadable values whose repair the next tick requests; compaction finds the others. The responses must fit a receive buffer.
+pub const UNREADABLE_MAX: usize = 32;
 /// Attempts to read a value that compaction moves or a client overwrites meanwhile.
 const ATTEMPTS_MAX: usize = 4;
 
@@ -65,6 +65,12 @@ impl Replica {
     #[must_use]
     pub fn is_unreadable(&self, cold: &ColdValue) -> bool {
         self.unreadable.lock().iter().any(|(_, failed)| failed == cold)
+    }
+
+    /// Whether further failures would soon displace those that await the next tick.
+    #[must_use]
+    pub fn has_many_unreadable(&self) -> bool {
+        UNREADABLE_MAX / 2 <= self.unreadable.lock().len()
     }
 
     /// The keys whose read has failed since the last call. Their next read tries the disk again.

@@ -221,19 +221,17 @@ fn a_damaged_value_is_read_from_another_replica_and_repaired() {
 
 #[test]
 fn more_damaged_values_than_one_tick_requests_are_all_repaired() {
-    let (mut cluster, keys) = (Cluster::start(2, 0, Bugs::default()), 0..UNREADABLE_MAX + 50);
+    let (mut cluster, keys) = (Cluster::start(2, 0, Bugs::default()), 0..8 * UNREADABLE_MAX);
     cluster.put(keys.clone());
     cluster.empty_caches();
     assert!(keys.clone().all(|number| cluster.world.hosts[0].damage_value(&key(number))));
-    // One read starts compaction, which finds the rest of that segment.
-    for _ in 0..2 {
-        assert_eq!(cluster.wrong_keys(), []);
-        cluster.rest(3);
-    }
+    assert_eq!(cluster.wrong_keys(), []);
+    // Compaction finds the values whose repair was not requested.
+    cluster.rest(15);
     cluster.empty_caches();
-    assert!(
-        keys.map(key).all(|key| cluster.world.hosts[0].record(&key) == cluster.world.hosts[1].record(&key))
-    );
+    let hosts = &cluster.world.hosts;
+    let differs = |number: &usize| hosts[0].record(&key(*number)) != hosts[1].record(&key(*number));
+    assert_eq!(Vec::from_iter(keys.filter(differs)), [0; 0]);
 }
 
 #[test]

@@ -28,6 +28,7 @@ impl Writer {
 
     /// No live record has its last entry in the oldest segment any more.
     pub fn release_segment(&mut self, log: &Log) {
+        log.damaged_slots.lock().remove(&self.segments[0]);
         let first = self.first + 1;
         self.release = Some((first, log.end()));
         while self.epochs.get(1).is_some_and(|next| next.segment < first) {
@@ -37,9 +38,7 @@ impl Writer {
 
     /// Plans the work of an idle writer: a new segment in a better slot, or a slot more or less.
     pub(super) fn adjust_slots(&mut self, now: Instant, log: &Log, space: &Space) {
-        if let Some(slot) = log.damaged_slot().filter(|slot| !self.segments.contains(slot)) {
-            log.forget_damaged_slot(slot);
-        }
+        log.damaged_slots.lock().retain(|slot| self.segments.contains(slot));
         let (last, spares) = (self.made.saturating_sub(1), space.spare_slots(self.segments.len()));
         let is_above_limit = space.slots_max().is_some_and(|slots| slots < self.made as usize);
         let must_vacate = self.must_vacate(log);
@@ -109,7 +108,7 @@ impl Writer {
         let needed = self.segments.len().max(self.bytes_max(&space) / SEGMENT_BYTES);
         let kept = needed + needed / 4 + 2 * space.spare_slots(needed);
         let allowed = space.slots_max().filter(|slots| self.segments.len() + self.withheld.len() < *slots);
-        let (kept, damaged) = (kept.min(allowed.unwrap_or(kept)), log.damaged_slot());
-        move |slot| kept <= *slot as usize || Some(*slot) == damaged
+        let (kept, damaged) = (kept.min(allowed.unwrap_or(kept)), log.damaged_slots.lock().clone());
+        move |slot| kept <= *slot as usize || damaged.contains(slot)
     }
 }

@@ -21,6 +21,8 @@ const STEP_BYTES: usize = 256 << 10;
 const PACE: usize = 2;
 /// Index pages that one step of a rescue visits, at most.
 const RESCUE_PAGES_PER_STEP: usize = 32;
+/// The pause in which the node requests the repair of the unreadable values found so far.
+const REPAIR_PAUSE: Duration = Duration::from_millis(50);
 /// The pause before unreadable values are tried again.
 const RESCUE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
@@ -155,6 +157,10 @@ impl Parts<'_> {
     fn rescue(&self, now: Instant, slot: u32, mut rescue: Rescue, read: ReadSlot<'_>) -> Stage {
         let (mut cold_values, mut bytes, start) = (Vec::new(), Vec::new(), self.log.end());
         for _ in (0..RESCUE_PAGES_PER_STEP).take_while(|_| self.log.end() < start + STEP_BYTES as u64) {
+            if self.replica.has_many_unreadable() {
+                rescue.not_before = now + REPAIR_PAUSE;
+                break;
+            }
             let partition = rescue.next.0;
             let next = self.tiered.rescue(rescue.next, (slot, !rescue.is_repeated), &mut cold_values);
             for (key, cold) in cold_values.drain(..) {
