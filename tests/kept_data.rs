@@ -6,6 +6,8 @@ mod identity;
 mod ports;
 #[path = "kept_data/slow_replay.rs"]
 mod slow_replay;
+#[path = "kept_data/values_on_disk.rs"]
+mod values_on_disk;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -43,7 +45,11 @@ fn serve(data: &Path, address: SocketAddr) -> Command {
 }
 
 fn start(data: &Path, address: SocketAddr) -> Node {
-    let mut process = serve(data, address).spawn().expect("the binary runs");
+    start_command(serve(data, address))
+}
+
+fn start_command(mut command: Command) -> Node {
+    let mut process = command.spawn().expect("the binary runs");
     let mut lines = BufReader::new(process.stdout.take().expect("piped")).lines();
     let mut line = || lines.next().and_then(Result::ok).unwrap_or_default();
     let restored = line();
@@ -57,7 +63,11 @@ fn start(data: &Path, address: SocketAddr) -> Node {
 
 /// The one line of a node that does not start.
 fn refusal(data: &Path, address: SocketAddr) -> String {
-    let output = serve(data, address).output().expect("the binary runs");
+    refusal_of(serve(data, address))
+}
+
+fn refusal_of(mut command: Command) -> String {
+    let output = command.output().expect("the binary runs");
     let errors = String::from_utf8(output.stderr).expect("text");
     assert_eq!((output.status.code(), errors.lines().count()), (Some(2), 1), "{errors}");
     errors.trim_end().to_owned()

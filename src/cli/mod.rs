@@ -3,6 +3,7 @@
 #[macro_use]
 pub mod print;
 
+pub mod allocator;
 pub mod failure;
 pub mod home;
 pub mod log_command;

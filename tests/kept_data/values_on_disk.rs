@@ -1,0 +1,95 @@
+//! `values=disk` on a real process: more data than memory, both modes on one directory, damage, and refused settings.
+
+use super::*;
+use std::os::unix::fs::FileExt;
+
+const KEYS: usize = 3_000;
+const ON_DISK: [&str; 4] = ["--values", "disk", "--memory-mib", "32"];
+
+fn serve_with(data: Option<&Path>, address: SocketAddr, settings: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
+    command.args(["serve", "--listen", &address.to_string()]).args(settings);
+    command.args(data.iter().flat_map(|data| ["--data".as_ref(), data.as_os_str()]));
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn value(number: usize) -> Vec<u8> {
+    format!("<{number}>").into_bytes().into_iter().cycle().take(10_000).collect()
+}
+
+fn slots(data: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = std::fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
+    let slots = paths.filter(|path| path.extension().is_some());
+    slots.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+}
+
+/// The node has written everything when it has ended.
+fn stop(mut node: Node) {
+    assert!(Command::new("kill").arg(node.process.id().to_string()).status().unwrap().success());
+    assert!(node.process.wait().unwrap().success());
+}
+
+#[test]
+fn data_larger_than_memory_opens_in_the_modes_that_it_fits() {
+    let (root, address) = (tempfile::tempdir().unwrap(), free_address());
+    let (data, mut client) = (Some(root.path()), client(address));
+    let has = |client: &mut Client, keys| (0..keys).all(|at| get(client, &at.to_string()) == Some(value(at)));
+    let node = start_command(serve_with(data, address, &ON_DISK));
+    (0..KEYS).for_each(|number| _ = client.put(number.to_string().as_bytes(), &value(number)).unwrap());
+    assert!(has(&mut client, KEYS));
+    stop(node);
+
+    let before = slots(root.path());
+    let too_small =
+        [(&ON_DISK[2..], "memory-mib"), (&[&ON_DISK[..], &["--disk-mib", "80"]].concat(), "disk-mib")];
+    for (settings, limit) in too_small {
+        assert!(refusal_of(serve_with(data, address, settings)).contains(&format!("than {limit} allows")));
+    }
+    assert!(before == slots(root.path()));
+
+    let node = start_command(serve_with(data, address, &["--memory-mib", "80"]));
+    assert!(has(&mut client, KEYS));
+    (100..KEYS).for_each(|number| _ = client.remove(number.to_string().as_bytes()).unwrap());
+    stop(node);
+    let node = start_command(serve_with(data, address, &ON_DISK[2..]));
+    assert!(has(&mut client, 100) && get(&mut client, "100").is_none());
+    stop(node);
+
+    let _node = start_command(serve_with(data, address, &ON_DISK));
+    for (path, bytes) in slots(root.path()) {
+        if let Some(at) = bytes.windows(6).position(|window| window == b"<7><7>") {
+            std::fs::OpenOptions::new()
+                .write(true)
+                .open(path)
+                .unwrap()
+                .write_all_at(b"!", at as u64)
+                .unwrap();
+        }
+    }
+    let key = Key::parse(b"7").unwrap();
+    assert_eq!(client.ask(address, Operation::Get { key }).unwrap().status, Status::InternalFailure);
+    client.put(b"7", &value(7)).unwrap();
+    assert!(has(&mut client, 100));
+}
+
+#[test]
+fn storage_settings_that_do_not_fit_together_are_refused() {
+    let root = tempfile::tempdir().unwrap();
+    let data = root.path().join("data");
+    let cases: [(Option<&Path>, &[&str], &str); 4] = [
+        (None, &["--values", "disk"], "values: disk needs a data directory"),
+        (None, &["--durability", "sync"], "durability: sync needs a data directory"),
+        (Some(&data), &["--disk-mib", "500"], "disk-mib: applies only to values=disk"),
+        (
+            Some(&data),
+            &["--values", "disk", "--disk-mib", "87"],
+            "disk-mib: compaction needs at least 88 MiB",
+        ),
+    ];
+    for (data, settings, message) in cases {
+        let refusal = refusal_of(serve_with(data, free_address(), settings));
+        assert!(refusal.contains(message), "{refusal}");
+    }
+    assert!(!data.exists());
+}
