@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cli::failure::Failure;
 use cli::notify::{self, Phase, Startup};
 use cli::settings::{self, TEXT_BYTES_MAX};
-use cli::{allocator, home, log_command, print_command, recorded, resolve};
+use cli::{home, log_command, print_command, recorded, resolve};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal;
@@ -174,7 +174,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     };
     progress.enter(Phase::Loading);
     let members = boot.members.clone();
-    let server = allocator::purging_at_once(|| Server::start(&config, clock, boot))?;
+    let server = Server::start(&config, clock, boot)?;
     if let Some(admin) = &admin {
         admin.set_legacy_metrics(config.legacy_metrics == violet::config::Switch::On);
         admin.serve(server.node());

@@ -159,7 +159,8 @@ pub struct Node {
     hint_keep: Duration,
     ticked_at: AtomicU64,
     swept_at: AtomicU64,
-    unreadable_warned_at: AtomicU64,
+    /// A leaf lock.
+    warned_keys: Mutex<cold_reads::WarnedKeys>,
     /// The highest recent queueing delay of a datagram, and when it occurred.
     lateness: AtomicU64,
     late_at: AtomicU64,
@@ -294,7 +295,7 @@ impl Node {
             hint_keep,
             ticked_at: AtomicU64::new(0),
             swept_at: AtomicU64::new(boot.now.as_nanos()),
-            unreadable_warned_at: AtomicU64::new(0),
+            warned_keys: Mutex::default(),
             lateness: AtomicU64::new(0),
             late_at: AtomicU64::new(0),
             horizon: AtomicU64::new(0),

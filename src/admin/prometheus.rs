@@ -102,6 +102,8 @@ impl Page<'_> {
         self.gauge("disk_unsafe_bytes", help, log.unsynced_bytes);
         self.gauge("disk_full", "1 while the disk is too full for the log to grow.", log.is_full.into());
         self.gauge("disk_read_only", "1 while the log cannot be written at all.", log.is_read_only.into());
+        let help = "Log files with known damage that compaction has not freed yet. The node cannot restart until this is 0.";
+        self.gauge("disk_damaged_slots", help, log.damaged_slots as u64);
     }
 
     fn requests(&mut self, metrics: &Metrics) {

@@ -3,7 +3,6 @@
 #[macro_use]
 pub mod print;
 
-pub mod allocator;
 pub mod failure;
 pub mod home;
 pub mod log_command;

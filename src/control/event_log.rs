@@ -113,6 +113,7 @@ pub(super) struct EventLog {
     is_ejected: bool,
     is_short: bool,
     is_disk_full: bool,
+    is_log_damaged: bool,
     /// Per warning: when it was last logged, and the counter's value then.
     logged: BTreeMap<&'static str, (Instant, u64)>,
 }
@@ -248,11 +249,23 @@ impl Control {
         change(&mut event_log.is_isolated, states.condition().is_isolated(), "cut-off", isolated);
         let ejected = ["out of service: peers report this node as slow", "back in service"];
         change(&mut event_log.is_ejected, states.condition().is_ejected(), "late", ejected);
-        let memory = ["memory is nearly full: new keys may be refused", "memory is available again"];
+        let memory = match replica.tiered() {
+            None => ["memory is nearly full: new keys may be refused", "memory is available again"],
+            Some(_) => [
+                "memory-mib or disk-mib is nearly reached: new keys may be refused",
+                "capacity is available again",
+            ],
+        };
         change(&mut event_log.is_short, replica.is_short(), "memory", memory);
         let is_disk_full = replica.log_state().is_some_and(|log| log.is_full);
         let disk = ["the disk is full: new keys are refused", "disk space is available again"];
         change(&mut event_log.is_disk_full, is_disk_full, "disk", disk);
+        let is_damaged = replica.log_state().is_some_and(|log| 0 < log.damaged_slots);
+        let damage = [
+            "the log is damaged; do not restart this node until compaction has freed the damaged files",
+            "the known damage is gone from the log; the node can restart",
+        ];
+        change(&mut event_log.is_log_damaged, is_damaged, "damaged", damage);
         let total = |metrics: &[Metric]| metrics.iter().map(|one| self.node.metrics().total(*one)).sum();
         let mut remind = |name: &'static str, metrics: &[Metric], text: &dyn Fn(u64) -> String| {
             let total: u64 = total(metrics);

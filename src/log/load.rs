@@ -59,7 +59,7 @@ pub enum Damage {
     Lost { slot: u32, at: usize },
     #[error("{}: {source}", slot_name(*.slot))]
     Undecodable { slot: u32, source: Unreadable },
-    #[error("{}: {source}", slot_name(*.slot))]
+    #[error("{source}")]
     Refused { slot: u32, source: ReplayError },
 }
 

@@ -114,6 +114,8 @@ pub struct LogState {
     pub is_read_only: bool,
     /// The data directory or a slot was deleted, replaced or renamed.
     pub is_detached: bool,
+    /// With `values=disk`, the slots with known damage that compaction has not freed yet. Replay would refuse them.
+    pub damaged_slots: usize,
 }
 
 impl Log {
@@ -161,9 +163,11 @@ impl Log {
         self.space
     }
 
-    /// Has compaction free a slot from which a value could not be read, because replay would refuse it.
+    /// With `values=disk`, has compaction free a slot that could not be read, because replay would refuse it.
     pub fn note_damaged_slot(&self, slot: u32) {
-        self.damaged_slots.lock().insert(slot);
+        if self.space.is_some() {
+            self.damaged_slots.lock().insert(slot);
+        }
     }
 
     /// See [`Log::in_sync_mode`].
@@ -353,6 +357,7 @@ impl Log {
             is_full: self.is_full(),
             is_read_only: self.is_read_only(),
             is_detached: self.is_detached.load(Ordering::Relaxed),
+            damaged_slots: self.damaged_slots.lock().len(),
         }
     }
 

@@ -502,6 +502,7 @@ impl Writer {
     fn note_durable(&mut self, log: &Log) {
         self.unsynced_since = None;
         self.free.append(&mut self.leaving);
+        self.forget_freed_damage(log);
         self.said.durable = position(self.newest(), self.at);
         log.note_durable(self.written);
     }

@@ -22,6 +22,8 @@ pub struct Shortfall {
     live_bytes: u64,
     needed_bytes: u64,
     usable_bytes: u64,
+    /// This node has `values=disk`, so the member probably has too.
+    has_values_on_disk: bool,
 }
 
 impl fmt::Display for Shortfall {
@@ -30,8 +32,9 @@ impl fmt::Display for Shortfall {
             .map(|bytes| bytes as f64 / f64::from(1 << 20));
         write!(
             f,
-            "{} would need {needed:.1} MiB (now {live:.1} MiB) and has {usable:.1} MiB usable; add nodes, delete keys or raise memory-mib",
-            self.address
+            "{} would need {needed:.1} MiB (now {live:.1} MiB) and has {usable:.1} MiB usable; add nodes, delete keys or raise memory-mib{}",
+            self.address,
+            if self.has_values_on_disk { " or disk-mib" } else { "" }
         )
     }
 }
@@ -56,6 +59,7 @@ impl Node {
         let shortfall = worst_member(&view, &plan, &reports, &self.partition_bytes(&view, &reports));
         *self.last_plan.lock() = Some(plan);
         shortfall
+            .map(|shortfall| Shortfall { has_values_on_disk: self.replica.tiered().is_some(), ..shortfall })
     }
 
     /// Checks whether the other members could take over this node's data, and remembers the result for metrics.
@@ -130,6 +134,7 @@ fn worst_member(
             live_bytes,
             needed_bytes,
             usable_bytes,
+            has_values_on_disk: false,
         })
     };
     (0..)

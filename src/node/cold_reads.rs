@@ -13,12 +13,31 @@ use crate::peer::Message;
 use crate::requests::Roles;
 use crate::requests::shared::cold::{WAITERS_MAX, Waiter};
 use crate::time::{Duration, Instant};
-use std::sync::atomic::Ordering;
+use violet_client::Key;
 
 /// The reads that a driver should queue: one for every waiter, and as many that nobody waits for.
 pub const COLD_READS_MAX: usize = 2 * WAITERS_MAX;
-/// The shortest interval between two warnings about unreadable values.
-const WARN_EVERY: Duration = Duration::from_secs(10);
+/// In each such interval, at most [`WARNED_KEYS_MAX`] unreadable keys are logged, each once.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARNED_KEYS_MAX: usize = 64;
+
+/// The unreadable keys that were logged in the current interval.
+#[derive(Debug, Default)]
+pub(super) struct WarnedKeys {
+    since: Instant,
+    keys: Vec<Key>,
+}
+
+impl WarnedKeys {
+    fn admits(&mut self, now: Instant, key: &Key) -> bool {
+        if WARN_EVERY <= now.since(self.since) {
+            *self = Self { since: now, keys: Vec::new() };
+        }
+        let is_new = self.keys.len() < WARNED_KEYS_MAX && !self.keys.contains(key);
+        self.keys.extend(is_new.then_some(key));
+        is_new
+    }
+}
 
 impl Node {
     /// Takes the result of a read that an outbox has asked for, which is `None` after an I/O error, and continues the
@@ -88,16 +107,30 @@ impl Node {
                 self.answer_peer(turn, replica, &Message::ReadRepair { key: *key, to: self.me });
             }
         }
-        let warned_at = Instant::from_nanos(self.unreadable_warned_at.load(Ordering::Relaxed));
-        if let Some((key, cold)) = unreadable.front().filter(|_| WARN_EVERY <= turn.now.since(warned_at)) {
-            self.unreadable_warned_at.store(turn.now.as_nanos(), Ordering::Relaxed);
-            let key: String = key.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        for (key, cold) in unreadable.iter().filter(|(key, _)| self.warned_keys.lock().admits(turn.now, key))
+        {
+            let hex: String = key.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
             let text = format!(
-                "the value of key {key} (hex) cannot be read from {}; check the disk. Other replicas are asked for it. \
-                 If none has it, overwrite or delete the key",
+                "cannot read the value of \"{}\" (--key-hex {hex}) from {}; check the disk. Other replicas are asked for \
+                 it. If none has it, overwrite or delete the key",
+                key.as_bytes().escape_ascii(),
                 slot_name(cold.entry.slot)
             );
             turn.outbox.say(Level::Warn, "unreadable", text);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_unreadable_key_is_logged_once_per_interval_up_to_a_limit() {
+        let (mut warned, keys) =
+            (WarnedKeys::default(), (0..=u8::MAX).map(|byte| Key::parse(&[byte / 2]).unwrap()));
+        let mut logged = |now| keys.clone().filter(|key| warned.admits(now, key)).count();
+        let times = [Instant::ZERO, Instant::ZERO + WARN_EVERY / 2, Instant::ZERO + WARN_EVERY];
+        assert_eq!(times.map(&mut logged), [WARNED_KEYS_MAX, 0, WARNED_KEYS_MAX]);
     }
 }

@@ -33,6 +33,11 @@ impl Node {
     ) -> Result<(), Refusal> {
         let log = self.replica.log().ok_or(Refusal::NoLog)?;
         let held = || log.pinned(pin)?.ok_or(Refusal::UnknownPin);
+        let mut last_slot = None;
+        let read = &mut |slot, at, bytes: &mut [u8]| {
+            last_slot = Some(slot);
+            read(slot, at, bytes)
+        };
         let served = match action {
             Action::Pin => {
                 if !self.may_share(MemberId::PROGRAM) {
@@ -50,7 +55,11 @@ impl Node {
             Action::List(from) => list(&*held()?, from, read, out),
             Action::Fetch(locators) => self.fetch(&*held()?, &locators, read, out),
         };
-        served.ok_or_else(|| why_unreadable(log, pin))
+        let served = served.ok_or_else(|| why_unreadable(log, pin));
+        if let (Err(Refusal::Damaged), Some(slot)) = (served, last_slot) {
+            log.note_damaged_slot(slot);
+        }
+        served
     }
 
     fn pin_status(&self, pinned: Option<&PinnedLog>) -> PinStatus {

@@ -149,6 +149,12 @@ impl Node {
         Some(reason.to_owned())
     }
 
+    /// Whether three quarters of the budget are allocated.
+    #[must_use]
+    pub fn is_near_memory_limit(&self) -> bool {
+        self.budget.limit_bytes() / 4 * 3 <= self.budget.used_bytes()
+    }
+
     /// Memory in use by records, hints and the reply cache.
     pub(super) fn used_bytes(&self, usage: &Usage) -> usize {
         (self.budget.used_bytes() + usage.resident_bytes).saturating_sub(usage.held_bytes)

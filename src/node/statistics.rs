@@ -115,6 +115,7 @@ impl Node {
                 "full": log.is_full,
                 "read_only": log.is_read_only,
                 "detached": log.is_detached,
+                "damaged_slots": log.damaged_slots,
                 "waits_for_members": self.waits(),
             })),
         });

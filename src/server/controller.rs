@@ -253,6 +253,7 @@ impl Controller {
         if self.tick_moment() <= now {
             self.ticked_at = now;
             self.control.tick(now, &mut self.runner.outbox);
+            super::allocator::purge_at_once(self.node.is_near_memory_limit());
         }
         self.runner.log_events(&*self.node);
         if self.exits_after_leave {

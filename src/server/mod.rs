@@ -13,6 +13,7 @@
 //! imports this module.
 
 mod alarm;
+mod allocator;
 mod batch;
 mod bulk;
 mod cgroup;
@@ -161,6 +162,8 @@ impl Server {
     /// # Errors
     /// [`StartError`], most often because the port is taken.
     pub fn start(config: &Config, clock: Clock, mut boot: Boot) -> Result<Self, StartError> {
+        // Until the controller's first tick.
+        allocator::purge_at_once(true);
         let workers =
             if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
         memory::check(&Config { workers, ..config.clone() })

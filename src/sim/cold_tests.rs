@@ -4,7 +4,7 @@ use super::client::{Client, ClientProfile, key_of};
 use super::history::{Action, OpId, Seen};
 use super::host::{Plan, ReadFaults};
 use super::network::quiet;
-use super::world::World;
+use super::world::{BEGIN, World};
 use super::{Bugs, convergence};
 use crate::config::{Config, Values};
 use crate::log::SEGMENT_BYTES;
@@ -232,6 +232,25 @@ fn more_damaged_values_than_one_tick_requests_are_all_repaired() {
     let hosts = &cluster.world.hosts;
     let differs = |number: &usize| hosts[0].record(&key(*number)) != hosts[1].record(&key(*number));
     assert_eq!(Vec::from_iter(keys.filter(differs)), [0; 0]);
+}
+
+#[test]
+fn all_damaged_slots_are_freed_and_the_node_says_when() {
+    let mut cluster = damage(1, Bugs::default());
+    assert!(cluster.world.hosts[0].damage_value(&key(150)));
+    cluster.ask(150..151, |_| Action::Get);
+    cluster.ask(7..8, |_| Action::Get);
+    cluster.rest(1);
+    let damaged_slots =
+        |cluster: &Cluster| cluster.node(0).replica().log_state().map(|log| log.damaged_slots);
+    assert_eq!(damaged_slots(&cluster), Some(2));
+    cluster.put(7..151);
+    while damaged_slots(&cluster) != Some(0) {
+        assert!(cluster.world.now < BEGIN + Duration::from_secs(30));
+        cluster.world.run_for(Duration::from_millis(1));
+    }
+    // The simulator refuses a damaged log.
+    cluster.world.cut_power(&[0]);
 }
 
 #[test]

@@ -138,9 +138,12 @@ impl fmt::Display for Refusal {
             Self::TooManyPins => "too many snapshots are in progress",
             Self::UnknownPin => "it has restarted, or this client was silent for too long",
             Self::DiskFull => {
-                "its disk is full and it had to reuse the pinned log; free space, or use 'dump'"
+                "its disk is full and it had to reuse the pinned log; free space or raise disk-mib, or use 'dump'"
             }
-            Self::Damaged => "its log is unreadable or damaged; stop the node and check it with 'violet log'",
+            Self::Damaged => {
+                "its log is unreadable or damaged, so it would not restart; save the data with 'dump' before you stop it. \
+                 With values=disk it repairs itself: retry when it logs that the damage is gone"
+            }
         })
     }
 }

@@ -50,6 +50,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
           description: "New keys are refused once the disk is full. Free some space."
+      - alert: VioletLogDamaged
+        expr: violet_disk_damaged_slots > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log of {{ $labels.instance }} is damaged"
+          description: "Do not restart the node until compaction has freed the damaged files. Check its log for unreadable keys."
       - alert: VioletRequestsShed
         expr: sum by (job, instance) (rate(violet_requests_shed_total[5m])) > 1
         for: 5m

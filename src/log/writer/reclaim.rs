@@ -28,7 +28,6 @@ impl Writer {
 
     /// No live record has its last entry in the oldest segment any more.
     pub fn release_segment(&mut self, log: &Log) {
-        log.damaged_slots.lock().remove(&self.segments[0]);
         let first = self.first + 1;
         self.release = Some((first, log.end()));
         while self.epochs.get(1).is_some_and(|next| next.segment < first) {
@@ -36,9 +35,13 @@ impl Writer {
         }
     }
 
+    /// After an fsync, forgets the damage in slots that replay no longer reads.
+    pub(super) fn forget_freed_damage(&self, log: &Log) {
+        log.damaged_slots.lock().retain(|slot| self.segments.contains(slot));
+    }
+
     /// Plans the work of an idle writer: a new segment in a better slot, or a slot more or less.
     pub(super) fn adjust_slots(&mut self, now: Instant, log: &Log, space: &Space) {
-        log.damaged_slots.lock().retain(|slot| self.segments.contains(slot));
         let (last, spares) = (self.made.saturating_sub(1), space.spare_slots(self.segments.len()));
         let is_above_limit = space.slots_max().is_some_and(|slots| slots < self.made as usize);
         let must_vacate = self.must_vacate(log);

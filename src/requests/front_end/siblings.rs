@@ -109,6 +109,9 @@ impl FrontEnd {
                 }
                 Err(Ok(())) => return,
                 Err(Err(NotParked::Full)) => return self.shared.shed_cold_read(turn, &arrival.client),
+                Err(Err(NotParked::Unreadable)) if siblings_read.read.asked.len() == 1 => {
+                    return self.shared.answer_status(turn, &arrival.client, Status::InternalFailure);
+                }
                 // This node stays "unknown".
                 Err(Err(NotParked::Unreadable)) => {}
             }

@@ -140,7 +140,9 @@ fn shortfall(rooms: &Rooms) -> Option<String> {
     };
     rooms.iter().find_map(|(node, room)| {
         if let Some(lack) = lacks(room.capacity, "capacity for records") {
-            return Some(format!("{node} would need {lack}. Add nodes, or raise their capacity"));
+            return Some(format!(
+                "{node} would need {lack}. Add nodes, or raise their memory-mib or disk-mib"
+            ));
         }
         let sharing =
             rooms.iter().filter(|(other, its)| other.ip() == node.ip() && its.device == room.device);
