@@ -193,9 +193,9 @@ impl Log {
         self.sync.as_ref().map_or(0, |sync| sync.offset_of(key))
     }
 
-    /// Takes back the buffer of a completed write.
+    /// Takes back the buffer of a written batch. It keeps as many as client writes can fill.
     pub fn recycle(&self, bytes: Vec<u8>) {
-        self.buffer.recycle(bytes, self.buffer_bytes_max);
+        self.buffer.recycle(bytes, self.buffer_bytes_max / 2);
     }
 
     /// Most memory for what waits for the disk.

@@ -270,8 +270,10 @@ impl DiskPlane {
         match outcome {
             Outcome::Done => {
                 self.place(&task);
+                // Other writes did not take their buffer from the log.
+                let has_entries = self.writer.running_entry_bytes().is_some_and(|bytes| 0 < bytes);
                 self.writer.on_done(now, &self.log, outcome);
-                if let Task::Write { bytes, .. } = task {
+                if let (Task::Write { bytes, .. }, true) = (task, has_entries) {
                     self.log.recycle(bytes);
                 }
             }
