@@ -11,6 +11,11 @@ use crate::time::Instant;
 /// Garbage below one part in this many of the live data is not worth a pass, even on a full disk.
 const GARBAGE_SHARE: usize = 256;
 
+/// The slots beyond a log's needs that are kept, so that a varying load does not create and delete them all the time.
+fn slack(segments: usize) -> usize {
+    2 + segments / 4
+}
+
 impl Writer {
     /// The oldest segment, if it should be compacted. Append its live records again, then call
     /// [`Writer::release_segment`].
@@ -47,7 +52,9 @@ impl Writer {
         let must_vacate = self.must_vacate(log);
         if self.segments.back().is_some_and(&must_vacate) && !self.free.iter().all(&must_vacate) {
             self.turn(now);
-        } else if self.free.contains(&last) && (is_above_limit || 2 * spares < self.free.len()) {
+        } else if self.free.contains(&last)
+            && (is_above_limit || spares + slack(self.segments.len()) < self.free.len())
+        {
             self.free.retain(|slot| *slot != last);
             self.made = last;
             self.tasks.push_back((Task::Remove { slot: last }, Then::Nothing));
@@ -109,7 +116,7 @@ impl Writer {
     fn must_vacate(&self, log: &Log) -> impl Fn(&u32) -> bool + use<> {
         let space = self.space.expect("only called with values on disk");
         let needed = self.segments.len().max(self.bytes_max(&space) / SEGMENT_BYTES);
-        let kept = needed + needed / 4 + 2 * space.spare_slots(needed);
+        let kept = needed + slack(needed);
         let allowed = space.slots_max().filter(|slots| self.segments.len() + self.withheld.len() < *slots);
         let (kept, damaged) = (kept.min(allowed.unwrap_or(kept)), log.damaged_slots.lock().clone());
         move |slot| kept <= *slot as usize || damaged.contains(slot)
