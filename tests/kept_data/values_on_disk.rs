@@ -36,7 +36,7 @@ fn data_larger_than_memory_opens_in_the_modes_that_it_fits() {
     let (data, mut client) = (Some(root.path()), client(address));
     let has = |client: &mut Client, keys| (0..keys).all(|at| get(client, &at.to_string()) == Some(value(at)));
     let node = start_command(serve_with(data, address, &ON_DISK));
-    (0..KEYS).for_each(|number| _ = client.put(number.to_string().as_bytes(), &value(number), 0).unwrap());
+    (0..KEYS).for_each(|number| client.put(number.to_string().as_bytes(), &value(number), 0).unwrap());
     assert!(has(&mut client, KEYS));
     stop(node);
 
