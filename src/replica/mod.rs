@@ -188,18 +188,16 @@ impl Replica {
     ///
     /// # Errors
     /// The value is only on disk.
+    #[inline]
     pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
         let start = value.len();
-        let meta = match self.engine.read(partition, key, value) {
-            Ok(Some(meta)) if meta.is_set() => meta,
-            other => return other,
-        };
-        let set = value.split_off(start);
-        let siblings = Siblings::decode(&set).unwrap_or_default();
-        let newest = siblings.newest();
-        value.extend_from_slice(newest.unwrap_or_default().bytes);
-        let client_version = newest.unwrap_or_default().version;
-        Ok(Some(Meta { removed: newest.is_none(), client_version, ..meta }))
+        let mut read = self.engine.read(partition, key, value);
+        if let Ok(Some(meta)) = &mut read
+            && meta.is_set()
+        {
+            keep_newest_sibling(meta, value, start);
+        }
+        read
     }
 
     /// Reads a record for replication: a sibling set stays encoded.
@@ -499,6 +497,16 @@ impl Replica {
     pub fn usage(&self) -> Usage {
         self.engine.usage()
     }
+}
+
+/// Replaces the encoded set from `start` on with its newest value.
+#[cold]
+fn keep_newest_sibling(meta: &mut Meta, value: &mut Vec<u8>, start: usize) {
+    let set = value.split_off(start);
+    let siblings = Siblings::decode(&set).unwrap_or_default();
+    let newest = siblings.newest();
+    value.extend_from_slice(newest.unwrap_or_default().bytes);
+    (meta.removed, meta.client_version) = (newest.is_none(), newest.unwrap_or_default().version);
 }
 
 /// Support for bug injection.

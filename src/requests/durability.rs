@@ -20,7 +20,7 @@ impl Shared {
     /// Whether acknowledgements wait for an fsync. Chains and witnesses, which do not, are off then.
     #[inline]
     pub(super) fn is_sync(&self) -> bool {
-        self.replica.commit_queue().is_some()
+        self.has_commit_queue
     }
 
     /// Makes the reply wait for the last change of a key that was just read.

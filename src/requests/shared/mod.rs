@@ -139,6 +139,8 @@ pub struct Shared {
     pub(super) link: Link,
     pub(crate) clock: Arc<HybridClock>,
     pub(super) replica: Arc<Replica>,
+    /// Copied from the replica, because every reply checks it.
+    pub(super) has_commit_queue: bool,
     pub(super) states: Arc<ReplicaStates>,
     pub(crate) rules: Rules,
     pub(super) reply_cache: ReplyCache,
@@ -185,6 +187,7 @@ impl Shared {
             settings: parts.settings,
             link: parts.link,
             clock: parts.clock,
+            has_commit_queue: parts.replica.commit_queue().is_some(),
             replica: parts.replica,
             states: parts.states,
             rules: parts.rules,
