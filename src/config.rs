@@ -13,7 +13,7 @@ mod tests;
 mod value;
 
 pub use choices::{
-    AdminCommands, AfterLeave, BatchExecution, CutFrames, Durability, FanOut, ForwardingSockets,
+    AdminCommands, AfterLeave, BatchExecution, Consistency, CutFrames, Durability, FanOut, ForwardingSockets,
     GossipPreset, Lanes, LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch,
     Values, WriteRule,
 };
@@ -112,6 +112,9 @@ settings! {
     partitions_log2 "partitions-log2": u8, "log2", "11", range(6, 14),
         "Base-2 logarithm of the partition count; 11 balances 3 replicas over up to 100 members. Must \
          match on all members.";
+    consistency "consistency": Consistency, "mode", "available", ANY,
+        "Behavior under faults: available (every side of a network partition keeps serving) or strict (every key is \
+         linearizable, and a minority stops serving). strict needs data. Must match on all members.";
     write_rule "write-rule": WriteRule, "rule", "all-live", ANY,
         "Replicas that must apply a PUT or REMOVE before it is acknowledged: all-live (every live \
          replica), quorum (a sloppy majority) or one (the coordinator).";
@@ -246,7 +249,14 @@ impl Config {
     /// The settings that must match on all members, because they determine placement. Others may differ.
     #[must_use]
     pub fn shared(&self) -> Vec<(&'static str, String)> {
-        vec![("replicas", self.replicas.to_string()), ("partitions-log2", self.partitions_log2.to_string())]
+        let mut shared = vec![
+            ("replicas", self.replicas.to_string()),
+            ("partitions-log2", self.partitions_log2.to_string()),
+        ];
+        // Left out at its default, so that the frame key stays that of earlier releases.
+        shared
+            .extend((self.consistency == Consistency::Strict).then(|| ("consistency", "strict".to_owned())));
+        shared
     }
 
     /// The advertised address of this node.

@@ -15,6 +15,7 @@ pub mod health;
 pub mod identity;
 mod import;
 pub mod memory;
+mod mode;
 pub mod operations;
 mod outdated;
 pub mod persisted_state;

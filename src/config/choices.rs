@@ -29,6 +29,13 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
+    /// What a cluster gives up in a network partition.
+    Consistency {
+        /// Every side keeps serving, and the last writer wins.
+        Available "available"
+        /// Every key is linearizable. A side that cannot ensure that does not serve.
+        Strict "strict"
+    }
     /// Whether acknowledgements wait for the disk.
     Durability {
         /// The log is fsynced every `flush-ms`.

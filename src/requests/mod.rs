@@ -18,6 +18,7 @@ mod durability;
 pub mod front_end;
 pub mod holder;
 pub mod shared;
+pub mod strict;
 
 pub use coordinator::Coordinator;
 pub use front_end::{FrontEnd, NodeRequest};
