@@ -217,7 +217,7 @@ impl Control {
         self.node.detect_pause(now, outbox);
         let (node, view) = (&self.node, self.node.view());
         let mut turn = Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox };
-        node.anti_entropy().on_bulk(&mut turn, ticket, response);
+        node.on_bulk(&mut turn, ticket, response);
     }
 
     /// Records which members are unreachable.
@@ -302,7 +302,7 @@ impl Control {
         let (node, view) = (&self.node, self.node.view());
         let mut turn =
             Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox: &mut *outbox };
-        let verdict = node.anti_entropy().tick(&mut turn);
+        let verdict = node.repair(&mut turn);
         node.send_reports(&mut turn);
         self.advance_join(now, verdict);
         if verdict.cluster_synced && !self.layouts.is_all_full() {
@@ -411,7 +411,7 @@ impl Control {
     /// When [`Control::tick`] should be called next, at the latest.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        self.membership.next_deadline().min(self.ticked_at + TICK_EVERY)
+        self.membership.next_deadline().min(self.ticked_at + TICK_EVERY).min(self.node.next_copy_deadline())
     }
 
     /// Announces this node's departure. Call it a few times, about 50 ms apart, before exiting.

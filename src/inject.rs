@@ -247,4 +247,40 @@ pub struct Bugs {
     pub forgotten_members_hold_gc: bool,
     /// Only nodes that saw a member leave know that it is not down.
     pub leaves_are_not_gossiped: bool,
+    /// Strict: a member applies a write of another epoch.
+    pub writes_ignore_epochs: bool,
+    /// Strict: a member applies a write before an earlier one.
+    pub writes_apply_out_of_order: bool,
+    /// Strict: unconfirmed writes count as committed when the epoch changes.
+    pub unconfirmed_writes_are_dropped: bool,
+    /// Strict: a chain that has shrunk to one member takes writes.
+    pub single_copies_are_acknowledged: bool,
+    /// Strict: with `durability=sync`, a member forwards a write before its fsync.
+    pub chained_writes_skip_fsync: bool,
+    /// Strict: the first member that a read reaches does not ask the others.
+    pub reads_skip_chain_members: bool,
+    /// Strict: a member with unconfirmed writes answers a read.
+    pub reads_see_unconfirmed_writes: bool,
+    /// Strict: a head that has proposed the next chain still vouches for reads.
+    pub sealed_heads_serve_reads: bool,
+    /// Strict: a head takes writes while its chain grows.
+    pub frozen_heads_order_writes: bool,
+    /// Strict: a newcomer joins with a copy that differs from the frozen head.
+    pub last_delta_is_skipped: bool,
+    /// Strict: a head accepts the offer for a freeze that has ended.
+    pub outdated_copies_join: bool,
+    /// Strict: a newcomer lacks the completion records.
+    pub completions_are_not_copied: bool,
+    /// Strict: a proposal applies to a later epoch of its chain.
+    pub proposals_ignore_epochs: bool,
+    /// Strict: a restarted process acts for its predecessor.
+    pub restarted_members_stay_in_chains: bool,
+    /// Strict: a crashed process with buffered writes counts as intact.
+    pub crashes_count_as_clean_stops: bool,
+    /// Strict: one vote decides a change of the register.
+    pub minorities_decide: bool,
+    /// Strict: a vote is sent before it is fsynced.
+    pub votes_skip_fsync: bool,
+    /// Strict: a voter votes with a new data directory.
+    pub lost_directories_vote: bool,
 }

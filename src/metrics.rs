@@ -166,6 +166,7 @@ metrics! {
         StartedWithout "started_without" "times" "Times this node started serving before all previous members had returned."
         MembersLost "members_lost" "times" "Times gossip changed a member's state from alive to down."
         ViewsPublished "views_published" "views" "Cluster views published by the controller."
+        LayoutChanges "layout_changes" "changes" "Changes of the layout register that this node has applied, with consistency=strict."
         Ejected "stood_aside" "times" "Times this node took itself out of service because peers reported it as slow."
         ProbesSent "probes_sent" "frames" "Probes sent to slow members."
         PeerSuspicions "peer_suspicions" "times" "Times an unresponsive member was bypassed before gossip declared it down."

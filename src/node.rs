@@ -32,7 +32,7 @@ use crate::clock::HybridClock;
 use crate::cluster::layout::Layout;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Peer, Turn};
-use crate::config::Config;
+use crate::config::{Config, Consistency};
 use crate::events::Recent;
 use crate::ids::{Generation, MemberId, Site};
 use crate::log::{Log, ReadSlot};
@@ -50,6 +50,7 @@ use crate::replica::witness::Witnesses;
 use crate::replica::{Replica, listing};
 use crate::requests::access::{Access, AccessKeys};
 use crate::requests::shared::reply_cache::ReplyCache;
+use crate::requests::strict::Strict;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
 use crate::storage::chunks::Chunks;
 use crate::storage::ram::{Ram, Tiered};
@@ -255,7 +256,7 @@ impl Node {
             cluster: boot.accord.request_keys(),
             cookie_secret: boot.accord.cookie_secret(boot.seed),
         };
-        let roles = Roles::new(Parts {
+        let parts = Parts {
             access: Access::new(config, settings.accept, keys, boot.seed),
             settings,
             pid: boot.pid,
@@ -273,6 +274,10 @@ impl Node {
             ),
             pending_max: config.pending_max,
             seed: boot.seed,
+        };
+        let roles = Roles::new(parts, |shared| {
+            let is_strict = config.consistency == Consistency::Strict;
+            is_strict.then(|| Strict::new(shared, config, Arc::clone(&budget), (me, boot.seed), boot.now))
         });
         Self {
             me,
@@ -431,7 +436,9 @@ impl Node {
             response.extend_from_slice(answer.to_string().as_bytes());
             return true;
         }
-        self.answer_import(request, read, response) || self.answer_listing(from, request, read, response)
+        self.answer_strict(from, request, response)
+            || self.answer_import(request, read, response)
+            || self.answer_listing(from, request, read, response)
     }
 
     fn answer_listing(
@@ -481,7 +488,9 @@ impl Node {
     /// Whether no operations, hints or data remain.
     pub(crate) fn is_empty(&self) -> bool {
         let (writes, reads) = self.roles.in_progress();
-        writes + reads + self.replica.hints.usage().0 == 0 && self.replica.partitions_held().is_empty()
+        writes + reads + self.replica.hints.usage().0 == 0
+            && self.replica.partitions_held().is_empty()
+            && self.roles.strict.as_ref().is_none_or(|strict| strict.is_dispensable())
     }
 
     fn answer_peer(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {

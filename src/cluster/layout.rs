@@ -152,6 +152,12 @@ impl Layout {
         &self.ids
     }
 
+    /// The site number of a placed member; 0 if it has none.
+    #[must_use]
+    pub fn site_of(&self, id: MemberId) -> u64 {
+        self.ids.binary_search(&id).ok().and_then(|index| self.sites.get(index)).copied().unwrap_or(0)
+    }
+
     /// Identifies the layout: equal hashes imply equal tables. The low bits are zero.
     #[must_use]
     pub fn hash(&self) -> u64 {

@@ -109,6 +109,7 @@ impl Link {
             | Message::Covered { .. }
             | Message::ReadRepair { .. }
             | Message::Notice(_)
+            | Message::Strict(_)
             | Message::Ping
             | Message::Pong
             | Message::Fragment(_)

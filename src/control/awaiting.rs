@@ -64,7 +64,7 @@ impl Control {
         members.retain(|member| replicas_in(&[*member]).is_none());
         members.remove(&self.me.id);
         members.remove(&persisted.me);
-        if inject!(self.node.replica(), startup_barrier_is_skipped) {
+        if !self.node.needs_startup_barrier() || inject!(self.node.replica(), startup_barrier_is_skipped) {
             members.clear();
         }
         let has_data = persisted != PersistedState::default();

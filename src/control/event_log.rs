@@ -146,7 +146,7 @@ impl Control {
         let (alive, all) = self.count_alive();
         event_log.log_members(now, (alive, all), outbox);
         self.compare_self(now, &mut event_log, outbox);
-        let backlog = self.node.anti_entropy().backlog();
+        let backlog = self.node.syncing();
         let left = if states.condition().is_fenced() { backlog.owned } else { backlog.syncing };
         event_log.log_catch_up(now, (left, backlog.owned), outbox);
         self.event_log = event_log;

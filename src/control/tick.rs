@@ -103,6 +103,9 @@ impl Control {
             self.follow_members(now, outbox);
         }
         self.send(now, sends, outbox);
+        if !is_due {
+            self.node.continue_copies(now, outbox);
+        }
         is_due
     }
 }

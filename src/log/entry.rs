@@ -18,6 +18,7 @@ const DONE: u8 = 4;
 const CLUSTER: u8 = 5;
 /// The same fields, in an entry that release `5895255` must not skip.
 const CLUSTER_WITH_OWN_IDS: u8 = 6;
+const STRICT: u8 = 7;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
@@ -86,6 +87,11 @@ pub enum Entry<'a> {
         /// Member IDs differ from addresses, so release `5895255` must refuse the log.
         has_own_ids: bool,
     },
+    /// The state of `consistency=strict`. A release without that mode must refuse the log.
+    Strict {
+        /// Encoded by the node.
+        state: &'a [u8],
+    },
 }
 
 /// Why an entry with a valid checksum cannot be decoded.
@@ -145,6 +151,11 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&status.to_le_bytes());
                 (DONE, OPTIONAL)
             }
+            Self::Strict { state } => {
+                out.extend_from_slice(&(state.len() as u32).to_le_bytes());
+                out.extend_from_slice(state);
+                (STRICT, 0)
+            }
             Self::Cluster {
                 name,
                 me,
@@ -192,6 +203,7 @@ impl<'a> Entry<'a> {
             FORGOTTEN => Self::decode_forgotten(&mut fields),
             DONE => Self::decode_done(&mut fields),
             CLUSTER | CLUSTER_WITH_OWN_IDS => Self::decode_cluster(kind != CLUSTER, flags, &mut fields),
+            STRICT => take_bytes(&mut fields).map(|state| Self::Strict { state }),
             _ if flags & OPTIONAL != 0 => return Ok(None),
             _ => return Err(Unreadable::Unknown),
         };

@@ -39,6 +39,12 @@ pub enum ReplayError {
     Allocation,
     #[error("the data needs more disk space than disk-mib allows")]
     DiskLimit,
+    #[error(
+        "consistency: the data was written in the other mode; start with that one, or move the data with `violet-client snapshot` and `restore`"
+    )]
+    OtherConsistency,
+    #[error("partitions-log2: a cluster with consistency=strict cannot change it")]
+    OtherPartitions,
 }
 
 /// Why a log cannot be loaded. No slot was modified.
@@ -114,6 +120,12 @@ impl Loaded {
     #[must_use]
     pub fn latest(&self) -> u64 {
         self.said.latest
+    }
+
+    /// The log's ID.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.newest.log
     }
 
     /// The segments that are needed, and their slots.

@@ -81,6 +81,8 @@ pub struct Log {
     /// Everything that was appended up to here is written, and safe ([`Log::end`]).
     written: AtomicU64,
     durable: AtomicU64,
+    /// See [`Log::request_sync`].
+    urgent: AtomicU64,
     /// The disk has no room for a longer log.
     is_full: AtomicBool,
     /// A [`Pressure`].
@@ -132,6 +134,7 @@ impl Log {
             sync: None,
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
+            urgent: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             pressure: AtomicU8::new(Pressure::None as u8),
             space: None,
@@ -263,6 +266,13 @@ impl Log {
     #[must_use]
     pub fn durable_offset(&self) -> u64 {
         self.durable.load(Ordering::Acquire)
+    }
+
+    /// Has all entries so far fsynced without waiting for `flush-ms`, and returns their end.
+    pub fn request_sync(&self) -> u64 {
+        let end = self.end();
+        self.urgent.fetch_max(end, Ordering::Relaxed);
+        end
     }
 
     /// Up to where everything is written. It is not safe yet, but outlives the process.

@@ -137,7 +137,7 @@ impl Entry<'_> {
             Self::Forgotten { partitions_log2, partition } => {
                 Some(Change::Dropped { partitions_log2, partition })
             }
-            Self::Done { .. } | Self::Cluster { .. } => None,
+            Self::Done { .. } | Self::Cluster { .. } | Self::Strict { .. } => None,
         }
     }
 }

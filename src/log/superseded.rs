@@ -36,7 +36,7 @@ impl Superseded {
                         let range = (first, 0)..=(first | u64::MAX >> partitions_log2, u64::MAX);
                         found.extend(last.extract_if(range, |_, _| true).map(|(_, number)| number));
                     }
-                    Entry::Done { .. } | Entry::Cluster { .. } => {}
+                    Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
                 }
             }
             if last.len() <= memory_bytes / KEY_BYTES { Ok(()) } else { Err(ReplayError::MemoryLimit) }

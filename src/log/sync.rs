@@ -32,7 +32,7 @@ impl SyncState {
         let offset = match entry {
             Entry::Record { key, .. } | Entry::Gone { key } => self.slot(key),
             Entry::Forgotten { .. } => &self.all_keys,
-            Entry::Done { .. } | Entry::Cluster { .. } => return,
+            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => return,
         };
         offset.fetch_max(end, Ordering::Release);
     }

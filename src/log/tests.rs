@@ -45,7 +45,7 @@ fn apply(contents: &mut Contents, entry: &Entry<'_>, epoch: u64) {
             contents.remove(&u32::from_le_bytes(*key.as_bytes().first_chunk().expect("as written")));
         }
         Entry::Forgotten { .. } => contents.clear(),
-        Entry::Done { .. } | Entry::Cluster { .. } => {}
+        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
     }
 }
 

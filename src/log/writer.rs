@@ -378,7 +378,9 @@ impl Writer {
             if log.is_sync() {
                 self.group_end <= self.written
             } else {
+                let urgent = log.urgent.load(std::sync::atomic::Ordering::Relaxed);
                 self.times.flush_after <= now.since(since)
+                    || (log.durable_offset() < urgent && urgent <= self.written)
             }
         };
         if self.unsynced_since.is_some_and(is_due) {

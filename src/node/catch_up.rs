@@ -25,7 +25,7 @@ impl Node {
         let message = Message::HintsLeft {
             times: is_current.then(|| (time.as_nanos(), self.purged_until())),
             round,
-            hints: (hints + self.anti_entropy.pending_handoffs_to(turn, from)) as u64,
+            hints: (hints + self.pending_handoffs_to(turn, from)) as u64,
             remembers: 0 < self.roles.shared.reply_cache_bytes(),
             seen_at,
             outlived: outlived.as_bytes(),

@@ -102,10 +102,7 @@ impl Node {
         for (key, _) in
             unreadable.iter().filter(|_| !inject!(self.replica, unreadable_values_are_not_repaired))
         {
-            let replicas = turn.view.replicas_of(turn.view.partition_of(key.as_bytes()));
-            for &replica in replicas.iter().filter(|replica| **replica != turn.view.me()) {
-                self.answer_peer(turn, replica, &Message::ReadRepair { key: *key, to: self.me });
-            }
+            self.request_repair(turn, key);
         }
         for (key, cold) in unreadable.iter().filter(|(key, _)| self.warned_keys.lock().admits(turn.now, key))
         {

@@ -9,13 +9,14 @@ use super::Node;
 use super::persisted_state::PersistedState;
 use crate::config::{Config, Durability, Values};
 use crate::log::{
-    Damage, Entry, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress, SEGMENT_BYTES,
-    SegmentBytes, Slots, Superseded, Task, Times, Writer, load_windows,
+    Damage, Entry, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress,
+    SEGMENT_BYTES, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
 };
 use crate::outbox::Outbox;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
+use crate::requests::strict::Unusable;
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 use cleaner::{Cleaner, Parts, Step};
@@ -88,6 +89,8 @@ pub fn new_log(config: &Config, buffer_bytes: usize) -> Log {
 struct Recovery<'a> {
     requests: ReplayedRequests,
     persisted: PersistedState,
+    /// The last state of strict mode.
+    strict: Option<Vec<u8>>,
     restorer: Restorer<'a>,
     superseded: &'a Superseded,
     /// The number of entries so far.
@@ -106,6 +109,7 @@ impl Replay for Recovery<'_> {
                 let progress = Progress::Done(Status::from_code(status, Format::Protobuf));
                 self.requests.push(Instant::from_nanos(time), request, progress);
             }
+            Entry::Strict { state } => self.strict = Some(state.to_vec()),
             Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } => {}
         }
         self.persisted.learn(entry);
@@ -138,13 +142,14 @@ impl DiskPlane {
         let mut recovery = Recovery {
             requests,
             persisted: PersistedState::default(),
+            strict: None,
             restorer,
             superseded,
             entries: 0,
             on_progress,
         };
         let loaded = load_windows(slots, &log, &mut recovery)?;
-        let Recovery { requests, mut persisted, restorer, .. } = recovery;
+        let Recovery { requests, mut persisted, strict, restorer, entries, .. } = recovery;
         restorer.finish();
         if let Some((tiered, space)) = node.replica.tiered().zip(log.space())
             && let Some((_, slot)) = loaded.as_ref().and_then(|loaded| loaded.segments().last())
@@ -152,7 +157,12 @@ impl DiskPlane {
         {
             return Err(Damage::Refused { slot, source: ReplayError::DiskLimit });
         }
-        requests.restore(node.roles.shared.reply_cache(), now);
+        let last_slot =
+            loaded.as_ref().and_then(|loaded| loaded.segments().last()).map_or(0, |(_, slot)| slot);
+        if 0 < entries && strict.is_some() != node.roles.strict.is_some() {
+            return Err(Damage::Refused { slot: last_slot, source: ReplayError::OtherConsistency });
+        }
+        let log_id = loaded.as_ref().map_or(id, Loaded::id);
         if let Some(loaded) = &loaded {
             // Otherwise nothing could be written before the clock is there.
             let latest = loaded.latest().max(loaded.wiped_at());
@@ -168,6 +178,14 @@ impl DiskPlane {
         #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
         *node.persisted.lock() = persisted;
+        node.restore_requests(now, log_id, strict.as_deref(), requests).map_err(
+            |unusable| match unusable {
+                Unusable::Malformed => Damage::Undecodable { slot: last_slot, source: Unreadable::Malformed },
+                Unusable::OtherPartitions => {
+                    Damage::Refused { slot: last_slot, source: ReplayError::OtherPartitions }
+                }
+            },
+        )?;
         Ok(Self {
             node,
             log,
@@ -199,6 +217,7 @@ impl DiskPlane {
 
     /// Has the log say at its end that all of it is safe. Call it when nothing is changed any more.
     pub fn close(&mut self) {
+        self.node.roles.strict.iter().for_each(|strict| strict.close());
         self.writer.close();
     }
 
@@ -248,7 +267,7 @@ impl DiskPlane {
             read,
         );
         if step == Step::Finished {
-            node.persist(&node.persisted.lock());
+            node.persist_all();
             writer.release_segment(log);
         }
         step != Step::Nothing
@@ -310,7 +329,7 @@ impl DiskPlane {
         }
         self.compacting = (partition < partitions).then_some((epoch, partition, cursor));
         if self.compacting.is_none() {
-            self.node.persist(&self.node.persisted.lock());
+            self.node.persist_all();
             self.writer.release(&self.log);
         }
     }

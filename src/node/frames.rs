@@ -141,7 +141,7 @@ impl Node {
     }
 
     pub(super) fn on_message(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, delay: Delay) {
-        let Roles { front_end, coordinator, holder, shared } = &self.roles;
+        let Roles { front_end, coordinator, holder, shared, strict } = &self.roles;
         match *message {
             Message::Write { ref write, .. }
             | Message::Chained { ref write, .. }
@@ -193,6 +193,9 @@ impl Node {
             Message::CatchUp { round } => self.on_catch_up(turn, from, round),
             Message::HintsLeft { .. } => self.on_hints_left(turn, from, message),
             Message::Notice(body) => self.on_notice(turn, from, body),
+            Message::Strict(body) => {
+                strict.iter().for_each(|strict| strict.on_frame(turn, from, body, delay.late_by))
+            }
             Message::Compare { asked_at, wiped_at, tombstones_from, roots } => {
                 let since = Since { wiped_at, tombstones_from, serves: false, origin: None };
                 self.anti_entropy.on_compare(turn, from, asked_at, since, roots);

@@ -208,6 +208,13 @@ impl Node {
     /// The partitions whose redundancy is reduced.
     #[must_use]
     pub fn redundancy(&self) -> Redundancy {
+        if let Some(status) = self.strict_status() {
+            return Redundancy {
+                under_replicated: status.under_replicated,
+                incomplete: 0,
+                orphaned: status.lost,
+            };
+        }
         let view = self.view.load();
         let reports = self.reports(&view);
         let live = view
@@ -254,6 +261,9 @@ impl Node {
 
     /// Whether this node is a replica of the partition, is in sync, and knows of no record that it lacks.
     pub(super) fn is_complete(&self, partition: u16) -> bool {
+        if let Some(strict) = &self.roles.strict {
+            return strict.is_member(partition);
+        }
         let view = self.view.load();
         partition < view.partitions()
             && view.is_read_replica(partition, view.me())

@@ -1,13 +1,32 @@
-//! The calls that depend on the consistency mode.
+//! The calls outside the request path that depend on the consistency mode. In strict mode, [`Strict`] takes the place of
+//! anti-entropy, hinted handoff and the reply cache.
+//!
+//! [`Strict`]: crate::requests::strict::Strict
 
 use super::Node;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::outbox::Outbox;
+use crate::peer::Message;
+use crate::replica::anti_entropy::{Backlog, Verdict};
+use crate::requests::shared::reply_cache::ReplayedRequests;
+use crate::requests::strict::Unusable;
 use crate::requests::strict::status::{Recovery, StrictStatus};
+use crate::time::Instant;
+use std::sync::atomic::Ordering;
+use violet_client::Key;
 
 impl Node {
     /// The state of strict mode; `None` in the default mode.
     #[must_use]
     pub fn strict_status(&self) -> Option<StrictStatus> {
-        None
+        Some(self.roles.strict.as_ref()?.status(&self.view.load()))
+    }
+
+    /// In strict mode, the chain of a partition from head to tail.
+    #[must_use]
+    pub fn strict_chain(&self, partition: u16) -> Option<Vec<MemberId>> {
+        self.roles.strict.as_ref()?.chain(partition)
     }
 
     /// Plans the recovery from a lost voter majority or lost chains, and starts it if the loss is accepted. It is complete
@@ -15,7 +34,114 @@ impl Node {
     ///
     /// # Errors
     /// Why this node cannot do that now.
-    pub fn recover(&self, _accepts_loss: bool) -> Result<Recovery, &'static str> {
-        Err("recover needs consistency=strict")
+    pub fn recover(&self, accepts_loss: bool) -> Result<Recovery, &'static str> {
+        let strict = self.roles.strict.as_ref().ok_or("recover needs consistency=strict")?;
+        strict.recover(self.last_tick(), &self.view.load(), accepts_loss)
+    }
+
+    /// Runs the copies that are due, and returns the progress of the layout transition. In strict mode the gossip layout only
+    /// guides the chains, so it needs no transition.
+    pub(crate) fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
+        let Some(strict) = &self.roles.strict else { return self.anti_entropy.tick(turn) };
+        strict.tick_control(turn);
+        let has_joined = self.states.condition().has_joined();
+        Verdict { full: has_joined, counting: true, cluster_synced: has_joined, cluster_retired: has_joined }
+    }
+
+    /// When the controller should call [`Node::continue_copies`] ahead of its next tick. Writes wait for strict copies.
+    pub(crate) fn next_copy_deadline(&self) -> Instant {
+        self.roles.strict.as_ref().map_or(Instant::FAR, |strict| strict.next_control_deadline())
+    }
+
+    pub(crate) fn continue_copies(&self, now: Instant, outbox: &mut Outbox) {
+        if self.next_copy_deadline() <= now {
+            self.repair(&mut Turn {
+                now,
+                view: &self.view.load(),
+                suspect_after: self.suspect_after(now),
+                outbox,
+            });
+        }
+    }
+
+    pub(crate) fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
+        match &self.roles.strict {
+            Some(strict) => strict.on_bulk(turn, ticket, response),
+            None => self.anti_entropy.on_bulk(turn, ticket, response),
+        }
+    }
+
+    pub(super) fn answer_strict(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        self.roles
+            .strict
+            .as_ref()
+            .is_some_and(|strict| strict.answer_bulk(self.last_tick(), from, request, response))
+    }
+
+    /// The outstanding copies.
+    pub(super) fn backlog(&self) -> Backlog {
+        self.roles
+            .strict
+            .as_ref()
+            .map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), true))
+    }
+
+    /// The same if only the assigned partitions matter, which is cheaper.
+    pub(crate) fn syncing(&self) -> Backlog {
+        self.roles
+            .strict
+            .as_ref()
+            .map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), false))
+    }
+
+    pub(super) fn pending_handoffs_to(&self, turn: &Turn<'_>, member: u16) -> usize {
+        if self.roles.strict.is_some() { 0 } else { self.anti_entropy.pending_handoffs_to(turn, member) }
+    }
+
+    /// Whether a restarted node must wait for members with newer data. In strict mode the register says who has it.
+    pub(crate) fn needs_startup_barrier(&self) -> bool {
+        self.roles.strict.is_none()
+    }
+
+    /// Asks the other replicas for a value that the disk does not return.
+    pub(super) fn request_repair(&self, turn: &mut Turn<'_>, key: &Key) {
+        if let Some(strict) = &self.roles.strict {
+            return strict.request_repair(turn, key);
+        }
+        let replicas = turn.view.replicas_of(turn.view.partition_of(key.as_bytes()));
+        for &replica in replicas.iter().filter(|replica| **replica != turn.view.me()) {
+            self.answer_peer(turn, replica, &Message::ReadRepair { key: *key, to: self.me });
+        }
+    }
+
+    /// The memory of the completion records.
+    pub(super) fn completion_bytes(&self) -> usize {
+        self.roles.shared.reply_cache_bytes()
+            + self.roles.strict.as_ref().map_or(0, |strict| strict.record_bytes())
+    }
+
+    /// Restores the completion records after a replay, and the state of strict mode.
+    pub(super) fn restore_requests(
+        &self,
+        now: Instant,
+        log_id: u64,
+        strict_state: Option<&[u8]>,
+        requests: ReplayedRequests,
+    ) -> Result<(), Unusable> {
+        match &self.roles.strict {
+            Some(strict) => return strict.restore(now, log_id, strict_state, requests),
+            None => requests.restore(self.roles.shared.reply_cache(), now),
+        }
+        Ok(())
+    }
+
+    /// Appends all state that is not a record, before compaction frees its entries.
+    pub(super) fn persist_all(&self) {
+        self.persist(&self.persisted.lock());
+        self.roles.strict.iter().for_each(|strict| strict.persist());
+    }
+
+    fn last_tick(&self) -> Instant {
+        Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed))
     }
 }

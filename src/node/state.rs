@@ -87,7 +87,7 @@ impl Node {
     /// Samples the gauges.
     #[must_use]
     pub fn state(&self) -> NodeState {
-        let (usage, backlog, view) = (self.replica.usage(), self.anti_entropy.backlog(), self.view.load());
+        let (usage, backlog, view) = (self.replica.usage(), self.backlog(), self.view.load());
         let member = |index: u16| {
             let member = view.member(index);
             let said = if index == view.me() {
@@ -138,7 +138,7 @@ impl Node {
             Some(Unready::Discovering) => "joining: discovering members",
             Some(Unready::Ejected) => "standing aside: peers report this node as slow",
             Some(Unready::CatchingUp) => "catching up: fetching missed writes",
-            Some(Unready::Syncing) => match self.anti_entropy.backlog() {
+            Some(Unready::Syncing) => match self.syncing() {
                 Backlog { syncing: 0, .. } => "joining: no partitions assigned yet",
                 Backlog { syncing, owned, .. } => {
                     &format!("catching up: {syncing} of {owned} partitions remaining")
@@ -170,7 +170,7 @@ impl Node {
         let round = self.states.round();
         if self.states.condition().fully_synced != FullySynced::SinceFence
             && self.view.load().is_placed(self.me)
-            && self.anti_entropy.backlog().syncing == 0
+            && self.syncing().syncing == 0
         {
             self.states.on_all_synced(round);
         }

@@ -32,9 +32,7 @@ impl Node {
     }
 
     fn unsettled_with(&self, redundancy: Redundancy) -> usize {
-        self.anti_entropy.backlog().total()
-            + redundancy.under_replicated
-            + usize::from(!self.view.load().is_settled())
+        self.backlog().total() + redundancy.under_replicated + usize::from(!self.view.load().is_settled())
     }
 
     /// Counters and ledger as JSON, as the STATS command returns them.
@@ -51,7 +49,7 @@ impl Node {
         let usage = self.replica.usage();
         let (hints, hint_bytes) = self.replica.hints.usage();
         let view = self.view.load();
-        let backlog = self.anti_entropy.backlog();
+        let backlog = self.backlog();
         let (redundancy, clock) = (self.redundancy(), self.clock().health());
         let mut stats = serde_json::json!({
             "address": view.member(view.me()).address.to_string(),
@@ -104,7 +102,7 @@ impl Node {
                 "engine_bytes": usage.held_bytes,
                 "hints": hints,
                 "hint_bytes": hint_bytes,
-                "reply_cache_bytes": self.roles.shared.reply_cache_bytes(),
+                "reply_cache_bytes": self.completion_bytes(),
                 "sessions": self.roles.shared.reply_cache().sessions(),
             },
             // Null without a log.

@@ -38,6 +38,8 @@ pub(super) enum Evidence<'a> {
     Chained { outcome: WriteOutcome, next: Option<MemberId> },
     /// The holders that have not confirmed a witnessed write.
     Witnessed { missing: &'a [MemberId] },
+    /// In strict mode, the outcome of a write that has reached the tail of its chain.
+    AtTail(Status),
     /// The outcome that this or another member has already sent to the client.
     Recorded(Status),
     /// A WIPEOUT, which concerns only this node, was applied.
@@ -63,7 +65,7 @@ impl Shared {
                 (outcome == WriteOutcome::Applied && next.is_none(), Status::Success)
             }
             Evidence::Witnessed { missing } => (missing.is_empty(), Status::Success),
-            Evidence::Recorded(status) => (is_acknowledgement(status), status),
+            Evidence::AtTail(status) | Evidence::Recorded(status) => (is_acknowledgement(status), status),
             Evidence::Wiped => (true, Status::Success),
         };
         if self.is_sync() && is_committed {

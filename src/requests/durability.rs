@@ -66,6 +66,7 @@ impl Shared {
             | Evidence::Grouped { .. }
             | Evidence::Chained { .. }
             | Evidence::Witnessed { .. }
+            | Evidence::AtTail(_)
             | Evidence::Wiped => {
                 self.require_log(turn);
             }
@@ -112,6 +113,7 @@ impl Shared {
             | Message::Covered { .. }
             | Message::ReadRepair { .. }
             | Message::Notice(_)
+            | Message::Strict(_)
             | Message::Ping
             | Message::Pong
             | Message::Fragment(_)

@@ -129,6 +129,7 @@ impl<'a> Message<'a> {
             12 => Self::HintStored { version: reader.version()?, key: reader.key()? },
             13 => Self::CatchUp { round: reader.u64()? },
             46 => Self::Notice(reader.rest()),
+            60 => Self::Strict(reader.rest()),
             kind @ (14 | 44) => Self::HintsLeft {
                 times: if kind == 44 { Some((reader.u64()?, reader.u64()?)) } else { None },
                 round: reader.u64()?,

@@ -147,6 +147,10 @@ impl Message<'_> {
                 out.push(13);
                 push_u64(out, *round);
             }
+            Self::Strict(body) => {
+                out.push(60);
+                out.extend_from_slice(body);
+            }
             Self::Notice(body) => {
                 out.push(46);
                 out.extend_from_slice(body);

@@ -402,6 +402,8 @@ pub enum Message<'a> {
     Fragment(Fragment<'a>),
     /// Since version 3: an encoded [`Notice`](super::notice::Notice).
     Notice(&'a [u8]),
+    /// Only with `consistency=strict`, which has its own frame key: an encoded message of that mode.
+    Strict(&'a [u8]),
     /// Are you there?
     Ping,
     /// Yes. Also what carries [`Answered`] reads when there is nothing else to say.
@@ -464,6 +466,7 @@ impl Message<'_> {
             | Self::ReadRepair { .. }
             | Self::Echo { .. }
             | Self::Notice(_)
+            | Self::Strict(_)
             | Self::Fragment(_)
             | Self::Pong => false,
         }

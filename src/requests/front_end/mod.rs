@@ -25,6 +25,7 @@ use crate::requests::access::{Trust, admin_command_name};
 use crate::requests::coordinator::siblings::is_acceptable;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::{Next, Pending};
+use crate::requests::strict::Strict;
 use crate::requests::{Arrival, Client, Coordinator, Holder, Shared, Turn};
 use crate::time::{Duration, Instant};
 use fast_path::FastWrite;
@@ -64,6 +65,7 @@ pub struct FrontEnd {
     pub(super) shared: Arc<Shared>,
     pub(super) holder: Arc<Holder>,
     coordinator: Arc<Coordinator>,
+    strict: Option<Arc<Strict>>,
     pid: u32,
     /// Witnessed writes.
     pub(super) fast_path: Pending<FastWrite>,
@@ -81,11 +83,18 @@ pub struct FrontEnd {
 impl FrontEnd {
     /// Creates the role.
     #[must_use]
-    pub fn new(coordinator: Arc<Coordinator>, pid: u32, pending_max: usize, seed: u64) -> Self {
+    pub fn new(
+        coordinator: Arc<Coordinator>,
+        strict: Option<Arc<Strict>>,
+        pid: u32,
+        pending_max: usize,
+        seed: u64,
+    ) -> Self {
         Self {
             shared: Arc::clone(&coordinator.shared),
             holder: Arc::clone(&coordinator.holder),
             coordinator,
+            strict,
             pid,
             fast_path: Pending::new(pending_max, seed),
             reads: Pending::new(pending_max, seed),
@@ -216,6 +225,9 @@ impl FrontEnd {
             }
             Operation::Leave => return Some((client, NodeRequest::Leave)),
             _ => {}
+        }
+        if self.strict.as_ref().is_some_and(|strict| strict.take(turn, &arrival, &request.operation)) {
+            return None;
         }
         if request.operation.key().is_some() && !self.shared.states.condition().has_joined() {
             if matches!(self.shared.states.condition().join, Join::Refused | Join::AwaitingMembers) {

@@ -13,7 +13,7 @@ pub mod watch;
 use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{Holders, Turn};
-use crate::config::{BatchExecution, Config, FanOut, ReadRule, ReplyMode, WriteRule};
+use crate::config::{BatchExecution, Config, Consistency, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, OwnAddress, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{ClientAddress, FastPath, Message, SESSIONS_SINCE};
@@ -72,7 +72,10 @@ impl Settings {
             read_rule: config.read_rule,
             fan_out: config.fan_out,
             reply_mode: config.reply_mode,
-            batch_execution: config.batch_execution,
+            batch_execution: match config.consistency {
+                Consistency::Available => config.batch_execution,
+                Consistency::Strict => BatchExecution::Split,
+            },
             accept: match config.protocol {
                 crate::config::Protocol::Auto => Accept::Auto,
                 crate::config::Protocol::Raw => Accept::Raw,

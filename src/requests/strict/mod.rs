@@ -1,3 +1,197 @@
-//! Strict mode.
+//! `consistency=strict`: chain replication with an epoch per partition, and a layout that three or five voters agree on
+//! (Vertical Paxos, Lamport et al. 2009). See docs/internals/strict.md.
+//!
+//! | Part | Pure state machine | Driver |
+//! |---|---|---|
+//! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
+//! | Failure detection and shrinking | [`detector`], [`leader`] | `register` |
+//! | Reads and writes | [`link`], [`completions`] | `routing`, `reads`, `writes` |
+//! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
+//!
+//! It replaces the other roles' handling of keys, and anti-entropy. Gossip and its layout only suggest where data goes.
+//!
+//! Invariant: safety depends on no clock and no failure detector. A node that cannot serve safely stays silent or refuses.
 
+pub mod chains;
+pub mod completions;
+pub mod detector;
+mod head;
+pub mod leader;
+pub mod link;
+pub mod message;
+mod mirror;
+mod newcomer;
+mod operator;
+pub mod paxos;
+mod reads;
+mod register;
+mod routing;
+mod slots;
+mod space;
 pub mod status;
+mod stored;
+pub mod target;
+mod writes;
+
+pub use stored::Unusable;
+
+use crate::cluster::Turn;
+use crate::config::Config;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::peer::Message;
+use crate::requests::Shared;
+use crate::storage::Budget;
+use crate::time::{Duration, Instant};
+use arc_swap::ArcSwapOption;
+use chains::{Chains, Id, Process};
+use message::{Body, Control};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// Strict mode on one node; all threads share it.
+///
+/// Lock order: `copies`, `register`, one slot, and then the engine or any other lock here.
+#[derive(Debug)]
+pub struct Strict {
+    shared: Arc<Shared>,
+    me: Id,
+    /// Set when the log has been replayed.
+    process: OnceLock<Process>,
+    /// The newest value of the register, once the slots follow it.
+    chains: ArcSwapOption<Chains>,
+    /// Its [`Chains::register`], or 0.
+    register_id: AtomicU64,
+    /// This node reaches a majority of the voters.
+    has_quorum: AtomicBool,
+    /// The log is closed, so nothing may change any more.
+    is_closed: AtomicBool,
+    register: Mutex<register::Register>,
+    slots: slots::Slots,
+    space: space::Space,
+    held: Mutex<routing::Held>,
+    timers: Mutex<writes::Timers>,
+    copies: Mutex<newcomer::Copies>,
+    /// When [`Strict::tick`] is due, in nanoseconds.
+    due: AtomicU64,
+}
+
+impl Strict {
+    /// The state of a starting node. It takes part after [`Strict::restore`].
+    #[must_use]
+    pub fn new(
+        shared: Arc<Shared>,
+        config: &Config,
+        budget: Arc<Budget>,
+        (me, seed): (MemberId, u64),
+        now: Instant,
+    ) -> Self {
+        let slots = slots::Slots::new(1 << config.partitions_log2);
+        budget.charge(slots.bytes());
+        Self {
+            me: me.0,
+            process: OnceLock::new(),
+            chains: ArcSwapOption::empty(),
+            register_id: AtomicU64::new(0),
+            has_quorum: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            register: Mutex::new(register::Register::new(
+                config,
+                (me.0, seed),
+                now,
+                shared.settings.suspect_after,
+            )),
+            slots,
+            space: space::Space::new(config, budget),
+            held: Mutex::default(),
+            timers: Mutex::default(),
+            copies: Mutex::default(),
+            due: AtomicU64::new(0),
+            shared,
+        }
+    }
+
+    /// Handles the body of a strict frame. `late_by` is its excess delay.
+    pub fn on_frame(&self, turn: &mut Turn<'_>, from: u16, bytes: &[u8], late_by: Duration) {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return;
+        }
+        let sender = turn.view.member(from).id.0;
+        match Body::decode(bytes) {
+            Some(Body::Request(request)) => self.on_request(turn, request, late_by),
+            Some(Body::Write { partition, epoch, sequence, write }) => {
+                self.on_write(turn, partition, (epoch, sequence), write);
+            }
+            Some(Body::Fetch(key, version)) => self.on_fetch(turn, (from, late_by), bytes, &key, version),
+            Some(Body::Fetched(key, version, value)) => self.on_fetched(turn, key, version, value),
+            Some(Body::Control(Control::Confirm(confirmed))) => self.on_confirm(turn.now, &confirmed),
+            Some(Body::Control(Control::Offer(incarnation, offers))) => {
+                self.on_offer(turn, (sender, incarnation), offers)
+            }
+            Some(Body::Control(Control::Abandoned(offers))) => self.on_abandoned(turn.now, sender, &offers),
+            Some(Body::Control(Control::Thaw(partitions))) => self.on_thaw(turn.now, sender, &partitions),
+            Some(Body::Control(control)) => self.on_register_message(turn, sender, control),
+            None => turn.outbox.count(Metric::PeerMalformed),
+        }
+    }
+
+    /// Runs the timers of the data plane.
+    pub fn tick(&self, turn: &mut Turn<'_>) {
+        if turn.now < self.next_deadline() {
+            return;
+        }
+        // Each part sets its next deadline, as does any handler that runs meanwhile.
+        self.due.store(Instant::FAR.as_nanos(), Ordering::SeqCst);
+        if !self.is_closed.load(Ordering::Relaxed) {
+            self.tick_register(turn);
+            self.tick_writes(turn);
+            self.tick_held(turn);
+        }
+    }
+
+    /// When [`Strict::tick`] is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Instant {
+        Instant::from_nanos(self.due.load(Ordering::Relaxed))
+    }
+
+    fn wake_at(&self, deadline: Instant) {
+        if deadline.as_nanos() < self.due.load(Ordering::SeqCst) {
+            self.due.fetch_min(deadline.as_nanos(), Ordering::SeqCst);
+        }
+    }
+
+    fn process(&self) -> Process {
+        self.process.get().copied().unwrap_or_default()
+    }
+
+    /// The register's value, if it lists this process as active.
+    fn chains_if_active(&self) -> Option<Arc<Chains>> {
+        self.chains
+            .load_full()
+            .filter(|chains| chains.lists(self.me, &self.process()) && chains.is_active(self.me))
+    }
+
+    /// Sends a body to another member. With `durability=sync` it leaves once the log is fsynced up to `after_offset`.
+    fn send(&self, turn: &mut Turn<'_>, to: Id, body: &Body<'_>, after_offset: u64) {
+        let Some(to) = turn.view.index_of(MemberId(to)).filter(|to| *to != turn.view.me()) else { return };
+        let (mut bytes, first) = (turn.outbox.lend(), turn.outbox.sends().len());
+        body.encode(&mut bytes);
+        self.shared.link.send(turn.now, turn.view, to, &Message::Strict(&bytes), turn.outbox);
+        turn.outbox.give_back(bytes);
+        if after_offset != 0 {
+            turn.outbox.require(after_offset);
+            turn.outbox.mark_dependent(first);
+        }
+    }
+
+    fn send_control(&self, turn: &mut Turn<'_>, to: Id, control: Control) {
+        self.send(turn, to, &Body::Control(control), 0);
+    }
+
+    /// The injected bugs.
+    fn injected(&self) -> crate::inject::Bugs {
+        self.shared.replica.injected()
+    }
+}

@@ -88,7 +88,7 @@ fn apply(
             shard.forget(place.slot, partition);
             while shard.free_doomed(FREED_MAX) {}
         }
-        Entry::Done { .. } | Entry::Cluster { .. } => {}
+        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
     }
     true
 }

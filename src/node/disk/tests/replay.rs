@@ -62,7 +62,7 @@ fn replay_sequentially(disk: &mut Disk) -> BTreeMap<Vec<u8>, Expected> {
         Entry::Forgotten { partitions_log2, partition } => {
             records.retain(|key, _| key_hash(key) >> (64 - partitions_log2) != u64::from(partition));
         }
-        Entry::Done { .. } | Entry::Cluster { .. } => {}
+        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
     };
     let loaded = load(disk, &log, &mut |entries| {
         entries.iter().for_each(&mut apply);

@@ -86,6 +86,11 @@ impl ReplayedRequests {
         self.len += 1;
     }
 
+    /// The requests in log order, for strict mode, whose keys have the partition in place of the shard.
+    pub fn into_partitioned(self) -> impl Iterator<Item = (u16, u64, Progress)> {
+        self.blocks.into_iter().flatten().map(|it| (it.shard, it.hash, decode(it.progress.into())))
+    }
+
     /// Moves the requests into the cache.
     pub fn restore(self, cache: &ReplyCache, now: Instant) {
         for request in self.blocks.into_iter().flatten() {

@@ -28,7 +28,7 @@ pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer)
             engine.undo(partition_of(number), &key, at(u64::MAX));
         }
         Entry::Forgotten { partition, .. } => engine.forget_partition(partition),
-        Entry::Done { .. } | Entry::Cluster { .. } => {}
+        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
     };
     let loaded = load(disk, &log, &mut |entries| {
         entries.iter().for_each(apply);

@@ -1,0 +1,138 @@
+//! The failure detector of strict mode: all members exchange heartbeats, each of which lists whom its sender does not hear.
+//! The leader thus knows one-way and partial partitions as soon as crashes.
+//!
+//! Invariant: only availability depends on it. A wrong verdict shortens a chain, and never breaks one.
+
+use super::chains::{Epoch, Id, Process};
+use crate::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What a member tells all others, periodically and when it changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// The sender.
+    pub process: Process,
+    /// Its register; 0 if it knows none.
+    pub register: u64,
+    /// The newest epoch that it knows.
+    pub epoch: Epoch,
+    /// The members that it has not heard within the timeout.
+    pub suspects: Vec<Id>,
+    /// It could lead: it is a voter in steady contact with a majority. Without a register: none of its members has one.
+    pub is_candidate: bool,
+    /// The lowest candidate that it is connected to.
+    pub leader: Option<Id>,
+    /// It has no space for more data.
+    pub is_full: bool,
+    /// It has no memory for more completion records.
+    pub is_overloaded: bool,
+}
+
+#[derive(Debug)]
+struct Peer {
+    heartbeat: Heartbeat,
+    heard_at: Instant,
+    /// When its previous incarnation was last heard.
+    restarted_at: Instant,
+    /// Since when it has reported each of its suspects.
+    suspects: BTreeMap<Id, Instant>,
+}
+
+/// The latest heartbeats, judged at the time of the last [`Detector::advance`].
+#[derive(Debug)]
+pub struct Detector {
+    me: Id,
+    now: Instant,
+    timeout: Duration,
+    /// The start or the end of the last local pause. Silence before it means nothing.
+    listens_since: Instant,
+    peers: BTreeMap<Id, Peer>,
+}
+
+impl Detector {
+    /// A detector that has heard no member.
+    #[must_use]
+    pub fn new(me: Id, now: Instant, timeout: Duration) -> Self {
+        Self { me, now, timeout, listens_since: now, peers: BTreeMap::new() }
+    }
+
+    /// Sets the time and the timeout. Call it several times per timeout; a longer gap counts as a local pause.
+    pub fn advance(&mut self, now: Instant, timeout: Duration) {
+        if self.timeout / 2 < now.since(self.now) {
+            self.listens_since = now;
+        }
+        (self.now, self.timeout) = (now.max(self.now), timeout);
+    }
+
+    /// The silence after which a member is suspected.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Whether this node has been listening for long enough to judge silence.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.timeout <= self.now.since(self.listens_since)
+    }
+
+    /// Records a member's heartbeat.
+    pub fn on_heartbeat(&mut self, now: Instant, from: Id, heartbeat: Heartbeat) {
+        let old = self.peers.remove(&from);
+        let restarted_at = old.as_ref().map_or(Instant::ZERO, |old| {
+            if old.heartbeat.process == heartbeat.process { old.restarted_at } else { old.heard_at }
+        });
+        let since = |id: &Id| old.as_ref().and_then(|old| old.suspects.get(id)).copied().unwrap_or(now);
+        let suspects = heartbeat.suspects.iter().map(|id| (*id, since(id))).collect();
+        self.peers.insert(from, Peer { heartbeat, heard_at: now, restarted_at, suspects });
+    }
+
+    /// Forgets the members that fail the predicate.
+    pub fn retain(&mut self, is_known: impl Fn(Id) -> bool) {
+        self.peers.retain(|id, _| is_known(*id));
+    }
+
+    /// Whether nothing was heard of a member within the timeout.
+    #[must_use]
+    pub fn suspects(&self, id: Id) -> bool {
+        let heard_at = self.peers.get(&id).map_or(Instant::ZERO, |peer| peer.heard_at);
+        id != self.me && self.timeout < self.now.since(heard_at.max(self.listens_since))
+    }
+
+    /// For how long one process of a member has been silent, whether or not a later one runs.
+    #[must_use]
+    pub fn silence(&self, id: Id, process: &Process) -> Duration {
+        let heard_at = self.peers.get(&id).map_or(Instant::ZERO, |peer| {
+            if peer.heartbeat.process.incarnation == process.incarnation {
+                peer.heard_at
+            } else {
+                peer.restarted_at
+            }
+        });
+        self.now.since(heard_at.max(self.listens_since))
+    }
+
+    /// The heartbeat of a member that hears this node and is heard by it.
+    #[must_use]
+    pub fn connected(&self, id: Id) -> Option<&Heartbeat> {
+        let peer = self.peers.get(&id)?;
+        let is_heard = self.now.since(peer.heard_at) <= self.timeout;
+        (is_heard && !peer.suspects.contains_key(&self.me)).then_some(&peer.heartbeat)
+    }
+
+    /// All connected members.
+    pub fn all_connected(&self) -> impl Iterator<Item = (Id, &Heartbeat)> {
+        self.peers.keys().filter_map(|id| Some((*id, self.connected(*id)?)))
+    }
+
+    /// Whether one of two members has reported for at least this long that it does not hear the other.
+    #[must_use]
+    pub fn are_cut(&self, a: Id, b: Id, at_least: Duration) -> bool {
+        let reports = |by: Id, of: Id| {
+            let since = self.peers.get(&by).and_then(|peer| peer.suspects.get(&of));
+            since.is_some_and(|since| at_least <= self.now.since(*since))
+        };
+        reports(a, b) || reports(b, a)
+    }
+}

@@ -1,0 +1,203 @@
+//! The head's side of growing and reordering a chain: it freezes the partition until the chain has drained and the newcomer
+//! has caught up, then seals it and proposes the new chain. It also serves the newcomer's bulk requests.
+//!
+//! Invariant: a freeze ends by a timeout, but a seal only with the epoch, because its proposal may be granted at any time.
+
+use super::Strict;
+use super::chains::{Epoch, Id};
+use super::link::{FreezeId, Phase, Sequence};
+use super::message::{Control, to_bytes};
+use super::slots::Slot;
+use super::target::Targets;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
+
+/// The first byte of a [`Question`].
+const QUESTION: u8 = 18;
+/// A freeze ends when its newcomer has not asked for this long.
+const FREEZE_IDLE_MAX: Duration = Duration::from_secs(3);
+/// Partitions that a head freezes at once only to reorder them.
+const REORDERS_MAX: usize = 64;
+
+/// A bulk request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Question {
+    /// The encoded value of the register.
+    Chains,
+    /// Freezes these partitions for the sender, or keeps them frozen. The answer has a [`Freeze`] for each.
+    Freeze(Vec<(u16, Epoch)>),
+    /// The completion records of frozen partitions, without so many of the first. The answer is a [`RecordPage`].
+    Completions(Vec<u16>, usize),
+}
+
+impl Question {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        [vec![QUESTION], to_bytes(self)].concat()
+    }
+}
+
+/// The state of a partition that a newcomer wants frozen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Freeze {
+    /// The epoch has ended, or the partition is frozen for another member.
+    Refused,
+    /// Some writes are not committed yet.
+    Draining,
+    /// It does not change any more, and has this digest.
+    Drained { id: FreezeId, applied: Sequence, root: u64 },
+}
+
+/// The records of the first partitions of a request, and whether those of the last one are complete.
+pub(super) type RecordPage = (Vec<Vec<u64>>, bool);
+
+impl Strict {
+    /// Appends the answer to a bulk request of strict mode. Returns `false` for any other or an invalid request.
+    pub fn answer_bulk(&self, now: Instant, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        let question =
+            request.strip_prefix(&[QUESTION]).and_then(|question| postcard::from_bytes(question).ok());
+        let answer = match question.filter(|_| from != MemberId::PROGRAM) {
+            None => None,
+            Some(Question::Chains) => self.chains.load().as_ref().map(|chains| chains.encode()),
+            Some(Question::Freeze(items)) => {
+                let freezes =
+                    items.into_iter().map(|(partition, epoch)| self.freeze(now, from.0, partition, epoch));
+                Some(to_bytes(&freezes.collect::<Vec<_>>()))
+            }
+            Some(Question::Completions(partitions, skip)) => {
+                self.record_page(now, from.0, &partitions, skip).map(|it| to_bytes(&it))
+            }
+        };
+        answer.map(|answer| response.extend(answer)).is_some()
+    }
+
+    fn freeze(&self, now: Instant, newcomer: Id, partition: u16, epoch: Epoch) -> Freeze {
+        let Some(mut slot) = self.slots.get(partition) else { return Freeze::Refused };
+        let next = slot.freezes + 1;
+        // Without a quorum the seal could not end.
+        if self.has_quorum.load(Ordering::Relaxed) && slot.link.freeze(epoch, next) {
+            (slot.freezes, slot.frozen_for.0) = (next, newcomer);
+            self.slots.frozen.add(partition);
+        }
+        match slot.link.phase() {
+            Phase::Frozen(id) if slot.link.epoch() == epoch && slot.frozen_for.0 == newcomer => {
+                slot.frozen_for.1 = now;
+                let (applied, root) = (slot.link.applied(), self.shared.replica.digest(partition).root());
+                if self.is_settled(&slot) { Freeze::Drained { id, applied, root } } else { Freeze::Draining }
+            }
+            _ => Freeze::Refused,
+        }
+    }
+
+    /// Whether every write is committed. A head without a successor has no confirmation that implies its own fsync.
+    fn is_settled(&self, slot: &Slot) -> bool {
+        slot.link.is_drained()
+            && self.shared.replica.commit_queue().is_none_or(|queue| queue.is_durable(slot.logged_until))
+    }
+
+    fn record_page(
+        &self,
+        now: Instant,
+        newcomer: Id,
+        partitions: &[u16],
+        mut skip: usize,
+    ) -> Option<RecordPage> {
+        let (mut room, mut page) = (2 * self.shared.replica.limits().entries_per_page, (Vec::new(), true));
+        for &partition in partitions {
+            let mut slot = self.slots.get(partition)?;
+            if slot.frozen_for.0 == newcomer {
+                slot.frozen_for.1 = now;
+            }
+            if 0 < room {
+                let mut records = slot.completions.records().skip(std::mem::take(&mut skip));
+                page.0.push(records.by_ref().take(room).collect::<Vec<_>>());
+                page.1 = records.next().is_none();
+                room -= page.0.last().map_or(0, Vec::len);
+            }
+        }
+        Some(page)
+    }
+
+    pub(super) fn on_offer(
+        &self,
+        turn: &mut Turn<'_>,
+        newcomer: (Id, u64),
+        mut offers: Vec<(u16, Epoch, FreezeId)>,
+    ) {
+        let Some(chains) = self.chains.load_full() else { return };
+        let targets = Targets::new(turn.view, &chains);
+        let may_seal = self.has_quorum.load(Ordering::Relaxed) && targets.is_plausible();
+        offers.retain(|&(partition, epoch, id)| {
+            let Some(mut slot) = self.slots.get(partition) else { return false };
+            let id = match slot.link.phase() {
+                Phase::Frozen(current) if inject!(self, outdated_copies_join) => current,
+                Phase::Open if inject!(self, outdated_copies_join) && slot.link.freeze(epoch, id) => id,
+                _ => id,
+            };
+            if slot.link.epoch() == epoch && slot.link.phase() == Phase::Frozen(id) {
+                match targets.proposal(partition, Some(newcomer)).filter(|it| may_seal && it.epoch == epoch) {
+                    Some(proposal) if slot.link.seal(epoch, id) => self.propose(turn.now, proposal),
+                    _ => self.thaw(turn.now, &mut slot),
+                }
+            }
+            slot.link.has_abandoned(epoch, id)
+        });
+        if !offers.is_empty() {
+            self.send_control(turn, newcomer.0, Control::Abandoned(offers));
+        }
+    }
+
+    pub(super) fn on_thaw(&self, now: Instant, newcomer: Id, partitions: &[u16]) {
+        for mut slot in partitions.iter().filter_map(|partition| self.slots.get(*partition)) {
+            if slot.frozen_for.0 == newcomer {
+                self.thaw(now, &mut slot);
+            }
+        }
+    }
+
+    fn thaw(&self, now: Instant, slot: &mut Slot) {
+        if slot.link.thaw() {
+            self.release_held(now);
+        }
+    }
+
+    /// Freezes some of this node's chains that have all their members, but in the wrong order or with others.
+    pub(super) fn begin_reorders(
+        &self,
+        now: Instant,
+        targets: &Targets<'_>,
+        headed: impl Iterator<Item = u16>,
+    ) -> bool {
+        let proposals: Vec<_> =
+            headed.filter_map(|partition| targets.proposal(partition, None)).take(REORDERS_MAX).collect();
+        proposals.iter().for_each(|it| _ = self.freeze(now, self.me, it.partition, it.epoch));
+        !proposals.is_empty()
+    }
+
+    /// Seals the drained chains that are to be reordered, and ends freezes that make no progress. Returns whether any remains.
+    pub(super) fn review_freezes(&self, turn: &Turn<'_>, targets: &Targets<'_>) -> bool {
+        let mut is_any_left = false;
+        for partition in self.slots.frozen.take() {
+            let mut slot = self.slots.lock(partition);
+            let (Phase::Frozen(id), (newcomer, asked_at)) = (slot.link.phase(), slot.frozen_for) else {
+                continue;
+            };
+            let is_idle =
+                FREEZE_IDLE_MAX + 4 * turn.round_trip(MemberId(newcomer)) < turn.now.since(asked_at);
+            if is_idle || !targets.is_active(newcomer) || !self.has_quorum.load(Ordering::Relaxed) {
+                self.thaw(turn.now, &mut slot);
+            } else if newcomer == self.me && self.is_settled(&slot) {
+                match targets.proposal(partition, None) {
+                    Some(proposal) if slot.link.seal(proposal.epoch, id) => self.propose(turn.now, proposal),
+                    _ => self.thaw(turn.now, &mut slot),
+                }
+            } else {
+                self.slots.frozen.add(partition);
+                is_any_left |= newcomer == self.me;
+            }
+        }
+        is_any_left
+    }
+}

@@ -1,0 +1,92 @@
+//! What the leader proposes: which members are active, and which of them vote.
+//!
+//! Invariant: the active members can all reach each other, and a majority of any new voters is active.
+
+use super::chains::{Chains, Id, Process, Update, Voters};
+use super::detector::Detector;
+use crate::cluster::ClusterView;
+use crate::ids::MemberId;
+use crate::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of voters among this many members.
+fn voters_among(members: usize) -> usize {
+    if 5 <= members { 5 } else { members.min(3) }
+}
+
+/// The members to deactivate and to activate. `None` while a further member is about to time out: members that failed
+/// together must go together, or a chain would shrink to one of them and depend on its return.
+#[must_use]
+pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Process)) -> Option<Update> {
+    let timeout = detector.timeout();
+    let process_of = |id: Id| {
+        let heartbeat = detector.connected(id).filter(|it| it.register == chains.register);
+        if id == me { Some(own) } else { heartbeat.map(|it| it.process) }
+    };
+    let (mut healthy, mut is_any_late) = (BTreeSet::new(), false);
+    for (&id, member) in chains.members.iter().filter(|(_, member)| member.is_active) {
+        let is_me = id == me && member.process == own;
+        let silence = if is_me { Duration::ZERO } else { detector.silence(id, &member.process) };
+        if silence <= timeout && !detector.are_cut(me, id, Duration::ZERO) {
+            healthy.insert(id);
+            is_any_late |= timeout * 2 / 3 < silence;
+        }
+    }
+    // A member that has crashed is suspected by some a little earlier than by the leader.
+    let cuts = |id: &Id, among: &BTreeSet<Id>| {
+        among.iter().filter(|other| detector.are_cut(*id, **other, timeout / 2)).count()
+    };
+    while let Some((1.., worst)) =
+        healthy.iter().filter(|id| **id != me).map(|id| (cuts(id, &healthy), *id)).max()
+    {
+        healthy.remove(&worst);
+    }
+    let deactivate: Vec<Id> =
+        chains.members.keys().copied().filter(|id| chains.is_active(*id) && !healthy.contains(id)).collect();
+    if is_any_late && !deactivate.is_empty() {
+        return None;
+    }
+    let mut activate = Vec::new();
+    for id in [me].into_iter().chain(detector.all_connected().map(|(id, _)| id)) {
+        let reaches_all = || healthy.iter().all(|other| !detector.are_cut(id, *other, Duration::ZERO));
+        if let Some(process) = process_of(id).filter(|_| !healthy.contains(&id) && reaches_all()) {
+            activate.push((id, process));
+            healthy.insert(id);
+        }
+    }
+    Some(Update { deactivate, activate, ..Update::default() })
+}
+
+/// The voters that there should be, if they differ. A voter is replaced once it leaves, is evicted or has lost its votes.
+#[must_use]
+pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
+    let member = |id: Id| view.index_of(MemberId(id)).map(|index| view.member(index));
+    let is_leaving = |id: Id| member(id).is_none_or(|it| it.has_left() || it.peer.member_status().leaving);
+    let has_votes = |id: &Id| chains.members.get(id).is_some_and(|it| chains.votes(*id, &it.process));
+    let stays = |id: Id| !is_leaving(id) && (chains.is_active(id) || view.is_placed(MemberId(id)));
+    let eligible = chains.members.iter().filter(|(id, it)| stays(**id) && (it.is_active || has_votes(id)));
+    let rank = |id: Id| (!has_votes(&id), !chains.is_active(id));
+    let sites = eligible.map(|(id, _)| (*id, view.current().site_of(MemberId(*id))));
+    let mut chosen = choose_voters(&sites.collect(), rank);
+    // An evicted voter that nobody can replace still helps if it returns.
+    let evicted =
+        chains.voters.keys().copied().filter(|id| has_votes(id) && !is_leaving(*id) && !chosen.contains(id));
+    let evicted: Vec<Id> = evicted.take(3_usize.saturating_sub(chosen.len())).collect();
+    chosen.extend(evicted);
+    let has_majority = chosen.len() < 2 * chosen.iter().filter(|id| chains.is_active(**id)).count();
+    let voters: Voters = chosen.iter().map(|id| (*id, chains.members[id].process.directory)).collect();
+    (has_majority && voters != chains.voters).then_some(voters)
+}
+
+/// Picks voters among members with sites: by lowest rank, and then from the least used site.
+#[must_use]
+pub fn choose_voters<R: Ord>(sites: &BTreeMap<Id, u64>, rank: impl Fn(Id) -> R) -> BTreeSet<Id> {
+    let mut chosen = BTreeSet::new();
+    for _ in 0..voters_among(sites.len()) {
+        let neighbours = |site: u64| chosen.iter().filter(|id| sites[*id] == site).count();
+        let others = sites.iter().filter(|(id, _)| !chosen.contains(*id));
+        let best = others.min_by_key(|(id, site)| (rank(**id), neighbours(**site))).map(|(id, _)| *id);
+        chosen.extend(best);
+    }
+    chosen
+}

@@ -1,0 +1,242 @@
+//! The bodies of [`Message::Strict`](crate::peer::Message::Strict) frames. Those of the request path are encoded by hand and
+//! borrow from the frame; the others use `postcard`.
+
+use super::chains::{Change, Epoch, Proposal};
+use super::completions::{code_of, status_of};
+use super::detector::Heartbeat;
+use super::link::{FreezeId, Sequence};
+use super::paxos::{Ask, Vote};
+use crate::ids::{MemberId, OwnAddress, Version};
+use crate::requests::Client;
+use serde::{Deserialize, Serialize};
+use violet_client::members::fields::{
+    Reader, push_address, push_content, push_key, push_u64, push_value, push_version,
+};
+use violet_client::{Format, Key, MessageId, Status, Value};
+
+const REQUEST: u8 = 1;
+const WRITE: u8 = 2;
+const FETCH: u8 = 3;
+const FETCHED: u8 = 4;
+const CONTROL: u8 = 5;
+
+/// A decoded body.
+#[derive(Clone, Debug)]
+pub enum Body<'a> {
+    /// A client's request on its route.
+    Request(Request<'a>),
+    /// An encoded [`Write`] for the next member of a chain.
+    #[expect(missing_docs, reason = "they give its position")]
+    Write { partition: u16, epoch: Epoch, sequence: Sequence, write: &'a [u8] },
+    /// Asks for a value that the sender's disk does not return.
+    Fetch(Key, Version),
+    /// The answer.
+    Fetched(Key, Version, Value<'a>),
+    /// Anything else.
+    Control(Control),
+}
+
+/// A GET on its way through the members of a chain, or a mutation on its way to the head.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// The front end's register.
+    pub register: u64,
+    /// Where the reply goes.
+    pub client: Client,
+    /// How often it was routed.
+    pub hops: u8,
+    /// How long it has waited.
+    pub waited_ms: u16,
+    /// Which key.
+    pub key: Key,
+    /// What it asks for.
+    pub command: Command<'a>,
+}
+
+/// What a request asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command<'a> {
+    /// A GET, with a bit for each member that has vouched for this epoch.
+    #[expect(missing_docs, reason = "described above")]
+    Get { epoch: Epoch, vouched: u8 },
+    /// A PUT or, without a value, a REMOVE, with the hash of its datagram.
+    Mutate(u64, Option<Value<'a>>),
+}
+
+/// A mutation as the head has executed it.
+#[derive(Clone, Copy, Debug)]
+pub struct Write<'a> {
+    /// The hash of the request and the client that waits; `None` for an imported record.
+    pub request: Option<(u64, Client)>,
+    /// The reply.
+    pub status: Status,
+    /// The key's new state, unless the request changes nothing.
+    pub effect: Option<Effect<'a>>,
+}
+
+/// A key's new value, or its deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "a record's usual fields")]
+pub struct Effect<'a> {
+    pub key: Key,
+    pub version: Version,
+    pub value: Option<Value<'a>>,
+}
+
+/// The messages outside the request path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Control {
+    /// The sender's state.
+    Heartbeat(Heartbeat),
+    /// A Paxos request about the change that follows this epoch.
+    Ask(Epoch, Ask),
+    /// The answer.
+    Vote(Epoch, Vote),
+    /// The change that follows this epoch.
+    Decided(Epoch, Change),
+    /// For the leader.
+    Propose(Vec<Proposal>),
+    /// The writes of these partitions are committed up to these numbers.
+    Confirm(Vec<(u16, Epoch, Sequence)>),
+    /// This incarnation of the sender has copied these frozen partitions.
+    Offer(u64, Vec<(u16, Epoch, FreezeId)>),
+    /// The head will not propose these offers.
+    Abandoned(Vec<(u16, Epoch, FreezeId)>),
+    /// The sender gives up copying these partitions.
+    Thaw(Vec<u16>),
+}
+
+/// Encodes with `postcard`.
+pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, Vec::new()).expect("a vector takes any length")
+}
+
+impl<'a> Body<'a> {
+    /// Appends the body.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Request(Request { register, client, hops, waited_ms, key, command }) => {
+                out.extend([REQUEST, *hops]);
+                out.extend_from_slice(&waited_ms.to_le_bytes());
+                push_u64(out, *register);
+                push_client(out, client);
+                push_key(out, key);
+                match *command {
+                    Command::Get { epoch, vouched } => {
+                        out.extend([0, vouched]);
+                        push_u64(out, epoch);
+                    }
+                    Command::Mutate(request, value) => {
+                        out.push(1);
+                        push_u64(out, request);
+                        push_content(out, value, false);
+                    }
+                }
+            }
+            Self::Write { partition, epoch, sequence, write } => {
+                out.push(WRITE);
+                out.extend_from_slice(&partition.to_le_bytes());
+                push_u64(out, *epoch);
+                push_u64(out, *sequence);
+                out.extend_from_slice(write);
+            }
+            Self::Fetch(key, version) | Self::Fetched(key, version, _) => {
+                out.push(if matches!(self, Self::Fetch(..)) { FETCH } else { FETCHED });
+                push_key(out, key);
+                push_version(out, *version);
+                if let Self::Fetched(.., value) = self {
+                    push_value(out, *value);
+                }
+            }
+            Self::Control(control) => {
+                out.push(CONTROL);
+                out.extend(to_bytes(control));
+            }
+        }
+    }
+
+    /// Decodes a body.
+    #[must_use]
+    #[inline]
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader(bytes);
+        Some(match reader.u8()? {
+            REQUEST => {
+                let (hops, waited_ms, register) = (reader.u8()?, reader.u16()?, reader.u64()?);
+                let (mut client, key) = (read_client(&mut reader)?, reader.key()?);
+                client.mutates = reader.flag()?;
+                let command = match client.mutates {
+                    false => Command::Get { vouched: reader.u8()?, epoch: reader.u64()? },
+                    true => Command::Mutate(reader.u64()?, reader.content()?.0),
+                };
+                Self::Request(Request { register, client, hops, waited_ms, key, command })
+            }
+            WRITE => Self::Write {
+                partition: reader.u16()?,
+                epoch: reader.u64()?,
+                sequence: reader.u64()?,
+                write: reader.rest(),
+            },
+            FETCH => Self::Fetch(reader.key()?, reader.version()?),
+            FETCHED => Self::Fetched(reader.key()?, reader.version()?, reader.value()?),
+            CONTROL => Self::Control(postcard::from_bytes(reader.rest()).ok()?),
+            _ => return None,
+        })
+    }
+}
+
+impl<'a> Write<'a> {
+    /// Appends the write.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.extend([code_of(self.status), self.request.is_some().into(), self.effect.is_some().into()]);
+        if let Some((request, client)) = &self.request {
+            push_u64(out, *request);
+            push_client(out, client);
+        }
+        if let Some(Effect { key, version, value }) = &self.effect {
+            push_key(out, key);
+            push_version(out, *version);
+            push_content(out, *value, false);
+        }
+    }
+
+    /// Decodes a write.
+    #[must_use]
+    #[inline]
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader(bytes);
+        let (status, has_request, has_effect) = (status_of(reader.u8()?)?, reader.flag()?, reader.flag()?);
+        let request = if has_request { Some((reader.u64()?, read_client(&mut reader)?)) } else { None };
+        let effect = match has_effect {
+            true => {
+                Some(Effect { key: reader.key()?, version: reader.version()?, value: reader.content()?.0 })
+            }
+            false => None,
+        };
+        Some(Self { request, status, effect })
+    }
+}
+
+fn push_client(out: &mut Vec<u8>, client: &Client) {
+    push_address(out, client.address);
+    out.push(
+        client.asked.0 << 2 | u8::from(client.format == Format::Protobuf) << 1 | u8::from(client.needs_proxy),
+    );
+    out.extend_from_slice(&client.id.0);
+    push_u64(out, client.front_end.unwrap_or_default().0);
+}
+
+#[inline]
+fn read_client(reader: &mut Reader<'_>) -> Option<Client> {
+    let (address, flags) = (reader.address()?, reader.u8()?);
+    Some(Client {
+        address,
+        asked: OwnAddress(flags >> 2),
+        format: if flags & 2 == 0 { Format::Raw } else { Format::Protobuf },
+        id: MessageId(*reader.take()?),
+        front_end: Some(MemberId(reader.u64()?)),
+        mutates: true,
+        needs_proxy: flags & 1 == 1,
+        fast_path: 0,
+    })
+}

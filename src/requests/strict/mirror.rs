@@ -1,0 +1,178 @@
+//! One pass of a one-way copy: it makes local partitions equal to a head's, whatever the versions are. A former member may
+//! have writes that were never committed, and lacks the deletions since.
+//!
+//! It compares digests, then streams an empty partition, or lists the keys of the leaves that differ and fetches the rest.
+//!
+//! Invariant: it changes a partition only while that is spare. Whether it has succeeded is decided by digests, not here.
+
+use super::Strict;
+use super::chains::Epoch;
+use crate::ids::{RequestKey, Version};
+use crate::peer::transfer::{self, Copied, Request};
+use crate::peer::{Write, WriteOutcome};
+use crate::storage::digest::Digest;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use violet_client::Key;
+use violet_client::members::paging::{Page, PageRequest, Summary};
+
+/// A pass takes no further partition after this many records, which bounds how long its partitions are frozen.
+const RECORDS_MAX: usize = 32_768;
+
+/// Why a pass has ended early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// The response is invalid.
+    Broken,
+    /// A record does not fit.
+    NoSpace,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Digests,
+    Stream,
+    Keys,
+    Records,
+}
+
+/// A pass in progress.
+#[derive(Debug, Default)]
+pub(super) struct Mirror {
+    /// The partitions and their epochs. The first response may drop some.
+    pub(super) partitions: BTreeMap<u16, Epoch>,
+    stage: Stage,
+    has_digests: bool,
+    /// Partitions and their leaves.
+    to_stream: VecDeque<(u16, u32)>,
+    to_list: VecDeque<(u16, u32)>,
+    cursor: u64,
+    /// The head's keys in the ranges that are being listed.
+    listed: BTreeMap<u16, BTreeSet<Key>>,
+    wanted: VecDeque<(u16, Key)>,
+    /// Records stored since the caller last took the count.
+    pub(super) copied: u64,
+}
+
+impl Mirror {
+    pub(super) fn new(partitions: BTreeMap<u16, Epoch>) -> Self {
+        Self { partitions, ..Self::default() }
+    }
+
+    /// The next request; `None` at the end.
+    pub(super) fn next_request(&mut self, strict: &Strict) -> Option<Vec<u8>> {
+        let limits = strict.shared.replica.limits();
+        if !self.has_digests {
+            return Some(Summary::request(&self.partitions.keys().copied().collect::<Vec<_>>()));
+        }
+        if !self.wanted.is_empty()
+            && (self.to_list.is_empty() || limits.records_per_request <= self.wanted.len())
+        {
+            let mut request = Vec::new();
+            Request::Records(self.wanted.iter().take(limits.records_per_request).copied().collect())
+                .encode(&mut request);
+            self.stage = Stage::Records;
+            return Some(request);
+        }
+        // Listings come first, because they free memory.
+        let with_values = self.to_list.is_empty();
+        let (stage, ranges) =
+            if with_values { (Stage::Stream, &self.to_stream) } else { (Stage::Keys, &self.to_list) };
+        let ranges: Vec<_> = ranges.iter().take(limits.ranges_per_request).copied().collect();
+        self.stage = stage;
+        (!ranges.is_empty()).then(|| PageRequest { with_values, cursor: self.cursor, ranges }.encode())
+    }
+
+    /// Processes the response to the last request.
+    pub(super) fn on_response(&mut self, strict: &Strict, bytes: &[u8]) -> Result<(), Failure> {
+        match self.stage {
+            Stage::Digests => self.take_digests(strict, bytes).ok_or(Failure::Broken),
+            Stage::Keys => self.take_keys(strict, bytes).ok_or(Failure::Broken),
+            Stage::Stream => {
+                let page = Page::decode(bytes).ok_or(Failure::Broken)?;
+                let finished = self.take_records(strict, page.body)?;
+                self.cursor = page.cursor;
+                take_finished(&mut self.to_stream, finished, page.cursor).map(drop).ok_or(Failure::Broken)
+            }
+            Stage::Records => {
+                let finished = self.take_records(strict, bytes)?;
+                take_finished(&mut self.wanted, finished, 0).map(drop).ok_or(Failure::Broken)
+            }
+        }
+    }
+
+    fn take_digests(&mut self, strict: &Strict, bytes: &[u8]) -> Option<()> {
+        let summaries = Summary::decode_all(bytes).filter(|all| all.len() == self.partitions.len())?;
+        let (mut summaries, mut total) = (summaries.into_iter(), 0);
+        self.partitions.retain(|&partition, _| {
+            let Some(Summary { records, leaves, .. }) = summaries.next().filter(|_| total < RECORDS_MAX)
+            else {
+                return false;
+            };
+            total += records as usize;
+            let local = strict.shared.replica.digest(partition);
+            let differing = local.differing(&Digest::from_leaves(leaves));
+            let ranges = if local.root() == 0 { &mut self.to_stream } else { &mut self.to_list };
+            ranges.extend((differing != 0).then_some((partition, differing)));
+            true
+        });
+        self.has_digests = true;
+        Some(())
+    }
+
+    fn take_keys(&mut self, strict: &Strict, bytes: &[u8]) -> Option<()> {
+        let (replica, page) = (&strict.shared.replica, Page::decode(bytes)?);
+        let (finished, keys) = transfer::keys(page.body)?;
+        for listed in keys {
+            self.partitions.get(&listed.partition)?;
+            self.listed.entry(listed.partition).or_default().insert(listed.key);
+            if replica.meta(listed.partition, &listed.key).is_none_or(|local| local.version != listed.version)
+            {
+                self.wanted.push_back((listed.partition, listed.key));
+            }
+        }
+        self.cursor = page.cursor;
+        for (partition, leaves) in take_finished(&mut self.to_list, finished, page.cursor)? {
+            let (listed, mut extra) = (self.listed.remove(&partition).unwrap_or_default(), Vec::new());
+            replica.scan(partition, leaves, &mut |key, meta| {
+                extra.extend((!listed.contains(key)).then_some((*key, meta.version)))
+            });
+            self.change(strict, partition, || {
+                extra.iter().for_each(|(key, version)| replica.forget_record(partition, key, *version))
+            });
+        }
+        Some(())
+    }
+
+    /// Stores the records of a response, and returns how many of the requested items it finishes.
+    fn take_records(&mut self, strict: &Strict, bytes: &[u8]) -> Result<usize, Failure> {
+        let (replica, mut fits, mut copied) = (&strict.shared.replica, true, 0);
+        let finished = transfer::records(bytes, |&Copied { partition, key, version, value, is_set }| {
+            self.change(strict, partition, || {
+                strict.shared.clock.observe(version.time);
+                if replica.meta(partition, &key).is_some_and(|local| version < local.version) {
+                    replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX });
+                }
+                let write = Write { key, version, value, is_set, request: RequestKey(0) };
+                fits = fits && replica.apply(partition, &write, false, false).0 == WriteOutcome::Applied;
+                copied += 1;
+            });
+        });
+        self.copied += copied;
+        if fits { finished.ok_or(Failure::Broken) } else { Err(Failure::NoSpace) }
+    }
+
+    fn change(&self, strict: &Strict, partition: u16, change: impl FnOnce()) {
+        if let Some(epoch) = self.partitions.get(&partition) {
+            let slot = strict.slots.lock(partition);
+            if slot.link.is_spare(*epoch) {
+                change();
+            }
+        }
+    }
+}
+
+/// Removes the finished items. `None` if the response made no progress or claims more than was requested.
+fn take_finished<T>(queue: &mut VecDeque<T>, finished: usize, cursor: u64) -> Option<Vec<T>> {
+    ((0 < finished || cursor != 0) && finished <= queue.len()).then(|| queue.drain(..finished).collect())
+}

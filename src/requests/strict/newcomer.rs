@@ -1,0 +1,415 @@
+//! The control plane of strict mode: fetches a missed value of the register, copies the partitions whose chains this node
+//! should join, and drops those that it no longer needs.
+//!
+//! A batch of partitions is copied while its head serves, then frozen and copied again until the digests match. Its
+//! completion records follow. After an fsync this node offers the copies, and the head proposes the longer chains.
+//!
+//! Invariant: a copy is offered only if its digest equals that of the drained head.
+
+use super::Strict;
+use super::chains::{Chains, Epoch, Id};
+use super::completions::unpack;
+use super::head::{Freeze, Question, RecordPage};
+use super::link::{FreezeId, Phase, Sequence};
+use super::message::Control;
+use super::mirror::{Failure, Mirror};
+use super::target::Targets;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+
+/// The interval of ticks while a partition is frozen or a batch waits.
+const BUSY_TICK: Duration = Duration::from_millis(4);
+/// The interval of the search for work, unless the register or the layout changes.
+const SCAN_EVERY: Duration = Duration::from_millis(250);
+/// How often the register is requested, and an offer repeated.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// A partition is tried again after so long if its copy failed, and if it did not fit.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
+/// A batch goes on without the partitions that still differ after this many freeze requests.
+const ROUNDS_MAX: u32 = 24;
+/// The ticket of a request for the register.
+const REGISTER_TICKET: u64 = 0;
+
+/// The copies in progress.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    batches: BTreeMap<Id, Batch>,
+    /// The offers that await a new epoch, by head, and when they were last sent.
+    offers: BTreeMap<Id, (Vec<(u16, Epoch, FreezeId)>, Instant)>,
+    /// Partitions that wait until this time, unless their epoch changes.
+    delayed: BTreeMap<u16, (Epoch, Instant)>,
+    tickets: u64,
+    asked_at: Instant,
+    /// The epoch and the layout of the last scan, and when the next one is due.
+    scanned: (Epoch, u64, Instant),
+    /// Set while this node waits for something that takes milliseconds.
+    busy_at: Option<Instant>,
+}
+
+/// The partitions that are copied from one head.
+#[derive(Debug)]
+struct Batch {
+    partitions: BTreeMap<u16, Epoch>,
+    stage: Stage,
+    /// The request that is under way.
+    ticket: Option<u64>,
+    rounds: u32,
+    /// The partitions whose digest matches, with their freeze.
+    matched: Vec<(u16, FreezeId, Sequence)>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Mirror(Mirror),
+    Freeze,
+    /// The remaining partitions, and how many records of the first were received.
+    Completions(VecDeque<u16>, usize),
+    /// The log must be fsynced up to this offset.
+    Fsync(u64),
+}
+
+impl Strict {
+    /// Runs the control plane's work. Only the controller may call this.
+    pub fn tick_control(&self, turn: &mut Turn<'_>) {
+        let copies = &mut *self.copies.lock();
+        copies.busy_at = None;
+        if self.is_closed.load(Ordering::Relaxed) {
+            return;
+        }
+        self.fetch_register(turn, copies);
+        let Some(chains) = self.chains.load_full() else { return };
+        let targets = Targets::new(turn.view, &chains);
+        let mut is_busy = self.review_freezes(turn, &targets);
+        for head in copies.batches.keys().copied().collect::<Vec<_>>() {
+            self.advance(turn, copies, head);
+        }
+        self.repeat_offers(turn, copies);
+        let (epoch, layout, due) = copies.scanned;
+        if (epoch, layout) != (chains.epoch, turn.view.layout()) || due <= turn.now {
+            copies.scanned = (chains.epoch, turn.view.layout(), turn.now + SCAN_EVERY);
+            let is_current =
+                self.shared.states.condition().has_joined() && self.has_quorum.load(Ordering::Relaxed);
+            if is_current && self.chains_if_active().is_some() && targets.is_plausible() {
+                is_busy |= self.scan(turn, copies, &chains, &targets);
+            }
+        }
+        is_busy |= !copies.batches.is_empty() || !copies.offers.is_empty();
+        copies.busy_at = is_busy.then_some(turn.now + BUSY_TICK);
+    }
+
+    /// When [`Strict::tick_control`] is due ahead of the controller's regular tick.
+    #[must_use]
+    pub fn next_control_deadline(&self) -> Instant {
+        self.copies.lock().busy_at.unwrap_or(Instant::FAR)
+    }
+
+    fn fetch_register(&self, turn: &mut Turn<'_>, copies: &mut Copies) {
+        let ahead: Vec<Id> = self.register.lock().ahead().collect();
+        if !ahead.is_empty()
+            && ASK_EVERY + turn.farthest(ahead.iter().copied().map(MemberId))
+                <= turn.now.since(copies.asked_at)
+        {
+            (copies.asked_at, copies.tickets) = (turn.now, copies.tickets + 1);
+            ask(
+                turn,
+                ahead[copies.tickets as usize % ahead.len()],
+                REGISTER_TICKET,
+                &Question::Chains.encode(),
+            );
+        }
+    }
+
+    /// Begins batches and reorders, and drops partitions. Returns whether it has frozen any.
+    fn scan(&self, turn: &mut Turn<'_>, copies: &mut Copies, chains: &Chains, targets: &Targets<'_>) -> bool {
+        let (replica, now) = (&self.shared.replica, turn.now);
+        copies.delayed.retain(|partition, (epoch, until)| {
+            now < *until && chains.chains[usize::from(*partition)].epoch == *epoch
+        });
+        let mut wanted: BTreeMap<Id, BTreeMap<u16, Epoch>> = BTreeMap::new();
+        let is_leaving = turn.view.member(turn.view.me()).peer.member_status().leaving;
+        let (held, has_space) = (replica.partitions_held(), !self.is_full());
+        for (partition, chain) in (0..).zip(&chains.chains) {
+            if !chains.is_up(chain) || chain.members.contains(&self.me) {
+                continue;
+            }
+            let is_covered = is_leaving || turn.view.replicas_of(partition).len() <= chain.members.len();
+            if targets.of(partition).contains(&self.me) {
+                let batch = wanted.entry(chain.members[0]).or_default();
+                let is_due = has_space
+                    && !copies.delayed.contains_key(&partition)
+                    && batch.len() < replica.limits().partitions_per_pull;
+                if is_due && self.slots.lock(partition).link.is_spare(chain.epoch) {
+                    batch.insert(partition, chain.epoch);
+                }
+            } else if is_covered && held.binary_search(&partition).is_ok() && !replica.is_behind() {
+                self.drop_copy(turn, partition, chain.epoch);
+            }
+        }
+        // The next batch waits for the last one's epoch, so that few partitions are frozen at a time.
+        wanted.retain(|head, batch| {
+            !batch.is_empty() && !copies.batches.contains_key(head) && !copies.offers.contains_key(head)
+        });
+        for (head, partitions) in
+            wanted.into_iter().take(replica.limits().pulls.saturating_sub(copies.batches.len()))
+        {
+            turn.outbox.count(Metric::RepairPulls);
+            let stage = Stage::Mirror(Mirror::new(partitions.clone()));
+            copies
+                .batches
+                .insert(head, Batch { partitions, stage, ticket: None, rounds: 0, matched: Vec::new() });
+            self.advance(turn, copies, head);
+        }
+        let headed = (0..).zip(&chains.chains).filter(|(_, chain)| chain.members.first() == Some(&self.me));
+        self.begin_reorders(now, targets, headed.map(|(partition, _)| partition))
+    }
+
+    fn drop_copy(&self, turn: &Turn<'_>, partition: u16, epoch: Epoch) {
+        let slot = self.slots.lock(partition);
+        if slot.link.is_spare(epoch) {
+            turn.outbox.count(Metric::PartitionsForgotten);
+            self.shared.replica.forget_partition(partition);
+        }
+    }
+
+    /// Sends a batch's next request or its offers, if it can.
+    fn advance(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id) {
+        let Some(batch) = copies.batches.get_mut(&head) else { return };
+        // A request to a head that has failed may take long to time out.
+        if !batch
+            .partitions
+            .iter()
+            .any(|(partition, epoch)| self.slots.lock(*partition).link.is_spare(*epoch))
+        {
+            return self.end_batch(turn, copies, head, Duration::ZERO);
+        }
+        if batch.ticket.is_some() || self.shared.replica.is_behind() {
+            return;
+        }
+        let request = match &mut batch.stage {
+            Stage::Mirror(mirror) => mirror.next_request(self).unwrap_or_else(|| {
+                if batch.rounds == 0 {
+                    batch.partitions = std::mem::take(&mut mirror.partitions);
+                }
+                Vec::new()
+            }),
+            Stage::Freeze => Vec::new(),
+            Stage::Completions(partitions, skip) => {
+                Question::Completions(partitions.iter().copied().collect(), *skip).encode()
+            }
+            Stage::Fsync(offset) => {
+                if self.shared.replica.log().is_some_and(|log| *offset <= log.durable_offset()) {
+                    self.offer(turn, copies, head);
+                }
+                return;
+            }
+        };
+        let request = if request.is_empty() {
+            (batch.stage, batch.rounds) = (Stage::Freeze, batch.rounds + 1);
+            Question::Freeze(batch.partitions.iter().map(|(partition, epoch)| (*partition, *epoch)).collect())
+                .encode()
+        } else {
+            request
+        };
+        copies.tickets += 1;
+        batch.ticket = Some(copies.tickets);
+        if !ask(turn, head, copies.tickets, &request) {
+            self.end_batch(turn, copies, head, RETRY_AFTER);
+        }
+    }
+
+    /// Handles the result of a bulk request; `None` is a failure.
+    pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
+        let copies = &mut *self.copies.lock();
+        if self.is_closed.load(Ordering::Relaxed) {
+            return;
+        }
+        if ticket == REGISTER_TICKET {
+            let chains = response.and_then(Chains::decode);
+            return chains
+                .into_iter()
+                .for_each(|chains| self.install(turn.now, &mut self.register.lock(), chains));
+        }
+        let Some((&head, batch)) = copies.batches.iter_mut().find(|(_, it)| it.ticket == Some(ticket)) else {
+            return;
+        };
+        batch.ticket = None;
+        match response.ok_or(Failure::Broken).and_then(|response| self.take_response(turn, batch, response)) {
+            Ok(true) => self.advance(turn, copies, head),
+            Ok(false) => {}
+            Err(failure) => {
+                turn.outbox.count(Metric::RepairPullsFailed);
+                if failure == Failure::NoSpace {
+                    // A part of a copy is of no use, and takes memory from the chains that this node is in.
+                    batch
+                        .partitions
+                        .iter()
+                        .for_each(|(partition, epoch)| self.drop_copy(turn, *partition, *epoch));
+                }
+                self.end_batch(
+                    turn,
+                    copies,
+                    head,
+                    if failure == Failure::NoSpace { NO_SPACE_RETRY_AFTER } else { RETRY_AFTER },
+                );
+            }
+        }
+    }
+
+    /// Returns whether the batch goes on at once, and not at the next tick.
+    fn take_response(
+        &self,
+        turn: &mut Turn<'_>,
+        batch: &mut Batch,
+        response: &[u8],
+    ) -> Result<bool, Failure> {
+        match &mut batch.stage {
+            Stage::Mirror(mirror) => {
+                let taken = mirror.on_response(self, response);
+                turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut mirror.copied));
+                taken.map(|()| true)
+            }
+            Stage::Freeze => self.take_freezes(batch, response).ok_or(Failure::Broken),
+            Stage::Completions(partitions, skip) => {
+                self.take_records(turn.now, &batch.partitions, (partitions, skip), response)
+                    .ok_or(Failure::Broken)?;
+                if partitions.is_empty() {
+                    batch.stage =
+                        Stage::Fsync(self.shared.replica.log().map_or(u64::MAX, |log| log.request_sync()));
+                    turn.outbox.request_commit();
+                }
+                Ok(true)
+            }
+            Stage::Fsync(_) => Ok(false),
+        }
+    }
+
+    fn take_freezes(&self, batch: &mut Batch, response: &[u8]) -> Option<bool> {
+        let freezes: Vec<Freeze> = postcard::from_bytes(response).ok()?;
+        let (mut differing, mut is_draining) = (BTreeMap::new(), false);
+        batch.matched.clear();
+        for ((&partition, &epoch), freeze) in batch.partitions.iter().zip(freezes) {
+            match freeze {
+                Freeze::Refused => {}
+                Freeze::Draining => is_draining = true,
+                Freeze::Drained { id, applied, root } => {
+                    if root == self.shared.replica.digest(partition).root()
+                        || inject!(self, last_delta_is_skipped)
+                    {
+                        batch.matched.push((partition, id, applied));
+                    } else {
+                        differing.insert(partition, epoch);
+                    }
+                }
+            }
+        }
+        if batch.rounds < ROUNDS_MAX && (is_draining || !differing.is_empty()) {
+            let goes_on = !differing.is_empty();
+            batch.stage = if goes_on { Stage::Mirror(Mirror::new(differing)) } else { Stage::Freeze };
+            return Some(goes_on);
+        }
+        let matched: VecDeque<u16> = batch.matched.iter().map(|(partition, ..)| *partition).collect();
+        batch.stage = if matched.is_empty() { Stage::Fsync(0) } else { Stage::Completions(matched, 0) };
+        Some(true)
+    }
+
+    fn take_records(
+        &self,
+        now: Instant,
+        epochs: &BTreeMap<u16, Epoch>,
+        (partitions, skip): (&mut VecDeque<u16>, &mut usize),
+        response: &[u8],
+    ) -> Option<()> {
+        let (lists, is_last_complete): RecordPage = postcard::from_bytes(response).ok()?;
+        let last = lists.len().checked_sub(1)?;
+        for (index, records) in lists.iter().enumerate() {
+            let partition = *partitions.front()?;
+            let slot = &mut *self.slots.lock(partition);
+            if slot.link.is_spare(epochs[&partition]) && !inject!(self, completions_are_not_copied) {
+                if *skip == 0 {
+                    self.reset_completions(now, partition, &mut slot.completions);
+                }
+                for (hash, status) in records.iter().copied().filter_map(unpack) {
+                    self.space.change(&mut slot.completions, |completions| completions.insert(hash, status));
+                    self.log_completion(now, partition, hash, status);
+                }
+            }
+            *skip += records.len();
+            if index < last || is_last_complete {
+                partitions.pop_front();
+                *skip = 0;
+            }
+        }
+        Some(())
+    }
+
+    fn offer(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id) {
+        let Some(batch) = copies.batches.get_mut(&head) else { return };
+        let mut offers = Vec::new();
+        for &(partition, id, applied) in &batch.matched {
+            let epoch = batch.partitions[&partition];
+            if self.slots.lock(partition).link.offer(epoch, applied) {
+                batch.partitions.remove(&partition);
+                offers.push((partition, epoch, id));
+            }
+        }
+        copies.offers.insert(head, (offers, Instant::ZERO));
+        self.end_batch(turn, copies, head, RETRY_AFTER);
+        self.repeat_offers(turn, copies);
+    }
+
+    /// Gives up the remaining partitions of a batch for a while.
+    fn end_batch(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id, delay: Duration) {
+        let Some(Batch { partitions, rounds, .. }) = copies.batches.remove(&head) else { return };
+        if 0 < rounds && !partitions.is_empty() {
+            self.send_control(turn, head, Control::Thaw(partitions.keys().copied().collect()));
+        }
+        copies
+            .delayed
+            .extend(partitions.into_iter().map(|(partition, epoch)| (partition, (epoch, turn.now + delay))));
+        copies.scanned.2 = turn.now;
+    }
+
+    fn repeat_offers(&self, turn: &mut Turn<'_>, copies: &mut Copies) {
+        let heads = copies.offers.len();
+        copies.offers.retain(|head, (offers, sent_at)| {
+            offers.retain(|(partition, epoch, _)| {
+                let link = &self.slots.lock(*partition).link;
+                link.epoch() == *epoch && link.phase() == Phase::Offered
+            });
+            if !offers.is_empty() && ASK_EVERY + turn.round_trip(MemberId(*head)) <= turn.now.since(*sent_at)
+            {
+                *sent_at = turn.now;
+                self.send_control(turn, *head, Control::Offer(self.process().incarnation, offers.clone()));
+            }
+            !offers.is_empty()
+        });
+        if copies.offers.len() < heads {
+            copies.scanned.2 = turn.now;
+        }
+    }
+
+    pub(super) fn on_abandoned(&self, now: Instant, from: Id, abandoned: &[(u16, Epoch, FreezeId)]) {
+        let copies = &mut *self.copies.lock();
+        let Some((offers, _)) = copies.offers.get_mut(&from) else { return };
+        for (partition, epoch, _) in offers.extract_if(.., |offer| abandoned.contains(offer)) {
+            self.slots.lock(partition).link.withdraw(epoch);
+            copies.delayed.insert(partition, (epoch, now + 5 * RETRY_AFTER));
+        }
+    }
+
+    /// Whether the register may be about to add this node to a chain.
+    pub(super) fn has_offers(&self) -> bool {
+        !self.copies.lock().offers.is_empty()
+    }
+}
+
+/// Sends a bulk request, and returns whether the member is known.
+fn ask(turn: &mut Turn<'_>, member: Id, ticket: u64, request: &[u8]) -> bool {
+    let member = turn.view.index_of(MemberId(member)).map(|index| turn.view.member(index));
+    member.map(|member| turn.outbox.ask_bulk(member.address, member.id, ticket, request)).is_some()
+}

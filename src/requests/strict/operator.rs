@@ -1,0 +1,268 @@
+//! The operator's side of strict mode: status, log events, the end of a leave, and recovery from data loss.
+//!
+//! Invariant: nothing but [`Strict::recover`] with the operator's consent gives up an acknowledged write.
+
+use super::Strict;
+use super::chains::{Chain, Chains, Epoch, Id, Update, Voters};
+use super::leader::choose_voters;
+use super::register::Register;
+use super::status::{Recovery, StrictStatus, VoterStatus};
+use super::target::Targets;
+use crate::cluster::{ClusterView, Turn};
+use crate::events::Level;
+use crate::ids::MemberId;
+use crate::replica::anti_entropy::Backlog;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+
+/// A condition is logged once it has lasted this long, and again when it ends.
+const LOG_AFTER: Duration = Duration::from_secs(3);
+
+/// What the log already says.
+#[derive(Debug, Default)]
+pub(super) struct Logged {
+    checked_at: Instant,
+    voters: Voters,
+    /// For each warning: since when it applies, and whether it was logged.
+    warnings: BTreeMap<&'static str, (Instant, bool)>,
+}
+
+impl Strict {
+    /// The register and the chains as this node sees them.
+    #[must_use]
+    pub fn status(&self, view: &ClusterView) -> StrictStatus {
+        self.status_of(view, &self.register.lock())
+    }
+
+    fn status_of(&self, view: &ClusterView, register: &Register) -> StrictStatus {
+        let Some(chains) = &register.chains else {
+            return StrictStatus { unavailable: self.slots.count().into(), ..StrictStatus::default() };
+        };
+        let (reachable, voting) = (
+            self.reachable(register, chains),
+            register.voters(self.me).map(|(id, _)| id).collect::<Vec<_>>(),
+        );
+        let voter = |id: &Id| VoterStatus {
+            id: MemberId(*id),
+            address: view.index_of(MemberId(*id)).map(|index| view.member(index).address),
+            is_reachable: voting.contains(id),
+        };
+        let is_foreign = |register: u64| register != 0 && register != chains.register;
+        let mut status = StrictStatus {
+            epoch: chains.epoch & 0xffff_ffff,
+            recoveries: chains.epoch >> 48,
+            is_active: self.chains_if_active().is_some(),
+            voters: chains.voters.keys().map(voter).collect(),
+            has_quorum: chains.majority() <= voting.len(),
+            leader: register.heartbeat.0.leader.map(MemberId),
+            foreign_members: register
+                .detector
+                .all_connected()
+                .filter(|(_, it)| is_foreign(it.register))
+                .count(),
+            ..StrictStatus::default()
+        };
+        let serves = |id: &&Id| reachable.get(id).is_some_and(|process| chains.lists(**id, process));
+        let wanted = view
+            .replicas_of(0)
+            .len()
+            .min(view.current().ids().iter().filter(|id| reachable.contains_key(&id.0)).count());
+        for Chain { members, needs_two, .. } in &chains.chains {
+            let copies = members.iter().filter(serves).count();
+            let is_available = 0 < copies && copies == members.len();
+            status.unavailable += usize::from(!is_available);
+            status.read_only += usize::from(is_available && *needs_two && copies < 2);
+            status.lost += usize::from(members.is_empty());
+            status.under_replicated += usize::from(copies < wanted.max(1));
+        }
+        status
+    }
+
+    /// The connected processes of this register, and this one.
+    fn reachable(&self, register: &Register, chains: &Chains) -> BTreeMap<Id, super::chains::Process> {
+        let connected = register.detector.all_connected().filter(|(_, it)| it.register == chains.register);
+        connected.map(|(id, it)| (id, it.process)).chain([(self.me, self.process())]).collect()
+    }
+
+    /// The chains that differ from the layout, in the terms of anti-entropy. `leftovers` needs a scan of the engine.
+    #[must_use]
+    pub fn backlog(&self, view: &ClusterView, with_leftovers: bool) -> Backlog {
+        let is_owned = |partition: &u16| view.replicas_of(*partition).contains(&view.me());
+        let owned = (0..view.partitions()).filter(is_owned).count();
+        let Some(chains) = self.chains_if_active() else {
+            return Backlog { syncing: owned.max(1), owned, ..Backlog::default() };
+        };
+        let (mut backlog, targets) = (Backlog { owned, ..Backlog::default() }, Targets::new(view, &chains));
+        for (partition, chain) in (0..).zip(&chains.chains) {
+            backlog.syncing += usize::from(is_owned(&partition) && !chain.members.contains(&self.me));
+            let is_head = with_leftovers && chain.members.first() == Some(&self.me);
+            backlog.pulls += usize::from(is_head && chain.members != targets.of(partition));
+        }
+        if with_leftovers {
+            backlog.leftovers =
+                self.shared.replica.partitions_held().iter().filter(|it| !is_owned(it)).count();
+            backlog.pulls += usize::from(super::leader::review_voters(&chains, view).is_some());
+        }
+        backlog
+    }
+
+    /// The chain of a partition, from head to tail.
+    #[must_use]
+    pub fn chain(&self, partition: u16) -> Option<Vec<MemberId>> {
+        Some(
+            self.chains
+                .load()
+                .as_ref()?
+                .chains
+                .get(usize::from(partition))?
+                .members
+                .iter()
+                .copied()
+                .map(MemberId)
+                .collect(),
+        )
+    }
+
+    /// Whether this node is in a partition's chain, as far as it can tell.
+    #[must_use]
+    pub fn is_member(&self, partition: u16) -> bool {
+        self.slots.get(partition).is_some_and(|slot| slot.link.place().is_some())
+    }
+
+    /// The memory of the completion records.
+    #[must_use]
+    pub fn record_bytes(&self) -> usize {
+        self.space.record_bytes()
+    }
+
+    /// Whether the node may leave: it is in no chain, does not vote, and most voters know that.
+    #[must_use]
+    pub fn is_dispensable(&self) -> bool {
+        let (has_offers, register) = (self.has_offers(), self.register.lock());
+        let is_needed = |chains: &Chains| {
+            chains.voters.contains_key(&self.me)
+                || chains.chains.iter().any(|chain| chain.members.contains(&self.me))
+                || register.voters(self.me).filter(|(_, it)| chains.epoch <= it.epoch).count()
+                    < chains.majority()
+        };
+        !has_offers && !register.chains.as_deref().is_none_or(is_needed)
+    }
+
+    /// See [`Node::recover`](crate::node::Node::recover).
+    ///
+    /// # Errors
+    /// This node has no basis for a plan yet.
+    pub fn recover(
+        &self,
+        now: Instant,
+        view: &ClusterView,
+        accepts_loss: bool,
+    ) -> Result<Recovery, &'static str> {
+        let register = &mut *self.register.lock();
+        let chains = register
+            .chains
+            .clone()
+            .ok_or("this node knows no layout; ask a member that has been in the cluster")?;
+        if register.ahead().next().is_some() || !register.detector.is_settled() {
+            return Err("this node is still learning the layout; retry in a moment");
+        }
+        let replaces_voters = register.voters(self.me).count() < chains.majority();
+        let reachable = self.reachable(register, &chains);
+        let mut update = Update::default();
+        if replaces_voters {
+            update.deactivate =
+                chains.members.keys().copied().filter(|id| !reachable.contains_key(id)).collect();
+            update.activate = reachable.clone().into_iter().collect();
+            let voters = choose_voters(
+                &reachable.keys().map(|id| (*id, view.current().site_of(MemberId(*id)))).collect(),
+                |_| (),
+            );
+            update.voters = Some(voters.into_iter().map(|id| (id, reachable[&id].directory)).collect());
+        } else if chains
+            .chains
+            .iter()
+            .any(|chain| !chains.is_up(chain) && chain.members.iter().any(|id| reachable.contains_key(id)))
+        {
+            return Err("members are still returning to their chains; retry in a moment");
+        }
+        let before = chains.forced(&update, 0);
+        let mut plan = Recovery { replaces_voters, ..Recovery::default() };
+        for (partition, chain) in (0..).zip(&before.chains).filter(|(_, chain)| !before.is_up(chain)) {
+            if before.heir(chain).is_some() { &mut plan.rolled_back } else { &mut plan.emptied }
+                .push(partition);
+        }
+        if !plan.is_empty() {
+            plan.unreachable = chains
+                .members
+                .keys()
+                .filter(|id| !reachable.contains_key(id))
+                .copied()
+                .map(MemberId)
+                .collect();
+        }
+        if accepts_loss && replaces_voters {
+            let random = register.seed ^ now.as_millis();
+            self.install(now, register, chains.forced(&Update { recovers: true, ..update }, random));
+        } else if accepts_loss && !plan.is_empty() {
+            register.recovers_at = Some::<Epoch>(chains.epoch);
+        }
+        Ok(plan)
+    }
+
+    /// Logs new voters, and conditions that need an operator.
+    pub(super) fn log_changes(&self, turn: &mut Turn<'_>, register: &mut Register) {
+        if turn.now.since(register.logged.checked_at) < LOG_AFTER / 4 {
+            return;
+        }
+        register.logged.checked_at = turn.now;
+        let (view, status) = (turn.view, self.status_of(turn.view, register));
+        let name = |id: MemberId| {
+            view.index_of(id).map_or_else(|| id.to_string(), |index| view.member(index).address.to_string())
+        };
+        let names =
+            |ids: &mut dyn Iterator<Item = MemberId>| ids.take(5).map(name).collect::<Vec<_>>().join(", ");
+        if let Some(chains) =
+            register.chains.as_ref().filter(|chains| chains.voters != register.logged.voters)
+        {
+            register.logged.voters.clone_from(&chains.voters);
+            let text =
+                format!("strict: the voters are {}", names(&mut status.voters.iter().map(|voter| voter.id)));
+            turn.outbox.say(Level::Info, "voters", text);
+        }
+        let is_awaited = |id: &MemberId| id.0 != self.me && register.detector.connected(id.0).is_none();
+        let awaited = names(&mut register.founders(turn).map(|member| member.id).filter(is_awaited));
+        let StrictStatus { epoch, unavailable, lost, foreign_members, .. } = status;
+        let warnings = [
+            ("founding", (epoch == 0 && !awaited.is_empty()).then(|| format!(
+                "waiting for {awaited}: a new cluster starts when all its seeds run, or as many as bootstrap-expect says"
+            ))),
+            ("no-quorum", (0 < epoch && !status.has_quorum).then(|| {
+                "no majority of the voters is reachable, so no chain can change; if they are gone for good, run `violet-client recover`".into()
+            })),
+            ("unavailable", (status.has_quorum && lost < unavailable).then(|| format!(
+                "{} partitions are unavailable until a member of their chain returns", unavailable - lost
+            ))),
+            ("lost", (0 < lost).then(|| format!(
+                "{lost} partitions are down because all their replicas may have lost writes; run `violet-client recover`"
+            ))),
+            ("foreign", (0 < foreign_members).then(|| format!(
+                "{foreign_members} members belong to another layout register; restart the newer side with empty data directories and seeds of the older one"
+            ))),
+        ];
+        for (name, text) in warnings {
+            let warnings = &mut register.logged.warnings;
+            if let Some(text) = text {
+                let (since, is_logged) = warnings.entry(name).or_insert((turn.now, false));
+                if LOG_AFTER <= turn.now.since(*since) && !std::mem::replace(is_logged, true) {
+                    turn.outbox.say(
+                        if name == "lost" { Level::Error } else { Level::Warn },
+                        name,
+                        format!("strict: {text}"),
+                    );
+                }
+            } else if warnings.remove(name).is_some_and(|(_, is_logged)| is_logged) {
+                turn.outbox.say(Level::Info, name, format!("strict: the condition \"{name}\" has ended"));
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Single-decree Paxos for one compare-and-set of the layout register.
+//!
+//! The voters of the value with epoch `e` decide on the one [`Change`] that follows it. Because each value names the voters
+//! of the next decision, any change of the voters is safe. There is no log: a node that is behind copies the whole value.
+//!
+//! Invariant: at most one change is decided per epoch, provided that an [`Acceptor`] is fsynced before its vote is sent.
+
+use super::chains::{Change, Id};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Orders the attempts at one decision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Ballot {
+    /// Rises with every attempt of a proposer.
+    pub round: u64,
+    /// The proposer's incarnation.
+    pub proposer: u64,
+}
+
+/// A message to the voters.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Ask {
+    /// Phase 1: accept no lower ballot.
+    Prepare(Ballot),
+    /// Phase 2: accept this change.
+    Accept(Ballot, Change),
+}
+
+/// A voter's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Vote {
+    /// It has promised this ballot, and had accepted that change.
+    Promised(Ballot, Option<(Ballot, Change)>),
+    /// It has accepted the change of this ballot.
+    Accepted(Ballot),
+    /// It has promised this higher ballot.
+    Refused(Ballot),
+}
+
+/// A voter's state for the current epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Acceptor {
+    promised: Ballot,
+    accepted: Option<(Ballot, Change)>,
+}
+
+impl Acceptor {
+    /// Votes.
+    pub fn on_ask(&mut self, ask: &Ask) -> Vote {
+        let (Ask::Prepare(ballot) | Ask::Accept(ballot, _)) = *ask;
+        if ballot < self.promised {
+            return Vote::Refused(self.promised);
+        }
+        self.promised = ballot;
+        match ask {
+            Ask::Prepare(_) => Vote::Promised(ballot, self.accepted.clone()),
+            Ask::Accept(_, change) => {
+                self.accepted = Some((ballot, change.clone()));
+                Vote::Accepted(ballot)
+            }
+        }
+    }
+}
+
+/// One attempt. The change that it decides may be another proposer's.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Proposer {
+    ballot: Ballot,
+    voters: BTreeSet<Id>,
+    quorum: usize,
+    change: Change,
+    /// The ballot under which a voter had accepted `change`.
+    adopted: Option<Ballot>,
+    is_accepting: bool,
+    votes: BTreeSet<Id>,
+}
+
+/// What a vote leads to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing yet.
+    Wait,
+    /// Send the new [`Proposer::ask`].
+    Ask,
+    /// This change is decided.
+    Decided(Change),
+    /// The attempt has failed. The next one needs a round above this ballot's.
+    Outbid(Ballot),
+}
+
+impl Proposer {
+    /// An attempt under a ballot that was never used before.
+    #[must_use]
+    pub fn new(ballot: Ballot, voters: BTreeSet<Id>, quorum: usize, change: Change) -> Self {
+        Self { ballot, voters, quorum, change, adopted: None, is_accepting: false, votes: BTreeSet::new() }
+    }
+
+    /// The message of the current phase.
+    #[must_use]
+    pub fn ask(&self) -> Ask {
+        if self.is_accepting {
+            Ask::Accept(self.ballot, self.change.clone())
+        } else {
+            Ask::Prepare(self.ballot)
+        }
+    }
+
+    /// The voters that have not answered it.
+    pub fn missing(&self) -> impl Iterator<Item = Id> {
+        self.voters.difference(&self.votes).copied()
+    }
+
+    /// Counts a vote.
+    pub fn on_vote(&mut self, from: Id, vote: Vote) -> Step {
+        match vote {
+            _ if !self.voters.contains(&from) => return Step::Wait,
+            Vote::Refused(promised) if self.ballot < promised => return Step::Outbid(promised),
+            Vote::Promised(ballot, accepted) if ballot == self.ballot && !self.is_accepting => {
+                if let Some((ballot, change)) = accepted.filter(|(ballot, _)| self.adopted < Some(*ballot)) {
+                    (self.adopted, self.change) = (Some(ballot), change);
+                }
+            }
+            Vote::Accepted(ballot) if ballot == self.ballot && self.is_accepting => {}
+            Vote::Refused(_) | Vote::Promised(..) | Vote::Accepted(_) => return Step::Wait,
+        }
+        self.votes.insert(from);
+        if self.votes.len() < self.quorum {
+            Step::Wait
+        } else if self.is_accepting {
+            Step::Decided(self.change.clone())
+        } else {
+            (self.is_accepting, self.votes) = (true, BTreeSet::new());
+            Step::Ask
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! GET: the request visits every member of the chain, and the last one answers if it has no unconfirmed write; otherwise the
+//! tail does. Also replaces values that the disk does not return.
+//!
+//! Invariant: a value is sent only after all members have vouched for the epoch. A chain that was replaced has a member that
+//! has moved on or a head that is sealed, so it cannot answer.
+
+use super::Strict;
+use super::chains::{Epoch, Id};
+use super::message::{Body, Command, Request};
+use super::routing::Routed;
+use crate::cluster::Turn;
+use crate::ids::{MemberId, RequestKey, Version};
+use crate::metrics::Metric;
+use crate::peer::{self, Message};
+use crate::requests::Shared;
+use crate::storage::ColdValue;
+use crate::time::Duration;
+use std::sync::atomic::Ordering;
+use violet_client::{Key, Response, Status, Value};
+
+impl Strict {
+    pub(super) fn read(
+        &self,
+        turn: &mut Turn<'_>,
+        partition: u16,
+        request: &mut Request<'_>,
+        (epoch, vouched): (Epoch, u8),
+    ) -> Routed {
+        let slot = self.slots.lock(partition);
+        let link = &slot.link;
+        if link.epoch() < epoch {
+            return Routed::Hold;
+        }
+        let mut vouched = if epoch == link.epoch() { vouched } else { 0 };
+        if let Some(place) = link.place() {
+            if !link.vouches_for(link.epoch()) && !inject!(self, sealed_heads_serve_reads) {
+                return Routed::Hold;
+            }
+            vouched |= if inject!(self, reads_skip_chain_members) { u8::MAX } else { 1 << place };
+        }
+        if link.members().is_empty() || (request.hops == 0 && self.is_cut_off_from(turn, link.members())) {
+            self.shared.answer_status(turn, &self.local(request.client), Status::Overload);
+            return Routed::Done;
+        }
+        request.command = Command::Get { epoch: link.epoch(), vouched };
+        let unvisited = (0..).zip(link.members()).find(|(place, _)| vouched >> place & 1 == 0);
+        let may_answer = link.is_drained() || inject!(self, reads_see_unconfirmed_writes);
+        let next = unvisited
+            .map(|(_, next)| next)
+            .or(link.members().last().filter(|_| !may_answer || link.place().is_none()));
+        if let Some(&next) = next {
+            return self.towards(turn, next, link.members(), request);
+        }
+        let mut bytes = turn.outbox.lend();
+        let read = self.shared.replica.read(partition, &request.key, &mut bytes);
+        self.shared.reveal(turn, &request.key);
+        drop(slot);
+        match read {
+            Ok(meta) => {
+                let value = meta
+                    .filter(|meta| !meta.removed)
+                    .map(|meta| Value { bytes: &bytes, version: meta.client_version });
+                let status = if value.is_some() { Status::Success } else { Status::NoSuchKey };
+                let response = Response { value, ..Response::of_status(request.client.id, status) };
+                self.shared.answer(turn, &self.local(request.client), &response);
+            }
+            Err(cold) => self.park_read(turn, request, cold, &mut bytes),
+        }
+        turn.outbox.give_back(bytes);
+        Routed::Done
+    }
+
+    /// Whether this node is on a minority side that lacks a part of the chain.
+    fn is_cut_off_from(&self, turn: &Turn<'_>, members: &[Id]) -> bool {
+        !self.has_quorum.load(Ordering::Relaxed)
+            && members
+                .iter()
+                .any(|id| turn.view.index_of(MemberId(*id)).is_none_or(|index| !turn.view.is_up(index)))
+    }
+
+    /// The next hop of a request. Its front end holds it while a member of the chain is overdue, so that it proceeds as soon
+    /// as the chain has changed, and not only with the client's next retry.
+    pub(super) fn towards(&self, turn: &Turn<'_>, next: Id, members: &[Id], request: &Request<'_>) -> Routed {
+        let may_wait =
+            request.hops == 0 && Duration::from_millis(request.waited_ms.into()) < 2 * turn.suspect_after;
+        // Otherwise the chain still has this member's previous process.
+        if next == self.me || (may_wait && self.space.is_any_overdue(members)) {
+            Routed::Hold
+        } else {
+            Routed::To(next)
+        }
+    }
+
+    /// Repeats the last step of a read when the value is in memory.
+    #[cold]
+    fn park_read(&self, turn: &mut Turn<'_>, request: &Request<'_>, cold: ColdValue, scratch: &mut Vec<u8>) {
+        scratch.clear();
+        Body::Request(*request).encode(scratch);
+        let sender = (turn.view.me(), Duration::ZERO);
+        match self.shared.park_frame(turn, sender, &Message::Strict(scratch), &request.key, cold) {
+            Ok(()) => turn.outbox.count(Metric::Forwarded),
+            Err(_) => self.shared.shed_cold_read(turn, &self.local(request.client)),
+        }
+    }
+
+    /// Asks the other members of the chain for an unreadable value.
+    pub fn request_repair(&self, turn: &mut Turn<'_>, key: &Key) {
+        let partition = Shared::partition_of(turn, key);
+        let Some(meta) = self.shared.replica.meta(partition, key) else { return };
+        let members = self.slots.lock(partition).link.members().to_vec();
+        members.into_iter().for_each(|member| self.send(turn, member, &Body::Fetch(*key, meta.version), 0));
+    }
+
+    pub(super) fn on_fetch(
+        &self,
+        turn: &mut Turn<'_>,
+        sender: (u16, Duration),
+        body: &[u8],
+        key: &Key,
+        version: Version,
+    ) {
+        match self.shared.replica.read_record(Shared::partition_of(turn, key), key, &mut Vec::new()) {
+            Ok(record) => {
+                if let Some(value) =
+                    record.filter(|record| record.version == version).and_then(|record| record.value)
+                {
+                    turn.outbox.count(Metric::ReadRepairs);
+                    self.send(turn, turn.view.member(sender.0).id.0, &Body::Fetched(*key, version, value), 0);
+                }
+            }
+            // The sender asks again after its next failed read.
+            Err(cold) => _ = self.shared.park_frame(turn, sender, &Message::Strict(body), key, cold),
+        }
+    }
+
+    /// A version names one value, so replacing it by itself changes nothing for the chain.
+    pub(super) fn on_fetched(&self, turn: &Turn<'_>, key: Key, version: Version, value: Value<'_>) {
+        let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &key));
+        let _slot = self.slots.lock(partition);
+        if replica.meta(partition, &key).is_some_and(|meta| meta.version == version)
+            && !replica.is_saturated()
+        {
+            let write =
+                peer::Write { key, version, value: Some(value), is_set: false, request: RequestKey(0) };
+            replica.apply(partition, &write, true, false);
+        }
+    }
+}

@@ -1,0 +1,446 @@
+//! Drives the layout register on one node: heartbeats, the choice of a leader, founding, voting and proposing.
+//!
+//! Only the leader proposes, so that proposers do not compete and a partial partition cannot make members remove each other.
+//! Paxos keeps the register safe when there are two.
+//!
+//! Invariant: a vote leaves only after it is fsynced, and only from the directory that the register lists for the voter.
+
+use super::Strict;
+use super::chains::{Chains, Change, Epoch, Founding, Id, Proposal, Update};
+use super::detector::{Detector, Heartbeat};
+use super::leader::{choose_voters, review_members, review_voters};
+use super::message::{Body, Control};
+use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
+use crate::cluster::{Member, MemberState, Turn};
+use crate::config::Config;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The interval of the detector's and the leader's reviews.
+const TICK_EVERY: Duration = Duration::from_millis(25);
+/// How often a vote that waits for its fsync is checked.
+const POLL_EVERY: Duration = Duration::from_millis(1);
+/// A member is suspected after this many missed heartbeats.
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
+/// Heartbeats go out at least this often, whatever the local timeout, because other members may have a shorter one.
+const HEARTBEAT_EVERY_MAX: Duration = Duration::from_millis(88);
+/// A node sends at most one heartbeat in this time on average, so large clusters detect failures later.
+const HEARTBEAT_SPACING: Duration = Duration::from_millis(2);
+/// The timeout of a Paxos request, beyond the RTT.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// Proposals in one change or frame.
+pub const PROPOSALS_MAX: usize = 128;
+/// Votes that wait for an fsync. Further requests are ignored, and repeated by their sender.
+const VOTES_MAX: usize = 16;
+
+/// The state of the driver.
+#[derive(Debug)]
+pub(super) struct Register {
+    pub(super) seed: u64,
+    /// `bootstrap-expect` says how many nodes found the cluster, so seeds that never answer are not awaited.
+    expects_count: bool,
+    /// When the log was replayed, and the offset after the entry that records this start.
+    pub(super) started_at: Option<(Instant, u64)>,
+    pub(super) chains: Option<Arc<Chains>>,
+    pub(super) acceptor: Acceptor,
+    /// The log has the current `chains` and `acceptor`.
+    pub(super) is_stored: bool,
+    /// Each with the log offset that it waits for and its receiver.
+    votes: VecDeque<(u64, Id, Epoch, Vote)>,
+    /// The running attempt, and when to repeat its request.
+    proposer: Option<(Proposer, Instant)>,
+    round: u64,
+    pub(super) detector: Detector,
+    /// The current heartbeat, and when one was last sent.
+    pub(super) heartbeat: (Heartbeat, Instant),
+    /// It has changed since, so the next one goes out early.
+    has_news: bool,
+    quorum_since: Option<Instant>,
+    /// The proposals of this node's chains, and at the leader those of all members.
+    proposals: BTreeMap<u16, Proposal>,
+    received: BTreeMap<u16, Proposal>,
+    /// When to send this node's proposals to the leader.
+    propose_at: Instant,
+    /// An operator has accepted the loss of the chains that were down at this epoch.
+    pub(super) recovers_at: Option<Epoch>,
+    pub(super) logged: super::operator::Logged,
+}
+
+impl Register {
+    pub(super) fn new(config: &Config, (me, seed): (Id, u64), now: Instant, timeout: Duration) -> Self {
+        Self {
+            seed,
+            expects_count: 1 < config.bootstrap_expect,
+            started_at: None,
+            chains: None,
+            acceptor: Acceptor::default(),
+            is_stored: true,
+            votes: VecDeque::new(),
+            proposer: None,
+            round: 0,
+            detector: Detector::new(me, now, timeout),
+            heartbeat: (Heartbeat::default(), Instant::ZERO),
+            has_news: false,
+            quorum_since: None,
+            proposals: BTreeMap::new(),
+            received: BTreeMap::new(),
+            propose_at: now,
+            recovers_at: None,
+            logged: super::operator::Logged::default(),
+        }
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.chains.as_ref().map_or(0, |chains| chains.epoch)
+    }
+
+    /// The connected members that know a later value of this register, or any value if this node knows none.
+    pub(super) fn ahead(&self) -> impl Iterator<Item = Id> {
+        let is_own =
+            |heartbeat: &Heartbeat| self.chains.as_ref().is_none_or(|it| it.register == heartbeat.register);
+        self.detector
+            .all_connected()
+            .filter(move |(_, it)| is_own(it) && self.epoch() < it.epoch)
+            .map(|(id, _)| id)
+    }
+
+    /// The heartbeats of the voters that are connected and have their votes, this node's included.
+    pub(super) fn voters(&self, me: Id) -> impl Iterator<Item = (Id, &Heartbeat)> {
+        self.chains.iter().flat_map(move |chains| {
+            let all = self.detector.all_connected().chain([(me, &self.heartbeat.0)]);
+            all.filter(|(id, it)| it.register == chains.register && chains.votes(*id, &it.process))
+        })
+    }
+
+    /// The members that must all agree to found a register. Two groups that know a common member cannot both do so.
+    pub(super) fn founders<'a>(&self, turn: &Turn<'a>) -> impl Iterator<Item = &'a Member> + use<'a> {
+        let (view, expects_count) = (turn.view, self.expects_count);
+        view.members().iter().filter(move |member| {
+            let is_running = member.state == MemberState::Alive && Instant::ZERO < member.peer.heard_at();
+            member.id == view.member(view.me()).id || (!member.has_left() && (is_running || !expects_count))
+        })
+    }
+}
+
+impl Strict {
+    /// Moves to a later value of the register.
+    pub(super) fn install(&self, now: Instant, register: &mut Register, chains: Chains) {
+        let is_own = register.chains.as_ref().is_none_or(|own| own.register == chains.register);
+        if !is_own
+            || chains.epoch <= register.epoch()
+            || chains.chains.len() != usize::from(self.slots.count())
+        {
+            return;
+        }
+        self.install_chains(now, &chains);
+        let is_open =
+            |partition: &u16, it: &mut Proposal| chains.chains[usize::from(*partition)].epoch <= it.epoch;
+        register.proposals.retain(is_open);
+        register.received.retain(is_open);
+        self.register_id.store(chains.register, Ordering::Release);
+        register.chains = Some(Arc::new(chains));
+        self.chains.store(register.chains.clone());
+        (register.acceptor, register.proposer, register.is_stored) = (Acceptor::default(), None, false);
+        self.release_held(now);
+    }
+
+    /// Queues a change of one of this node's chains. It is sent to the leader until the chain's epoch changes.
+    pub(super) fn propose(&self, now: Instant, proposal: Proposal) {
+        self.slots.to_propose.lock().push(proposal);
+        self.wake_at(now);
+    }
+
+    pub(super) fn on_register_message(&self, turn: &mut Turn<'_>, from: Id, control: Control) {
+        let register = &mut *self.register.lock();
+        match control {
+            Control::Heartbeat(heartbeat) => register.detector.on_heartbeat(turn.now, from, heartbeat),
+            Control::Ask(epoch, ask) => self.on_ask(turn, register, from, epoch, &ask),
+            Control::Vote(epoch, vote) => self.on_vote(turn, register, from, epoch, vote),
+            Control::Decided(epoch, change) => self.on_decided(turn, register, epoch, &change),
+            Control::Propose(proposals) => {
+                let valid = proposals.into_iter().filter(|it| it.partition < self.slots.count());
+                register.received.extend(valid.map(|proposal| (proposal.partition, proposal)));
+                self.wake_at(turn.now);
+            }
+            Control::Confirm(_) | Control::Offer(..) | Control::Abandoned(_) | Control::Thaw(_) => {}
+        }
+    }
+
+    fn on_ask(&self, turn: &mut Turn<'_>, register: &mut Register, from: Id, epoch: Epoch, ask: &Ask) {
+        let is_voter = register.chains.as_ref().is_none_or(|chains| chains.votes(self.me, &self.process()));
+        // A directory that was restored from a copy has forgotten votes, so it first learns what the others have decided.
+        let has_listened =
+            register.started_at.is_some_and(|(at, _)| register.detector.timeout() <= turn.now.since(at));
+        let may_vote = (is_voter || inject!(self, lost_directories_vote))
+            && has_listened
+            && register.ahead().next().is_none();
+        if !may_vote
+            || epoch != register.epoch()
+            || self.shared.replica.is_saturated()
+            || VOTES_MAX <= register.votes.len()
+        {
+            return;
+        }
+        let before = register.acceptor.clone();
+        let vote = register.acceptor.on_ask(ask);
+        let offset = match register.acceptor != before {
+            true => self.store_register(register),
+            false => register.votes.back().map_or(0, |(offset, ..)| *offset),
+        };
+        register.votes.push_back((
+            if inject!(self, votes_skip_fsync) { 0 } else { offset },
+            from,
+            epoch,
+            vote,
+        ));
+        turn.outbox.request_commit();
+        self.wake_at(turn.now + POLL_EVERY);
+    }
+
+    fn on_vote(&self, turn: &mut Turn<'_>, register: &mut Register, from: Id, epoch: Epoch, vote: Vote) {
+        let is_current = epoch == register.epoch();
+        let Some((proposer, ask_at)) = register.proposer.as_mut().filter(|_| is_current) else { return };
+        match proposer.on_vote(from, vote) {
+            Step::Wait => {}
+            Step::Ask => {
+                *ask_at = turn.now;
+                self.send_asks(turn, register);
+            }
+            Step::Outbid(ballot) => {
+                (register.round, register.proposer) = (register.round.max(ballot.round), None)
+            }
+            Step::Decided(change) => {
+                let decided = Body::Control(Control::Decided(epoch, change.clone()));
+                turn.view.members().iter().for_each(|member| self.send(turn, member.id.0, &decided, 0));
+                self.on_decided(turn, register, epoch, &change);
+            }
+        }
+    }
+
+    fn on_decided(&self, turn: &Turn<'_>, register: &mut Register, epoch: Epoch, change: &Change) {
+        if epoch == register.epoch()
+            && let Some(chains) = Chains::after(register.chains.as_deref(), change)
+        {
+            turn.outbox.count(Metric::LayoutChanges);
+            self.install(turn.now, register, chains);
+        }
+    }
+
+    pub(super) fn tick_register(&self, turn: &mut Turn<'_>) {
+        let (register, now) = (&mut *self.register.lock(), turn.now);
+        self.wake_at(now + TICK_EVERY);
+        let every = (self.shared.settings.suspect_after / HEARTBEATS_PER_TIMEOUT).min(HEARTBEAT_EVERY_MAX);
+        let every = every.max(HEARTBEAT_SPACING * turn.view.members().len() as u32);
+        register.detector.advance(now, turn.suspect_after.max(every * HEARTBEATS_PER_TIMEOUT));
+        let durable = self.shared.replica.log().map_or(0, |log| log.durable_offset());
+        if register.started_at.is_none_or(|(_, offset)| durable < offset) {
+            return turn.outbox.request_commit();
+        }
+        if !register.is_stored && !self.shared.replica.is_saturated() {
+            self.store_register(register);
+            turn.outbox.request_commit();
+        }
+        while let Some((_, to, epoch, vote)) = register.votes.pop_front_if(|(offset, ..)| *offset <= durable)
+        {
+            match to == self.me {
+                true => self.on_vote(turn, register, to, epoch, vote),
+                false => self.send_control(turn, to, Control::Vote(epoch, vote)),
+            }
+        }
+        self.send_heartbeats(turn, register, every);
+        self.send_proposals(turn, register);
+        self.lead(turn, register);
+        self.send_asks(turn, register);
+        if !register.votes.is_empty() {
+            self.wake_at(now + POLL_EVERY);
+        }
+    }
+
+    fn send_heartbeats(&self, turn: &mut Turn<'_>, register: &mut Register, every: Duration) {
+        let heartbeat = self.heartbeat(turn, register);
+        let (last, sent_at) = &mut register.heartbeat;
+        register.has_news |= Heartbeat { epoch: last.epoch, ..heartbeat.clone() } != *last;
+        *last = heartbeat;
+        let due = *sent_at + if register.has_news { every / 8 } else { every };
+        if turn.now < due {
+            return self.wake_at(due);
+        }
+        register.has_news = false;
+        *sent_at = turn.now;
+        let body = Body::Control(Control::Heartbeat(last.clone()));
+        turn.view
+            .members()
+            .iter()
+            .filter(|member| !member.has_left())
+            .for_each(|member| self.send(turn, member.id.0, &body, 0));
+        register.detector.retain(|id| turn.view.index_of(MemberId(id)).is_some());
+        self.space.follow(register.detector.all_connected().chain([(self.me, &register.heartbeat.0)]));
+        self.log_changes(turn, register);
+    }
+
+    fn heartbeat(&self, turn: &Turn<'_>, register: &mut Register) -> Heartbeat {
+        let has_quorum =
+            register.chains.as_ref().is_some_and(|it| it.majority() <= register.voters(self.me).count());
+        self.has_quorum.store(has_quorum, Ordering::Relaxed);
+        let detector = &register.detector;
+        register.quorum_since = has_quorum.then(|| register.quorum_since.unwrap_or(turn.now));
+        let mut heartbeat = Heartbeat {
+            process: self.process(),
+            is_full: self.is_full(),
+            is_overloaded: self.space.is_overloaded(),
+            ..Heartbeat::default()
+        };
+        let Some(chains) = &register.chains else {
+            let is_blank =
+                |id: Id| id == self.me || detector.connected(id).is_some_and(|it| it.register == 0);
+            heartbeat.is_candidate = self.shared.states.condition().has_joined()
+                && detector.is_settled()
+                && register.founders(turn).all(|member| is_blank(member.id.0));
+            return heartbeat;
+        };
+        (heartbeat.register, heartbeat.epoch) = (chains.register, chains.epoch);
+        heartbeat.suspects = chains.members.keys().copied().filter(|id| detector.suspects(*id)).collect();
+        let overdue = chains.members.iter().filter(|(id, it)| {
+            **id != self.me && detector.timeout() / 2 < detector.silence(**id, &it.process)
+        });
+        self.space.set_overdue(overdue.filter(|(_, it)| it.is_active).map(|(id, _)| *id).collect());
+        // A voter that has just been reconnected has not heard all members yet, and would deactivate some.
+        let is_steady =
+            register.quorum_since.is_some_and(|since| detector.timeout() / 2 <= turn.now.since(since));
+        heartbeat.is_candidate =
+            is_steady && detector.is_settled() && chains.votes(self.me, &heartbeat.process);
+        let is_candidate =
+            |id: Id, it: &Heartbeat| if id == self.me { heartbeat.is_candidate } else { it.is_candidate };
+        heartbeat.leader =
+            register.voters(self.me).filter(|(id, it)| is_candidate(*id, it)).map(|(id, _)| id).min();
+        heartbeat
+    }
+
+    fn send_proposals(&self, turn: &mut Turn<'_>, register: &mut Register) {
+        let Some(chains) = &register.chains else { return };
+        for proposal in std::mem::take(&mut *self.slots.to_propose.lock()) {
+            if chains.chains[usize::from(proposal.partition)].epoch == proposal.epoch
+                && register.proposals.insert(proposal.partition, proposal).is_none()
+            {
+                register.propose_at = turn.now;
+            }
+        }
+        let Some(leader) = register.heartbeat.0.leader.filter(|_| register.propose_at <= turn.now) else {
+            return;
+        };
+        register.propose_at = turn.now + 2 * ASK_AGAIN_AFTER + turn.round_trip(MemberId(leader));
+        let proposals: Vec<Proposal> = register.proposals.values().cloned().collect();
+        if leader == self.me {
+            return register.received.extend(proposals.into_iter().map(|it| (it.partition, it)));
+        }
+        proposals
+            .chunks(PROPOSALS_MAX)
+            .for_each(|some| self.send_control(turn, leader, Control::Propose(some.to_vec())));
+    }
+
+    /// Begins an attempt, if this node leads and something should change.
+    fn lead(&self, turn: &Turn<'_>, register: &mut Register) {
+        let Some(chains) = register.chains.clone() else { return self.found(turn, register) };
+        let followers = register.voters(self.me).filter(|(_, it)| it.leader == Some(self.me)).count();
+        let quorum = if inject!(self, minorities_decide) { 1 } else { chains.majority() };
+        let leads =
+            (register.heartbeat.0.is_candidate && quorum <= followers) || inject!(self, minorities_decide);
+        let recovers = register.recovers_at == Some(chains.epoch);
+        if !(leads || recovers) || register.ahead().next().is_some() {
+            (register.proposer, register.received) = (None, BTreeMap::new());
+            return;
+        }
+        if register.proposer.is_some() {
+            return;
+        }
+        let update = if leads { self.next_update(turn, register, &chains) } else { Update::default() };
+        let update = Update { recovers, ..update };
+        if update != Update::default() {
+            self.begin(
+                turn,
+                register,
+                chains.voters.keys().copied().collect(),
+                quorum,
+                Change::Update(update),
+            );
+        }
+    }
+
+    fn next_update(&self, turn: &Turn<'_>, register: &mut Register, chains: &Chains) -> Update {
+        let mut update =
+            review_members(chains, &register.detector, (self.me, self.process())).unwrap_or_default();
+        // The voters are chosen by who is active, so they change in a step of their own.
+        if update == Update::default() && self.shared.states.condition().has_joined() {
+            update.voters = review_voters(chains, turn.view);
+            let unplaced = chains.members.keys().copied().filter(|id| !turn.view.is_placed(MemberId(*id)));
+            update.prune = unplaced.filter(|id| chains.is_unused(*id)).collect();
+        }
+        let epoch_of = |it: &Proposal| chains.chains[usize::from(it.partition)].epoch;
+        if inject!(self, proposals_ignore_epochs) {
+            register.received.values_mut().for_each(|it| it.epoch = epoch_of(it));
+        }
+        register.received.retain(|_, it| epoch_of(it) == it.epoch);
+        update.proposals = register.received.values().take(PROPOSALS_MAX).cloned().collect();
+        update
+    }
+
+    /// The lowest of the founders proposes the first value, which all of them must accept.
+    fn found(&self, turn: &Turn<'_>, register: &mut Register) {
+        let own = &register.heartbeat.0;
+        let founder = |member: &Member| {
+            let heartbeat =
+                if member.id.0 == self.me { Some(own) } else { register.detector.connected(member.id.0) };
+            let heartbeat = heartbeat.filter(|it| it.is_candidate && it.register == 0)?;
+            Some((member.id.0, (heartbeat.process, turn.view.current().site_of(member.id))))
+        };
+        let members: Option<BTreeMap<_, _>> = register.founders(turn).map(founder).collect();
+        let Some(members) = members.filter(|members| members.keys().next() == Some(&self.me)) else {
+            register.proposer = None;
+            return;
+        };
+        if register.proposer.is_none() {
+            let voters = choose_voters(&members.iter().map(|(id, (_, site))| (*id, *site)).collect(), |_| ());
+            let (ids, count) = (members.keys().copied().collect(), members.len());
+            let founding = Founding {
+                register: register.seed | 1 << 63,
+                voters: voters.into_iter().map(|id| (id, members[&id].0.directory)).collect(),
+                members,
+                replicas: turn.view.changed_replicas().unwrap_or(self.shared.settings.replicas),
+                partitions_log2: self.slots.count().ilog2() as u8,
+            };
+            self.begin(turn, register, ids, count, Change::Found(founding));
+        }
+    }
+
+    fn begin(
+        &self,
+        turn: &Turn<'_>,
+        register: &mut Register,
+        voters: BTreeSet<Id>,
+        quorum: usize,
+        change: Change,
+    ) {
+        register.round += 1;
+        let ballot = Ballot { round: register.round, proposer: register.seed };
+        register.proposer = Some((Proposer::new(ballot, voters, quorum, change), turn.now));
+    }
+
+    fn send_asks(&self, turn: &mut Turn<'_>, register: &mut Register) {
+        let epoch = register.epoch();
+        let Some((proposer, ask_at)) = register.proposer.as_mut().filter(|(_, at)| *at <= turn.now) else {
+            return;
+        };
+        let (ask, missing): (Ask, Vec<Id>) = (proposer.ask(), proposer.missing().collect());
+        *ask_at = turn.now + ASK_AGAIN_AFTER + turn.farthest(missing.iter().copied().map(MemberId));
+        for voter in missing {
+            match voter == self.me {
+                true => self.on_ask(turn, register, voter, epoch, &ask),
+                false => self.send_control(turn, voter, Control::Ask(epoch, ask.clone())),
+            }
+        }
+    }
+}

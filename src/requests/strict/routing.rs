@@ -1,0 +1,164 @@
+//! Takes client requests from the front end and routes them along their chain. A request that cannot proceed, because its
+//! chain is changing or has an unreachable member, is held here until it can.
+//!
+//! Invariant: a mutation is never answered "overloaded". Its client would retry under a new ID, and a copy that is still
+//! under way would then execute twice.
+
+use super::Strict;
+use super::message::{Body, Command, Request};
+use crate::cluster::Turn;
+use crate::config::ReplyMode;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::requests::{Arrival, Client, Shared};
+use crate::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use violet_client::{Operation, Status};
+
+/// Twice through the longest chain, since a read restarts when the epoch changes.
+pub const HOPS_MAX: u8 = 2 * super::chains::CHAIN_MAX as u8 + 2;
+/// The limit on the memory of held requests.
+pub const HELD_BYTES_MAX: usize = 512 << 10;
+/// What a held request takes beside its encoding.
+const HELD_OVERHEAD_BYTES: usize = 48;
+/// How often held requests are tried without a reason to expect progress.
+const RETRY_EVERY: Duration = Duration::from_millis(25);
+
+/// The held requests, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    requests: VecDeque<(Instant, Box<[u8]>)>,
+    bytes: usize,
+    retry_at: Instant,
+}
+
+/// What became of a request on this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Routed {
+    /// The ledger has counted it.
+    Done,
+    /// It goes on to this member.
+    To(super::chains::Id),
+    /// It must wait.
+    Hold,
+}
+
+impl Strict {
+    /// Takes a client's request if it concerns the data.
+    pub(crate) fn take(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, operation: &Operation<'_>) -> bool {
+        let (key, command) = match *operation {
+            Operation::Get { key } => (key, Command::Get { epoch: 0, vouched: 0 }),
+            Operation::Put { key, value } => (key, Command::Mutate(arrival.request.short(), Some(value))),
+            Operation::Remove { key } => (key, Command::Mutate(arrival.request.short(), None)),
+            Operation::GetSiblings { .. } | Operation::PutWithContext { .. } | Operation::Wipeout => {
+                self.shared.answer_status(turn, &arrival.client, Status::UnknownCommand);
+                return true;
+            }
+            _ => return false,
+        };
+        let (clients, from) = (&self.shared.clients, arrival.client.address);
+        let mut client = Client { front_end: Some(MemberId(self.me)), ..arrival.client };
+        if clients.is_forwarded(turn.now, arrival.request, from)
+            && self.shared.settings.reply_mode == ReplyMode::Auto
+        {
+            // The client may be unable to receive direct replies from other members.
+            client.needs_proxy = true;
+        } else if !client.needs_proxy {
+            clients.note_asked(turn.now, from);
+        }
+        clients.note_forwarded(turn.now, arrival.request, from);
+        self.route(
+            turn,
+            Request { register: 0, client, hops: 0, waited_ms: 0, key, command },
+            arrival.waited,
+        );
+        true
+    }
+
+    pub(super) fn on_request(&self, turn: &mut Turn<'_>, request: Request<'_>, late_by: Duration) {
+        turn.outbox.count(Metric::ForwardsReceived);
+        self.route(turn, request, late_by);
+    }
+
+    fn route(&self, turn: &mut Turn<'_>, mut request: Request<'_>, waited: Duration) {
+        let waited_ms = u128::from(request.waited_ms) + waited.as_millis();
+        if self.shared.settings.patience.as_millis() < waited_ms || self.is_closed.load(Ordering::Relaxed) {
+            return turn.outbox.count(Metric::DroppedUnavailable);
+        }
+        request.waited_ms = waited_ms as u16;
+        let register = self.register_id.load(Ordering::Acquire);
+        if request.hops == 0 {
+            request.register = register;
+        }
+        let partition = Shared::partition_of(turn, &request.key);
+        let routed = match request.command {
+            _ if register == 0 || register != request.register => Routed::Hold,
+            Command::Get { epoch, vouched } => self.read(turn, partition, &mut request, (epoch, vouched)),
+            Command::Mutate(hash, value) => self.order(turn, partition, &request, hash, value),
+        };
+        match routed {
+            Routed::Done => {}
+            Routed::To(_) if HOPS_MAX <= request.hops => turn.outbox.count(Metric::DroppedHops),
+            Routed::To(next) => {
+                turn.outbox.count(Metric::Forwarded);
+                self.send(turn, next, &Body::Request(Request { hops: request.hops + 1, ..request }), 0);
+            }
+            Routed::Hold => self.hold(turn, request),
+        }
+    }
+
+    /// The client as this node must address it.
+    pub(super) fn local(&self, client: Client) -> Client {
+        Client { front_end: client.front_end.filter(|front_end| front_end.0 != self.me), ..client }
+    }
+
+    fn hold(&self, turn: &Turn<'_>, request: Request<'_>) {
+        let mut bytes = Vec::new();
+        Body::Request(request).encode(&mut bytes);
+        let mut held = self.held.lock();
+        if HELD_BYTES_MAX < held.bytes + bytes.len() + HELD_OVERHEAD_BYTES {
+            return turn.outbox.count(Metric::ShedPending);
+        }
+        if held.requests.is_empty() {
+            held.retry_at = turn.now + RETRY_EVERY;
+            self.wake_at(held.retry_at);
+        }
+        held.bytes += bytes.len() + HELD_OVERHEAD_BYTES;
+        held.requests.push_back((turn.now, bytes.into()));
+    }
+
+    /// Tries the held requests at the next tick.
+    pub(super) fn release_held(&self, now: Instant) {
+        self.held.lock().retry_at = now;
+        self.wake_at(now);
+    }
+
+    pub(super) fn tick_held(&self, turn: &mut Turn<'_>) {
+        let mut held = self.held.lock();
+        if turn.now < held.retry_at {
+            return held.requests.front().into_iter().for_each(|_| self.wake_at(held.retry_at));
+        }
+        let requests = std::mem::take(&mut *held).requests;
+        drop(held);
+        for (held_at, bytes) in requests {
+            match Body::decode(&bytes) {
+                // A pause may have frozen the clock, so that the request is older than it seems.
+                Some(Body::Request(_)) if held_at < self.shared.states.fenced_at() => {
+                    turn.outbox.count(Metric::DroppedFenced)
+                }
+                // Rounded up, or a request that is tried often would never age.
+                Some(Body::Request(request)) => {
+                    self.route(turn, request, turn.now.since(held_at) + Duration::from_micros(999))
+                }
+                _ => unreachable!("it was encoded here"),
+            }
+        }
+    }
+
+    /// The client requests that this node holds.
+    #[must_use]
+    pub fn unanswered(&self) -> usize {
+        self.held.lock().requests.len()
+    }
+}

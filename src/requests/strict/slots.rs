@@ -1,0 +1,108 @@
+//! The per-partition state of the data path, each under its own lock.
+//!
+//! Invariant: a partition's epoch is checked and its data is read or changed under one hold of that lock.
+
+use super::chains::{Id, Proposal};
+use super::completions::Completions;
+use super::link::{Link, Sequence};
+use crate::time::Instant;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// An encoded [`Write`](super::message::Write) that the tail has not confirmed.
+#[derive(Debug)]
+pub(super) struct Unconfirmed {
+    /// The hash of its request; 0 if it has none.
+    pub(super) request: u64,
+    pub(super) bytes: Box<[u8]>,
+}
+
+/// One partition.
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    pub(super) link: Link<Unconfirmed>,
+    pub(super) completions: Completions,
+    /// Writes of this epoch that have overtaken an earlier one.
+    pub(super) early: BTreeMap<Sequence, Box<[u8]>>,
+    /// When the oldest unconfirmed write was last sent, or the last one before it was confirmed.
+    pub(super) sent_at: Instant,
+    /// Retransmissions since then.
+    pub(super) resends: u8,
+    /// With `durability=sync`, the log offset after the last write; otherwise 0.
+    pub(super) logged_until: u64,
+    /// Since when the log has been too far behind to take the next write.
+    pub(super) stalled_since: Option<Instant>,
+    /// The member that the head is frozen for, and when it last asked.
+    pub(super) frozen_for: (Id, Instant),
+    /// How often this process has frozen it.
+    pub(super) freezes: u64,
+}
+
+/// A set of partitions that any thread may add to.
+#[derive(Debug)]
+pub(super) struct Marks(Box<[AtomicU64]>);
+
+impl Marks {
+    fn new(partitions: usize) -> Self {
+        Self((0..partitions.div_ceil(64)).map(|_| AtomicU64::new(0)).collect())
+    }
+
+    pub(super) fn add(&self, partition: u16) {
+        self.0[usize::from(partition / 64)].fetch_or(1 << (partition % 64), Ordering::SeqCst);
+    }
+
+    /// Empties the set.
+    pub(super) fn take(&self) -> Vec<u16> {
+        let words = (0..).zip(&self.0).filter(|(_, word)| word.load(Ordering::SeqCst) != 0);
+        let partitions = |(index, word): (u16, &AtomicU64)| {
+            crate::requests::front_end::batch::places_in(word.swap(0, Ordering::SeqCst))
+                .map(move |bit| index * 64 + bit as u16)
+        };
+        words.flat_map(partitions).collect()
+    }
+}
+
+/// All partitions, and those that a timer must visit.
+#[derive(Debug)]
+pub(super) struct Slots {
+    slots: Box<[Mutex<Slot>]>,
+    /// They may have unconfirmed writes.
+    pub(super) to_resend: Marks,
+    /// The members upstream are owed a confirmation.
+    pub(super) to_confirm: Marks,
+    /// They may be frozen.
+    pub(super) frozen: Marks,
+    /// Proposals that were made under a slot's lock, for the register's driver.
+    pub(super) to_propose: Mutex<Vec<Proposal>>,
+}
+
+impl Slots {
+    pub(super) fn new(partitions: usize) -> Self {
+        Self {
+            slots: (0..partitions).map(|_| Mutex::default()).collect(),
+            to_resend: Marks::new(partitions),
+            to_confirm: Marks::new(partitions),
+            frozen: Marks::new(partitions),
+            to_propose: Mutex::default(),
+        }
+    }
+
+    pub(super) fn count(&self) -> u16 {
+        self.slots.len() as u16
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.slots)
+    }
+
+    /// Locks a partition that this node has computed.
+    pub(super) fn lock(&self, partition: u16) -> MutexGuard<'_, Slot> {
+        self.slots[usize::from(partition)].lock()
+    }
+
+    /// Locks a partition that another member has named.
+    pub(super) fn get(&self, partition: u16) -> Option<MutexGuard<'_, Slot>> {
+        self.slots.get(usize::from(partition)).map(Mutex::lock)
+    }
+}

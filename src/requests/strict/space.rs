@@ -1,0 +1,142 @@
+//! Admission control. A member cannot skip a write, so the head refuses what any member may have no space for. Members
+//! report that in their heartbeats, and take what is already under way from their memory reserve.
+
+use super::Strict;
+use super::chains::Id;
+use super::completions::Completions;
+use super::detector::Heartbeat;
+use crate::config::Config;
+use crate::storage::Budget;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+/// Unconfirmed and early writes may take this fraction (1/n) of `memory-mib`.
+const BUFFERED_SHARE: usize = 64;
+/// Completion records may always take this fraction, which values never get, and at most a third.
+const RECORDS_SHARE_MIN: usize = 24;
+/// A node that was full takes new keys again after this many bytes were freed.
+const FREED_BYTES_MIN: usize = 64 << 10;
+
+/// The memory of strict mode, and what the members have said about theirs.
+#[derive(Debug)]
+pub(super) struct Space {
+    budget: Arc<Budget>,
+    buffered_bytes: AtomicUsize,
+    buffered_bytes_max: usize,
+    record_bytes: AtomicUsize,
+    record_bytes_range: (usize, usize),
+    /// The live bytes at which a write last needed the reserve; 0 if none did since memory was freed.
+    full_at_bytes: AtomicUsize,
+    is_any_limited: AtomicBool,
+    /// The members, this one included, that are full and that are overloaded.
+    limited: Mutex<[Vec<Id>; 2]>,
+    is_any_overdue: AtomicBool,
+    /// The active members that have missed heartbeats.
+    overdue: Mutex<Vec<Id>>,
+}
+
+impl Space {
+    pub(super) fn new(config: &Config, budget: Arc<Budget>) -> Self {
+        let memory_bytes = (config.memory_mib as usize) << 20;
+        let records_max = ((config.reply_cache_mib as usize) << 20).min(memory_bytes / 3);
+        Self {
+            budget,
+            buffered_bytes: AtomicUsize::new(0),
+            buffered_bytes_max: memory_bytes / BUFFERED_SHARE,
+            record_bytes: AtomicUsize::new(0),
+            record_bytes_range: (records_max.min(memory_bytes / RECORDS_SHARE_MIN), records_max),
+            full_at_bytes: AtomicUsize::new(0),
+            is_any_limited: AtomicBool::new(false),
+            limited: Mutex::default(),
+            is_any_overdue: AtomicBool::new(false),
+            overdue: Mutex::default(),
+        }
+    }
+
+    pub(super) fn may_buffer(&self) -> bool {
+        self.buffered_bytes.load(Relaxed) < self.buffered_bytes_max
+    }
+
+    pub(super) fn on_buffered(&self, bytes: usize) {
+        self.buffered_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub(super) fn on_released(&self, bytes: usize) {
+        self.buffered_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    /// Changes a table of completion records, and accounts for its memory.
+    #[inline]
+    pub(super) fn change(&self, completions: &mut Completions, change: impl FnOnce(&mut Completions)) {
+        let before = completions.bytes();
+        change(completions);
+        let after = completions.bytes();
+        if after != before {
+            self.budget.charge(after);
+            self.budget.give(before);
+            self.record_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    pub(super) fn record_bytes(&self) -> usize {
+        self.record_bytes.load(Relaxed)
+    }
+
+    /// Whether completion records have taken half of the memory that nothing else uses.
+    pub(super) fn is_overloaded(&self) -> bool {
+        let (bytes, (least, most)) = (self.record_bytes(), self.record_bytes_range);
+        let available = (self.budget.limit_bytes() + bytes).saturating_sub(self.budget.used_bytes());
+        (available / 2).clamp(least, most) <= bytes
+    }
+
+    pub(super) fn follow<'a>(&self, heartbeats: impl Iterator<Item = (Id, &'a Heartbeat)>) {
+        let [mut full, mut overloaded] = [Vec::new(), Vec::new()];
+        for (id, heartbeat) in heartbeats {
+            full.extend(heartbeat.is_full.then_some(id));
+            overloaded.extend(heartbeat.is_overloaded.then_some(id));
+        }
+        self.is_any_limited.store(!full.is_empty() || !overloaded.is_empty(), Relaxed);
+        *self.limited.lock() = [full, overloaded];
+    }
+
+    pub(super) fn set_overdue(&self, overdue: Vec<Id>) {
+        self.is_any_overdue.store(!overdue.is_empty(), Relaxed);
+        *self.overdue.lock() = overdue;
+    }
+
+    #[inline]
+    pub(super) fn is_any_overdue(&self, members: &[Id]) -> bool {
+        self.is_any_overdue.load(Relaxed) && self.overdue.lock().iter().any(|id| members.contains(id))
+    }
+
+    /// Whether any of these members is full, and whether any is overloaded.
+    #[inline]
+    pub(super) fn limits_of(&self, members: &[Id]) -> [bool; 2] {
+        if !self.is_any_limited.load(Relaxed) {
+            return [false; 2];
+        }
+        self.limited.lock().each_ref().map(|limited| limited.iter().any(|id| members.contains(id)))
+    }
+}
+
+impl Strict {
+    /// Records that a write did not fit without the reserve.
+    pub(super) fn note_full(&self) {
+        if self.space.full_at_bytes.load(Relaxed) == 0 {
+            self.space.full_at_bytes.store(self.shared.replica.usage().live_bytes.max(1), Relaxed);
+        }
+    }
+
+    /// Whether heads must refuse new keys and larger values for this node's sake.
+    pub(super) fn is_full(&self) -> bool {
+        let (replica, full_at) = (&self.shared.replica, self.space.full_at_bytes.load(Relaxed));
+        let is_full =
+            full_at != 0 && replica.is_short() && full_at < replica.usage().live_bytes + FREED_BYTES_MIN;
+        if !is_full {
+            let _ = self.space.full_at_bytes.compare_exchange(full_at, 0, Relaxed, Relaxed);
+        }
+        is_full || replica.is_disk_full()
+    }
+}

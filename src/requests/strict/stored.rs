@@ -1,0 +1,134 @@
+//! What strict mode keeps in the log: the register's value and this node's vote, whether the previous process lost writes,
+//! and the completion records.
+//!
+//! Invariant: a process is heard only after the log says that it has started, so the next one cannot mistake a crash for
+//! a clean stop.
+
+use super::Strict;
+use super::chains::{Chains, Process};
+use super::completions::Completions;
+use super::message::to_bytes;
+use super::paxos::Acceptor;
+use super::register::Register;
+use crate::ids::RequestKey;
+use crate::log::Entry;
+use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
+use crate::time::Instant;
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
+use violet_client::{Format, Status};
+
+/// As the hash of a request: the partition's earlier completion records are void.
+const RESET: u64 = 0;
+
+/// The content of [`Entry::Strict`]. It is encoded with `postcard`: fields can only be appended.
+#[derive(Debug, Serialize, Deserialize)]
+struct Stored {
+    process: Process,
+    /// Every write of that process is in the log: it fsyncs before it forwards, or it has stopped cleanly.
+    is_intact: bool,
+    acceptor: Acceptor,
+    /// Encoded [`Chains`].
+    chains: Option<Vec<u8>>,
+}
+
+/// Why a log cannot be used in strict mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unusable {
+    /// Its strict state cannot be decoded.
+    Malformed,
+    /// It was written with another partition count.
+    OtherPartitions,
+}
+
+/// The log's name for a request. It includes the partition, which replay needs for a request without a key.
+pub(super) fn request_key(partition: u16, hash: u64) -> RequestKey {
+    RequestKey(1 << 127 | u128::from(partition) << 64 | u128::from(hash))
+}
+
+impl Strict {
+    /// Continues from the last [`Entry::Strict`] and the latest requests of a log, which must be open for appends.
+    ///
+    /// # Errors
+    /// [`Unusable`].
+    pub fn restore(
+        &self,
+        now: Instant,
+        log_id: u64,
+        entry: Option<&[u8]>,
+        requests: ReplayedRequests,
+    ) -> Result<(), Unusable> {
+        let stored: Option<Stored> =
+            entry.map(postcard::from_bytes).transpose().map_err(|_| Unusable::Malformed)?;
+        let chains = stored.as_ref().and_then(|stored| stored.chains.as_deref());
+        let chains = chains.map(|bytes| Chains::decode(bytes).ok_or(Unusable::Malformed)).transpose()?;
+        if chains.as_ref().is_some_and(|chains| chains.chains.len() != usize::from(self.slots.count())) {
+            return Err(Unusable::OtherPartitions);
+        }
+        let mut register = self.register.lock();
+        let earlier =
+            stored.as_ref().map_or(Process { origin: log_id, ..Process::default() }, |it| it.process);
+        let is_intact =
+            stored.as_ref().is_some_and(|it| it.is_intact || inject!(self, crashes_count_as_clean_stops));
+        let starts = earlier.starts + 1;
+        let intact_since =
+            if is_intact && earlier.directory == log_id { earlier.intact_since } else { starts };
+        self.process.get_or_init(|| Process {
+            incarnation: register.seed,
+            directory: log_id,
+            starts,
+            intact_since,
+            ..earlier
+        });
+        if let Some(chains) = chains {
+            self.install(now, &mut register, chains);
+        }
+        register.acceptor = stored.map(|stored| stored.acceptor).unwrap_or_default();
+        register.started_at = Some((now, self.store_register(&mut register)));
+        for (partition, hash, progress) in requests.into_partitioned() {
+            let Some(mut slot) = self.slots.get(partition) else { continue };
+            self.space.change(&mut slot.completions, |completions| match progress {
+                _ if hash == RESET => *completions = Completions::default(),
+                Progress::Done(status) => completions.insert(hash, status),
+                _ => completions.insert(hash, Status::Success),
+            });
+        }
+        Ok(())
+    }
+
+    /// Appends the register's state and has it fsynced soon. Returns the offset after it.
+    pub(super) fn store_register(&self, register: &mut Register) -> u64 {
+        let Some(log) = self.shared.replica.log() else { return u64::MAX };
+        let is_intact = log.is_sync() || self.is_closed.load(Ordering::Relaxed);
+        let chains = register.chains.as_ref().map(|chains| chains.encode());
+        let stored =
+            Stored { process: self.process(), is_intact, acceptor: register.acceptor.clone(), chains };
+        log.append(&Entry::Strict { state: &to_bytes(&stored) });
+        register.is_stored = true;
+        log.request_sync()
+    }
+
+    /// Appends the state again, before compaction frees its last entry.
+    pub fn persist(&self) {
+        self.store_register(&mut self.register.lock());
+    }
+
+    /// Stops all work and records a clean stop, after which the data counts as intact.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.persist();
+    }
+
+    /// Logs the outcome of a request that has no record in this node's log.
+    pub(super) fn log_completion(&self, now: Instant, partition: u16, hash: u64, status: Status) {
+        let clock = &self.shared.clock;
+        let time = clock.latest(now).max(Instant::from_nanos(clock.last()));
+        self.shared.replica.note_done(time, request_key(partition, hash), status.code(Format::Protobuf));
+    }
+
+    /// Drops a partition's completion records. Those of a former member may name writes that were never committed.
+    pub(super) fn reset_completions(&self, now: Instant, partition: u16, completions: &mut Completions) {
+        self.space.change(completions, |completions| *completions = Completions::default());
+        self.log_completion(now, partition, RESET, Status::Success);
+    }
+}
