@@ -39,30 +39,29 @@ struct Peer {
     suspects: BTreeMap<Id, Instant>,
 }
 
-/// The latest heartbeats, judged at the time of the last [`Detector::advance`].
+/// The latest heartbeats. Its clock runs only while this node does, so that a local pause is not taken for silence.
 #[derive(Debug)]
 pub struct Detector {
     me: Id,
+    /// On that clock, which starts at zero.
     now: Instant,
+    /// The real time of the last [`Detector::advance`].
+    advanced_at: Instant,
     timeout: Duration,
-    /// The start or the end of the last local pause. Silence before it means nothing.
-    listens_since: Instant,
     peers: BTreeMap<Id, Peer>,
 }
 
 impl Detector {
     /// A detector that has heard no member.
     #[must_use]
-    pub fn new(me: Id, now: Instant, timeout: Duration) -> Self {
-        Self { me, now, timeout, listens_since: now, peers: BTreeMap::new() }
+    pub fn new(me: Id, timeout: Duration) -> Self {
+        Self { me, now: Instant::ZERO, advanced_at: Instant::FAR, timeout, peers: BTreeMap::new() }
     }
 
-    /// Sets the time and the timeout. Call it several times per timeout; a longer gap counts as a local pause.
+    /// Sets the time and the timeout. Call it many times per timeout: most of a longer gap does not count.
     pub fn advance(&mut self, now: Instant, timeout: Duration) {
-        if self.timeout / 2 < now.since(self.now) {
-            self.listens_since = now;
-        }
-        (self.now, self.timeout) = (now.max(self.now), timeout);
+        self.now = self.now + now.since(self.advanced_at).min(timeout / 4);
+        (self.advanced_at, self.timeout) = (now, timeout);
     }
 
     /// The silence after which a member is suspected.
@@ -74,12 +73,13 @@ impl Detector {
     /// Whether this node has been listening for long enough to judge silence.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.timeout <= self.now.since(self.listens_since)
+        self.timeout <= self.now.since(Instant::ZERO)
     }
 
     /// Records a member's heartbeat.
     pub fn on_heartbeat(&mut self, now: Instant, from: Id, heartbeat: Heartbeat) {
-        let old = self.peers.remove(&from);
+        self.advance(now, self.timeout);
+        let (now, old) = (self.now, self.peers.remove(&from));
         let restarted_at = old.as_ref().map_or(Instant::ZERO, |old| {
             if old.heartbeat.process == heartbeat.process { old.restarted_at } else { old.heard_at }
         });
@@ -97,7 +97,7 @@ impl Detector {
     #[must_use]
     pub fn suspects(&self, id: Id) -> bool {
         let heard_at = self.peers.get(&id).map_or(Instant::ZERO, |peer| peer.heard_at);
-        id != self.me && self.timeout < self.now.since(heard_at.max(self.listens_since))
+        id != self.me && self.timeout < self.now.since(heard_at)
     }
 
     /// For how long one process of a member has been silent, whether or not a later one runs.
@@ -110,7 +110,7 @@ impl Detector {
                 peer.restarted_at
             }
         });
-        self.now.since(heard_at.max(self.listens_since))
+        self.now.since(heard_at)
     }
 
     /// The heartbeat of a member that hears this node and is heard by it.

@@ -27,7 +27,7 @@ pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Proc
     for (&id, member) in chains.members.iter().filter(|(_, member)| member.is_active) {
         let is_me = id == me && member.process == own;
         let silence = if is_me { Duration::ZERO } else { detector.silence(id, &member.process) };
-        if silence <= timeout && !detector.are_cut(me, id, Duration::ZERO) {
+        if silence <= timeout && !detector.are_cut(me, id, timeout / 4) {
             healthy.insert(id);
             is_any_late |= timeout * 2 / 3 < silence;
         }

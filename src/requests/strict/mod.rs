@@ -31,6 +31,8 @@ mod space;
 pub mod status;
 mod stored;
 pub mod target;
+#[cfg(test)]
+mod tests;
 mod writes;
 
 pub use stored::Unusable;
@@ -73,8 +75,9 @@ pub struct Strict {
     held: Mutex<routing::Held>,
     timers: Mutex<writes::Timers>,
     copies: Mutex<newcomer::Copies>,
-    /// When [`Strict::tick`] is due, in nanoseconds.
+    /// When [`Strict::tick`] is due, and its part for the register, in nanoseconds.
     due: AtomicU64,
+    register_due: AtomicU64,
 }
 
 impl Strict {
@@ -108,6 +111,7 @@ impl Strict {
             timers: Mutex::default(),
             copies: Mutex::default(),
             due: AtomicU64::new(0),
+            register_due: AtomicU64::new(0),
             shared,
         }
     }

@@ -142,7 +142,7 @@ impl Strict {
                 let batch = wanted.entry(chain.members[0]).or_default();
                 let is_due = has_space
                     && !copies.delayed.contains_key(&partition)
-                    && batch.len() < replica.limits().partitions_per_pull;
+                    && batch.len() < 2 * replica.limits().partitions_per_pull;
                 if is_due && self.slots.lock(partition).link.is_spare(chain.epoch) {
                     batch.insert(partition, chain.epoch);
                 }

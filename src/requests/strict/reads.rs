@@ -39,7 +39,7 @@ impl Strict {
             vouched |= if inject!(self, reads_skip_chain_members) { u8::MAX } else { 1 << place };
         }
         if link.members().is_empty() || (request.hops == 0 && self.is_cut_off_from(turn, link.members())) {
-            self.shared.answer_status(turn, &self.local(request.client), Status::Overload);
+            self.shared.shed(turn, &self.local(request.client), Metric::DroppedUnavailable);
             return Routed::Done;
         }
         request.command = Command::Get { epoch: link.epoch(), vouched };

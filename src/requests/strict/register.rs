@@ -82,7 +82,7 @@ impl Register {
             votes: VecDeque::new(),
             proposer: None,
             round: 0,
-            detector: Detector::new(me, now, timeout),
+            detector: Detector::new(me, timeout),
             heartbeat: (Heartbeat::default(), Instant::ZERO),
             has_news: false,
             quorum_since: None,
@@ -146,12 +146,13 @@ impl Strict {
         self.chains.store(register.chains.clone());
         (register.acceptor, register.proposer, register.is_stored) = (Acceptor::default(), None, false);
         self.release_held(now);
+        self.wake_register(now);
     }
 
     /// Queues a change of one of this node's chains. It is sent to the leader until the chain's epoch changes.
     pub(super) fn propose(&self, now: Instant, proposal: Proposal) {
         self.slots.to_propose.lock().push(proposal);
-        self.wake_at(now);
+        self.wake_register(now);
     }
 
     pub(super) fn on_register_message(&self, turn: &mut Turn<'_>, from: Id, control: Control) {
@@ -164,7 +165,7 @@ impl Strict {
             Control::Propose(proposals) => {
                 let valid = proposals.into_iter().filter(|it| it.partition < self.slots.count());
                 register.received.extend(valid.map(|proposal| (proposal.partition, proposal)));
-                self.wake_at(turn.now);
+                self.wake_register(turn.now);
             }
             Control::Confirm(_) | Control::Offer(..) | Control::Abandoned(_) | Control::Thaw(_) => {}
         }
@@ -198,7 +199,7 @@ impl Strict {
             vote,
         ));
         turn.outbox.request_commit();
-        self.wake_at(turn.now + POLL_EVERY);
+        self.wake_register(turn.now + POLL_EVERY);
     }
 
     fn on_vote(&self, turn: &mut Turn<'_>, register: &mut Register, from: Id, epoch: Epoch, vote: Vote) {
@@ -230,9 +231,19 @@ impl Strict {
         }
     }
 
+    pub(super) fn wake_register(&self, deadline: Instant) {
+        self.register_due.fetch_min(deadline.as_nanos(), Ordering::SeqCst);
+        self.wake_at(deadline);
+    }
+
     pub(super) fn tick_register(&self, turn: &mut Turn<'_>) {
+        let due = Instant::from_nanos(self.register_due.load(Ordering::SeqCst));
+        if turn.now < due {
+            return self.wake_at(due);
+        }
+        self.register_due.store(Instant::FAR.as_nanos(), Ordering::SeqCst);
         let (register, now) = (&mut *self.register.lock(), turn.now);
-        self.wake_at(now + TICK_EVERY);
+        self.wake_register(now + TICK_EVERY);
         let every = (self.shared.settings.suspect_after / HEARTBEATS_PER_TIMEOUT).min(HEARTBEAT_EVERY_MAX);
         let every = every.max(HEARTBEAT_SPACING * turn.view.members().len() as u32);
         register.detector.advance(now, turn.suspect_after.max(every * HEARTBEATS_PER_TIMEOUT));
@@ -256,7 +267,7 @@ impl Strict {
         self.lead(turn, register);
         self.send_asks(turn, register);
         if !register.votes.is_empty() {
-            self.wake_at(now + POLL_EVERY);
+            self.wake_register(now + POLL_EVERY);
         }
     }
 
@@ -267,7 +278,7 @@ impl Strict {
         *last = heartbeat;
         let due = *sent_at + if register.has_news { every / 8 } else { every };
         if turn.now < due {
-            return self.wake_at(due);
+            return self.wake_register(due);
         }
         register.has_news = false;
         *sent_at = turn.now;

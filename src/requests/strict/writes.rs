@@ -212,7 +212,7 @@ impl Strict {
             let request = write.request.map_or(RequestKey(0), |(hash, _)| request_key(partition, hash));
             if !self.store(partition, effect, request, false) {
                 self.note_full();
-                self.wake_at(turn.now);
+                self.wake_register(turn.now);
                 if !self.store(partition, effect, request, true) {
                     return self.on_stall(turn, partition, slot);
                 }

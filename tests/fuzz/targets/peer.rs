@@ -9,6 +9,8 @@ use violet::peer::greeting::{Accord, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::notice::Notice;
 use violet::peer::{self, Answered, Envelope, FrameKey, GroupEntry, MemberStatus, Message};
+use violet::requests::strict::chains::Chains;
+use violet::requests::strict::message::{Body, Write as StrictWrite};
 use violet::time::{Duration, Instant};
 use violet_client::members::fields::Reader;
 use violet_client::wire::DATAGRAM_BYTES_MAX;
@@ -97,6 +99,7 @@ fn check_body(body: &[u8]) -> Option<()> {
             let notice = Notice::decode(body)?;
             assert_eq!(Notice::decode(&notice.encode()), Some(notice));
         }
+        Message::Strict(body) => check_strict(body)?,
         Message::Writes { entries, .. } => {
             let again = encoded(|out| GroupEntry::decode_all(entries).for_each(|entry| entry.encode(out)));
             assert!(GroupEntry::decode_all(&again).eq(GroupEntry::decode_all(entries)));
@@ -111,6 +114,21 @@ fn check_body(body: &[u8]) -> Option<()> {
             assert_eq!(peer::Roots::over(&again), roots);
         }
         _ => {}
+    }
+    Some(())
+}
+
+/// The same bytes also serve as a value of the layout register, which arrives over the bulk transport.
+fn check_strict(bytes: &[u8]) -> Option<()> {
+    if let Some(chains) = Chains::decode(bytes) {
+        assert_eq!(Chains::decode(&chains.encode()), Some(chains));
+    }
+    let body = Body::decode(bytes)?;
+    let again = encoded(|out| body.encode(out));
+    assert_eq!(encoded(|out| Body::decode(&again).expect("it was encoded here").encode(out)), again);
+    if let Body::Write { write, .. } = body {
+        let write = StrictWrite::decode(write)?;
+        assert_eq!(StrictWrite::decode(&encoded(|out| write.encode(out)))?.effect, write.effect);
     }
     Some(())
 }
