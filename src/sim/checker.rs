@@ -7,6 +7,7 @@ mod exemptions;
 mod order;
 mod register;
 mod story;
+pub mod strict;
 #[cfg(test)]
 mod tests;
 
@@ -109,6 +110,8 @@ pub struct Findings {
     pub undecided: usize,
     /// Snapshots that were completed and checked.
     pub snapshots: usize,
+    /// In a strict run, how often the operator accepted a loss.
+    pub recoveries: Option<usize>,
 }
 
 /// Checks a history. The hosts only add detail to the reports.

@@ -379,7 +379,12 @@ impl Client {
         );
         self.stray = Some((node, said));
         let Some((op, first)) = self.answers.get_mut(&response.id) else { return };
-        if !matches!(response.status, Status::Success | Status::NoSuchKey) {
+        if history.is_strict && response.status == Status::Overload {
+            history.shed_mutations.insert(*op);
+        }
+        let is_final = matches!(response.status, Status::Success | Status::NoSuchKey)
+            || (history.is_strict && response.status == Status::OutOfSpace);
+        if !is_final {
             return;
         }
         match first {

@@ -3,7 +3,8 @@
 //! Clients record the start, end and result of each request. The simulator adds the version of each write, taken from
 //! peer frames, and the nodes that held it at the time of the reply.
 //!
-//! Invariant: an acknowledged write counts as lost only when a fault leaves no node with it or a newer version.
+//! Invariant: an acknowledged write counts as lost only when a fault leaves no node with it or a newer version. Strict
+//! runs do not track losses: without tombstones, a lost write looks like a removed one.
 
 use super::fault_log::{FaultLog, Window};
 use super::host::{Host, State};
@@ -151,12 +152,18 @@ impl Op {
 /// Everything that clients asked.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// The nodes have `consistency=strict`.
+    pub is_strict: bool,
     /// The keys in use.
     pub keys: Vec<Key>,
     /// The requests, in the order in which they were made.
     pub ops: Vec<Op>,
     /// Mutations that got two different replies under one ID, with a description.
     pub conflicting_replies: BTreeMap<OpId, String>,
+    /// Mutations that a strict node answered with "overloaded".
+    pub shed_mutations: BTreeSet<OpId>,
+    /// For each key, when a recovery named its partition.
+    pub rollbacks: BTreeMap<usize, Vec<Instant>>,
     /// The faults that happened.
     pub faults: FaultLog,
     /// When machines lost power for the last time.
@@ -228,6 +235,9 @@ impl History {
 
     /// A request is sent or answered now: updates [`Op::reachable`].
     pub fn note_reachable(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
+        if self.is_strict {
+            return;
+        }
         let op = &self.ops[id];
         let (Action::Get | Action::Remove, Some(key)) = (&op.action, self.keys.get(op.key)) else { return };
         // A member with a data directory is awaited, unless the others lost power before they had persisted its join.
@@ -266,7 +276,7 @@ impl History {
     /// A coordinator sends a write to a holder. A write that is sent again may be a newer one under the old request's
     /// name. So the value of a PUT is compared, and only the first version of a removal counts.
     pub fn note_write(&mut self, write: &Write<'_>) {
-        let Some(&id) = self.requests.get(&write.request) else { return };
+        let Some(&id) = self.requests.get(&write.request).filter(|_| !self.is_strict) else { return };
         let op = &mut self.ops[id];
         let is_it = match (&op.action, &write.value) {
             (Action::Put { value, .. }, Some(sent)) => {
@@ -304,7 +314,8 @@ impl History {
             let (list, count) = lists.find(|(list, _)| !list.is_empty()).unwrap_or_default();
             op.replicas = list[..count].iter().filter_map(|address| Host::at(hosts, *address)).collect();
         }
-        if op.is_acknowledged() && matches!(op.action, Action::Put { .. } | Action::Remove) {
+        if !self.is_strict && op.is_acknowledged() && matches!(op.action, Action::Put { .. } | Action::Remove)
+        {
             self.keep(id, now, hosts);
         }
     }
@@ -363,6 +374,18 @@ impl History {
         self.kept.iter().enumerate().filter_map(newest)
     }
 
+    /// For each key that no recovery has named, the acknowledged PUT that began last.
+    #[must_use]
+    pub fn latest_puts(&self) -> Vec<(usize, Version, OpId)> {
+        let mut latest = BTreeMap::new();
+        for (id, op) in self.ops.iter().enumerate().filter(|(_, op)| !self.rollbacks.contains_key(&op.key)) {
+            if let (Action::Put { .. }, Seen::Done, Some(version)) = (&op.action, &op.seen, op.version) {
+                latest.insert(op.key, (op.key, version, id));
+            }
+        }
+        latest.into_values().collect()
+    }
+
     /// The PUT that wrote these bytes to this key with this client version.
     #[must_use]
     pub fn writer_of(&self, key: usize, bytes: &[u8], version: Option<i32>) -> Seen {
@@ -390,7 +413,7 @@ impl History {
         let is_miss = *seen == Seen::Missing;
         let wanted: Option<&[u8]> = match (&op.action, seen) {
             (Action::Put { value, .. }, Seen::Done) => Some(value),
-            (Action::Remove, Seen::Done | Seen::Missing) => None,
+            (Action::Remove, Seen::Done | Seen::Missing) if !self.is_strict => None,
             (Action::Get, Seen::Found(put)) => match &self.ops[*put].action {
                 Action::Put { value, .. } => Some(value),
                 Action::Get | Action::Remove | Action::Wipe { .. } => return (None, Vec::new()),
