@@ -5,6 +5,7 @@ use super::profile::FaultProfile;
 use super::size::Size;
 use super::swarm::{Options, Run};
 use super::timeline::Timeline;
+use crate::config::Consistency;
 use crate::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::num::NonZeroUsize;
@@ -56,6 +57,16 @@ pub fn command() -> Command {
             flag("profile", "profile", "Fault profile; chosen by the seed by default.")
                 .visible_alias("mood")
                 .value_parser(profiles),
+        )
+        .arg(
+            flag(
+                "consistency",
+                "mode",
+                "Consistency mode of the nodes; strict runs are checked for linearizability.",
+            )
+            .default_value("available")
+            .value_parser(["available", "strict"])
+            .conflicts_with_all(["count", "script"]),
         )
         .arg(
             flag("seconds", "s", "Duration of fault injection in virtual time, 1 to 3600.")
@@ -143,11 +154,13 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     let number = |name: &str| *matches.get_one::<u64>(name).expect("the flag has a default");
     let profile = matches.get_one::<String>("profile");
     let is_traced = matches.get_flag("trace");
+    let is_strict = matches.get_one::<String>("consistency").is_some_and(|mode| mode == "strict");
     let options = Options {
         seed: number("seed"),
         size: matches.get_one("nodes").copied(),
         profile: profile
             .and_then(|name| FaultProfile::ALL.into_iter().find(|profile| profile.name() == name)),
+        consistency: if is_strict { Consistency::Strict } else { Consistency::Available },
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
@@ -174,7 +187,7 @@ impl Request {
 #[must_use]
 pub fn repeating(run: &Run, options: &Options) -> String {
     if let Some(timeline) = &options.timeline {
-        return format!("violet sim --timeline {} --seed {}", timeline.file, run.seed);
+        return format!("violet sim --timeline {} --seed {}{}", timeline.file, run.seed, mode_flag(options));
     }
     let size = options.size.map(|_| Size::exactly(run.nodes));
     format!("violet sim --seed {} {}", run.seed, flags(&Options { size, ..options.clone() }))
@@ -190,7 +203,14 @@ pub fn flags(options: &Options) -> String {
     if let Some(profile) = options.profile {
         flags.push_str(&format!(" --profile {}", profile.name()));
     }
-    flags
+    flags + mode_flag(options)
+}
+
+fn mode_flag(options: &Options) -> &'static str {
+    match options.consistency {
+        Consistency::Available => "",
+        Consistency::Strict => " --consistency strict",
+    }
 }
 
 #[cfg(test)]
@@ -213,6 +233,13 @@ mod tests {
             assert_eq!((run.nodes, run.profile), (repeated.nodes, repeated.profile), "{flags}");
             assert_eq!(run.trace_hash, repeated.trace_hash, "{flags}");
         }
+    }
+
+    #[test]
+    fn the_printed_command_keeps_the_mode() {
+        let options = read("violet sim --seed 3 --consistency strict").options;
+        let run = swarm::panicked(&options, String::new());
+        assert_eq!(repeating(&run, &options), "violet sim --seed 3 --seconds 10 --consistency strict");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::history::{Action, History};
 use super::host::{Host, Report, State};
 use super::world::World;
 use crate::ids::Version;
+use crate::requests::strict::status::StrictStatus;
 use crate::storage::digest::ALL_LEAVES;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ pub fn restless(world: &World) -> Vec<String> {
     let mut lines: Vec<String> = restless.map(|(node, report)| format!("n{node}: {report:?}")).collect();
     let leaving = nodes.iter().filter(|node| world.hosts[**node].is_leaving());
     lines.extend(leaving.map(|node| format!("n{node} is leaving")));
+    lines.extend(degraded(world));
     if lines.is_empty() {
         lines = misplaced(&world.hosts, &nodes);
     }
@@ -60,7 +62,18 @@ pub fn is_calm(world: &World) -> bool {
     let is_unsure = |host: &Host| host.state == State::Paused || host.is_leaving();
     !world.hosts.iter().any(is_unsure)
         && world.reports().iter().all(|(_, report)| is_calm(report))
+        && degraded(world).is_empty()
         && misplaced(&world.hosts, &nodes).is_empty()
+}
+
+/// The strict nodes that lack a voter majority or full chains.
+#[must_use]
+pub fn degraded(world: &World) -> Vec<String> {
+    let is_healthy = |it: &StrictStatus| {
+        it.is_active && it.has_quorum && it.unavailable + it.under_replicated + it.foreign_members == 0
+    };
+    let degraded = world.strict_statuses().into_iter().filter(|(_, status)| !is_healthy(status));
+    degraded.map(|(node, status)| format!("n{node}: {status:?}")).collect()
 }
 
 fn living(hosts: &[Host]) -> Vec<usize> {

@@ -108,6 +108,8 @@ pub struct FaultLog {
     pub separate_clusters: Vec<Window>,
     /// When nodes started a release without sessions.
     pub old_release_starts: Vec<Instant>,
+    /// A disk was lost, damaged, restored or replaced, or a member was forgotten.
+    pub has_lost_state: bool,
 }
 
 impl FaultLog {

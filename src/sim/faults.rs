@@ -3,6 +3,7 @@
 //! Invariant: the schedule depends only on the seed and the options of the run.
 
 mod network;
+pub mod strict;
 
 pub use network::LONG_PARTITION;
 
@@ -23,6 +24,8 @@ pub enum Fault {
     ResumeUnaware(usize),
     /// The process dies.
     Crash(usize),
+    /// The process shuts down cleanly.
+    Stop(usize),
     /// These machines lose power at the same moment.
     CutPower(Vec<usize>),
     /// Each task on the disk takes up to so much longer.
@@ -58,6 +61,8 @@ pub enum Fault {
     /// A machine without a process becomes a member, a process leaves or dies: what is possible then, by
     /// these dice.
     Change(u64),
+    /// A crash, pause or partition at one of the next layout changes of a strict cluster.
+    Ambush(strict::Ambush),
 }
 
 /// How often each kind was done.
@@ -97,6 +102,11 @@ impl Fault {
                 if world.hosts[*node].has_process() {
                     tally.crashes += 1;
                     world.crash(*node);
+                }
+            }
+            Self::Stop(node) => {
+                if world.hosts[*node].has_process() {
+                    world.stop(*node);
                 }
             }
             Self::CutPower(nodes) => {
@@ -145,6 +155,7 @@ impl Fault {
             Self::Heal => world.heal(),
             Self::DropAbove(bytes, senders, receivers) => world.drop_above(*bytes, senders, receivers),
             Self::PassAllSizes => world.pass_all_sizes(),
+            Self::Ambush(ambush) => return ambush.poll(world),
             Self::Change(seed) => return change(world, &mut Rng::new(*seed), tally),
         }
         Vec::new()
@@ -154,7 +165,10 @@ impl Fault {
 /// Whether a node runs and stays. A process that joins by the name of one that is leaving, or has found no other
 /// itself, may never hear of the rest, and is a cluster of its own.
 fn is_staying(host: &Host) -> bool {
-    host.state == State::Up && !host.is_leaving() && host.is_taken_in()
+    host.state == State::Up
+        && !host.is_leaving()
+        && host.is_taken_in()
+        && host.strict_status().is_none_or(|status| 0 < status.epoch)
 }
 
 /// Starts a process on a machine: with the list that it has, if a node on it is there, or else with the name of one
@@ -165,6 +179,12 @@ pub fn revive(world: &mut World, node: usize) {
     let up: Vec<usize> = (0..world.hosts.len()).filter(|other| is_up(*other)).collect();
     match up.first() {
         Some(via) if !up.iter().any(|other| is_listed(*other)) => world.join(node, *via),
+        None if world.history.is_strict => {
+            // A short list could consist of nodes with empty disks, which would found a second layout register.
+            let members = world.hosts.iter().filter(|host| 0 < host.boots && !host.is_gone);
+            world.hosts[node].members = members.map(|host| host.address).collect();
+            world.start(node);
+        }
         Some(_) | None => world.start(node),
     }
 }

@@ -16,6 +16,7 @@ mod thread;
 
 pub use controller::Preemption;
 pub use inspection::Report;
+pub use keeper::LOG_BYTES;
 pub use loading::REPLAY_STEP;
 pub use reads::ReadFaults;
 

@@ -13,6 +13,7 @@ pub mod client;
 pub mod command;
 pub mod convergence;
 pub mod disk;
+pub mod failover;
 pub mod fault_log;
 pub mod faults;
 pub mod history;

@@ -81,6 +81,8 @@ pub struct Variant {
     pub sync: bool,
     /// Log replay takes seconds, and may stall.
     pub slow_replay: bool,
+    /// Further faults are timed to hit the layout changes of a strict cluster.
+    pub ambushes: bool,
 }
 
 impl Variant {
@@ -103,7 +105,17 @@ impl Variant {
             sync: profile == FaultProfile::Sync
                 || (matches!(profile, Power | FaultProfile::Disks | FaultProfile::Cold) && rng.below(3) == 0),
             slow_replay: matches!(profile, Power | FaultProfile::Disks) && rng.below(3) == 0,
+            ambushes: false,
         }
+    }
+
+    /// Draws the variant of a strict run.
+    #[must_use]
+    pub fn of_strict(profile: FaultProfile, seed: u64) -> Self {
+        use FaultProfile::{Clocks, Cold, Disks, Power, Restores, Sync};
+        let mut rng = Rng::of_part(seed, "strict variant", 0);
+        let sync = rng.below(2) == 0 || matches!(profile, Power | Disks | Cold | Sync | Clocks | Restores);
+        Self { sync, ambushes: rng.below(2) == 0, ..Self::of(profile, seed) }
     }
 }
 

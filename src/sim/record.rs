@@ -157,6 +157,7 @@ mod tests {
         assert!(has("sim --profile everything --nodes 5-30 --seed 7"));
         assert!(!has("sim --profile everything --nodes 5-30 --seed 4"));
         assert!(!has("sim --profile everything --nodes 5-31 --seed 7"));
+        assert!(!has("sim --profile everything --nodes 5-30 --seed 7 --consistency strict"));
         assert!(!has("sim --profile calm --nodes 5-30 --seed 7"));
         let repeat = "violet sim --seed 6 --seconds 10 --nodes 8 --profile everything  # nothing panics";
         assert_eq!(read.verdict(), format!("{repeat}\n6 seeds, 1 failed\n"));

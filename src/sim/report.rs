@@ -28,6 +28,7 @@ pub struct Summary {
     lost_writes: usize,
     undecided: usize,
     snapshots: usize,
+    recoveries: Option<usize>,
     counts: Counts,
     tally: Tally,
     datagrams: u64,
@@ -52,6 +53,7 @@ impl Summary {
         self.lost_writes += findings.lost_writes;
         self.undecided += findings.undecided;
         self.snapshots += findings.snapshots;
+        self.recoveries = findings.recoveries.map(|count| count + self.recoveries.unwrap_or(0));
         self.counts.add(&run.counts);
         self.tally.pauses += run.tally.pauses;
         self.tally.crashes += run.tally.crashes;
@@ -93,6 +95,12 @@ impl Summary {
         let (lost, cut) = (self.counts.lost(Cause::Chance), self.counts.lost(Cause::Cut));
         let Tally { pauses, crashes, power_cuts, disks_lost, starved, burdened, splits, joins, leaves } =
             self.tally;
+        let outcome = match self.recoveries {
+            Some(recoveries) => format!("{recoveries} recoveries by the operator"),
+            None => {
+                format!("{}, {} writes lost with all their copies", self.staleness_text(), self.lost_writes)
+            }
+        };
         format!(
             "{} runs, {} failed\n\
              {} requests, {} unanswered\n\
@@ -104,14 +112,12 @@ impl Summary {
              REMOVE statuses: {statuses}\n\
              retried writes: {retries}\n\
              snapshots: {snapshots} checked\n\
-             {}, {} writes lost with all their copies, {} keys with undecided order\n\
+             {outcome}, {} keys with undecided order\n\
              {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,
             self.failed,
             self.ops,
             self.unanswered,
-            self.staleness_text(),
-            self.lost_writes,
             self.undecided,
             self.datagrams,
             self.simulated.as_secs_f64(),

@@ -7,7 +7,7 @@
 use super::checker::name_of;
 use super::history::{Action, Op};
 use super::world::{BEGIN, World};
-use crate::config::{Config, WriteRule};
+use crate::config::{Config, Durability, WriteRule};
 use crate::time::{Duration, Instant};
 
 /// What 'nodes' waits before the first command.
@@ -24,6 +24,10 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
     }
     if config.data.is_some() {
         script.push_str(" data=yes");
+    }
+    if world.history.is_strict {
+        script.push_str(" consistency=strict");
+        script.push_str(if config.durability == Durability::Sync { " durability=sync" } else { "" });
     }
     for (node, host) in world.hosts.iter().enumerate() {
         for (name, value) in timeouts(host.config()).into_iter().filter(|it| !timeouts(config).contains(it)) {

@@ -7,6 +7,7 @@
 
 mod identity;
 mod requests;
+mod strict;
 mod tell;
 
 use super::Bugs;
@@ -109,6 +110,7 @@ impl Script {
     /// crash|start|pause|resume NODE        start also restarts; 'n3-n7': all of these;
     ///                                      'resume NODE unaware': its clock stood still, too
     /// power NODE                           crash, and its disk loses what was not synced (with 'data=yes')
+    /// stop NODE                            a clean shutdown, which closes its log
     /// fsync NODE TIME                      each fsync takes TIME longer
     /// replay NODE TIME|stalls|continues    its later processes take TIME to replay their logs / that stops / goes on
     /// join NODE via NODE / leave NODE      a spare, or a member that has left, becomes one; it leaves as planned
@@ -133,6 +135,9 @@ impl Script {
     /// ready NODES within TIME              runs until they are ready; lists those that are not
     /// roster NODES                         the members that they list, with their states
     /// redundancy                           under-replicated and orphaned partitions, as each node reports them
+    /// strict NODES                         their voters ('?': unreachable) and the counts of degraded partitions
+    /// recover [plan] via NODE              accepts the loss of voters or chains; 'plan' only says what would be lost
+    /// outage via NODE for TIME after COMMAND    the longest time without an answer for any of 16 keys
     /// said NODE                            what its user has read since the last time
     /// unheard NODE                         datagrams that came since the last time while it had no process
     /// count METRIC                         summed over all nodes
@@ -165,12 +170,15 @@ impl Script {
                 Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
+            "strict" => self.strict_status(rest),
+            "recover" => self.recover(rest),
+            "outage" => self.measure_outage(rest),
             "move" | "swap" | "clone" | "forget" | "release" | "roster" | "ready" => {
                 self.identity(command, rest)
             }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
             | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync"
-            | "replay" => self.disturb(command, rest),
+            | "replay" | "stop" => self.disturb(command, rest),
             "partition" | "cut" | "heal" => self.divide(command, rest),
             "drop-above" => self.drop_above(rest),
             "set" => self.change_links(rest),
@@ -240,6 +248,9 @@ impl Script {
             *skews.get_mut(number).ok_or("no such node")? =
                 if value.starts_with('-') { -nanos } else { nanos };
         }
+        if settings.get("consistency") == Some(&"strict") {
+            settings.entry("data").or_insert("yes");
+        }
         let plan = |(node, skew_nanos): (usize, i64)| {
             let of_node = |wanted: &str| own.iter().find(|(of, name, _)| *of == node && *name == wanted);
             let value =
@@ -262,8 +273,9 @@ impl Script {
             world.start(node);
         }
         world.run_for(SETTLE);
+        let degraded = world.await_register();
         self.world = Some(world);
-        Ok(Vec::new())
+        Ok(degraded)
     }
 
     fn node(&mut self, name: &str) -> Result<usize, String> {
@@ -324,6 +336,7 @@ impl Script {
         let world = self.world()?;
         match command {
             "crash" => world.crash(node),
+            "stop" => world.stop(node),
             "power" => world.cut_power(&[node]),
             "start" => world.start(node),
             "disk" if matches!(argument, "dies" | "is damaged") => world.lose_disk(node, argument == "dies"),

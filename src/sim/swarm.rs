@@ -10,19 +10,20 @@ mod load;
 mod moves;
 mod operations;
 mod settings;
+mod strict;
 mod sync;
 
 use super::Bugs;
 use super::checker::{self, Findings, Model, Violation};
 use super::faults::{self, Fault, Tally};
 use super::history::OpId;
-use super::host::{Host, Plan};
+use super::host::{Host, LOG_BYTES, Plan};
 use super::profile::{FaultProfile, Variant};
 use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
-use crate::config::{Config, CutFrames, Durability, WriteRule};
+use crate::config::{Config, Consistency, CutFrames, Durability, WriteRule};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use settings::{config_of, draw_timeouts, limits_of};
@@ -60,6 +61,8 @@ pub struct Options {
     pub size: Option<Size>,
     /// The kind of trouble; chosen by the seed if not given.
     pub profile: Option<FaultProfile>,
+    /// The mode of the nodes, which also selects the checks.
+    pub consistency: Consistency,
     /// The scenario file to be played; it decides on nodes, links and trouble.
     pub timeline: Option<Arc<Timeline>>,
     /// For how long things go wrong.
@@ -160,6 +163,7 @@ struct Stage {
     mended_at: Instant,
     /// The longest RTT of the profile's links.
     round_trip: Duration,
+    operator: strict::Operator,
 }
 
 impl Stage {
@@ -173,7 +177,15 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let limits = limits_of(options.seed, &mut config);
-        let variant = Variant::of(profile, options.seed);
+        let is_strict = options.consistency == Consistency::Strict;
+        let variant = if is_strict { Variant::of_strict } else { Variant::of }(profile, options.seed);
+        if is_strict {
+            // The log buffer must not take the little memory that records have in `full`.
+            config.memory_mib += (LOG_BYTES >> 20) as u64;
+            (config.consistency, config.data) = (Consistency::Strict, Some("yes".into()));
+            (config.write_rule, config.read_rule) =
+                (Config::default().write_rule, Config::default().read_rule);
+        }
         if variant.sync {
             config.durability = Durability::Sync;
         }
@@ -196,7 +208,7 @@ impl Stage {
             config: config.clone(),
             skew_nanos: skew(&mut rng),
             bugs: options.bugs,
-            is_upgraded: profile == FaultProfile::Upgrades,
+            is_upgraded: profile == FaultProfile::Upgrades && !is_strict,
         });
         let mut plans: Vec<Plan> = plans.collect();
         if variant.random_timeouts {
@@ -221,6 +233,7 @@ impl Stage {
             probes_from: OpId::MAX,
             mended_at: Instant::FAR,
             round_trip: 2 * (links.delay + jitter + links.reorder_by),
+            operator: strict::Operator::default(),
         }
     }
 
@@ -239,6 +252,10 @@ impl Stage {
             self.world.run_for(self.rng.time(Duration::ZERO, Duration::from_millis(100)));
         }
         self.world.run_for(if self.timeline.is_some() { SETTLE_FAR } else { SETTLE });
+        let degraded = self.world.await_register();
+        if !degraded.is_empty() {
+            self.fail("a new cluster forms its chains", degraded.join("\n"));
+        }
         if self.variant.preemption {
             (0..self.world.hosts.len()).for_each(|node| self.world.preempt(node, PREEMPTION_MAX));
         }
@@ -261,7 +278,10 @@ impl Stage {
             FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
             _ => {}
         }
-        let faults = faults::plan(self.profile, self.variant, self.first, from, until, &mut self.rng);
+        let mut faults = faults::plan(self.profile, self.variant, self.first, from, until, &mut self.rng);
+        if self.is_strict() {
+            faults::strict::adapt(&mut faults, self.profile, self.variant, &mut self.rng);
+        }
         // By moment, and then in the order in which they were planned.
         let mut faults: BTreeMap<(Instant, usize), Fault> =
             faults.into_iter().enumerate().map(|(number, (at, fault))| ((at, number), fault)).collect();
@@ -373,8 +393,12 @@ impl Stage {
             }
         }
         self.violations.append(&mut self.world.snapshots.violations);
+        let mut findings = if self.is_strict() {
+            self.check_strictly()
+        } else {
+            checker::check(&self.world.history, &self.world.hosts, &self.model())
+        };
         let world = &self.world;
-        let mut findings = checker::check(&world.history, &world.hosts, &self.model());
         findings.snapshots = world.snapshots.checked;
         // What the simulator saw itself explains more than what clients saw of it.
         self.violations.append(&mut findings.violations);

@@ -8,6 +8,7 @@ use super::report::{Summary, story_of};
 use super::script;
 use super::size::Size;
 use super::swarm::{self, Options};
+use crate::config::Consistency;
 use crate::time::Duration;
 use std::num::NonZeroUsize;
 
@@ -16,6 +17,7 @@ fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         seed,
         size: None,
         profile,
+        consistency: Consistency::Available,
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,

@@ -12,6 +12,7 @@ mod loading;
 mod operator;
 mod partitions;
 mod snapshots;
+mod strict;
 
 use super::client::{Client, ClientDatagram};
 use super::fault_log::{Outage, OutageKind, Window};
@@ -21,6 +22,7 @@ use super::host::{Host, Plan, Plane, Preemption, Report, State};
 use super::message_count;
 use super::network::{Network, Place};
 use super::trace;
+use crate::config::Consistency;
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
 use datagrams::{damaged, joined, note_duplicate};
@@ -78,13 +80,15 @@ impl World {
     pub fn new(seed: u64, plans: Vec<Plan>, first: usize, settings: Settings) -> Self {
         let members: Vec<SocketAddr> = (0..first).map(|node| Place::Node(node).address()).collect();
         let host = |(number, plan)| Host::new(number, plan, members.clone(), seed);
+        let mut history = History::default();
+        history.is_strict = plans.iter().any(|plan| plan.config.consistency == Consistency::Strict);
         Self {
             seed,
             now: BEGIN,
             network: Network::new(seed, settings),
             hosts: plans.into_iter().enumerate().map(host).collect(),
             clients: Vec::new(),
-            history: History::default(),
+            history,
             datagrams: 0,
             journal: Vec::new(),
             is_traced: false,
@@ -157,6 +161,13 @@ impl World {
         self.end(node);
     }
 
+    /// Shuts a machine's process down cleanly (SIGTERM).
+    pub fn stop(&mut self, node: usize) {
+        self.write_down(format!("stop n{node}"));
+        let now = self.now;
+        self.end_by(node, |host| host.stop(now));
+    }
+
     /// Machines lose power at the same moment.
     pub fn cut_power(&mut self, nodes: &[usize]) {
         self.history.power_cut_at = self.now;
@@ -179,6 +190,7 @@ impl World {
     pub fn lose_disk(&mut self, node: usize, dies: bool) {
         self.write_down(format!("disk n{node} {}", if dies { "dies" } else { "is damaged" }));
         self.note("disk", node as u64, u64::from(dies));
+        self.history.faults.has_lost_state = true;
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         if dies {

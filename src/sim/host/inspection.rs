@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::ids::{MemberId, Version};
 use crate::metrics::Group;
 use crate::node::Admission;
+use crate::requests::strict::status::StrictStatus;
 use crate::time::Instant;
 use std::net::SocketAddr;
 use violet_client::Key;
@@ -93,6 +94,12 @@ impl Host {
     #[must_use]
     pub fn unready(&self) -> Option<String> {
         self.process.as_ref().map_or(Some("not running".into()), |process| process.node.unready())
+    }
+
+    /// The status of its process, if that is strict.
+    #[must_use]
+    pub fn strict_status(&self) -> Option<StrictStatus> {
+        self.process.as_ref()?.node.strict_status()
     }
 
     /// Its process has heard other members, or is to be alone.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use violet_client::Key;
 
 /// Memory for what waits for the disk.
-pub(super) const LOG_BYTES: usize = 4 << 20;
+pub const LOG_BYTES: usize = 4 << 20;
 /// Partitions are restored in an order that is not the log's.
 pub(super) const EXECUTOR: Inline = Inline(2);
 /// How often the thread looks for something to do, as in the server.
@@ -22,6 +22,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// What a write and a sync take.
 const WRITE_MAX: Duration = Duration::from_micros(500);
 const SYNC_MAX: Duration = Duration::from_millis(8);
+
+/// A shutdown gives up on a full disk after this many tasks and waits.
+const CLOSING_STEPS_MAX: usize = 2_000;
 
 #[derive(Debug)]
 pub(super) struct Keeper {
@@ -53,6 +56,25 @@ impl Keeper {
 }
 
 impl Host {
+    /// Closes the log, completes the remaining disk tasks in no virtual time, and ends the process.
+    pub fn stop(&mut self, now: Instant) {
+        let mut now = self.local(now);
+        if let Some(Keeper { plane, task, .. }) = self.process.as_mut().and_then(|it| it.keeper.as_mut()) {
+            plane.close();
+            for _ in 0..CLOSING_STEPS_MAX {
+                match task.take().or_else(|| plane.next_task(now)) {
+                    Some(task) => {
+                        let outcome = self.disk.obey(&task);
+                        plane.on_done(now, task, outcome);
+                    }
+                    None if plane.is_durable() => break,
+                    None => now = now + WRITE_MAX,
+                }
+            }
+        }
+        self.crash();
+    }
+
     /// Makes the disk behave like a full copy-on-write filesystem, or gives it space again.
     pub fn fill_cow_disk(&mut self, is_full: bool) {
         self.disk.limit_writes(is_full.then_some(1));

@@ -57,7 +57,7 @@ impl Stage {
             self.mended_at = world.now;
         }
         let aftermath = self.aftermath();
-        self.world.run_for(aftermath);
+        self.run_attended(aftermath);
         self.reunite();
         if self.variant.moves {
             self.world.forget_ghosts();
@@ -129,12 +129,19 @@ impl Stage {
                 self.violations.push(Violation { claim: "the cluster converges after faults end", story });
                 return waited;
             }
-            self.world.run_for(STEP);
+            self.run_attended(STEP);
         }
     }
 
     /// Checks that the nodes hold what was acknowledged, and that marks of removals do not stay for ever.
     pub(super) fn look(&mut self) {
+        if self.is_strict() {
+            let left = convergence::tombstones(&self.world.hosts);
+            if !left.is_empty() {
+                self.fail("strict mode keeps no tombstones", format!("(node, count): {left:?}"));
+            }
+            return;
+        }
         // A full node collects tombstones after five seconds.
         let grace =
             Duration::from_secs(if self.profile == FaultProfile::Full { 5 } else { self.config.hint_keep_s });

@@ -107,6 +107,7 @@ impl Stage {
     fn habits(&mut self, until: Instant, keys: &[usize]) -> Habits {
         const PERCENT: u32 = 10_000;
         let slowdown = (self.trouble_min().as_secs() / 8 + 1) as u32;
+        let is_strict = self.is_strict();
         let rng = &mut self.rng;
         Habits {
             until,
@@ -119,6 +120,7 @@ impl Stage {
             repeat: rng.below(30) as u32 * PERCENT,
             unique: rng.below(6) as u32 * PERCENT,
             wipe: match self.profile {
+                _ if is_strict => 0,
                 FaultProfile::Skewed => PERCENT / 2,
                 FaultProfile::Rough | FaultProfile::Pauses | FaultProfile::Busy
                     if self.world.seed % WIPES_ONE_IN == 1 =>

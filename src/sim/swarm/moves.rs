@@ -51,7 +51,7 @@ impl Stage {
             if deadline <= self.world.now {
                 return false;
             }
-            self.world.run_for(STEP);
+            self.run_attended(STEP);
         }
         true
     }
@@ -72,6 +72,7 @@ impl Stage {
     fn move_in_turn(&mut self) {
         for node in self.world.living() {
             self.tally.crashes += 1;
+            self.stop_if_needed(node);
             self.world.move_to_new_address(node);
             self.wait_up_to(2);
             self.world.start(node);
@@ -83,6 +84,7 @@ impl Stage {
     fn move_all(&mut self) {
         let nodes = self.world.living();
         self.tally.crashes += nodes.len() as u64;
+        nodes.iter().for_each(|node| self.stop_if_needed(*node));
         nodes.iter().for_each(|node| self.world.crash(*node));
         for &node in &nodes {
             match nodes[self.rng.index(nodes.len())] {
@@ -134,6 +136,8 @@ impl Stage {
     fn forget_dead(&mut self, node: usize) {
         self.tally.crashes += 1;
         self.world.crash(node);
+        // The operator of a strict cluster must not restart it.
+        self.world.hosts[node].is_gone |= self.is_strict();
         let via = self.any_living();
         if !self.holds_within(DETECTED_WITHIN, |stage| stage.world.forget(node, via)) {
             self.fail("a dead member can be forgotten", format!("n{via} refuses to forget n{node}"));

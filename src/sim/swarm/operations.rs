@@ -30,7 +30,8 @@ impl Stage {
     pub(super) fn check_settled_copies(&mut self) {
         let is_just_healed =
             self.mended_at <= self.world.now && self.world.now.since(self.mended_at) < DETECTED_WITHIN;
-        if !is_just_healed && convergence::is_calm(&self.world) {
+        // In strict mode, a REMOVE on its way down the chain looks like a missing copy.
+        if !is_just_healed && !self.is_strict() && convergence::is_calm(&self.world) {
             let missing = convergence::missing_copies(&self.world, DETECTED_WITHIN);
             if !missing.is_empty() {
                 self.fail("a settled cluster has all copies", missing.join("\n"));
@@ -41,7 +42,7 @@ impl Stage {
     fn settles_within(&mut self, limit: Duration) -> bool {
         let deadline = self.world.now + limit;
         while !convergence::is_calm(&self.world) && self.world.now < deadline {
-            self.world.run_for(STEP);
+            self.run_attended(STEP);
         }
         self.check_settled_copies();
         convergence::is_calm(&self.world)
@@ -101,13 +102,17 @@ impl Stage {
         let hosts = &self.world.hosts;
         let lost =
             ballast.iter().filter(|key| hosts.iter().all(|host| host.version_of(key).is_none())).count();
-        if 0 < lost {
+        if 0 < lost && !self.has_recovered() {
             self.fail(
                 "one failure at a time loses nothing",
                 format!("{lost} of {} keys are gone", ballast.len()),
             );
         }
         // With the ballast deleted, the cluster must complete its copies by itself.
+        if self.is_strict() {
+            self.operator.ballast = ballast;
+            return self.run_attended(STEP);
+        }
         let deleted = Version { time: self.world.now.as_nanos(), writer: 0 };
         for key in ballast {
             let holders: Vec<usize> = (0..self.world.hosts.len())
@@ -135,6 +140,10 @@ impl Stage {
                 );
             }
             keys.push(key);
+            if self.config.data.is_some() {
+                // The log buffer has to drain.
+                self.world.run_for(STEP / 10);
+            }
         }
         keys
     }

@@ -7,6 +7,7 @@ use super::World;
 use super::events::Event;
 use crate::ids::Version;
 use crate::sim::checker::{self, Violation};
+use crate::sim::convergence;
 use crate::sim::history::{Action, Op, OpId, Seen};
 use crate::sim::host::Host;
 use crate::time::{Duration, Instant};
@@ -82,10 +83,17 @@ impl World {
             let mut holders = self.hosts.iter().filter(holds).peekable();
             holders.peek().is_some() && holders.all(|host| !members.contains(&host.address))
         };
-        let required =
-            self.history.newest_kept().filter(|(key, version, _)| !is_only_elsewhere(*key, *version));
+        let mut required: Vec<_> = self
+            .history
+            .newest_kept()
+            .filter(|(key, version, _)| !is_only_elsewhere(*key, *version))
+            .collect();
+        if self.history.is_strict {
+            // Only in a settled cluster are the replicas of the placement also the chains.
+            required = convergence::is_calm(self).then(|| self.history.latest_puts())?;
+        }
         let snapshot = Snapshot::new(rng.below(u64::MAX), view.layout(), view.partitions().into(), &members);
-        Some(Attempt { snapshot, is_pinned: false, required: required.collect() })
+        Some(Attempt { snapshot, is_pinned: false, required })
     }
 
     fn finish_snapshot(&mut self, Attempt { snapshot, required, .. }: &Attempt) {
@@ -133,6 +141,8 @@ impl World {
                 "an invented value"
             }
             _ if write.lost_at.is_some() => return None,
+            // Without a tombstone, a key's versions may start over.
+            _ if history.is_strict && history.ops.iter().any(may_follow) => return None,
             Some((copied, _)) if *copied < version => "an older value",
             Some(_) => return None,
             None if history.is_removed_after(key, Some(version), Instant::FAR) => return None,
