@@ -44,6 +44,9 @@ pub fn restless(world: &World) -> Vec<String> {
         lines = misplaced(&world.hosts, &nodes);
     }
     if lines.is_empty() {
+        lines = misplaced_chains(&world.hosts);
+    }
+    if lines.is_empty() {
         lines = differing(&world.hosts, &nodes);
     }
     lines
@@ -100,6 +103,22 @@ fn misplaced(hosts: &[Host], nodes: &[usize]) -> Vec<String> {
         }
     }
     lines
+}
+
+/// For each strict node, the first chain that differs from the placement.
+fn misplaced_chains(hosts: &[Host]) -> Vec<String> {
+    let of_node = |(number, host): (usize, &Host)| {
+        let node = &host.process.as_ref()?.node;
+        let view = node.view();
+        (0..view.partitions()).find_map(|partition| {
+            let chain = node.strict_chain(partition)?;
+            let placed: Vec<_> =
+                view.replicas_of(partition).iter().map(|index| view.member(*index).id).collect();
+            (chain != placed)
+                .then(|| format!("n{number}: partition {partition} has chain {chain:?}, not {placed:?}"))
+        })
+    };
+    hosts.iter().enumerate().filter_map(of_node).collect()
 }
 
 /// The nodes that own a partition, by the first living node's view.

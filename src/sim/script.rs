@@ -136,6 +136,7 @@ impl Script {
     /// roster NODES                         the members that they list, with their states
     /// redundancy                           under-replicated and orphaned partitions, as each node reports them
     /// strict NODES                         their voters ('?': unreachable) and the counts of degraded partitions
+    /// chain k via NODE                     the chain of a key, head first
     /// recover [plan] via NODE              accepts the loss of voters or chains; 'plan' only says what would be lost
     /// outage via NODE for TIME after COMMAND    the longest time without an answer for any of 16 keys
     /// said NODE                            what its user has read since the last time
@@ -171,6 +172,7 @@ impl Script {
             }
             "rest" => self.rest(),
             "strict" => self.strict_status(rest),
+            "chain" => self.chain(rest),
             "recover" => self.recover(rest),
             "outage" => self.measure_outage(rest),
             "move" | "swap" | "clone" | "forget" | "release" | "roster" | "ready" => {

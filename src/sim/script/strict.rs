@@ -1,6 +1,6 @@
 //! The commands for strict clusters.
 
-use super::{Output, Script, time_of};
+use super::{Output, Script, key_named, time_of};
 use crate::ids::MemberId;
 use crate::requests::strict::status::{Recovery, StrictStatus};
 use crate::sim::failover::{Gaps, Probes};
@@ -18,6 +18,17 @@ impl Script {
             None => format!("n{node}: not running"),
         };
         Ok(nodes.into_iter().map(line).collect())
+    }
+
+    /// `chain KEY via NODE`.
+    pub(super) fn chain(&mut self, rest: &str) -> Output {
+        let (key, via) = rest.split_once(" via ").ok_or("expected 'chain KEY via NODE'")?;
+        let (key, via) = (key_named(key)?, self.node(via)?);
+        let world = self.world()?;
+        let node = &world.hosts[via].process.as_ref().ok_or("that node is not running")?.node;
+        let chain = node.strict_chain(node.view().partition_of(key.as_bytes())).unwrap_or_default();
+        let names: Vec<String> = chain.iter().map(|id| name(world, *id)).collect();
+        Ok(vec![if names.is_empty() { "none".into() } else { names.join(" ") }])
     }
 
     /// `recover [plan] via NODE`.
