@@ -25,6 +25,7 @@ use super::timeline::Timeline;
 use super::world::{BEGIN, World};
 use crate::config::{Config, Consistency, CutFrames, Durability, WriteRule};
 use crate::metrics::Metric;
+use crate::node::disk::new_log;
 use crate::time::{Duration, Instant};
 use settings::{config_of, draw_timeouts, limits_of};
 use std::collections::BTreeMap;
@@ -180,14 +181,16 @@ impl Stage {
         let is_strict = options.consistency == Consistency::Strict;
         let variant = if is_strict { Variant::of_strict } else { Variant::of }(profile, options.seed);
         if is_strict {
-            // The log buffer must not take the little memory that records have in `full`.
-            config.memory_mib += (LOG_BYTES >> 20) as u64;
             (config.consistency, config.data) = (Consistency::Strict, Some("yes".into()));
             (config.write_rule, config.read_rule) =
                 (Config::default().write_rule, Config::default().read_rule);
         }
         if variant.sync {
             config.durability = Durability::Sync;
+        }
+        if is_strict && profile == FaultProfile::Full {
+            // Records must keep their one chunk beside the log's buffers and the caches' larger share.
+            config.memory_mib += (new_log(&config, LOG_BYTES).limit_bytes() >> 20) as u64 + 1;
         }
         let mut links = profile.links(&mut rng);
         if variant.size_loss || (variant.preemption && profile == FaultProfile::Rolling) {
