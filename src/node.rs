@@ -5,6 +5,7 @@
 //!
 //! Invariant: each datagram is handled under one immutable view, after the check for a pause.
 
+mod bulk;
 pub mod capacity;
 mod catch_up;
 mod cold_reads;
@@ -35,19 +36,18 @@ use crate::cluster::{ClusterView, Peer, Turn};
 use crate::config::Config;
 use crate::events::Recent;
 use crate::ids::{Generation, MemberId, Site};
-use crate::log::{Log, ReadSlot};
+use crate::log::Log;
 use crate::metrics::{Metric, Metrics};
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::Reassembly;
 use crate::peer::greeting::Accord;
-use crate::peer::transfer::{REPLICAS, WATCH};
 use crate::peer::{FrameKey, Message, frames};
+use crate::replica::Replica;
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::hint::Hints;
 use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
-use crate::replica::{Replica, listing};
 use crate::requests::access::{Access, AccessKeys};
 use crate::requests::shared::reply_cache::ReplyCache;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
@@ -66,7 +66,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
 use violet_client::{AccessKey, Status};
 
 /// Fixed memory overhead: code, tables, receive batches and the threads of a node with one worker.
@@ -392,63 +391,6 @@ impl Node {
     #[must_use]
     pub fn accepts_bulk_from(&self, id: MemberId) -> bool {
         id == MemberId::PROGRAM || (id != self.me && self.view.load().index_of(id).is_some())
-    }
-
-    /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
-    /// KiB and may read values from the log, so keep it off the request path.
-    pub fn answer_bulk(
-        &self,
-        from: MemberId,
-        request: &[u8],
-        read: ReadSlot<'_>,
-        response: &mut Vec<u8>,
-    ) -> bool {
-        if !self.accepts_bulk_from(from) {
-            return false;
-        }
-        let operation = match *request {
-            // Callers of this request treat any response as success.
-            [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),
-            [CHANGE_REPLICAS, replicas] => Some(self.change_replicas(replicas)),
-            [CANCEL_LEAVE] => Some(self.cancel_leave()),
-            _ => None,
-        };
-        if let Some(result) = operation {
-            response.extend(result.err().map_or_else(Vec::new, |refusal| refusal.to_string().into_bytes()));
-            return true;
-        }
-        if let Some(member) = request.strip_prefix(&[FORGET]) {
-            let Ok(member) = std::str::from_utf8(member) else { return false };
-            let (code, text) = self.forget(member);
-            response.push(code);
-            response.extend_from_slice(text.as_bytes());
-            return true;
-        }
-        if let Some(question) = request.strip_prefix(&[WATCH]) {
-            let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-            let Ok(question) = serde_json::from_slice(question) else { return false };
-            let Some(answer) = self.roles.shared.watch.ask(now, &question) else { return false };
-            response.extend_from_slice(answer.to_string().as_bytes());
-            return true;
-        }
-        self.answer_import(request, read, response) || self.answer_listing(from, request, read, response)
-    }
-
-    fn answer_listing(
-        &self,
-        from: MemberId,
-        request: &[u8],
-        read: ReadSlot<'_>,
-        response: &mut Vec<u8>,
-    ) -> bool {
-        self.may_share(from)
-            && listing::answer(
-                &self.replica,
-                &|partition| self.is_complete(partition),
-                read,
-                request,
-                response,
-            )
     }
 
     /// Whether the reply cache is nearly full.

@@ -1,0 +1,69 @@
+//! Dispatches the requests of the bulk transport: operator commands, imports and partition listings.
+
+use super::Node;
+use crate::ids::MemberId;
+use crate::log::ReadSlot;
+use crate::peer::transfer::{REPLICAS, WATCH};
+use crate::replica::listing;
+use crate::time::Instant;
+use std::sync::atomic::Ordering;
+use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
+
+impl Node {
+    /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
+    /// KiB and may read values from the log, so keep it off the request path.
+    pub fn answer_bulk(
+        &self,
+        from: MemberId,
+        request: &[u8],
+        read: ReadSlot<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
+        if !self.accepts_bulk_from(from) {
+            return false;
+        }
+        let operation = match *request {
+            // Callers of this request treat any response as success.
+            [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),
+            [CHANGE_REPLICAS, replicas] => Some(self.change_replicas(replicas)),
+            [CANCEL_LEAVE] => Some(self.cancel_leave()),
+            _ => None,
+        };
+        if let Some(result) = operation {
+            response.extend(result.err().map_or_else(Vec::new, |refusal| refusal.to_string().into_bytes()));
+            return true;
+        }
+        if let Some(member) = request.strip_prefix(&[FORGET]) {
+            let Ok(member) = std::str::from_utf8(member) else { return false };
+            let (code, text) = self.forget(member);
+            response.push(code);
+            response.extend_from_slice(text.as_bytes());
+            return true;
+        }
+        if let Some(question) = request.strip_prefix(&[WATCH]) {
+            let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
+            let Ok(question) = serde_json::from_slice(question) else { return false };
+            let Some(answer) = self.roles.shared.watch.ask(now, &question) else { return false };
+            response.extend_from_slice(answer.to_string().as_bytes());
+            return true;
+        }
+        self.answer_import(request, read, response) || self.answer_listing(from, request, read, response)
+    }
+
+    fn answer_listing(
+        &self,
+        from: MemberId,
+        request: &[u8],
+        read: ReadSlot<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
+        self.may_share(from)
+            && listing::answer(
+                &self.replica,
+                &|partition| self.is_complete(partition),
+                read,
+                request,
+                response,
+            )
+    }
+}
