@@ -50,7 +50,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("sim", &["*"]),
     ("server", &["config", "control", "events", "ids", "log", "metrics", "node", "outbox", "peer", "time"]),
-    ("admin", &["metrics", "node"]),
+    ("admin", &["metrics", "node", "requests"]),
     ("local_cluster", &["config"]),
     // Items of `main.rs`.
     ("cli", &["Failure", "command_line"]),

@@ -5,6 +5,7 @@ use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
 use crate::node::Node;
 use crate::node::state::{NodeState, ReportedState};
+use crate::requests::strict::status::{StrictStatus, VoterStatus};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -30,6 +31,9 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
     page.counts(node.metrics());
     page.gauge("ready", "1 while /readyz reports ready.", node.unready().is_none().into());
     page.state(&node.state());
+    if let Some(status) = node.strict_status() {
+        page.strict(&status);
+    }
     if let Some(disk) = data.and_then(|folder| rustix::fs::statvfs(folder).ok()) {
         page.gauge(
             "disk_size_bytes",
@@ -260,6 +264,58 @@ impl Page<'_> {
         });
         self.family("member_read_seconds", "gauge", help, usual);
     }
+
+    fn strict(&mut self, status: &StrictStatus) {
+        let gauges = [
+            ("epoch", "Number of the newest layout that this node knows, or 0.", status.epoch),
+            ("recoveries", "Times an operator replaced a lost voter majority.", status.recoveries),
+            (
+                "active",
+                "1 if the layout lists this process, so that it may join chains.",
+                status.is_active.into(),
+            ),
+            ("quorum", "1 if this node reaches a majority of the voters.", status.has_quorum.into()),
+            (
+                "partitions_unavailable",
+                "Partitions that cannot be read or written through this node.",
+                status.unavailable as u64,
+            ),
+            (
+                "partitions_read_only",
+                "Available partitions that take no writes, because their chain has one member.",
+                status.read_only as u64,
+            ),
+            (
+                "partitions_lost",
+                "Unavailable partitions that only violet-client recover brings back.",
+                status.lost as u64,
+            ),
+            (
+                "partitions_under_replicated",
+                "Partitions whose chain has too few reachable members.",
+                status.under_replicated as u64,
+            ),
+            (
+                "foreign_members",
+                "Reachable members that belong to another layout register.",
+                status.foreign_members as u64,
+            ),
+        ];
+        for (name, help, value) in gauges {
+            self.gauge(&format!("strict_{name}"), help, value);
+        }
+        let labels = |voter: &VoterStatus| {
+            let address = voter.address.map(|address| address.to_string()).unwrap_or_default();
+            format!("{{voter=\"{}\",address=\"{address}\"}}", voter.id)
+        };
+        let reachable = status.voters.iter().map(|voter| (labels(voter), u8::from(voter.is_reachable)));
+        let help = "1 if this node reaches the voter, by voter ID and address.";
+        self.family("strict_voter_reachable", "gauge", help, reachable);
+        let leads =
+            status.voters.iter().map(|voter| (labels(voter), u8::from(status.leader == Some(voter.id))));
+        let help = "1 for the voter that proposes layout changes, by voter ID and address.";
+        self.family("strict_voter_leader", "gauge", help, leads);
+    }
 }
 
 #[cfg(test)]
@@ -272,9 +328,37 @@ mod tests {
     use std::io::Write as _;
     use std::process::{Command, Stdio};
     use std::sync::Arc;
+    use violet_client::members::MemberId;
 
-    /// `/metrics` of a node with a data directory.
+    /// Every metric: those of a node with a data directory, and those of strict mode.
     fn scrape(has_legacy_names: bool) -> String {
+        scrape_default_mode(has_legacy_names) + &strict_gauges()
+    }
+
+    fn strict_gauges() -> String {
+        let voters = vec![
+            VoterStatus { id: MemberId(1), address: Some(([10, 0, 0, 1], 4410).into()), is_reachable: true },
+            VoterStatus { id: MemberId(2), address: None, is_reachable: false },
+        ];
+        let status = StrictStatus {
+            epoch: 7,
+            recoveries: 1,
+            is_active: true,
+            voters,
+            has_quorum: false,
+            leader: Some(MemberId(1)),
+            unavailable: 5,
+            read_only: 4,
+            lost: 3,
+            under_replicated: 9,
+            foreign_members: 2,
+        };
+        let mut text = String::new();
+        Page(&mut text).strict(&status);
+        text
+    }
+
+    fn scrape_default_mode(has_legacy_names: bool) -> String {
         let options = Options { data: Some(std::env::temp_dir()), ..Options::default() };
         let admin = Admin::bind("127.0.0.1:0".parse().unwrap(), options).unwrap();
         admin.set_legacy_metrics(has_legacy_names);
@@ -314,6 +398,29 @@ mod tests {
         tool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();
         let said = tool.wait_with_output().unwrap();
         assert!(said.status.success() && said.stderr.is_empty(), "{}", String::from_utf8_lossy(&said.stderr));
+    }
+
+    #[test]
+    fn only_strict_mode_has_strict_gauges() {
+        assert!(!scrape_default_mode(false).contains("violet_strict_epoch"));
+        let text = strict_gauges();
+        let samples: String = text.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect();
+        expect_test::expect![[r#"
+            violet_strict_epoch 7
+            violet_strict_recoveries 1
+            violet_strict_active 1
+            violet_strict_quorum 0
+            violet_strict_partitions_unavailable 5
+            violet_strict_partitions_read_only 4
+            violet_strict_partitions_lost 3
+            violet_strict_partitions_under_replicated 9
+            violet_strict_foreign_members 2
+            violet_strict_voter_reachable{voter="0000000000000001",address="10.0.0.1:4410"} 1
+            violet_strict_voter_reachable{voter="0000000000000002",address=""} 0
+            violet_strict_voter_leader{voter="0000000000000001",address="10.0.0.1:4410"} 1
+            violet_strict_voter_leader{voter="0000000000000002",address=""} 0
+        "#]]
+        .assert_eq(&samples);
     }
 
     #[test]
@@ -363,7 +470,7 @@ mod tests {
 <!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test -p violet --lib reference_is_current -->
 
 The admin server exposes these metrics at `/metrics` in the Prometheus text format. Disk gauges require a data
-directory. See [Monitoring](../monitoring.md) for scraping, alerts and the dashboard.
+directory, and `violet_strict_*` gauges require `consistency=strict`. See [Monitoring](../monitoring.md) for scraping, alerts and the dashboard.
 
 ## Prometheus metrics
 

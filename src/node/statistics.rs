@@ -5,6 +5,7 @@ use super::health::Redundancy;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
+use crate::requests::strict::status::{StrictStatus, VoterStatus};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
@@ -124,6 +125,7 @@ impl Node {
             "within_limit": clock.is_within_limit,
             "cluster_time_ahead_ms": clock.cluster_ahead_ms,
         });
+        stats["strict"] = self.strict_status().as_ref().map(strict_json).into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] = (!self.needs_own_ids()).into();
         stats["version"] = env!("CARGO_PKG_VERSION").into();
@@ -158,6 +160,29 @@ impl Node {
     }
 }
 
+fn strict_json(status: &StrictStatus) -> serde_json::Value {
+    let voter = |voter: &VoterStatus| {
+        serde_json::json!({
+            "id": voter.id.to_string(),
+            "address": voter.address.map(|address| address.to_string()),
+            "reachable": voter.is_reachable,
+        })
+    };
+    serde_json::json!({
+        "epoch": status.epoch,
+        "recoveries": status.recoveries,
+        "active": status.is_active,
+        "quorum": status.has_quorum,
+        "leader": status.leader.map(|id| id.to_string()),
+        "voters": status.voters.iter().map(voter).collect::<Vec<_>>(),
+        "unavailable_partitions": status.unavailable,
+        "read_only_partitions": status.read_only,
+        "lost_partitions": status.lost,
+        "under_replicated_partitions": status.under_replicated,
+        "foreign_members": status.foreign_members,
+    })
+}
+
 /// Element `i` counts the GETs, PUTs and REMOVEs that took 2^i to 2^(i+1) ns. Trailing zeros are omitted.
 fn latency_buckets(metrics: &Metrics) -> Vec<u64> {
     let mut buckets = vec![0; u64::BITS as usize];
@@ -184,6 +209,38 @@ fn take_fitting(room: &mut usize, list: Vec<serde_json::Value>) -> Vec<serde_jso
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::MemberId;
+
+    #[test]
+    fn the_strict_status_names_voters_by_id_and_address() {
+        let voters = vec![
+            VoterStatus { id: MemberId(1), address: Some(([10, 0, 0, 1], 4410).into()), is_reachable: true },
+            VoterStatus { id: MemberId(2), address: None, is_reachable: false },
+        ];
+        let status = StrictStatus {
+            epoch: 7,
+            recoveries: 1,
+            is_active: true,
+            voters,
+            has_quorum: false,
+            leader: Some(MemberId(1)),
+            unavailable: 5,
+            read_only: 4,
+            lost: 3,
+            under_replicated: 9,
+            foreign_members: 2,
+        };
+        let expected = serde_json::json!({
+            "epoch": 7, "recoveries": 1, "active": true, "quorum": false, "leader": "0000000000000001",
+            "voters": [
+                { "id": "0000000000000001", "address": "10.0.0.1:4410", "reachable": true },
+                { "id": "0000000000000002", "address": null, "reachable": false },
+            ],
+            "unavailable_partitions": 5, "read_only_partitions": 4, "lost_partitions": 3,
+            "under_replicated_partitions": 9, "foreign_members": 2,
+        });
+        assert_eq!(strict_json(&status), expected);
+    }
 
     #[test]
     fn latency_covers_only_requests_for_keys() {

@@ -121,3 +121,53 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its log"
           description: "Its filesystem is full, or its data directory was moved or replaced. See the node's log."
+      # The remaining rules apply only with consistency=strict.
+      - alert: VioletNoVoterMajority
+        expr: count by (job) (violet_strict_quorum == 0)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} nodes of {{ $labels.job }} reach no voter majority"
+          description: "They cannot replace failed replicas. Restart the voters or repair the network. If the voters are gone for good, run violet-client recover."
+      # Only nodes with a quorum count: an isolated node reports every other voter as unreachable.
+      - alert: VioletVoterUnreachable
+        expr: min by (job, voter, address) (violet_strict_voter_reachable and on (job, instance) violet_strict_quorum == 1) == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Voter {{ $labels.voter }} ({{ $labels.address }}) of {{ $labels.job }} is unreachable"
+          description: "The cluster tolerates one voter failure fewer. Restart it, or remove it with violet-client forget."
+      - alert: VioletPartitionsUnavailable
+        expr: max by (job) (violet_strict_partitions_unavailable) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} are unavailable"
+          description: "Requests for their keys fail on at least one node. Restart the members that are down or repair the network."
+      - alert: VioletPartitionsReadOnly
+        expr: max by (job) (violet_strict_partitions_read_only) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} take no writes"
+          description: "Their chains have a single member. Restart the members that are down or add nodes."
+      - alert: VioletPartitionsLost
+        expr: max by (job) (violet_strict_partitions_lost) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} lost their chains"
+          description: "They stay unavailable until an operator accepts the loss. violet-client recover shows what may be lost."
+      - alert: VioletForeignRegister
+        expr: max by (job) (violet_strict_foreign_members) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Members of {{ $labels.job }} belong to different layout registers"
+          description: "The groups share no data. Compare the voters in violet-client stats, and stop the nodes that do not belong."
