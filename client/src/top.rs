@@ -78,7 +78,12 @@ fn object(cluster: &Cluster, health: &Health) -> String {
 }
 
 fn plain(cluster: &Cluster, health: &Health, follows_another: bool) -> String {
-    let lines = [table::lines(cluster, health, usize::MAX), table::warnings(health, usize::MAX)].concat();
+    let lines = [
+        table::lines(cluster, health, usize::MAX),
+        table::warnings(health, usize::MAX),
+        table::strict(health, usize::MAX),
+    ]
+    .concat();
     let text: String = lines.iter().map(|line| line.text.clone() + "\n").collect();
     if follows_another { format!("\n{text}") } else { text }
 }

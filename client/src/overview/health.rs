@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use super::traffic::Traffic;
-use super::{Cluster, Level, Member};
+use super::{Cluster, Level, Member, Strict, Voter};
 
 /// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
 const FILL_SHARE_MAX: f64 = 0.85;
@@ -49,6 +49,7 @@ struct Report {
     failover_fits: Option<bool>,
     clock_offset_ms: Option<i64>,
     clock_within_limit: Option<bool>,
+    strict: Option<Strict>,
 }
 
 impl Health {
@@ -77,6 +78,15 @@ impl Health {
     #[must_use]
     pub fn orphaned_partitions(&self) -> Option<u64> {
         self.reported(|report| report.orphaned).max()
+    }
+
+    /// The state of strict mode, from the member with the greatest [`Strict::authority`]. `None` in the default mode.
+    #[must_use]
+    pub fn strict(&self) -> Option<&Strict> {
+        self.reports
+            .values()
+            .filter_map(|report| report.strict.as_ref())
+            .max_by_key(|strict| strict.authority())
     }
 
     /// The largest distance of a member's clock from the median.
@@ -116,9 +126,24 @@ impl Health {
             (FILL_SHARE_MAX < share).then(|| format!(" ({:.0} %)", share * 100.0))
         });
         let irreplaceable = self.affected(|report| (!report.failover_fits?).then(String::new));
+        let counted = |count: fn(&Strict) -> u64| {
+            self.affected(|report| Some(format!(" ({})", positive(report.strict.as_ref().map(count))?)))
+        };
+        let no_quorum = self.affected(|report| (!report.strict.as_ref()?.has_quorum).then(String::new));
         [
+            ("no-quorum", Level::Error, "no voter majority reachable from", no_quorum),
+            ("lost", Level::Error, "lost partitions (see violet-client recover) on", counted(|it| it.lost)),
+            ("unavailable", Level::Error, "unavailable partitions on", counted(|it| it.unavailable)),
+            ("read-only", Level::Error, "read-only partitions on", counted(|it| it.read_only)),
+            (
+                "foreign-register",
+                Level::Error,
+                "members of another layout register seen by",
+                counted(|it| it.foreign_members),
+            ),
             ("incomplete", Level::Error, "incomplete partitions (out of memory or disk)", incomplete),
             ("clock-offset", Level::Error, "clock offset over the limit", skewed),
+            ("voter-unreachable", Level::Warn, "unreachable voters", self.unreachable_voters()),
             ("orphaned", Level::Warn, "orphaned partitions (all replicas lost)", orphaned),
             ("under-replicated", Level::Warn, "under-replicated partitions", under_replicated),
             ("memory-full", Level::Warn, "memory nearly full", full),
@@ -152,6 +177,7 @@ impl Health {
             failover_fits: all(|report| report.failover_fits),
             clock_offset_ms: None,
             clock_within_limit: all(|report| report.clock_within_limit),
+            strict: self.strict().cloned(),
         };
         total.write(&mut object);
         object["clock_offset_ms_max"] = self.clock_offset_ms_max().into();
@@ -165,6 +191,11 @@ impl Health {
             object["version"] = report.version.into();
         }
         object
+    }
+
+    fn unreachable_voters(&self) -> Option<String> {
+        let voters = self.strict()?.voters.iter().filter(|voter| !voter.is_reachable);
+        Some(voters.map(Voter::name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
     }
 
     fn report(&self, member: &Member) -> Report {
@@ -203,6 +234,7 @@ impl Report {
             failover_fits: memory["failover_fits"].as_bool(),
             clock_offset_ms: clock["offset_ms"].as_i64(),
             clock_within_limit: clock["within_limit"].as_bool(),
+            strict: Strict::parse(stats),
         }
     }
 
@@ -217,11 +249,13 @@ impl Report {
         object["memory_capacity_bytes"] = self.fill.map(|(_, capacity)| capacity).into();
         object["failover_fits"] = self.failover_fits.into();
         object["clock_within_limit"] = self.clock_within_limit.into();
+        object["strict"] = self.strict.as_ref().map(Strict::to_json).into();
     }
 }
 
-/// Whether a member reports under-replicated or incomplete partitions.
+/// Whether a member reports under-replicated, incomplete or unavailable partitions.
 pub(super) fn lacks_copies(stats: &Value) -> bool {
     let report = Report::parse(stats);
     [report.under_replicated, report.incomplete].into_iter().flatten().any(|count| 0 < count)
+        || report.strict.is_some_and(|strict| !strict.is_fully_replicated())
 }

@@ -6,6 +6,7 @@
 //! Site names and event texts come from the network. Escape them before display.
 
 mod health;
+mod strict;
 mod traffic;
 mod watcher;
 
@@ -16,6 +17,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 pub use health::{Health, Warning};
+pub use strict::{Strict, Voter};
 pub use watcher::{Watcher, ask};
 
 /// Counts that are older say nothing about the load of now.

@@ -316,3 +316,63 @@ fn a_version_is_shortened_and_unknown_for_older_nodes() {
     assert_eq!(object["members"][0]["version"], "9".repeat(32));
     assert_eq!((&object["members"][1]["version"], &object["replicas"]), (&Value::Null, &json!(2)));
 }
+
+fn strict_status(epoch: u64, reachable: [bool; 3]) -> Value {
+    json!({
+        "epoch": epoch, "recoveries": 0, "active": true, "leader": "0000000000000001",
+        "quorum": 2 <= reachable.iter().filter(|it| **it).count(),
+        "voters": [
+            { "id": "0000000000000001", "address": "10.0.0.1:1", "reachable": reachable[0] },
+            { "id": "0000000000000002", "address": "10.0.0.1:2", "reachable": reachable[1] },
+            { "id": "0000000000000003", "address": null, "reachable": reachable[2] },
+        ],
+        "unavailable_partitions": 0, "read_only_partitions": 0, "lost_partitions": 0,
+        "under_replicated_partitions": 0, "foreign_members": 0,
+    })
+}
+
+/// The JSON of a poll of members with these `strict` objects.
+fn strict_json(statuses: &[Value]) -> Value {
+    let member = |(number, status): (u16, &Value)| {
+        (listed(number, true), answer(0, |stats| stats["strict"] = status.clone()))
+    };
+    let mut sheet = Sheet::default();
+    let cluster = sheet.add(at(1), address(1), (1..).zip(statuses).map(member).collect());
+    sheet.health().to_json(&cluster)
+}
+
+#[test]
+fn a_healthy_strict_cluster_shows_its_newest_layout() {
+    let statuses = [strict_status(9, [true; 3]), strict_status(8, [true; 3])];
+    let object = strict_json(&statuses);
+    assert_eq!([&object["strict"], &object["members"][1]["strict"]], statuses.each_ref());
+    assert_eq!([&object["warnings"], &object["settled"]], [&json!([]), &json!(true)]);
+}
+
+#[test]
+fn the_default_mode_and_garbled_reports_have_no_strict_status() {
+    let object = strict_json(&[Value::Null, json!("strict"), json!({ "epoch": -1, "voters": 3 })]);
+    assert_eq!([&object["strict"], &object["warnings"]], [&Value::Null, &json!([])]);
+}
+
+#[test]
+fn a_split_strict_cluster_shows_the_majority_and_warns_per_member() {
+    let (mut majority, mut minority) =
+        (strict_status(9, [true, true, false]), strict_status(9, [false, false, true]));
+    (majority["read_only_partitions"], majority["foreign_members"]) = (4.into(), 1.into());
+    (minority["unavailable_partitions"], minority["lost_partitions"]) = (8.into(), 2.into());
+    let object = strict_json(&[majority.clone(), minority]);
+    assert_eq!([&object["strict"], &object["settled"]], [&majority, &json!(false)]);
+    let texts: Vec<&Value> = object["warnings"].as_array().unwrap().iter().map(|one| &one["text"]).collect();
+    assert_eq!(
+        texts,
+        [
+            "no voter majority reachable from: 10.0.0.1:2",
+            "lost partitions (see violet-client recover) on: 10.0.0.1:2 (2)",
+            "unavailable partitions on: 10.0.0.1:2 (8)",
+            "read-only partitions on: 10.0.0.1:1 (4)",
+            "members of another layout register seen by: 10.0.0.1:1 (1)",
+            "unreachable voters: 0000000000000003",
+        ]
+    );
+}

@@ -110,7 +110,7 @@ pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster)
         let (width, height) = screen.size();
         let events = table::events(&cluster, SystemTime::now(), width);
         let lines = table::lines(&cluster, &health, width);
-        let mut warnings = table::warnings(&health, width);
+        let mut warnings = [table::warnings(&health, width), table::strict(&health, width)].concat();
         // A short terminal keeps half of its rows for members.
         warnings.truncate(height.saturating_sub(FIXED + 1) / 2);
         let picture = picture((&lines, &warnings, &events), (width, height), &mut at, has_colours);

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use violet_cli_support::text::shown;
-use violet_client::overview::{Cluster, Event, Figures, Health, Level, Member, State, Warning};
+use violet_client::overview::{Cluster, Event, Figures, Health, Level, Member, State, Voter, Warning};
 
 /// A line, and how it stands out where there are colours.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,6 +96,27 @@ pub fn warnings(health: &Health, width: usize) -> Vec<Line> {
         tone: level_tone(warning.level),
     };
     health.warnings().iter().map(line).collect()
+}
+
+/// The layout register and the chains, cut to this width. Empty in the default mode.
+pub fn strict(health: &Health, width: usize) -> Vec<Line> {
+    let Some(strict) = health.strict() else { return Vec::new() };
+    let summary = format!(
+        "strict: epoch {} · {} · partitions: {} unavailable, {} read-only, {} lost",
+        strict.epoch,
+        if strict.has_quorum { "quorum" } else { "no quorum" },
+        grouped(strict.unavailable),
+        grouped(strict.read_only),
+        grouped(strict.lost),
+    );
+    let voter = |voter: &Voter| match (voter.is_reachable, strict.leader == Some(voter.id)) {
+        (false, _) => format!("{} (unreachable)", voter.name()),
+        (true, true) => format!("{} (leader)", voter.name()),
+        (true, false) => voter.name(),
+    };
+    let voters = strict.voters.iter().map(voter).collect::<Vec<_>>().join(", ");
+    let texts = [summary, format!("voters: {}", or_unknown(&voters))];
+    texts.map(|text| Line { text: cut(&text, width), tone: Tone::Plain }).into()
 }
 
 fn level_tone(level: Level) -> Tone {

@@ -2,6 +2,7 @@
 
 use super::*;
 use std::net::SocketAddr;
+use violet_client::overview::{Answer, Listed, Sheet};
 
 fn member(number: u16, site: &str, state: State) -> Member {
     let is_absent = matches!(state, State::Silent | State::Down | State::Left);
@@ -131,4 +132,32 @@ fn an_event_is_one_harmless_line_with_its_age() {
     assert_eq!(line(1_012, usize::MAX), whole);
     // The clock of the member is ahead of ours.
     assert_eq!(line(3, 18), "    0 s ago  warn…");
+}
+
+#[test]
+fn strict_mode_adds_the_register_and_its_voters() {
+    assert!(strict(&Health::default(), 80).is_empty());
+    let stats = serde_json::json!({ "strict": {
+        "epoch": 12, "quorum": true, "leader": "0000000000000002",
+        "voters": [
+            { "id": "0000000000000001", "address": "10.0.0.1:1", "reachable": true },
+            { "id": "0000000000000002", "address": "10.0.0.1:2", "reachable": true },
+            { "id": "0000000000000003", "address": null, "reachable": false },
+        ],
+        "unavailable_partitions": 1_024, "read_only_partitions": 3, "lost_partitions": 2,
+    } });
+    let (address, mut sheet) = (([10, 0, 0, 1], 1).into(), Sheet::default());
+    let listed = Listed { address, is_alive: true, has_left: false, owned_share: None };
+    sheet.add(
+        Duration::ZERO,
+        address,
+        vec![(listed, Some(Answer { stats: stats.to_string(), after: None }))],
+    );
+    assert_eq!(
+        strict(sheet.health(), 80).into_iter().map(|line| line.text).collect::<Vec<_>>(),
+        [
+            "strict: epoch 12 · quorum · partitions: 1,024 unavailable, 3 read-only, 2 lost",
+            "voters: 10.0.0.1:1, 10.0.0.1:2 (leader), 0000000000000003 (unreachable)",
+        ]
+    );
 }

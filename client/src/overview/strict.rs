@@ -1,0 +1,126 @@
+//! The state of `consistency=strict`, as one member reports it in its stats.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use crate::members::MemberId;
+
+/// Voters kept of one report, which comes from the network. A register has fewer.
+const VOTERS_MAX: usize = 16;
+
+/// One member's view of the layout register and the chains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Strict {
+    /// The number of the newest layout that it knows; 0 for none.
+    pub epoch: u64,
+    /// How often an operator has replaced a lost voter majority.
+    pub recoveries: u64,
+    /// Whether the layout lists the member's process, so that it may join chains.
+    pub is_active: bool,
+    /// Whether it reaches a majority of the voters.
+    pub has_quorum: bool,
+    /// The voter that proposes layout changes.
+    pub leader: Option<MemberId>,
+    /// The voters.
+    pub voters: Vec<Voter>,
+    /// Partitions that cannot be read or written through it.
+    pub unavailable: u64,
+    /// Other partitions that take no writes.
+    pub read_only: u64,
+    /// The unavailable partitions that need a recovery.
+    pub lost: u64,
+    /// Partitions whose chain has too few reachable members.
+    pub under_replicated: u64,
+    /// Reachable members that belong to another register.
+    pub foreign_members: u64,
+}
+
+/// A voter of the layout register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Voter {
+    /// Its member ID.
+    pub id: MemberId,
+    /// Its address, if known.
+    pub address: Option<SocketAddr>,
+    /// Whether the reporting member reaches it.
+    pub is_reachable: bool,
+}
+
+impl Strict {
+    /// Reads a member's stats. `None` in the default mode and for older nodes.
+    #[must_use]
+    pub fn parse(stats: &Value) -> Option<Self> {
+        let strict = &stats["strict"];
+        let count = |name: &str| strict[name].as_u64().unwrap_or(0);
+        let voters = strict["voters"].as_array().into_iter().flatten();
+        Some(Self {
+            epoch: strict["epoch"].as_u64()?,
+            recoveries: count("recoveries"),
+            is_active: strict["active"] == true,
+            has_quorum: strict["quorum"] == true,
+            leader: member_id(&strict["leader"]),
+            voters: voters.take(VOTERS_MAX).filter_map(Voter::parse).collect(),
+            unavailable: count("unavailable_partitions"),
+            read_only: count("read_only_partitions"),
+            lost: count("lost_partitions"),
+            under_replicated: count("under_replicated_partitions"),
+            foreign_members: count("foreign_members"),
+        })
+    }
+
+    /// Orders the views of different members. The greatest has a quorum if any has, and then the newest layout.
+    #[must_use]
+    pub fn authority(&self) -> impl Ord + use<> {
+        (self.has_quorum, self.recoveries, self.epoch)
+    }
+
+    /// Whether every chain is complete and reachable.
+    #[must_use]
+    pub fn is_fully_replicated(&self) -> bool {
+        0 < self.epoch && self.unavailable == 0 && self.under_replicated == 0
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "epoch": self.epoch,
+            "recoveries": self.recoveries,
+            "active": self.is_active,
+            "quorum": self.has_quorum,
+            "leader": self.leader.map(|id| id.to_string()),
+            "voters": self.voters.iter().map(Voter::to_json).collect::<Vec<_>>(),
+            "unavailable_partitions": self.unavailable,
+            "read_only_partitions": self.read_only,
+            "lost_partitions": self.lost,
+            "under_replicated_partitions": self.under_replicated,
+            "foreign_members": self.foreign_members,
+        })
+    }
+}
+
+impl Voter {
+    /// Its address, or else its ID.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.address.map_or_else(|| self.id.to_string(), |address| address.to_string())
+    }
+
+    fn parse(voter: &Value) -> Option<Self> {
+        Some(Self {
+            id: member_id(&voter["id"])?,
+            address: voter["address"].as_str().and_then(|text| text.parse().ok()),
+            is_reachable: voter["reachable"] == true,
+        })
+    }
+
+    fn to_json(&self) -> Value {
+        let address = self.address.map(|address| address.to_string());
+        json!({ "id": self.id.to_string(), "address": address, "reachable": self.is_reachable })
+    }
+}
+
+fn member_id(text: &Value) -> Option<MemberId> {
+    u64::from_str_radix(text.as_str()?, 16).ok().map(MemberId)
+}
