@@ -86,6 +86,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "replicas",
             "leave",
             "forget",
+            "recover",
             "watch",
             "top",
             "args",

@@ -25,6 +25,7 @@ Server selection:
   shutdown                 the only listed server, or all of them with --all
   leave                    the only listed server
   forget                   the listed servers in turn, except the member itself
+  recover                  one listed server, with a voter majority if any has
   dump, load, snapshot,    all cluster members, discovered through a listed
   restore, replicas, top,  server
   hot, slow, follow
@@ -41,8 +42,9 @@ Exit codes:
   1  no such key
   2  invalid arguments, server list or input, or a file I/O error
   3  timeout or unreachable server, including a leave, forget, dump, load,
-     snapshot, restore or replication change that did not finish
-  4  a server refused the request, was overloaded or sent an invalid reply";
+     snapshot, restore, recovery or replication change that did not finish
+  4  a server refused the request, was overloaded or sent an invalid reply; or
+     recover needs --accept-loss";
 
 /// A client for Violet and other servers of the UBC CPEN 431 protocol.
 #[derive(Debug, Parser)]
@@ -174,6 +176,11 @@ pub enum Command {
     ///
     /// The member must be down. It needs the cluster key.
     Forget(super::forget::ForgetArguments),
+    /// Recover a strict cluster from a lost voter majority or lost chains (Violet only)
+    ///
+    /// Without --accept-loss it prints what may be lost and changes nothing; the exit code is 0 if nothing needs recovery,
+    /// and otherwise 4. It needs the cluster key.
+    Recover(super::recover::RecoverArguments),
     /// Measure which keys are requested most (Violet only)
     Hot(HotArguments),
     /// Stream slow requests until Ctrl-C (Violet only)
@@ -227,6 +234,7 @@ impl Command {
                 | Self::Shutdown { .. }
                 | Self::Leave(_)
                 | Self::Forget(_)
+                | Self::Recover(_)
                 | Self::Hot(_)
                 | Self::Slow(_)
                 | Self::Follow { .. }

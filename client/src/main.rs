@@ -8,6 +8,7 @@ mod forget;
 mod interrupt;
 mod leave;
 mod many_keys;
+mod recover;
 mod replicas;
 mod report;
 mod top;
@@ -119,6 +120,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Shutdown { all } => session.shutdown(all),
         Command::Leave(arguments) => session.leave(list, &arguments),
         Command::Forget(arguments) => forget::run(&mut session.client, session.report, list, &arguments),
+        Command::Recover(arguments) => recover::run(&mut session.client, session.report, list, &arguments),
         Command::Hot(how) => watch::hot(&mut session.client, list, arguments.json, &how),
         Command::Slow(how) => watch::slow(&mut session.client, list, arguments.json, &how),
         Command::Follow { key, how } => {

@@ -278,6 +278,23 @@ impl Report {
         })
     }
 
+    /// A result that is printed even if the command failed. In JSON, result and failure are one object.
+    pub fn result(
+        &mut self,
+        text: &str,
+        mut object: Value,
+        failure: Option<&Failure>,
+    ) -> Result<(), Failure> {
+        object["outcome"] = failure.map_or("success", Failure::outcome).into();
+        if let Some(failure) = failure {
+            self.failed(failure);
+            object["error"] = failure.message().into();
+        }
+        self.line(text, || object)?;
+        failure.iter().for_each(|failure| self.hint(&failure.message()));
+        Ok(())
+    }
+
     /// The member list that one server gave.
     pub fn members(&mut self, name: &str, address: SocketAddr, reply: &Reply) -> Result<(), Failure> {
         let text = successful(address, reply, Reply::text)?;

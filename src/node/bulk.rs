@@ -8,6 +8,7 @@ use crate::replica::listing;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
+use violet_client::members::recovery::{self, Plan, Response};
 
 impl Node {
     /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
@@ -40,6 +41,10 @@ impl Node {
             response.extend_from_slice(text.as_bytes());
             return true;
         }
+        if let Some(accepts_loss) = recovery::accepts_loss(request) {
+            self.answer_recovery(accepts_loss).encode(response);
+            return true;
+        }
         if let Some(question) = request.strip_prefix(&[WATCH]) {
             let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
             let Ok(question) = serde_json::from_slice(question) else { return false };
@@ -48,6 +53,24 @@ impl Node {
             return true;
         }
         self.answer_import(request, read, response) || self.answer_listing(from, request, read, response)
+    }
+
+    fn answer_recovery(&self, accepts_loss: bool) -> Response {
+        if self.strict_status().is_none() {
+            return Response::NotStrict;
+        }
+        let recovery = match self.recover(accepts_loss) {
+            Ok(recovery) => recovery,
+            Err(reason) => return Response::NotNow(reason.to_owned()),
+        };
+        let view = self.view.load();
+        let with_address = |id: MemberId| (id, view.index_of(id).map(|index| view.member(index).address));
+        Response::Plan(Plan {
+            replaces_voters: recovery.replaces_voters,
+            unreachable: recovery.unreachable.into_iter().map(with_address).collect(),
+            rolled_back: recovery.rolled_back.into_iter().collect(),
+            emptied: recovery.emptied.into_iter().collect(),
+        })
     }
 
     fn answer_listing(

@@ -13,6 +13,7 @@ pub mod line;
 pub mod operations;
 pub mod paging;
 pub mod questions;
+pub mod recovery;
 pub mod room;
 pub mod sibling_set;
 pub mod snapshot;

@@ -1,27 +1,18 @@
 //! `forget` against mock nodes that speak the bulk protocol.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::thread;
 
 use expect_test::{Expect, expect};
-use violet_client::members::conversation::{BulkKey, Conversation, Heard, NONCE_BYTES};
 use violet_client::members::operations::FORGET;
 use violet_client::members::operations::forget::{DONE, NOT_YET, UNKNOWN};
-use violet_client::members::questions::TIME;
-use violet_client::members::{MemberId, key};
 use violet_client::wire::Status;
 
-use super::run;
-use super::scripted::Server;
+use super::{bulk, run};
 
 /// Starts a node that answers each FORGET with the next code, or closes the connection for `None`.
 fn node(codes: &[Option<u8>]) -> SocketAddr {
-    let open = |_| {
-        let server = Server::open();
-        TcpListener::bind(server.address()).ok().map(|listener| (server, listener))
-    };
-    let (server, listener) = (0..100).find_map(open).expect("a port is free for both protocols");
+    let (server, listener) = bulk::open();
     let (address, codes) = (server.address(), codes.to_vec());
     let rounds = codes.len();
     thread::spawn(move || {
@@ -36,32 +27,15 @@ fn node(codes: &[Option<u8>]) -> SocketAddr {
         }
     });
     thread::spawn(move || {
-        codes.into_iter().for_each(|code| serve(listener.accept().unwrap().0, address, code))
+        for code in codes {
+            bulk::serve(listener.accept().unwrap().0, address, |request| respond(request, code?));
+        }
     });
     address
 }
 
-fn serve(mut stream: TcpStream, address: SocketAddr, code: Option<u8>) {
-    let key = BulkKey::new(1, &key::for_programs(&key::development()));
-    let mut talk = Conversation::answer(key, MemberId::of(address), 1, [7; NONCE_BYTES]);
-    loop {
-        let (mut bytes, mut out) = (vec![0; talk.wanted()], Vec::new());
-        if stream.read_exact(&mut bytes).is_err() {
-            return;
-        }
-        match talk.feed(&bytes).unwrap() {
-            Heard::Hello => talk.greet(&mut out),
-            Heard::Frame => match (&talk.take_frame()[..], code) {
-                (request, _) if request == TIME => talk.seal(&[0; 8], &mut out).unwrap(),
-                ([FORGET, member @ ..], Some(code)) => {
-                    talk.seal(&[&[code, b'0' + code, b' '], member].concat(), &mut out).unwrap();
-                }
-                _ => return,
-            },
-            _ => {}
-        }
-        stream.write_all(&out).unwrap();
-    }
+fn respond(request: &[u8], code: u8) -> Option<Vec<u8>> {
+    Some([&[code, b'0' + code, b' '], request.strip_prefix(&[FORGET])?].concat())
 }
 
 /// `SERVER` stands for the last node.

@@ -1,9 +1,11 @@
 //! The command line from outside: arguments and standard input in; standard output, standard error and
 //! exit code out.
 
+mod bulk;
 mod forget;
 mod keys;
 mod many;
+mod recover;
 #[path = "../scripted/mod.rs"]
 mod scripted;
 mod servers;
