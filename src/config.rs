@@ -8,6 +8,7 @@ mod choices;
 mod load;
 mod networks;
 mod setting;
+mod strict;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -20,6 +21,7 @@ pub use choices::{
 pub use load::ConfigError;
 pub use networks::Networks;
 pub use setting::{Setting, UnknownSetting};
+pub use strict::StrictConflict;
 pub use value::{Label, Limits, OrAuto, SettingValue};
 
 use crate::events::Level;

@@ -145,6 +145,7 @@ fn format(plan: &Plan) -> Result<Format, ClusterError> {
     // Each node gets its own `--listen`, so a host name in the variable is never resolved.
     let environment = |name: &str| std::env::var(name).ok().filter(|_| name != "VIOLET_LISTEN");
     let config = Config::load(None, environment, set)?;
+    config.check_consistency(plan.keeps_data)?;
     Ok(match config.protocol {
         Protocol::Raw => Format::Raw,
         Protocol::Auto | Protocol::Protobuf => Format::Protobuf,

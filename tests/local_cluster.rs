@@ -289,3 +289,19 @@ fn a_port_in_use_is_not_drawn() {
     let _tcp = std::net::TcpListener::bind(("127.0.0.2", port)).expect("it is free");
     assert!(ports::in_use().contains(&port));
 }
+
+#[test]
+fn conflicts_with_strict_mode_are_refused_before_any_node_starts() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cases: [(&[&str], &str); 2] = [
+        (&[], "strict needs a data directory"),
+        (&["--data", "--set", "fan-out=1"], "fan-out: consistency=strict"),
+    ];
+    for (flags, message) in cases {
+        let output = violet(directory.path()).args(["--set", "consistency=strict"]).args(flags).output();
+        let output = output.expect("the binary runs");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && text.contains(message), "{text}");
+        assert!(!directory.path().join("pids.txt").exists());
+    }
+}

@@ -1,7 +1,7 @@
 //! The errors of `violet cluster`. Each is printed as one line.
 
 use super::{JOIN_TIME_MAX, NODES_MAX};
-use crate::config::{ConfigError, UnknownSetting};
+use crate::config::{ConfigError, StrictConflict, UnknownSetting};
 use rand::rngs::SysError;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,6 +14,8 @@ use std::process::ExitStatus;
 pub enum ClusterError {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    Strict(#[from] StrictConflict),
     #[error("--set {name}: the cluster sets this for each node{}", if .name == "data" { "; use --data" } else { "" })]
     ReservedSetting { name: String },
     #[error("--set {name}: {source}")]

@@ -3,7 +3,7 @@
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
 use super::data;
-use crate::config::{AdminCommands, Config, Durability, Switch, Values};
+use crate::config::{AdminCommands, Config, Durability, StrictConflict, Switch, Values};
 use crate::ids::Site;
 use crate::log::Space;
 use crate::node::Boot;
@@ -50,6 +50,8 @@ pub enum BootError {
     Key { setting: &'static str, reason: String },
     #[error("durability: sync needs a data directory; set data")]
     SyncWithoutData,
+    #[error(transparent)]
+    Strict(#[from] StrictConflict),
     #[error("values: disk needs a data directory; set data")]
     DiskValuesWithoutData,
     #[error("disk-mib: applies only to values=disk")]
@@ -143,6 +145,7 @@ fn may_start_alone(config: &Config) -> bool {
 
 /// Refuses storage settings that do not fit together.
 fn check_storage(config: &Config) -> Result<(), BootError> {
+    config.check_consistency(config.data.is_some())?;
     let disk_mib_min = Space::bytes_min(log_bytes(config)).div_ceil(1 << 20);
     match (config.values, config.disk_mib) {
         _ if config.durability == Durability::Sync && config.data.is_none() => {

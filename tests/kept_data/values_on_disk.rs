@@ -77,9 +77,21 @@ fn data_larger_than_memory_opens_in_the_modes_that_it_fits() {
 fn storage_settings_that_do_not_fit_together_are_refused() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("data");
-    let cases: [(Option<&Path>, &[&str], &str); 4] = [
+    let cases: [(Option<&Path>, &[&str], &str); 8] = [
         (None, &["--values", "disk"], "values: disk needs a data directory"),
         (None, &["--durability", "sync"], "durability: sync needs a data directory"),
+        (None, &["--consistency=strict"], "consistency: strict needs a data directory"),
+        (
+            Some(&data),
+            &["--consistency=strict", "--write-rule=quorum"],
+            "write-rule: consistency=strict allows",
+        ),
+        (
+            Some(&data),
+            &["--consistency=strict", "--read-rule=quorum"],
+            "read-rule: consistency=strict allows",
+        ),
+        (Some(&data), &["--consistency=strict", "--fan-out=all"], "fan-out: consistency=strict allows"),
         (Some(&data), &["--disk-mib", "500"], "disk-mib: applies only to values=disk"),
         (
             Some(&data),
