@@ -38,6 +38,8 @@ const TEXT_FROM: usize = CHECKED_FROM + TAG_BYTES;
 const VALUE_BYTES_MAX: usize = 64;
 /// The shared setting that only a separate cluster has.
 const SEPARATE_CLUSTER: &str = "separate-cluster";
+/// Shared settings that are left out at their default, with that default. Releases that predate one run its default.
+const OMITTED_DEFAULTS: [(&str, &str); 1] = [("consistency", "available")];
 
 /// The replica count that the cluster was founded with, which is part of the frame key for good. It starts as the `replicas`
 /// setting; a node that was started with the cluster's current count corrects it. All clones share the value.
@@ -192,8 +194,12 @@ impl Accord {
         if !theirs.fit(own) {
             return Some(format!("the peer supports frame {theirs}, this node {own}"));
         }
-        let theirs = |name: &str| greeting.settings.iter().find(|(other, _)| other == name);
-        self.settings(self.founding.get()).find_map(|(name, here)| {
+        let named = greeting.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let theirs = |name: &str| named.clone().chain(OMITTED_DEFAULTS).find(|(other, _)| *other == name);
+        let is_omitted = |(name, _): &(&str, &str)| self.settings.iter().all(|(own, _)| own != name);
+        let omitted =
+            OMITTED_DEFAULTS.into_iter().filter(is_omitted).map(|(name, value)| (name, value.to_owned()));
+        self.settings(self.founding.get()).chain(omitted).find_map(|(name, here)| {
             let (_, there) = theirs(name).filter(|(_, there)| *there != here)?;
             Some(format!("{name} is {there} there and {here} here"))
         })
@@ -391,6 +397,18 @@ mod tests {
         let greeting = Greeting::open(&both, &sealed(&accord(2, "3"))).expect("it is whole");
         assert_eq!(both.difference(&greeting), None);
         assert_eq!(both.member_keys(3).1, Some(keys[2]));
+    }
+
+    #[test]
+    fn an_omitted_setting_is_compared_at_its_default() {
+        let available = Accord::new([1; 32], Vec::new());
+        let strict = Accord::new([1; 32], vec![("consistency", "strict".into())]);
+        let difference = |here: &Accord, there: &Accord| {
+            here.difference(&Greeting::open(here, &sealed(there)).expect("it is whole")).unwrap_or_default()
+        };
+        assert_eq!(difference(&available, &strict), "consistency is strict there and available here");
+        assert_eq!(difference(&strict, &available), "consistency is available there and strict here");
+        assert_eq!([difference(&strict, &strict), difference(&available, &available)], ["", ""]);
     }
 
     #[test]
