@@ -142,7 +142,15 @@ pub fn violet(
         settings: settings.to_vec(),
         has_data: false,
     };
-    let cluster = OwnCluster::start(&home, nodes, &Stop::default())?;
+    violet_at(&home, nodes)
+}
+
+/// Violet nodes as `home` describes them.
+///
+/// # Errors
+/// If the nodes do not start.
+pub fn violet_at(home: &Home, nodes: usize) -> Result<Running, String> {
+    let cluster = OwnCluster::start(home, nodes, &Stop::default())?;
     let (servers, pids) = (cluster.servers.clone(), cluster.pids());
     Ok(Running { servers, pids, processes: Processes::Own(cluster) })
 }
@@ -268,19 +276,27 @@ fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
     }
 }
 
-/// etcd; `None` if it is not installed.
+/// etcd with its data in memory; `None` if it is not installed.
 ///
 /// # Errors
 /// One sentence.
 pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>, String> {
-    if !is_installed("etcd") {
-        return Ok(None);
+    let parent = if Path::new(MEMORY).is_dir() { Path::new(MEMORY) } else { directory };
+    is_installed("etcd").then(|| etcd_at(parent, directory, port)).transpose()
+}
+
+/// etcd with its data below `parent` and its logs in `directory`.
+///
+/// # Errors
+/// If a port is taken or the members do not start.
+pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running, String> {
+    for address in ports(port, 2 * MEMBERS) {
+        TcpListener::bind(address).map_err(|error| format!("{address} for etcd: {error}; see --port"))?;
     }
     let clients = ports(port, MEMBERS);
     let peers = ports(port + MEMBERS as u16, MEMBERS);
     let all: Vec<String> =
         peers.iter().enumerate().map(|(member, peer)| format!("m{member}=http://{peer}")).collect();
-    let parent = if Path::new(MEMORY).is_dir() { Path::new(MEMORY) } else { directory };
     let home = parent.join(format!("violet-bench-etcd-{}", std::process::id()));
     let command = |member: usize| {
         let (client, peer) = (format!("http://{}", clients[member]), format!("http://{}", peers[member]));
@@ -300,19 +316,26 @@ pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>, String> {
     };
     let mut children = Children::start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
     children.directories.push(home.clone());
-    children.await_ready("etcd", || clients.iter().all(|&member| is_healthy(member).unwrap_or(false)))?;
-    Ok(Some(running(clients, children)))
+    let is_healthy =
+        |&member| http_get(member, "/health").is_ok_and(|page| page.contains("\"health\":\"true\""));
+    children.await_ready("etcd", || clients.iter().all(is_healthy))?;
+    Ok(running(clients, children))
 }
 
-fn is_healthy(member: SocketAddr) -> std::io::Result<bool> {
+/// The response of an etcd member, headers included.
+///
+/// # Errors
+/// If the member does not answer.
+pub fn http_get(member: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(member)?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-    stream.write_all(b"GET /health HTTP/1.0\r\n\r\n")?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    Ok(answer.contains("\"health\":\"true\""))
+    Ok(answer)
 }
 
-fn is_installed(program: &str) -> bool {
+/// Whether a program is on `PATH`.
+pub fn is_installed(program: &str) -> bool {
     find_program(program, &std::env::var_os("PATH").unwrap_or_default()).is_some()
 }

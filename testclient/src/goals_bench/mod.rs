@@ -1,8 +1,8 @@
-//! `bench --goals`: Violet's speed goals, against Redis, Valkey and memcached.
+//! `bench --goals`: Violet's speed goals, against Redis, Valkey, memcached and etcd.
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
-//! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk.
-//! See "Speed goals" in `docs/benchmarks.md`.
+//! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk,
+//! and [`strict`] those of strict mode. See "Speed goals" in `docs/benchmarks.md`.
 
 mod outcome;
 mod report;
@@ -10,6 +10,7 @@ mod rows;
 mod runner;
 mod sample;
 mod storage;
+mod strict;
 
 use std::time::Instant;
 

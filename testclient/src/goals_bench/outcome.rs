@@ -1,14 +1,20 @@
 //! Reduces a row's samples to its figure and verdict. Ratios are taken within a round, so drift cancels.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use serde::Serialize;
 use violet_measure::bench::Peer;
 use violet_results::statistics::Estimate;
 
 use super::rows::{Comparison, Goal, Method, Row, Storage};
-use super::sample::{BARE_IO, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO, WRITE_CALLS};
+use super::sample::{
+    BARE_IO, DEFAULT_MODE, ETCD, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO, WRITE_CALLS,
+};
 use crate::load::IdKind;
+
+/// The samples of a row, and a note on its setup.
+pub type Measured = io::Result<(Vec<Sample>, String)>;
 
 /// The median and range of some figures.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -62,6 +68,21 @@ impl Outcome {
         Self { verdict, notes: vec![reason], ..Self::of(row, Vec::new()) }
     }
 
+    /// An error from [`skip`] skips the row; any other fails it.
+    pub fn of_measured(row: Row, measured: Measured) -> Self {
+        match measured {
+            Ok((samples, note)) => {
+                let mut outcome = Self::of(row, samples);
+                outcome.notes.push(note);
+                outcome
+            }
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                Self::unmeasured(row, Verdict::Skipped, error.to_string())
+            }
+            Err(error) => Self::unmeasured(row, Verdict::Failed, error.to_string()),
+        }
+    }
+
     pub fn of(row: Row, samples: Vec<Sample>) -> Self {
         let is_ratio = !matches!(row.method, Method::Storage(storage) if storage.quantity().is_some());
         let ratios = if is_ratio { ratios(&samples) } else { BTreeMap::new() };
@@ -77,9 +98,11 @@ impl Outcome {
             Method::SustainedBatches(IdKind::Course) | Method::SustainedOpen(_) => {
                 Summary::of(range.map(|range| range.min / mean))
             }
-            Method::Compare(_) | Method::Overload(_) | Method::Memory | Method::Storage(Storage::GetRate) => {
-                baseline.map(|name| ratios[name])
-            }
+            Method::Compare(_)
+            | Method::Overload(_)
+            | Method::Memory
+            | Method::Storage(Storage::GetRate)
+            | Method::Strict(_) => baseline.map(|name| ratios[name]),
             Method::Storage(Storage::ColdLatency | Storage::SyncLatency) => added_latency(&samples),
             Method::Storage(Storage::Amplification(_)) => Summary::of(series(&samples, VIOLET).map(compared)),
             Method::Storage(Storage::PeakRss(_)) => {
@@ -103,9 +126,14 @@ impl Outcome {
     }
 }
 
+/// The error for a row that this machine cannot measure.
+pub fn skip(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, reason.into())
+}
+
 /// The names of all series, in report order.
 pub fn series_names() -> impl Iterator<Item = &'static str> {
-    [VIOLET, PEAK, MEMCACHED, WITHOUT_IO, BARE_IO, WRITE_CALLS, RESTARTED]
+    [VIOLET, PEAK, MEMCACHED, WITHOUT_IO, BARE_IO, WRITE_CALLS, RESTARTED, DEFAULT_MODE, ETCD]
         .into_iter()
         .chain(Peer::ALL.map(Peer::name))
 }
@@ -175,7 +203,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
     // An overloaded node is expected to shed load.
     let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
-    for name in [own, MEMCACHED] {
+    for name in [own, MEMCACHED, DEFAULT_MODE, ETCD] {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
         if 0 < refused + lost {
@@ -231,6 +259,15 @@ mod tests {
         check("sync-p50", &samples(&latency(80.0)), Some(1.5), Verdict::Missed);
         check("rss-disk", &samples(&[(VIOLET, 0.0), (RESTARTED, 9.0)]), Some(9.0), Verdict::Missed);
         check("disk-get", &rates(VIOLET, &[5.0]), None, Verdict::Skipped);
+    }
+
+    #[test]
+    fn strict_mode_is_relative_to_the_other_cluster() {
+        let against = |name, rate| [rates(VIOLET, &[6.0]), rates(name, &[rate])].concat();
+        check("strict", &against(DEFAULT_MODE, 8.0), Some(0.75), Verdict::Reached);
+        check("strict", &against(DEFAULT_MODE, 12.0), Some(0.5), Verdict::Missed);
+        check("strict-etcd", &against(ETCD, 1.5), Some(4.0), Verdict::Reached);
+        check("strict-etcd", &against(ETCD, 0.0), None, Verdict::Failed);
     }
 
     #[test]

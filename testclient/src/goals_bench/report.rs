@@ -78,7 +78,9 @@ fn with_range(summary: Option<Summary>, digits: usize) -> String {
 fn section(outcome: &Outcome) -> String {
     let body = match outcome.row.method {
         Method::Memory => table(outcome, &["RSS growth, B/key", "total RSS, B/key"], memory_cells),
-        Method::Compare(_) | Method::Overload(_) => table(outcome, &RATE_HEADINGS, rate_cells),
+        Method::Compare(_) | Method::Overload(_) | Method::Strict(_) => {
+            table(outcome, &RATE_HEADINGS, rate_cells)
+        }
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }

@@ -47,6 +47,16 @@ pub enum Method {
     Overload(Format),
     Memory,
     Storage(Storage),
+    Strict(Strict),
+}
+
+/// What `consistency=strict` is compared with.
+#[derive(Clone, Copy, Debug)]
+pub enum Strict {
+    /// The default mode. Requests at depth 1 go to random nodes, and batches to their coordinators.
+    Default { nodes: usize, clients: usize, depth: usize },
+    /// Three etcd members, against three nodes with `durability=sync`.
+    Etcd,
 }
 
 /// How a row that depends on the disk is measured.
@@ -243,6 +253,30 @@ pub const ROWS: &[Row] = &[
         what: "values=disk, full and restarted: peak RSS - memory-mib, in MiB",
         method: Method::Storage(Storage::PeakRss("values=disk")),
         goal: Some(Goal::AtMost(8.0)),
+    },
+    Row {
+        name: "strict",
+        what: "consistency=strict / default mode: 15 nodes, 64 unbatched clients of random nodes",
+        method: Method::Strict(Strict::Default { nodes: 15, clients: 64, depth: 1 }),
+        goal: Some(Goal::AtLeast(0.65)),
+    },
+    Row {
+        name: "strict-n3",
+        what: "consistency=strict / default mode: 3 nodes, 64 unbatched clients of random nodes",
+        method: Method::Strict(Strict::Default { nodes: 3, clients: 64, depth: 1 }),
+        goal: None,
+    },
+    Row {
+        name: "strict-batched",
+        what: "consistency=strict / default mode: 3 nodes, depth 64",
+        method: Method::Strict(Strict::Default { nodes: 3, clients: CLIENTS, depth: 64 }),
+        goal: None,
+    },
+    Row {
+        name: "strict-etcd",
+        what: "3 nodes, consistency=strict, durability=sync, unbatched / 3 etcd members over gRPC",
+        method: Method::Strict(Strict::Etcd),
+        goal: Some(Goal::AtLeast(4.0)),
     },
 ];
 

@@ -17,7 +17,7 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
-use super::storage;
+use super::{storage, strict};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
@@ -30,7 +30,7 @@ const HEADER_BYTES: u16 = 28;
 const MEMORY_KEYS: u32 = 500_000;
 /// RSS hardly varies, and each round needs new servers.
 const MEMORY_ROUNDS_MAX: u32 = 3;
-const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
+pub const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
 
 /// What all rows share.
 pub struct Runner<'a> {
@@ -84,6 +84,7 @@ impl<'a> Runner<'a> {
             Method::Overload(format) => self.overload(format),
             Method::Memory => self.memory(),
             Method::Storage(method) => return storage::measure(self, row, method),
+            Method::Strict(method) => return strict::measure(self, row, method),
         };
         match samples {
             Ok(samples) => Outcome::of(row, samples),
@@ -91,7 +92,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    fn workload(&self, get_percent: u32) -> Workload {
+    pub fn workload(&self, get_percent: u32) -> Workload {
         Workload {
             seed: self.seed,
             keys: 100_000,
@@ -155,7 +156,7 @@ impl<'a> Runner<'a> {
         Ok(node)
     }
 
-    fn take_round(
+    pub fn take_round(
         &self,
         series: &'static str,
         load: &mut dyn Stream,

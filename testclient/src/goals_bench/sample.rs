@@ -23,6 +23,10 @@ pub const BARE_IO: &str = "bare I/O";
 pub const WRITE_CALLS: &str = "write calls";
 /// The second process of an RSS row.
 pub const RESTARTED: &str = "violet restarted";
+/// In a row of strict mode, the same cluster with `consistency=available`.
+pub const DEFAULT_MODE: &str = "default mode";
+/// The peer of the `strict-etcd` row.
+pub const ETCD: &str = "etcd";
 
 /// One round of one series, or one second of a sustained run. Costs are per correct reply.
 #[derive(Clone, Debug, Default, Serialize)]

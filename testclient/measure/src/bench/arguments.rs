@@ -22,7 +22,7 @@ pub struct BenchArguments {
     #[arg(long, conflicts_with_all = ["cluster", "list", "only", "value_bytes", "window", "server_cpus", "client_cpus"])]
     pub cores: bool,
     /// Measures the speed goals instead: pipelined throughput against Redis and Valkey, sustained writes,
-    /// overload, memory per key and storage.
+    /// overload, memory per key, storage and strict mode.
     #[arg(long, conflicts_with_all = ["cluster", "cores", "value_bytes", "window"])]
     pub goals: bool,
     /// Duration of each sustained row of --goals. Default: 30, or 3 with --quick.

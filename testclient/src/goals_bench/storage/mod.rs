@@ -17,10 +17,9 @@ use violet_client::Format;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{KEY_BYTES, Pinning};
 
-use super::outcome::{Outcome, Verdict};
+use super::outcome::{Measured, Outcome, skip};
 use super::rows::{CLIENTS, Row, Storage};
 use super::runner::Runner;
-use super::sample::Sample;
 use crate::interrupt::Stop;
 use crate::load::IdKind;
 use crate::machine::proc_number;
@@ -33,10 +32,6 @@ const RECORD_BYTES: u64 = (KEY_BYTES + VALUE_BYTES) as u64;
 const DEPTH: usize = 16;
 const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
 
-/// The samples of a row, and a note on its setup.
-type Measured = io::Result<(Vec<Sample>, String)>;
-
-/// An error from [`skip`] skips the row; any other fails it.
 pub fn measure(runner: &Runner<'_>, row: Row, method: Storage) -> Outcome {
     let measured = match method {
         Storage::GetRate => extstore::compare(runner),
@@ -45,21 +40,7 @@ pub fn measure(runner: &Runner<'_>, row: Row, method: Storage) -> Outcome {
         Storage::Amplification(order) => amplification::measure(runner, order),
         Storage::PeakRss(setting) => rss::measure(runner, setting),
     };
-    match measured {
-        Ok((samples, note)) => {
-            let mut outcome = Outcome::of(row, samples);
-            outcome.notes.push(note);
-            outcome
-        }
-        Err(error) => {
-            let is_skipped = error.kind() == io::ErrorKind::Unsupported;
-            Outcome::unmeasured(
-                row,
-                if is_skipped { Verdict::Skipped } else { Verdict::Failed },
-                error.to_string(),
-            )
-        }
-    }
+    Outcome::of_measured(row, measured)
 }
 
 /// A single node on the server's CPUs. Its data is removed with it.
@@ -101,11 +82,6 @@ impl Node {
         let result = work(self);
         self.cluster.nodes.dead_by_themselves().pop().map_or(result, |exit| Err(io::Error::other(exit)))
     }
-}
-
-/// The error for a row that this machine cannot measure.
-fn skip(reason: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, reason.into())
 }
 
 /// PUTs of keys and values that total `data_mib`.

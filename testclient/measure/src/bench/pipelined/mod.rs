@@ -108,6 +108,8 @@ pub struct Pipelined {
     random: Random,
     /// Draws key ranks, unless keys are uniform.
     ranks: Option<Draw>,
+    /// Whether pipelines go to the server that owns their keys, or to a random one.
+    is_routed: bool,
     next_tick: Instant,
     send_buffer: Vec<u8>,
     receive_buffer: Vec<u8>,
@@ -145,6 +147,7 @@ impl Pipelined {
             epoll,
             random: Random::new(workload.seed.wrapping_add(run.into())),
             ranks: None,
+            is_routed: true,
             next_tick: Instant::now(),
             send_buffer: Vec::new(),
             receive_buffer: vec![0; 256 << 10],
@@ -156,6 +159,12 @@ impl Pipelined {
     #[must_use]
     pub fn with_order(self, order: KeyOrder) -> Self {
         Self { ranks: Some(Draw::new(order, self.workload.keys as usize)), ..self }
+    }
+
+    /// Sends each pipeline to a random Violet node instead of its keys' coordinator, as course clients do.
+    #[must_use]
+    pub fn unrouted(self) -> Self {
+        Self { is_routed: false, ..self }
     }
 
     /// Writes every key, retrying refused and lost writes.
@@ -268,7 +277,8 @@ impl Pipelined {
         self.tally.sent += client.operations.len() as u64;
         (client.server, client.sent_at) = (server, Instant::now());
         self.send_buffer.clear();
-        client.transport.send(server, &client.operations, &mut self.send_buffer)
+        let target = if self.is_routed { server } else { self.random.below(self.keys.len()) };
+        client.transport.send(target, &client.operations, &mut self.send_buffer)
     }
 
     /// Weights servers by their key count, so that all keys are equally likely.
