@@ -52,7 +52,9 @@ impl Node {
             response.extend_from_slice(answer.to_string().as_bytes());
             return true;
         }
-        self.answer_import(request, read, response) || self.answer_listing(from, request, read, response)
+        self.answer_strict(from, request, response)
+            || self.answer_import(request, read, response)
+            || self.answer_listing(from, request, read, response)
     }
 
     fn answer_recovery(&self, accepts_loss: bool) -> Response {
