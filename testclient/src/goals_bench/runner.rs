@@ -156,7 +156,7 @@ impl<'a> Runner<'a> {
         Ok(node)
     }
 
-    pub fn take_round(
+    fn take_round(
         &self,
         series: &'static str,
         load: &mut dyn Stream,

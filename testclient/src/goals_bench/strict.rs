@@ -15,7 +15,7 @@ use violet_measure::bench::{EtcdLoad, Pinning, Stream};
 use super::outcome::{Measured, Outcome, Summary, skip};
 use super::rows::{Row, Strict};
 use super::runner::{Runner, SESSIONS, unless_warm_up};
-use super::sample::{DEFAULT_MODE, ETCD, Sample, VIOLET};
+use super::sample::{self, DEFAULT_MODE, ETCD, Sample, VIOLET};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, Running};
 use crate::load::IdKind;
@@ -155,7 +155,9 @@ impl Subject {
         self.run(|subject| {
             subject.await_complete_chains()?;
             let mut stream = load.open(runner, &subject.cluster.servers, round)?;
-            runner.take_round(subject.series, stream.as_mut(), &subject.cluster)
+            // Longer than in other rows, because thousands of calls take a while to reach a steady state.
+            let warm_up = runner.sample / 2;
+            sample::take(subject.series, stream.as_mut(), &subject.cluster.pids, warm_up, runner.sample, 1)
         })
     }
 
