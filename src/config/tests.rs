@@ -97,8 +97,14 @@ fn shared_settings_match_their_documentation() {
         .filter(|setting| setting.doc.contains("Must match "))
         .map(|setting| setting.name)
         .collect();
-    let shared: Vec<&str> = Config::default().shared().into_iter().map(|(name, _)| name).collect();
+    let names = |config: Config| config.shared().into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+    let shared = names(Config { consistency: Consistency::Strict, ..Config::default() });
     assert_eq!(shared, documented);
+    assert_eq!(
+        names(Config::default()),
+        ["replicas", "partitions-log2"],
+        "the frame key of earlier releases"
+    );
 }
 
 #[test]

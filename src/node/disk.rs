@@ -136,7 +136,7 @@ impl DiskPlane {
         Start { id, now, flush_after, executor, superseded, on_progress }: Start<'_>,
     ) -> Result<Self, Damage> {
         let window = node.roles.shared.settings.reply_window();
-        let requests = ReplayedRequests::new(node.roles.shared.reply_cache());
+        let requests = node.replayed_requests();
         let view = node.view();
         let restorer = Restorer::new(&node.replica, &view, &log, executor);
         let mut recovery = Recovery {

@@ -209,11 +209,7 @@ impl Node {
     #[must_use]
     pub fn redundancy(&self) -> Redundancy {
         if let Some(status) = self.strict_status() {
-            return Redundancy {
-                under_replicated: status.under_replicated,
-                incomplete: 0,
-                orphaned: status.lost,
-            };
+            return Redundancy { under_replicated: status.under_replicated, ..Redundancy::default() };
         }
         let view = self.view.load();
         let reports = self.reports(&view);

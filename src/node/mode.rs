@@ -120,6 +120,12 @@ impl Node {
             + self.roles.strict.as_ref().map_or(0, |strict| strict.record_bytes())
     }
 
+    /// An empty queue for the requests that a replay finds.
+    pub(super) fn replayed_requests(&self) -> ReplayedRequests {
+        let requests = ReplayedRequests::new(self.roles.shared.reply_cache());
+        if self.roles.strict.is_some() { requests.ignoring_jumps() } else { requests }
+    }
+
     /// Restores the completion records after a replay, and the state of strict mode.
     pub(super) fn restore_requests(
         &self,

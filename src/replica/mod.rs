@@ -486,6 +486,12 @@ impl Replica {
         }
     }
 
+    /// Appends the state of strict mode to the log, and has it fsynced soon. Returns the offset after it.
+    pub fn note_strict(&self, state: &[u8]) -> u64 {
+        self.note(&Entry::Strict { state });
+        self.log.as_ref().map_or(u64::MAX, |log| log.request_sync())
+    }
+
     /// Compacts one page of a partition; see [`Engine::compact`].
     #[must_use]
     pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {

@@ -52,4 +52,6 @@ mod siblings_tests;
 #[cfg(test)]
 mod snapshot_tests;
 #[cfg(test)]
+mod strict_tests;
+#[cfg(test)]
 mod tests;

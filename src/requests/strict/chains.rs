@@ -54,6 +54,8 @@ impl Process {
 pub struct Member {
     /// The only process that may act for it.
     pub process: Process,
+    /// The epoch that first listed that process. Its predecessors have never known this one.
+    pub since: Epoch,
     /// It is reachable, and may join chains.
     pub is_active: bool,
 }
@@ -174,7 +176,7 @@ impl Chains {
             epoch,
             members: members
                 .iter()
-                .map(|(id, &(process, _))| (*id, Member { process, is_active: true }))
+                .map(|(id, &(process, _))| (*id, Member { process, since: epoch, is_active: true }))
                 .collect(),
             voters: voters.clone(),
             chains: (0..table.partitions() as u16).map(chain).collect(),
@@ -196,7 +198,8 @@ impl Chains {
             next.members.entry(*id).and_modify(|member| member.is_active = false);
         }
         for &(id, process) in &update.activate {
-            next.members.insert(id, Member { process, is_active: true });
+            let since = if self.lists(id, &process) { self.members[&id].since } else { epoch };
+            next.members.insert(id, Member { process, since, is_active: true });
         }
         if !update.deactivate.is_empty() || !update.activate.is_empty() {
             for chain in &mut next.chains {
@@ -288,6 +291,12 @@ impl Chains {
     #[must_use]
     pub fn lists(&self, id: Id, process: &Process) -> bool {
         self.members.get(&id).is_some_and(|member| member.process.incarnation == process.incarnation)
+    }
+
+    /// Whether a process runs on other data than the listed one, such as an empty directory.
+    #[must_use]
+    pub fn has_other_data(&self, id: Id, process: &Process) -> bool {
+        self.members.get(&id).is_some_and(|member| member.process.origin != process.origin)
     }
 
     /// Whether a process has the votes of a voter.

@@ -33,6 +33,8 @@ pub struct Heartbeat {
 struct Peer {
     heartbeat: Heartbeat,
     heard_at: Instant,
+    /// The same in real time. After a local pause a member is not suspected, but not connected either.
+    received_at: Instant,
     /// When its previous incarnation was last heard.
     restarted_at: Instant,
     /// Since when it has reported each of its suspects.
@@ -85,7 +87,10 @@ impl Detector {
         });
         let since = |id: &Id| old.as_ref().and_then(|old| old.suspects.get(id)).copied().unwrap_or(now);
         let suspects = heartbeat.suspects.iter().map(|id| (*id, since(id))).collect();
-        self.peers.insert(from, Peer { heartbeat, heard_at: now, restarted_at, suspects });
+        self.peers.insert(
+            from,
+            Peer { heartbeat, heard_at: now, received_at: self.advanced_at, restarted_at, suspects },
+        );
     }
 
     /// Forgets the members that fail the predicate.
@@ -117,7 +122,7 @@ impl Detector {
     #[must_use]
     pub fn connected(&self, id: Id) -> Option<&Heartbeat> {
         let peer = self.peers.get(&id)?;
-        let is_heard = self.now.since(peer.heard_at) <= self.timeout;
+        let is_heard = self.advanced_at.since(peer.received_at) <= self.timeout;
         (is_heard && !peer.suspects.contains_key(&self.me)).then_some(&peer.heartbeat)
     }
 

@@ -5,7 +5,7 @@
 
 use super::Strict;
 use super::chains::{Epoch, Id};
-use super::link::{FreezeId, Phase, Sequence};
+use super::link::{FreezeId, Offer, Phase, Sequence};
 use super::message::{Control, to_bytes};
 use super::slots::Slot;
 use super::target::Targets;
@@ -120,12 +120,7 @@ impl Strict {
         Some(page)
     }
 
-    pub(super) fn on_offer(
-        &self,
-        turn: &mut Turn<'_>,
-        newcomer: (Id, u64),
-        mut offers: Vec<(u16, Epoch, FreezeId)>,
-    ) {
+    pub(super) fn on_offer(&self, turn: &mut Turn<'_>, newcomer: (Id, u64), mut offers: Vec<Offer>) {
         let Some(chains) = self.chains.load_full() else { return };
         let targets = Targets::new(turn.view, &chains);
         let may_seal = self.has_quorum.load(Ordering::Relaxed) && targets.is_plausible();

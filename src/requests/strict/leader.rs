@@ -2,8 +2,8 @@
 //!
 //! Invariant: the active members can all reach each other, and a majority of any new voters is active.
 
-use super::chains::{Chains, Id, Process, Update, Voters};
-use super::detector::Detector;
+use super::chains::{Chain, Chains, Id, Process, Update, Voters};
+use super::detector::{Detector, Heartbeat};
 use crate::cluster::ClusterView;
 use crate::ids::MemberId;
 use crate::time::Duration;
@@ -20,7 +20,12 @@ fn voters_among(members: usize) -> usize {
 pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Process)) -> Option<Update> {
     let timeout = detector.timeout();
     let process_of = |id: Id| {
-        let heartbeat = detector.connected(id).filter(|it| it.register == chains.register);
+        // An older heartbeat may be from a process that the listed one has replaced.
+        let since = chains.members.get(&id).map_or(0, |member| member.since);
+        let is_current = |it: &&Heartbeat| {
+            it.register == chains.register && (since <= it.epoch || chains.lists(id, &it.process))
+        };
+        let heartbeat = detector.connected(id).filter(is_current);
         if id == me { Some(own) } else { heartbeat.map(|it| it.process) }
     };
     let (mut healthy, mut is_any_late) = (BTreeSet::new(), false);
@@ -49,7 +54,15 @@ pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Proc
     let mut activate = Vec::new();
     for id in [me].into_iter().chain(detector.all_connected().map(|(id, _)| id)) {
         let reaches_all = || healthy.iter().all(|other| !detector.are_cut(id, *other, Duration::ZERO));
-        if let Some(process) = process_of(id).filter(|_| !healthy.contains(&id) && reaches_all()) {
+        // Its own directory may yet return, so an empty one must not take its place in a chain that is down.
+        let is_down = |chain: &Chain| {
+            chain.members.contains(&id) && !chain.members.iter().any(|id| healthy.contains(id))
+        };
+        let displaces =
+            |process: &Process| chains.has_other_data(id, process) && chains.chains.iter().any(is_down);
+        if let Some(process) =
+            process_of(id).filter(|it| !healthy.contains(&id) && reaches_all() && !displaces(it))
+        {
             activate.push((id, process));
             healthy.insert(id);
         }

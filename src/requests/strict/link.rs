@@ -19,6 +19,9 @@ pub type Sequence = u64;
 /// Numbers the freezes of a head, so that a newcomer cannot join with the copy of an earlier one.
 pub type FreezeId = u64;
 
+/// A partition whose copy is offered, with the epoch and the freeze of that copy.
+pub type Offer = (u16, Epoch, FreezeId);
+
 /// The progress of a chain's growth or reordering.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Phase {

@@ -4,7 +4,7 @@
 use super::chains::{Change, Epoch, Proposal};
 use super::completions::{code_of, status_of};
 use super::detector::Heartbeat;
-use super::link::{FreezeId, Sequence};
+use super::link::{Offer, Sequence};
 use super::paxos::{Ask, Vote};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::requests::Client;
@@ -99,9 +99,9 @@ pub enum Control {
     /// The writes of these partitions are committed up to these numbers.
     Confirm(Vec<(u16, Epoch, Sequence)>),
     /// This incarnation of the sender has copied these frozen partitions.
-    Offer(u64, Vec<(u16, Epoch, FreezeId)>),
+    Offer(u64, Vec<Offer>),
     /// The head will not propose these offers.
-    Abandoned(Vec<(u16, Epoch, FreezeId)>),
+    Abandoned(Vec<Offer>),
     /// The sender gives up copying these partitions.
     Thaw(Vec<u16>),
 }

@@ -10,7 +10,7 @@ use super::Strict;
 use super::chains::{Chains, Epoch, Id};
 use super::completions::unpack;
 use super::head::{Freeze, Question, RecordPage};
-use super::link::{FreezeId, Phase, Sequence};
+use super::link::{FreezeId, Offer, Phase, Sequence};
 use super::message::Control;
 use super::mirror::{Failure, Mirror};
 use super::target::Targets;
@@ -40,7 +40,7 @@ const REGISTER_TICKET: u64 = 0;
 pub(super) struct Copies {
     batches: BTreeMap<Id, Batch>,
     /// The offers that await a new epoch, by head, and when they were last sent.
-    offers: BTreeMap<Id, (Vec<(u16, Epoch, FreezeId)>, Instant)>,
+    offers: BTreeMap<Id, (Vec<Offer>, Instant)>,
     /// Partitions that wait until this time, unless their epoch changes.
     delayed: BTreeMap<u16, (Epoch, Instant)>,
     tickets: u64,
@@ -393,7 +393,7 @@ impl Strict {
         }
     }
 
-    pub(super) fn on_abandoned(&self, now: Instant, from: Id, abandoned: &[(u16, Epoch, FreezeId)]) {
+    pub(super) fn on_abandoned(&self, now: Instant, from: Id, abandoned: &[Offer]) {
         let copies = &mut *self.copies.lock();
         let Some((offers, _)) = copies.offers.get_mut(&from) else { return };
         for (partition, epoch, _) in offers.extract_if(.., |offer| abandoned.contains(offer)) {

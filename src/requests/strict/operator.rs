@@ -63,6 +63,8 @@ impl Strict {
             ..StrictStatus::default()
         };
         let serves = |id: &&Id| reachable.get(id).is_some_and(|process| chains.lists(**id, process));
+        let is_emptied =
+            |id: &Id| reachable.get(id).is_some_and(|process| chains.has_other_data(*id, process));
         let wanted = view
             .replicas_of(0)
             .len()
@@ -72,7 +74,7 @@ impl Strict {
             let is_available = 0 < copies && copies == members.len();
             status.unavailable += usize::from(!is_available);
             status.read_only += usize::from(is_available && *needs_two && copies < 2);
-            status.lost += usize::from(members.is_empty());
+            status.lost += usize::from(members.iter().all(is_emptied));
             status.under_replicated += usize::from(copies < wanted.max(1));
         }
         status
@@ -168,6 +170,8 @@ impl Strict {
         }
         let replaces_voters = register.voters(self.me).count() < chains.majority();
         let reachable = self.reachable(register, &chains);
+        let is_returning =
+            |id: &Id| reachable.get(id).is_some_and(|process| !chains.has_other_data(*id, process));
         let mut update = Update::default();
         if replaces_voters {
             update.deactivate =
@@ -181,7 +185,7 @@ impl Strict {
         } else if chains
             .chains
             .iter()
-            .any(|chain| !chains.is_up(chain) && chain.members.iter().any(|id| reachable.contains_key(id)))
+            .any(|chain| !chains.is_up(chain) && chain.members.iter().any(is_returning))
         {
             return Err("members are still returning to their chains; retry in a moment");
         }
@@ -240,7 +244,7 @@ impl Strict {
                 "no majority of the voters is reachable, so no chain can change; if they are gone for good, run `violet-client recover`".into()
             })),
             ("unavailable", (status.has_quorum && lost < unavailable).then(|| format!(
-                "{} partitions are unavailable until a member of their chain returns", unavailable - lost
+                "{} partitions are unavailable until one of their last replicas returns; if none will, run `violet-client recover`", unavailable - lost
             ))),
             ("lost", (0 < lost).then(|| format!(
                 "{lost} partitions are down because all their replicas may have lost writes; run `violet-client recover`"

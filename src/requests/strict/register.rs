@@ -176,9 +176,7 @@ impl Strict {
         // A directory that was restored from a copy has forgotten votes, so it first learns what the others have decided.
         let has_listened =
             register.started_at.is_some_and(|(at, _)| register.detector.timeout() <= turn.now.since(at));
-        let may_vote = (is_voter || inject!(self, lost_directories_vote))
-            && has_listened
-            && register.ahead().next().is_none();
+        let may_vote = is_voter && has_listened && register.ahead().next().is_none();
         if !may_vote
             || epoch != register.epoch()
             || self.shared.replica.is_saturated()

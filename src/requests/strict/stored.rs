@@ -11,7 +11,6 @@ use super::message::to_bytes;
 use super::paxos::Acceptor;
 use super::register::Register;
 use crate::ids::RequestKey;
-use crate::log::Entry;
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -21,7 +20,7 @@ use violet_client::{Format, Status};
 /// As the hash of a request: the partition's earlier completion records are void.
 const RESET: u64 = 0;
 
-/// The content of [`Entry::Strict`]. It is encoded with `postcard`: fields can only be appended.
+/// The content of the log entry. It is encoded with `postcard`: fields can only be appended.
 #[derive(Debug, Serialize, Deserialize)]
 struct Stored {
     process: Process,
@@ -47,7 +46,7 @@ pub(super) fn request_key(partition: u16, hash: u64) -> RequestKey {
 }
 
 impl Strict {
-    /// Continues from the last [`Entry::Strict`] and the latest requests of a log, which must be open for appends.
+    /// Continues from the last strict entry and the latest requests of a log, which must be open for appends.
     ///
     /// # Errors
     /// [`Unusable`].
@@ -65,6 +64,7 @@ impl Strict {
         if chains.as_ref().is_some_and(|chains| chains.chains.len() != usize::from(self.slots.count())) {
             return Err(Unusable::OtherPartitions);
         }
+        let log_id = if inject!(self, lost_directories_vote) { self.me } else { log_id };
         let mut register = self.register.lock();
         let earlier =
             stored.as_ref().map_or(Process { origin: log_id, ..Process::default() }, |it| it.process);
@@ -98,14 +98,12 @@ impl Strict {
 
     /// Appends the register's state and has it fsynced soon. Returns the offset after it.
     pub(super) fn store_register(&self, register: &mut Register) -> u64 {
-        let Some(log) = self.shared.replica.log() else { return u64::MAX };
-        let is_intact = log.is_sync() || self.is_closed.load(Ordering::Relaxed);
+        let is_intact = self.shared.is_sync() || self.is_closed.load(Ordering::Relaxed);
         let chains = register.chains.as_ref().map(|chains| chains.encode());
         let stored =
             Stored { process: self.process(), is_intact, acceptor: register.acceptor.clone(), chains };
-        log.append(&Entry::Strict { state: &to_bytes(&stored) });
         register.is_stored = true;
-        log.request_sync()
+        self.shared.replica.note_strict(&to_bytes(&stored))
     }
 
     /// Appends the state again, before compaction frees its last entry.

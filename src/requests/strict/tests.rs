@@ -179,7 +179,24 @@ fn a_local_pause_is_not_silence() {
     let mut detector = Detector::new(1, TIMEOUT);
     detector.on_heartbeat(Instant::ZERO, 2, Heartbeat::default());
     detector.advance(Instant::ZERO + 100 * TIMEOUT, TIMEOUT);
-    assert!(!detector.suspects(2));
+    assert!(!detector.suspects(2) && detector.connected(2).is_none());
+}
+
+#[test]
+fn the_heartbeat_of_a_replaced_process_does_not_bring_it_back() {
+    let restart = Change::Update(up(&[restarted(2, true)]));
+    let chains = Chains::after(Some(&cluster()), &restart).unwrap();
+    let chains = Chains::after(Some(&chains), &Change::Update(down(&[2]))).unwrap();
+    let activated = |epoch| {
+        let mut detector = Detector::new(1, TIMEOUT);
+        detector.on_heartbeat(
+            Instant::ZERO,
+            2,
+            Heartbeat { process: process(2), register: 7, epoch, ..Heartbeat::default() },
+        );
+        review_members(&chains, &detector, (1, process(1))).unwrap().activate.len()
+    };
+    assert_eq!([cluster().epoch, chains.epoch].map(activated), [0, 1]);
 }
 
 #[test]

@@ -26,6 +26,9 @@ pub struct ReplayedRequests {
     len_max: usize,
     /// The newest time so far. No queued request is more than two windows older.
     latest_ms: u64,
+    /// A longer gap between two requests counts as this long, and the sum of what was cut off.
+    gap_ms_max: u64,
+    skipped_ms: u64,
     /// None of them is empty.
     blocks: VecDeque<VecDeque<Request>>,
 }
@@ -53,13 +56,31 @@ impl ReplayedRequests {
     pub fn new(cache: &ReplyCache) -> Self {
         let (window_ms, len_max) =
             (cache.window.as_millis() as u64, cache.share_bytes / SHARE_BYTES_PER_REQUEST);
-        Self { window_ms, len: 0, len_max, latest_ms: 0, blocks: VecDeque::new() }
+        Self {
+            window_ms,
+            len: 0,
+            len_max,
+            latest_ms: 0,
+            gap_ms_max: u64::MAX,
+            skipped_ms: 0,
+            blocks: VecDeque::new(),
+        }
+    }
+
+    /// The same for strict mode, where a jump of cluster time must not expire requests. Idle time then counts only in part.
+    #[must_use]
+    pub fn ignoring_jumps(self) -> Self {
+        Self { gap_ms_max: self.window_ms / 8, window_ms: self.window_ms + self.window_ms / 4, ..self }
     }
 
     /// Adds a request, unless its key is 0, and drops the oldest ones beyond the window or the size limit.
     #[inline]
     pub fn push(&mut self, time: Instant, key: RequestKey, progress: Progress) {
-        let time_ms = time.as_nanos().div_ceil(NANOS_PER_MILLI);
+        let mut time_ms = time.as_nanos().div_ceil(NANOS_PER_MILLI).saturating_sub(self.skipped_ms);
+        if self.gap_ms_max < time_ms.saturating_sub(self.latest_ms) && self.latest_ms != 0 {
+            self.skipped_ms += time_ms - self.latest_ms - self.gap_ms_max;
+            time_ms = self.latest_ms + self.gap_ms_max;
+        }
         if self.latest_ms + self.window_ms < time_ms {
             self.blocks.clear();
             self.len = 0;
@@ -109,8 +130,15 @@ mod tests {
 
     /// Pushes requests at these times, with a window of 10 ms, and checks the times of those that stay.
     fn check(len_max: usize, times_ms: impl IntoIterator<Item = u64>, expected: &[u64]) {
-        let mut queue =
-            ReplayedRequests { window_ms: 10, len: 0, len_max, latest_ms: 0, blocks: VecDeque::new() };
+        let mut queue = ReplayedRequests {
+            window_ms: 10,
+            len: 0,
+            len_max,
+            latest_ms: 0,
+            gap_ms_max: u64::MAX,
+            skipped_ms: 0,
+            blocks: VecDeque::new(),
+        };
         for time_ms in times_ms {
             queue.push(Instant::from_nanos(time_ms * NANOS_PER_MILLI), RequestKey(1), Progress::Replicated);
         }
