@@ -79,7 +79,9 @@ pub fn count(wanted: &str, folder: Option<&Path>) -> Result<Vec<Row>, String> {
     let output = Command::new("valgrind")
         .arg("--tool=callgrind")
         .arg(format!("--callgrind-out-file={}", counts.display()))
-        .args(["--dump-before=*::counted_section", "--dump-after=*::counted_section"])
+        // Collecting only inside the sections saves a dump before each, and keeps the set-up out of every dump's work.
+        .args(["--collect-atstart=no", "--toggle-collect=*::counted_section"])
+        .arg("--dump-after=*::counted_section")
         .arg(program)
         .args([WORK_FLAG, wanted])
         .output()
@@ -90,11 +92,7 @@ pub fn count(wanted: &str, folder: Option<&Path>) -> Result<Vec<Row>, String> {
     }
     let mut rows: Vec<Row> = Vec::new();
     for (number, line) in (1..).zip(text_of(&output).lines()) {
-        // The file before is what came between two sections.
-        let file = |number: u32| PathBuf::from(format!("{}.{number}", counts.display()));
-        let instructions = total_of(&file(2 * number))?;
-        fs::remove_file(file(2 * number - 1))
-            .map_err(|error| format!("callgrind wrote too little: {error}"))?;
+        let instructions = total_of(&folder.join(format!("counts.{number}")))?;
         let (name, times) = line.split_once('\t').ok_or_else(|| format!("the workload said {line:?}"))?;
         let times: u64 = times.parse().map_err(|error| format!("the workload said {line:?}: {error}"))?;
         match rows.iter_mut().find(|row| row.name == name) {

@@ -2,8 +2,8 @@
 //!
 //! The program is runner and workload at once. As the runner it starts itself under callgrind, adds up what
 //! was counted and compares it with the book of its build ([`book::NAME`]); as the workload ([`WORK_FLAG`]) it does the
-//! work. Callgrind writes its counts down, and starts over, whenever [`counted_section`] begins or ends, so that
-//! nothing but the work is between the two: not the start, not the cluster that is made for it.
+//! work. Callgrind collects only inside [`counted_section`] and dumps its counts after each call, so that
+//! nothing but the work is counted: not the start, not the cluster that is made for it.
 //!
 //! Deliberately not here: time, but for `--lookups`, which compares with nothing; caches and branches, which
 //! callgrind would have to guess; system calls, which are not instructions of this program.
@@ -126,6 +126,6 @@ fn show(wanted: &str) -> Result<(), String> {
     for row in callgrind::count(wanted, Some(&folder))? {
         println!("{:>8} {}", row.each(), row.name);
     }
-    println!("callgrind_annotate {}/counts.2 (4, 6 and so on: the next sections)", folder.display());
+    println!("callgrind_annotate {}/counts.1 (2, 3 and so on: the next sections)", folder.display());
     Ok(())
 }
