@@ -1,9 +1,11 @@
 //! Results for tests, made from a seed: a grid, a search for the knee, a run with faults, a scaling study.
 //!
 //! The same always, so that what is drawn of them can be compared. Latencies are log-normal, rates wobble by a
-//! few percent from repeat to repeat. Deliberately not here: any real measurement.
+//! few percent from repeat to repeat. Each fixed result is made once per process, because that is slow without
+//! optimisation. Deliberately not here: any real measurement.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::packed::Packed;
@@ -219,6 +221,11 @@ fn result(name: &str, phases: Vec<Phase>) -> RunResult {
 
 /// Five cells of the grid, three times each.
 pub fn grid() -> RunResult {
+    static MADE: OnceLock<RunResult> = OnceLock::new();
+    MADE.get_or_init(make_grid).clone()
+}
+
+fn make_grid() -> RunResult {
     let mut phases = Vec::new();
     for repeat in 0..3 {
         for (index, (cell, clients, servers, capacity)) in [
@@ -277,6 +284,11 @@ pub fn repeats(count: usize, speed: f64, seed: u64) -> RunResult {
 
 /// One group of rates up to beyond what the servers can.
 pub fn scan() -> RunResult {
+    static MADE: OnceLock<RunResult> = OnceLock::new();
+    MADE.get_or_init(make_scan).clone()
+}
+
+fn make_scan() -> RunResult {
     let rates = [5e3, 1e4, 2e4, 3e4, 4.3e4, 5e4, 6e4, 9e4];
     let phases = rates.into_iter().enumerate().map(|(index, rate)| {
         phase(&Recipe {
@@ -299,6 +311,11 @@ pub fn scan() -> RunResult {
 
 /// One long open loop in which servers are killed and stopped, and one server is bad throughout.
 pub fn faults() -> RunResult {
+    static MADE: OnceLock<RunResult> = OnceLock::new();
+    MADE.get_or_init(make_faults).clone()
+}
+
+fn make_faults() -> RunResult {
     let phase = phase(&Recipe {
         name: "faults",
         group: "faults",
@@ -341,6 +358,11 @@ pub fn faults() -> RunResult {
 
 /// One, two, four and eight servers, three times each.
 pub fn scaling() -> RunResult {
+    static MADE: OnceLock<RunResult> = OnceLock::new();
+    MADE.get_or_init(make_scaling).clone()
+}
+
+fn make_scaling() -> RunResult {
     let mut phases = Vec::new();
     for (step, servers) in [1, 2, 4, 8].into_iter().enumerate() {
         for repeat in 0..3 {
