@@ -64,6 +64,9 @@ fn python() {
     fs::remove_dir_all(folder).expect("it is there");
 }
 
+/// `javac` ends before the JVM's optimising compiler has paid for itself.
+const QUICK_JIT: &str = "-J-XX:TieredStopAtLevel=1";
+
 #[test]
 fn java() {
     if !is_there("javac") || !is_there("java") {
@@ -72,7 +75,7 @@ fn java() {
     let folder = folder("java");
     let classes = folder.join("classes");
     let mut compiler = Command::new("javac");
-    compiler.args(["--release", "11", "-Xlint:all", "-Werror", "-d"]).arg(&classes);
+    compiler.args([QUICK_JIT, "--release", "11", "-Xlint:all", "-Werror", "-d"]).arg(&classes);
     run(compiler.args(["../../java/Violet.java", "VioletTest.java"]));
     let classes = classes.to_str().expect("text");
     run_beside_nodes(&folder, &["java", "-cp", classes, "VioletTest", "../vectors.txt"]);
@@ -87,7 +90,7 @@ fn java_builds_as_a_jar_with_a_named_package() {
     let folder = folder("jar");
     let source = include_str!("../java/Violet.java");
     fs::write(folder.join("Violet.java"), format!("package violet.client;\n{source}")).expect("writable");
-    run(Command::new("javac").arg("-d").arg(&folder).arg(folder.join("Violet.java")));
+    run(Command::new("javac").args([QUICK_JIT, "-d"]).arg(&folder).arg(folder.join("Violet.java")));
     let jar = folder.join("violet.jar");
     let mut archiver = Command::new("jar");
     archiver.args(["--create", "--main-class", "violet.client.Violet", "--file"]).arg(&jar);
