@@ -1,7 +1,7 @@
 //! Runs the workload under callgrind and reads what it wrote.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 use crate::WORK_FLAG;
