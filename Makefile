@@ -46,10 +46,16 @@ LINTED = CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/tests/compile' C
 TESTS = $(LINTED) $(CARGO) test --workspace --locked
 # Cargo starts the longest job, the server's unit tests, only when nothing else is queued. Spare slots let it start early.
 BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 14)))
+# The compiler's allocator, jemalloc, then takes fewer page faults and TLB misses.
+HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
+# The server's unit tests that run in virtual time, as filters. They go in the computing lane, and all others in the waiting lane.
+SIMULATED = sim:: cluster::membership:: cluster::placement:: log::tests::
 INSTRUCTIONS_DEBUG = $(LINTED) $(CARGO) bench --workspace --locked --profile test --bench instructions
 # Builds a test program and links it to DIR/test: $(call keep_program,WHAT CARGO CALLS IT,NAME).
 keep_program = ln -sf "$$($(TESTS) --no-run $(1) --message-format json-render-diagnostics | \
   sed -n 's/.*"name":"$(2)".*"executable":"\([^"]*\)".*/\1/p')" $(DIR)/test/$(2)
+# Runs the test programs whose lines in cargo's list match: $(call run_programs,GREP ARGUMENTS).
+run_programs = grep $(1) $(DIR)/test/programs.json | tests/run-programs - $(DIR)/test/programs --test-threads 6
 with_valgrind = if command -v valgrind >/dev/null; then $(1); else echo 'instructions: skipped, because there is no valgrind'; fi
 FLAME_CHECK = $(TARGET)/debug/violet-testclient flame check --violet $(TARGET)/debug/violet --seconds 4 $(FLAME_RUN)
 # For what has time: it runs while nobody else wants to.
@@ -68,7 +74,7 @@ run: build ## Build, start NODES nodes, run the conformance check and the S/R lo
 test: lint-scripts ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	$(call stage,format,$(CARGO) fmt --all --check)
 	@mkdir -p $(DIR)/test
-	$(call stage,lint and build,$(TESTS) --no-run --jobs $(BUILD_JOBS) --lib --bins --bench instructions --test '*' \
+	$(call stage,lint and build,$(HUGE_PAGES) $(TESTS) --no-run --jobs $(BUILD_JOBS) --lib --bins --bench instructions --test '*' \
 	  --message-format json-render-diagnostics >$(DIR)/test/programs.json)
 	@$(IDLE) $(MAKE) --no-print-directory test-computing >$(DIR)/test/computing.log 2>&1 & computing=$$!; \
 	  trap 'kill $$computing 2>/dev/null' INT TERM; \
@@ -84,7 +90,7 @@ test-computing:
 
 .PHONY: test-simulator test-reports test-instructions
 test-simulator:
-	$(call stage,simulator,$(DIR)/test/violet sim::)
+	$(call stage,simulator,$(DIR)/test/violet $(SIMULATED))
 
 test-reports:
 	$(call stage,results and reports,cd testclient/results && $(abspath $(DIR))/test/violet_results)
@@ -92,23 +98,32 @@ test-reports:
 test-instructions:
 	$(call stage,instructions,$(call with_valgrind,$(DIR)/test/instructions --bench))
 
+# The first two stages sleep most of the time, so they can overlap.
 test-waiting:
-	$(call stage,conformance and faults,$(TARGET)/debug/violet cluster --nodes 5 --port $(TEST_PORT) --dir $(DIR)/test -- \
-	  $(TARGET)/debug/violet-testclient check --suspend --destructive --kill-mode kill9 --capacity-mib 600)
+	@$(MAKE) --no-print-directory -j2 --output-sync test-conformance test-manual
 	$(call stage,mass restart,$(TARGET)/debug/violet-testclient endure mass-restart --violet $(TARGET)/debug/violet \
 	  --port $(ENDURE_PORT) --dir $(DIR)/test/endure --nodes 5 --rounds 4)
 	$(call stage,smoke,$(TARGET)/debug/violet-testclient run smoke --violet $(TARGET)/debug/violet --port $(PLAN_PORT) \
 	  --dir $(DIR)/test/plan)
 	$(call stage,hot path,$(FLAME_CHECK))
 	$(call stage,hot path with a planted fault,$(FLAME_CHECK) --planted)
-	$(call stage,programs,tests/run-programs $(DIR)/test/programs.json $(DIR)/test/programs --test-threads 6)
-	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- --skip sim::)
+	$(call stage,programs,$(call run_programs,-v '"name":"docs"'))
+	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- $(addprefix --skip ,$(SIMULATED)))
 	$(call stage,examples in the documentation,$(TESTS) --doc)
 	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
+
+.PHONY: test-conformance test-manual
+test-conformance:
+	$(call stage,conformance and faults,$(TARGET)/debug/violet cluster --nodes 5 --port $(TEST_PORT) --dir $(DIR)/test -- \
+	  $(TARGET)/debug/violet-testclient check --suspend --destructive --kill-mode kill9 --capacity-mib 600)
+
+test-manual:
+	$(call stage,manual,$(call run_programs,'"name":"docs"'))
 
 test-long: test build ## Run `make test` plus docs-check, long simulations, fault scenarios and the wide-area trial (2.5 hours); excludes upgrade and dist-check
 	$(call stage,documentation,$(MAKE) --no-print-directory docs-check)
 	$(call stage,released instructions,$(MAKE) --no-print-directory instructions)
+	$(call stage,simulator tests with all seeds,$(MAKE) --no-print-directory sim-check)
 	$(call stage,simulated seeds,$(MAKE) --no-print-directory sim-long)
 	$(call stage,fault scenarios,$(MAKE) --no-print-directory endure-all)
 	$(call stage,snapshots under load,$(MAKE) --no-print-directory snapshot-check)
@@ -116,6 +131,10 @@ test-long: test build ## Run `make test` plus docs-check, long simulations, faul
 
 docs-check: ## Check the documentation, including its slow shell examples
 	VIOLET_DOCS=slow $(TESTS) --test docs
+
+.PHONY: sim-check
+sim-check: ## Run the simulator's swarm tests with all their seeds; `make test` runs a quarter of them
+	VIOLET_SEEDS=all $(TESTS) --lib sim::tests::
 
 .PHONY: snapshot-check
 snapshot-check: ## Take SNAPSHOTS snapshots under load, and check that each restores every earlier write
