@@ -1,0 +1,139 @@
+//! The atomic register, an arbitrary failure detector, and how nodes learn values and restart: the glue of the server's
+//! `install_chains`, `on_stall` and `stored.rs`.
+//!
+//! The leader can combine a change of the members and a proposal. That equals two changes whose first no node learns.
+
+use super::growth::Batch;
+use super::{Action, ChainModel, Message, Mutation, Node, Request, State};
+use crate::common::{Shared, next_process};
+use crate::strict::chains::{Chains, Change, Epoch, Id, Process, Proposal, Update};
+use std::collections::VecDeque;
+
+impl ChainModel {
+    pub(super) fn member_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for (id, node) in state.all_nodes() {
+            actions.extend((node.known + 1..=state.register().epoch).map(|epoch| Action::Learn(id, epoch)));
+            if 0 < state.restarts_left {
+                actions.extend([true, false].map(|is_intact| Action::Restart { id, is_intact }));
+            }
+            if 0 < state.stalls_left && node.link.place().is_some() && 2 < node.link.members().len() {
+                actions.push(Action::Stall(id));
+            }
+        }
+        if 0 < state.detections_left && self.may_change(state) {
+            actions.extend(self.verdicts(state).into_iter().skip(1).map(|it| Action::Detect(Box::new(it))));
+        }
+    }
+
+    fn may_change(&self, state: &State) -> bool {
+        state.register().epoch <= self.bounds.changes
+    }
+
+    /// Every combination of deactivations and activations, beginning with the empty one. The register must not go back to a
+    /// process whose successor it has listed.
+    fn verdicts(&self, state: &State) -> Vec<Update> {
+        let (mut updates, chains) = (vec![Update::default()], state.register());
+        for (id, node) in state.all_nodes() {
+            let mut processes: Vec<Process> = vec![node.process];
+            let first = state.values[0].members[&id].process;
+            if self.has(Mutation::EarlierProcessIsActivated) && first != node.process {
+                processes.push(first);
+            }
+            processes.retain(|process| !chains.is_active(id) || !chains.lists(id, process));
+            for update in updates.clone() {
+                if chains.is_active(id) && !self.bounds.trusted.contains(&id) {
+                    updates.push(Update {
+                        deactivate: [&update.deactivate[..], &[id]].concat(),
+                        ..update.clone()
+                    });
+                }
+                for &process in &processes {
+                    let activate = [&update.activate[..], &[(id, process)]].concat();
+                    updates.push(Update { activate, ..update.clone() });
+                }
+            }
+        }
+        updates
+    }
+
+    pub(super) fn detect(&self, state: &State, update: Update) -> Option<State> {
+        Some(State { detections_left: state.detections_left - 1, ..self.decide(state, update)? })
+    }
+
+    /// The leader's own filter for outdated proposals is left out, so that the one in [`Chains`] is checked.
+    pub(super) fn on_propose(&self, state: &State, mut proposal: Proposal) -> Option<State> {
+        if self.has(Mutation::ProposalIgnoresEpoch) {
+            proposal.epoch = state.chain().epoch;
+        }
+        if let Some((id, incarnation)) = &mut proposal.newcomer
+            && self.has(Mutation::ProposalIgnoresIncarnation)
+        {
+            *incarnation = state.register().members[id].process.incarnation;
+        }
+        let next = self.decide(state, Update { proposals: vec![proposal], ..Update::default() })?;
+        (next.chain() != state.chain()).then_some(next)
+    }
+
+    fn decide(&self, state: &State, update: Update) -> Option<State> {
+        let before = self.may_change(state).then(|| state.register())?;
+        let chains = Chains::after(Some(before), &Change::Update(update))?;
+        let mut next = state.clone();
+        next.values.push(Shared::new(chains));
+        Some(next)
+    }
+
+    /// `Strict::install_chains`, with the acknowledgements and retransmissions that follow.
+    pub(super) fn learn(&self, state: &State, id: Id, epoch: Epoch) -> Option<State> {
+        let (before, mut node) = (state.node(id), state.node(id).clone());
+        let released = self.install(id, &mut node, &state.values[epoch as usize - 1]);
+        if (node.link.epoch(), node.is_listed) == (before.link.epoch(), before.is_listed) {
+            return None;
+        }
+        let mut next = state.with(id, node.clone());
+        if node.link.is_tail() && node.link.has_copies() {
+            released.into_iter().for_each(|request| next.acknowledge(&node.data, request));
+        }
+        next.send_unconfirmed(&node);
+        Some(next)
+    }
+
+    pub(super) fn install(&self, id: Id, node: &mut Node, chains: &Chains) -> VecDeque<Request> {
+        let chain = &chains.chains[0];
+        (node.known, node.is_listed) = (chains.epoch, chains.lists(id, &node.process));
+        if node.link.epoch() != chain.epoch {
+            // The batch or offer names the old epoch, so it has no further effect.
+            (node.batch, node.frozen_for) = (Batch::Idle, 0);
+        }
+        let is_listed = node.is_listed || self.has(Mutation::RestartedProcessKeepsPlace);
+        let released = node.link.install(chain, is_listed.then_some(id));
+        if self.has(Mutation::UnconfirmedWritesAreDropped) {
+            node.link.confirm(chain.epoch, node.link.applied()).for_each(drop);
+        }
+        released
+    }
+
+    /// `Strict::restore`.
+    pub(super) fn restart(&self, state: &State, id: Id, is_intact: bool) -> State {
+        let earlier = state.node(id);
+        let process = next_process(earlier.process, is_intact || self.has(Mutation::CrashCountsAsIntact));
+        let mut node = Node { process, ..Node::default() };
+        if is_intact {
+            (node.data, node.completions) = (earlier.data.clone(), earlier.completions);
+        }
+        self.install(id, &mut node, &state.values[earlier.known as usize - 1]);
+        State { restarts_left: state.restarts_left - 1, ..state.with(id, node) }
+    }
+}
+
+impl State {
+    /// `Strict::on_stall`.
+    pub(super) fn stall(&self, id: Id) -> Self {
+        let link = &self.node(id).link;
+        let members = link.members().iter().copied().filter(|member| *member != id).collect();
+        let proposal =
+            Proposal { partition: 0, epoch: link.epoch(), members, newcomer: None, is_complete: false };
+        let mut next = Self { stalls_left: self.stalls_left - 1, ..self.clone() };
+        next.network.send(Message::Propose(proposal));
+        next
+    }
+}

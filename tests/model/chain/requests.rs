@@ -1,0 +1,184 @@
+//! The glue of the server's `writes.rs` and `reads.rs`, and the check of every reply.
+//!
+//! A node that is not the head only routes a write, and one outside the chain only routes a read, so requests begin where
+//! they first have an effect. A write that arrives early stays in the network instead of a buffer.
+
+use super::{Action, ChainModel, History, Message, Mutation, Node, Request, State};
+use crate::strict::chains::{Epoch, Id};
+use crate::strict::link::{Arrival, Phase, Sequence};
+
+/// A read on its way. One is enough: reads change no node, so they affect each other only by what they have shown.
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
+pub struct Read {
+    pub to: Id,
+    epoch: Epoch,
+    vouched: u8,
+    /// How many writes had been shown when it began.
+    pub shown: usize,
+}
+
+impl Read {
+    pub fn begin(state: &State, to: Id) -> Self {
+        Self { to, epoch: 0, vouched: 0, shown: state.shown.len() }
+    }
+}
+
+/// What a node does with a read.
+#[derive(Debug, PartialEq)]
+pub enum Routed {
+    /// It holds or refuses it.
+    Hold,
+    Forward(Read),
+    Answer,
+}
+
+impl ChainModel {
+    pub(super) fn request_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for (id, node) in state.all_nodes() {
+            if node.link.is_head() {
+                let last = self.bounds.writes.min(state.requests + 1);
+                actions.extend((1..=last).map(|request| Action::Order(id, request)));
+            }
+            if self.bounds.has_reads && state.read.is_none() && node.link.place().is_some() {
+                actions.push(Action::BeginRead(id));
+            }
+        }
+        actions.extend(state.read.map(|_| Action::ForwardRead));
+    }
+
+    /// `Strict::order`.
+    pub(super) fn order(&self, state: &State, id: Id, request: Request) -> Option<State> {
+        let node = state.node(id);
+        let is_unchecked =
+            self.has(Mutation::FrozenHeadOrders) && matches!(node.link.phase(), Phase::Frozen(_));
+        if !node.link.may_order() && !is_unchecked {
+            return None;
+        }
+        // The limit on the length only keeps a mutation finite.
+        let repeats = self.has(Mutation::RetryIsExecuted) && node.data.len() < 2;
+        if node.completions >> request & 1 == 0 || repeats {
+            return Some(State { requests: state.requests.max(request), ..state.apply(id, request) });
+        }
+        if node.link.unconfirmed().contains(&request) && !self.has(Mutation::RetryIsAnsweredBeforeCommit) {
+            return None;
+        }
+        let mut next = state.clone();
+        next.acknowledge(&node.data, request);
+        Some(next)
+    }
+
+    /// `Strict::on_write`.
+    pub(super) fn on_write(
+        &self,
+        state: &State,
+        id: Id,
+        (epoch, sequence): (Epoch, Sequence),
+        request: Request,
+    ) -> Option<State> {
+        let node = state.node(id);
+        let epoch = if self.has(Mutation::WriteIgnoresEpoch) { node.link.epoch() } else { epoch };
+        match node.link.arrival(epoch, sequence) {
+            Arrival::Foreign => None,
+            Arrival::Duplicate => {
+                let mut next = state.clone();
+                next.send_confirmations(node);
+                Some(next)
+            }
+            Arrival::Early if !self.has(Mutation::WriteAppliesOutOfOrder) => None,
+            Arrival::Next | Arrival::Early => Some(state.apply(id, request)),
+        }
+    }
+
+    pub(super) fn read(&self, state: &State, read: Read) -> Option<State> {
+        let node = state.node(read.to);
+        match self.route(node, read) {
+            Routed::Hold => None,
+            Routed::Forward(read) => Some(State { read: Some(read), ..state.clone() }),
+            Routed::Answer => {
+                let mut next = State { read: None, ..state.clone() };
+                next.has_anomaly |= node.data.len() < read.shown;
+                next.show(&node.data);
+                Some(next)
+            }
+        }
+    }
+
+    /// `Strict::read`.
+    pub(super) fn route(&self, Node { link, .. }: &Node, read: Read) -> Routed {
+        if link.epoch() < read.epoch || link.members().is_empty() {
+            return Routed::Hold;
+        }
+        let is_same = read.epoch == link.epoch() || self.has(Mutation::ReadKeepsVouchesOfEarlierEpoch);
+        let mut vouched = if is_same { read.vouched } else { 0 };
+        if let Some(place) = link.place() {
+            if !link.vouches_for(link.epoch()) && !self.has(Mutation::SealedHeadVouches) {
+                return Routed::Hold;
+            }
+            vouched |= if self.has(Mutation::ReadSkipsMembers) { u8::MAX } else { 1 << place };
+        }
+        let unvisited = (0..).zip(link.members()).find(|(place, _)| vouched >> place & 1 == 0);
+        let may_answer = link.is_drained() || self.has(Mutation::UndrainedMemberAnswers);
+        let tail = link.members().last().filter(|_| !may_answer || link.place().is_none());
+        match unvisited.map(|(_, next)| next).or(tail) {
+            Some(&to) if to == read.to => Routed::Hold,
+            Some(&to) => Routed::Forward(Read { to, epoch: link.epoch(), vouched, ..read }),
+            None => Routed::Answer,
+        }
+    }
+}
+
+impl State {
+    /// `Strict::apply` and `pass_on`.
+    fn apply(&self, id: Id, request: Request) -> Self {
+        let mut node = self.node(id).clone();
+        node.data.push(request);
+        node.completions |= 1 << request;
+        node.link.push(|| request);
+        let mut next = self.with(id, node.clone());
+        if node.link.successor().is_some() {
+            next.send_unconfirmed(&node);
+        } else {
+            next.show(&node.data);
+            next.send_confirmations(&node);
+        }
+        next
+    }
+
+    /// `Strict::on_confirm`.
+    pub(super) fn on_confirm(&self, id: Id, epoch: Epoch, sequence: Sequence) -> Option<Self> {
+        let mut node = self.node(id).clone();
+        let count = node.link.confirm(epoch, sequence).count();
+        (0 < count).then(|| self.with(id, node))
+    }
+
+    /// `Strict::resend`.
+    pub(super) fn send_unconfirmed(&mut self, Node { link, .. }: &Node) {
+        let Some(to) = link.successor() else { return };
+        for (sequence, &request) in (link.confirmed() + 1..).zip(link.unconfirmed()) {
+            self.network.send(Message::Write { to, epoch: link.epoch(), sequence, request });
+        }
+    }
+
+    fn send_confirmations(&mut self, Node { link, .. }: &Node) {
+        for &to in link.upstream() {
+            self.network.send(Message::Confirm { to, epoch: link.epoch(), sequence: link.confirmed() });
+        }
+    }
+
+    /// Checks the reply of a node with this data to a write.
+    pub(super) fn acknowledge(&mut self, data: &History, request: Request) {
+        match data.iter().rposition(|applied| *applied == request) {
+            Some(index) => self.show(&data[..=index]),
+            None => self.has_anomaly = true,
+        }
+    }
+
+    /// Checks a reply. It arrives at once, which constrains later reads the most.
+    fn show(&mut self, history: &[Request]) {
+        if history.starts_with(&self.shown) {
+            self.shown = History::from_slice(history);
+        } else {
+            self.has_anomaly |= !self.shown.starts_with(history);
+        }
+    }
+}

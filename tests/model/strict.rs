@@ -1,0 +1,17 @@
+//! The server's own state machines. They are included by path, so that they can be optimised without the rest of it.
+
+#![allow(dead_code, reason = "the models do not need all that the drivers do")]
+
+#[path = "../../src/requests/strict/chains.rs"]
+pub mod chains;
+#[path = "../../src/requests/strict/link.rs"]
+pub mod link;
+#[path = "../../src/requests/strict/paxos.rs"]
+pub mod paxos;
+
+/// What `chains.rs` needs of the server's module of this name.
+mod message {
+    pub fn to_bytes(value: &impl serde::Serialize) -> Vec<u8> {
+        postcard::to_extend(value, Vec::new()).expect("a vector takes any length")
+    }
+}
