@@ -124,6 +124,7 @@ test-long: test build ## Run `make test` plus docs-check, long simulations, faul
 	$(call stage,documentation,$(MAKE) --no-print-directory docs-check)
 	$(call stage,released instructions,$(MAKE) --no-print-directory instructions)
 	$(call stage,simulator tests with all seeds,$(MAKE) --no-print-directory sim-check)
+	$(call stage,model check,$(MAKE) --no-print-directory model-check)
 	$(call stage,simulated seeds,$(MAKE) --no-print-directory sim-long)
 	$(call stage,fault scenarios,$(MAKE) --no-print-directory endure-all)
 	$(call stage,snapshots under load,$(MAKE) --no-print-directory snapshot-check)
@@ -222,6 +223,11 @@ swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everythin
 sim-long: build ## Run the swarm plus MOOD_SEEDS seeds per fault profile (1.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile
+
+.PHONY: model-check
+model-check: ## Model-check strict mode's reconfiguration (2 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample
+	$(CARGO) fmt --manifest-path tests/model/Cargo.toml --check
+	$(CARGO) run --locked --manifest-path tests/model/Cargo.toml --target-dir $(TARGET)/model -- $(MODEL)
 
 FUZZ_TARGET  ?= wire batch peer bulk log state dump http
 FUZZ_SECONDS ?= 60
