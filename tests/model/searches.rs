@@ -182,6 +182,22 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
         goals: &[REJOINED],
         mutations: &[WriteIgnoresEpoch, CompletionsAreNotReset],
     },
+    // A member that takes over after a restart numbers its writes from 1 again.
+    Search {
+        name: "chain/take-over",
+        bounds: chain::Bounds {
+            nodes: 2,
+            replicas: 2,
+            targets: &[&[1, 2], &[2, 1]],
+            changes: 3,
+            detections: 2,
+            freezes: 1,
+            restarts: 1,
+            ..QUIET
+        },
+        goals: &[TAKEN_OVER, REJOINED],
+        mutations: &[ConfirmationIgnoresEpoch],
+    },
     Search {
         name: "chain/move",
         bounds: chain::Bounds {

@@ -56,6 +56,7 @@ pub enum Mutation {
     UndrainedMemberAnswers,
     WriteIgnoresEpoch,
     WriteAppliesOutOfOrder,
+    ConfirmationIgnoresEpoch,
     UnconfirmedWritesAreDropped,
     RetryIsExecuted,
     RetryIsAnsweredBeforeCommit,
@@ -214,7 +215,7 @@ impl Model for ChainModel {
                 self.on_write(state, to, (epoch, sequence), request)
             }
             Action::Deliver(Message::Confirm { to, epoch, sequence }, _) => {
-                state.on_confirm(to, epoch, sequence)
+                self.on_confirm(state, to, epoch, sequence)
             }
             Action::Deliver(Message::Offer { to, newcomer, epoch, freeze }, target) => {
                 self.on_offer(state, to, newcomer, (epoch, freeze), target)

@@ -89,6 +89,20 @@ impl ChainModel {
         }
     }
 
+    /// `Strict::on_confirm`.
+    pub(super) fn on_confirm(
+        &self,
+        state: &State,
+        id: Id,
+        epoch: Epoch,
+        sequence: Sequence,
+    ) -> Option<State> {
+        let mut node = state.node(id).clone();
+        let epoch = if self.has(Mutation::ConfirmationIgnoresEpoch) { node.link.epoch() } else { epoch };
+        let count = node.link.confirm(epoch, sequence).count();
+        (0 < count).then(|| state.with(id, node))
+    }
+
     pub(super) fn read(&self, state: &State, read: Read) -> Option<State> {
         let node = state.node(read.to);
         match self.route(node, read) {
@@ -142,13 +156,6 @@ impl State {
             next.send_confirmations(&node);
         }
         next
-    }
-
-    /// `Strict::on_confirm`.
-    pub(super) fn on_confirm(&self, id: Id, epoch: Epoch, sequence: Sequence) -> Option<Self> {
-        let mut node = self.node(id).clone();
-        let count = node.link.confirm(epoch, sequence).count();
-        (0 < count).then(|| self.with(id, node))
     }
 
     /// `Strict::resend`.
