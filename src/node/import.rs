@@ -7,6 +7,7 @@ use crate::replica::import::apply;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::members::import::{self, AHEAD_NANOS_MAX, NodeStatus, Outcome, STATUS};
+use violet_client::members::strict::{self, Receipt};
 
 impl Node {
     /// Whether this is a load by an older client that would be refused because the disk is behind. Such a client never
@@ -32,11 +33,26 @@ impl Node {
             let (wiped_at, is_empty) = (self.replica.wiped_at(), self.replica.partitions_held().is_empty());
             let log_durable = self.replica.log().map_or(0, Log::durable_offset);
             NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
+            response.extend(self.roles.strict.as_ref().map(|_| strict::STATUS_MARK));
             return true;
         }
         let time_max = time.saturating_add(AHEAD_NANOS_MAX);
-        self.import(time_max, request, read, response)
-            || self.import_legacy(now, time_max, request, read, response)
+        let Some(strict) = &self.roles.strict else {
+            return self.import(time_max, request, read, response)
+                || self.import_legacy(now, time_max, request, read, response);
+        };
+        let view = self.view.load();
+        let decoded = strict::decode_import(request, |keeps_values, record| {
+            let receipt = if record.partition != view.partition_of(record.key.as_bytes()) {
+                Receipt { outcome: Outcome::Invalid, position: None }
+            } else if time_max < record.version.time {
+                Receipt { outcome: Outcome::Future, position: None }
+            } else {
+                strict.import(now, read, record, keeps_values)
+            };
+            receipt.encode(response);
+        });
+        decoded.is_some() || refuse_direct_import(request, response)
     }
 
     fn import(&self, time_max: u64, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
@@ -105,4 +121,14 @@ impl Node {
         self.roles.shared.clock.observe(record.version.time);
         apply(&self.replica, read, record)
     }
+}
+
+/// Answers the requests that write straight into a replica, which would bypass its chain. Their clients fail at once.
+fn refuse_direct_import(request: &[u8], response: &mut Vec<u8>) -> bool {
+    if import::decode_request(request, |_, _| response.push(Outcome::NotReplica as u8)).is_some() {
+        let is_rebalancing = false;
+        response.push(u8::from(is_rebalancing));
+        return true;
+    }
+    transfer::stored(request, |_| response.push(Kept::Refused.code())).is_some()
 }

@@ -8,13 +8,21 @@ use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::members::questions::ANSWER_BYTES;
 use violet_client::members::snapshot::{ACCEPTED, Action, Locator, PinStatus, Refusal, Request};
+use violet_client::members::strict::Link;
 
 /// A request reads no further batch after this many bytes, because other bulk requests wait meanwhile.
 const SNAPSHOT_READ_BYTES_MAX: usize = crate::log::SEGMENT_BYTES / 4;
 
 impl Node {
-    /// Appends the response to a snapshot request. Returns `false` for any other or an invalid request.
+    /// Appends the response to a snapshot request, or in strict mode to a request for links. Returns `false` for any other
+    /// or an invalid request.
     pub fn answer_snapshot(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
+        if let (Some(strict), Some(partitions)) = (&self.roles.strict, Link::requested(request)) {
+            for partition in partitions {
+                strict.link(partition).inspect(|link| link.encode(partition, response));
+            }
+            return true;
+        }
         let Some(request) = Request::decode(request) else { return false };
         let start = response.len();
         response.push(ACCEPTED);
@@ -65,12 +73,21 @@ impl Node {
     fn pin_status(&self, pinned: Option<&PinnedLog>) -> PinStatus {
         let view = self.view.load();
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        let complete = (0..view.partitions()).map(|partition| self.is_complete(partition)).collect();
-        let swept_until = self.swept_until.load(Ordering::Relaxed).max(self.purged_until());
+        let (partitions, swept_until) = (0..view.partitions(), self.swept_until.load(Ordering::Relaxed));
+        let (complete, purged_until) = match &self.roles.strict {
+            // Copies without tombstones cannot be merged, so a client that does not check the chains must use only one.
+            Some(strict) => {
+                (partitions.map(|it| strict.is_likely_tail(it)).collect(), PinStatus::NO_TOMBSTONES)
+            }
+            None => (
+                partitions.map(|it| self.is_complete(it)).collect(),
+                swept_until.max(self.purged_until()).max(self.replica.wiped_at()),
+            ),
+        };
         PinStatus {
             layout: view.layout(),
             time: self.clock().latest(now).as_nanos(),
-            purged_until: swept_until.max(self.replica.wiped_at()),
+            purged_until,
             pinned: pinned.map(PinnedLog::range),
             complete,
         }

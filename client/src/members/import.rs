@@ -2,7 +2,7 @@
 //!
 //! The loader reads every node's [`NodeStatus`], chooses each record's version, and sends the same record to all its
 //! replicas. Nodes up to release `5895255` close the connection on these requests; use [`super::questions::store`]
-//! with them.
+//! with them. Nodes with `consistency=strict` refuse the records; use [`super::strict`] with them.
 
 use super::Version;
 use super::fields::{Reader, push_u64};
@@ -100,6 +100,10 @@ impl Outcome {
         Self::Busy,
         Self::WrongLayout,
     ];
+
+    pub(super) fn of_code(code: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(code)).copied()
+    }
 }
 
 /// Starts an import request for the placement with this version. Add records with [`super::questions::push_record`].
@@ -120,7 +124,7 @@ pub fn decode_request(request: &[u8], mut visit: impl FnMut(u64, &Copied<'_>)) -
 #[must_use]
 pub fn decode_response(response: &[u8]) -> Option<(Vec<Outcome>, bool)> {
     let (is_rebalancing, codes) = response.split_last()?;
-    let outcomes = codes.iter().map(|code| Outcome::ALL.get(usize::from(*code)).copied());
+    let outcomes = codes.iter().copied().map(Outcome::of_code);
     Some((outcomes.collect::<Option<_>>()?, *is_rebalancing != 0))
 }
 

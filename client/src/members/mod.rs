@@ -17,6 +17,7 @@ pub mod recovery;
 pub mod room;
 pub mod sibling_set;
 pub mod snapshot;
+pub mod strict;
 pub mod whole;
 
 use std::fmt;

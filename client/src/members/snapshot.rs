@@ -164,6 +164,9 @@ pub struct PinStatus {
 }
 
 impl PinStatus {
+    /// The `purged_until` of a node with `consistency=strict`. Its [chain](super::strict) decides which copy counts.
+    pub const NO_TOMBSTONES: u64 = u64::MAX;
+
     /// Appends the status to a response.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let Range { start, end } = self.pinned.clone().unwrap_or_default();

@@ -16,6 +16,7 @@ pub mod chains;
 pub mod completions;
 pub mod detector;
 mod head;
+mod import;
 pub mod leader;
 pub mod link;
 pub mod message;

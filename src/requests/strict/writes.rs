@@ -135,7 +135,7 @@ impl Strict {
     }
 
     #[cold]
-    fn grows(&self, partition: u16, key: &Key, value: Value<'_>) -> bool {
+    pub(super) fn grows(&self, partition: u16, key: &Key, value: Value<'_>) -> bool {
         let mut bytes = Vec::new();
         match self.shared.replica.read(partition, key, &mut bytes) {
             Ok(meta) => meta.is_none() || bytes.len() < value.bytes.len(),

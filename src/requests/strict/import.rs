@@ -1,0 +1,148 @@
+//! Bulk data tools: tells a client this node's part in the chains, and enters imported records at the head.
+//!
+//! The bulk thread has no outbox, so the retransmission timer sends these writes. The head keeps nothing for the client,
+//! which polls until its writes are confirmed. See "Strict mode" in docs/backup.md.
+//!
+//! Invariant: an outcome that depends on the data travels the chain even if it changes nothing, because a replaced head
+//! must not decide it.
+
+use super::Strict;
+use super::message::{Effect, Write};
+use super::slots::Slot;
+use super::writes::WINDOW_MAX;
+use crate::ids::{RequestKey, Version};
+use crate::log::ReadSlot;
+use crate::peer::transfer::Copied;
+use crate::time::Instant;
+use std::sync::atomic::Ordering;
+use violet_client::Status;
+use violet_client::members::import::Outcome;
+use violet_client::members::strict::{Link, Receipt};
+use violet_client::wire::VALUE_BYTES_MAX;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Imports leave the rest of a partition's window to clients.
+const IMPORT_WINDOW_MAX: usize = WINDOW_MAX / 2;
+/// The bits of an imported version's writer that are replaced by a hash of the value.
+const HASH_BITS: u64 = u32::MAX as u64;
+
+impl Strict {
+    /// This node's part in a chain, if it would vouch for the epoch to a read.
+    #[must_use]
+    pub fn link(&self, partition: u16) -> Option<Link> {
+        let link = &self.slots.get(partition)?.link;
+        let place = link.place().filter(|_| link.vouches_for(link.epoch()))? as u8;
+        let length = link.members().len() as u8;
+        Some(Link { epoch: link.epoch(), place, length, confirmed: link.confirmed() })
+    }
+
+    /// Whether this node is the tail of a chain and would hear of its end. Only all members together can prove that.
+    #[must_use]
+    pub fn is_likely_tail(&self, partition: u16) -> bool {
+        self.has_quorum.load(Ordering::Relaxed)
+            && self.slots.get(partition).is_some_and(|slot| slot.link.is_tail())
+    }
+
+    /// Orders an imported record if this node is the head of its chain. The caller has checked its partition and time.
+    pub fn import(
+        &self,
+        now: Instant,
+        read: ReadSlot<'_>,
+        record: &Copied<'_>,
+        keeps_values: bool,
+    ) -> Receipt {
+        let Copied { partition, key, value, is_set, .. } = *record;
+        let refused = |outcome| Receipt { outcome, position: None };
+        if is_set || value.is_some_and(|value| VALUE_BYTES_MAX < value.bytes.len()) {
+            return refused(Outcome::Invalid);
+        }
+        if self.shared.replica.has_wiped(record.version) {
+            return refused(Outcome::Wiped);
+        }
+        // This may read the disk, so it precedes the lock.
+        let equal = self.version_if_equal(read, record);
+        let slot = &mut *self.slots.lock(partition);
+        if let Some(outcome) = self.import_obstacle(slot) {
+            return refused(outcome);
+        }
+        let effect = Effect { key, version: version_of(record), value };
+        let outcome = self
+            .reason_to_keep(partition, &effect, equal, keeps_values)
+            .unwrap_or_else(|| self.store_import(partition, slot, &effect));
+        let effect = (outcome == Outcome::Stored).then_some(effect);
+        let (write, mut bytes) = (Write { request: None, status: Status::Success, effect }, Vec::new());
+        write.encode(&mut bytes);
+        let sequence = self.append(now, partition, slot, &write, &bytes);
+        // The write was never sent, so it is overdue.
+        slot.sent_at = Instant::ZERO;
+        self.wake_at(now);
+        Receipt { outcome, position: Some((slot.link.epoch(), sequence)) }
+    }
+
+    /// The version of the key's record, if that has the same time and value as this one.
+    fn version_if_equal(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Option<Version> {
+        let (replica, mut bytes) = (&self.shared.replica, Vec::new());
+        replica
+            .meta(record.partition, &record.key)
+            .filter(|held| held.version.time == record.version.time)?;
+        let held = replica.read_through(record.partition, &record.key, read, &mut bytes).ok()??;
+        (held.version.time == record.version.time && held.value == record.value).then_some(held.version)
+    }
+
+    /// Why the client must send a record again later, or elsewhere.
+    fn import_obstacle(&self, slot: &Slot) -> Option<Outcome> {
+        let (link, replica) = (&slot.link, &self.shared.replica);
+        if !link.may_order() || self.is_closed.load(Ordering::Relaxed) {
+            return Some(Outcome::NotReplica);
+        }
+        let [_, is_overloaded] = self.space.limits_of(link.members());
+        let is_busy = is_overloaded
+            || (replica.is_behind() && !replica.is_read_only())
+            || IMPORT_WINDOW_MAX <= link.unconfirmed().len()
+            || !(link.is_drained() || self.space.may_buffer());
+        is_busy.then_some(Outcome::Busy)
+    }
+
+    /// The outcome if the key stays as it is. `equal` is a version that is known to have the imported value.
+    fn reason_to_keep(
+        &self,
+        partition: u16,
+        effect: &Effect<'_>,
+        equal: Option<Version>,
+        keeps_values: bool,
+    ) -> Option<Outcome> {
+        let Some(held) = self.shared.replica.meta(partition, &effect.key).map(|meta| meta.version) else {
+            return effect.value.is_none().then_some(Outcome::Unchanged);
+        };
+        let is_foreign = (held.writer ^ effect.version.writer) & !HASH_BITS != 0;
+        if held == effect.version || Some(held) == equal {
+            Some(Outcome::Unchanged)
+        } else if effect.version.time < held.time || (keeps_values && is_foreign) {
+            Some(Outcome::Newer)
+        } else {
+            (effect.version.time == held.time).then_some(Outcome::Tie)
+        }
+    }
+
+    fn store_import(&self, partition: u16, slot: &Slot, effect: &Effect<'_>) -> Outcome {
+        let [is_full, _] = self.space.limits_of(slot.link.members());
+        if self.shared.replica.is_read_only()
+            || (is_full && effect.value.is_some_and(|value| self.grows(partition, &effect.key, value)))
+        {
+            return Outcome::NoSpace;
+        }
+        self.shared.clock.observe(effect.version.time);
+        if self.store(partition, effect, RequestKey(0), false) {
+            return Outcome::Stored;
+        }
+        self.note_full();
+        Outcome::NoSpace
+    }
+}
+
+/// The version under which a record is stored. Copies are compared by versions, so a version must name one value. A file can
+/// give any value the version of a deleted one, which a former member may still hold.
+fn version_of(record: &Copied<'_>) -> Version {
+    let hash = record.value.map_or(0, |value| xxh3_64_with_seed(value.bytes, value.version as u64));
+    Version { writer: record.version.writer & !HASH_BITS | hash & HASH_BITS, ..record.version }
+}
