@@ -4,6 +4,8 @@
 //! every write acknowledged before the first pin, or a later write of the same key. Incomplete copies count too, because
 //! one of them may be the only log that a recent write has reached. Their older records are ignored: the tombstones that
 //! superseded those may have been collected.
+//!
+//! With `consistency=strict` a partition is read only from the tail of a chain that was the same before and after the pins.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,6 +16,7 @@ use super::{
     ACCEPTED, Action, Change, FETCH_LOCATORS_MAX, Index, Locator, Newest, PinStatus, Refusal, Request,
 };
 use crate::members::questions::{self, Copied};
+use crate::members::strict::Chains;
 use crate::wire::Key;
 
 /// Sends a bulk request to a member and returns the response.
@@ -72,6 +75,8 @@ pub struct Snapshot {
     time: u64,
     /// The latest [`PinStatus::purged_until`] of any member.
     purged_until: u64,
+    /// In a strict cluster, the chains before the first pin.
+    chains: Option<Chains>,
 }
 
 #[derive(Debug)]
@@ -93,7 +98,14 @@ impl Snapshot {
             pinned: None,
             complete: vec![true; partitions],
         };
-        Self { pin, layout, members: members.iter().map(member).collect(), time: 0, purged_until: 0 }
+        Self {
+            pin,
+            layout,
+            members: members.iter().map(member).collect(),
+            time: 0,
+            purged_until: 0,
+            chains: None,
+        }
     }
 
     /// The members whose logs are read.
@@ -125,12 +137,43 @@ impl Snapshot {
             self.time = self.time.max(status.time);
             self.purged_until = self.purged_until.max(status.purged_until);
         }
+        if self.purged_until == PinStatus::NO_TOMBSTONES && self.chains.is_none() {
+            self.start_over_with_chains(ask);
+            return self.pin(ask);
+        }
         if let Some(member) = self.members.iter().find(|member| member.pinned.is_none()) {
             return Ok(Some(member.address));
+        }
+        if let Some(before) = &self.chains {
+            let after = self.find_chains(ask);
+            let tail = |partition| {
+                after.check_unchanged(before, partition).and(after.of(partition)).map(|it| it.tail)
+            };
+            let tails: Vec<_> = self.partitions().map(tail).collect::<Result<_, _>>().map_err(Error::Io)?;
+            for member in &mut self.members {
+                member.complete = tails.iter().map(|tail| *tail == member.address).collect();
+            }
         }
         let partitions = self.members.first().map_or(1, |member| member.complete.len());
         let is_missing = |partition: &usize| !self.members.iter().any(|member| member.complete[*partition]);
         (0..partitions).find(is_missing).map_or(Ok(None), |partition| Err(Error::NoCompleteCopy(partition)))
+    }
+
+    /// Only the response to a pin shows that the cluster is strict, and the chains must be found before the pins that count.
+    fn start_over_with_chains(&mut self, ask: Ask<'_>) {
+        self.release(ask);
+        self.members.iter_mut().for_each(|member| (member.has_accepted, member.pinned) = (false, None));
+        // The release may have been lost.
+        self.pin = self.pin.wrapping_add(1);
+        self.chains = Some(self.find_chains(ask));
+    }
+
+    fn find_chains(&self, ask: Ask<'_>) -> Chains {
+        Chains::find(ask, &Vec::from_iter(self.members()), &Vec::from_iter(self.partitions()))
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = u16> + use<> {
+        (0..=u16::MAX).take(self.members.first().map_or(0, |member| member.complete.len()))
     }
 
     /// Keeps the pins from expiring while other members are read. A lost pin fails [`Self::copy`] if it matters.
@@ -252,6 +295,7 @@ mod tests {
     use super::*;
     use crate::members::Version;
     use crate::members::questions::Answer;
+    use crate::members::strict::Link;
     use crate::wire::Value;
 
     /// A member of a one-partition cluster: whether its copy is complete before and after the pin, and the time and
@@ -313,6 +357,40 @@ mod tests {
         assert_eq!(check(&[(complete, Some((1, true))), (complete, Some((2, false)))]), Ok(None));
         assert_eq!(check(&[(complete, None), (incomplete, Some((11, true)))]), Ok(Some(11)));
         assert_eq!(check(&[(complete, None), (incomplete, Some((10, true)))]), Ok(None));
+    }
+
+    /// Pins a strict cluster of one partition, whose members all claim to be its tail. Each has an epoch, place and chain
+    /// length before and after its log is pinned. Returns the members whose copy counts.
+    fn check_strict(members: &[[(u64, u8, u8); 2]]) -> Result<Vec<u16>, String> {
+        let mut is_pinned = vec![false; members.len()];
+        let mut ask = |member: SocketAddr, request: &[u8]| {
+            let (number, mut out) = (usize::from(member.port()), Vec::new());
+            if let Some(Request { action, .. }) = Request::decode(request) {
+                is_pinned[number] = action != Action::Release;
+                let (purged_until, pinned) = (PinStatus::NO_TOMBSTONES, Some(0..1));
+                out.push(ACCEPTED);
+                PinStatus { layout: 1, time: 99, purged_until, pinned, complete: vec![true] }
+                    .encode(&mut out);
+            } else {
+                let (epoch, place, length) = members[number][usize::from(is_pinned[number])];
+                Link { epoch, place, length, confirmed: 0 }.encode(0, &mut out);
+            }
+            Ok(out)
+        };
+        let addresses = Vec::from_iter((0..members.len() as u16).map(|port| ([127, 0, 0, 1], port).into()));
+        let mut snapshot = Snapshot::new(7, 1, 1, &addresses);
+        assert_eq!(snapshot.pin(&mut ask).map_err(|error| error.to_string())?, None);
+        Ok(snapshot.members.iter().filter(|it| it.complete[0]).map(|it| it.address.port()).collect())
+    }
+
+    #[test]
+    fn a_strict_partition_is_read_from_the_tail_of_its_current_chain() {
+        assert_eq!(check_strict(&[[(2, 0, 2); 2], [(2, 1, 2); 2], [(1, 2, 3); 2]]), Ok(vec![1]));
+        assert_eq!(
+            check_strict(&[[(1, 0, 2), (3, 0, 2)], [(1, 1, 2), (3, 1, 2)]]),
+            Err("the chain of partition 0 has changed".into())
+        );
+        assert!(check_strict(&[[(1, 2, 3); 2]]).unwrap_err().contains("is unavailable"));
     }
 
     #[test]
