@@ -1,5 +1,6 @@
 //! `violet-client dump` ([`export`]), `load`, `snapshot`, `verify` and `restore`: their arguments and the cluster key.
 
+mod chained;
 mod cluster;
 mod connection;
 mod copies;

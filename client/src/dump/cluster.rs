@@ -12,6 +12,7 @@ use super::progress::say;
 use super::{Options, not_reached};
 use crate::report::Failure;
 use violet_client::members::import::NodeStatus;
+use violet_client::members::strict::Chains;
 use violet_client::{Client, Error, Placement};
 
 /// The placement is refetched at this age, so that nodes that fail, return or join are noticed.
@@ -28,6 +29,8 @@ const SKIP_MAX: Duration = Duration::from_secs(15);
 
 /// A running cluster. Lock order: `placement`, then `client`.
 pub struct Cluster<'a> {
+    /// It runs with `consistency=strict`, so its [chains](Self::chains) hold the data, and not the placement's replicas.
+    pub is_strict: bool,
     placement: Mutex<(Arc<Placement>, Instant)>,
     client: Mutex<&'a mut Client>,
     pools: Mutex<BTreeMap<SocketAddr, Pool>>,
@@ -57,6 +60,7 @@ impl<'a> Cluster<'a> {
         let mut servers = client.servers().to_vec();
         let placement = Arc::new(fetch_placement(client, &mut servers)?);
         let cluster = Self {
+            is_strict: false,
             placement: Mutex::new((Arc::clone(&placement), Instant::now())),
             client: Mutex::new(client),
             pools: Mutex::default(),
@@ -67,8 +71,8 @@ impl<'a> Cluster<'a> {
         };
         let mut failure = io::Error::other("no node is up");
         for node in live_nodes(&placement) {
-            match cluster.with(node, |_| Ok(())) {
-                Ok(()) => return Ok(cluster),
+            match cluster.with(node, |connection| Ok(connection.is_strict)) {
+                Ok(is_strict) => return Ok(Self { is_strict, ..cluster }),
                 Err(error) => failure = error,
             }
         }
@@ -142,6 +146,12 @@ impl<'a> Cluster<'a> {
             let threads: Vec<_> = live_nodes(placement).map(|node| scope.spawn(move || read(node))).collect();
             threads.into_iter().map(|thread| thread.join().expect("no thread panics")).collect()
         })
+    }
+
+    /// The current chains of these partitions in a strict cluster.
+    pub fn chains(&self, placement: &Placement, partitions: &[u16]) -> Chains {
+        let mut ask = |node, request: &[u8]| self.with(node, |connection| connection.links(request));
+        Chains::find(&mut ask, &Vec::from_iter(live_nodes(placement)), partitions)
     }
 
     /// Repeats `attempt` with the current placement until it succeeds, or has failed for `--wait-seconds` without setting

@@ -9,6 +9,7 @@ use violet_client::members::line::Line;
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 use violet_client::members::questions::{self, Copied, DIGEST_LEAVES, Kept, Listed, Request, TIME};
 use violet_client::members::room::{Demand, Room};
+use violet_client::members::strict::{self, Receipt};
 
 /// Keys per request for records.
 const FETCH_KEYS_MAX: usize = 512;
@@ -30,6 +31,7 @@ pub enum Trust {
 pub struct Connection {
     line: Line,
     pub is_legacy: bool,
+    pub is_strict: bool,
 }
 
 impl Connection {
@@ -39,9 +41,9 @@ impl Connection {
         let open = || Line::open(node, cluster_key).and_then(|mut line| line.ask(&TIME).map(|_| line));
         let mut line = open()?;
         match line.ask(&STATUS) {
-            Ok(_) => Ok(Self { line, is_legacy: false }),
+            Ok(status) => Ok(Self { line, is_legacy: false, is_strict: strict::is_strict(&status) }),
             Err(error) if error.kind() == ErrorKind::ConnectionReset => {
-                Ok(Self { line: open()?, is_legacy: true })
+                Ok(Self { line: open()?, is_legacy: true, is_strict: false })
             }
             Err(error) => Err(error),
         }
@@ -171,6 +173,28 @@ impl Connection {
             return Ok((self.verify_legacy(&records[..sent], &response)?, false));
         }
         valid(import::decode_response(&response).filter(|(outcomes, _)| outcomes.len() == sent))
+    }
+
+    /// Sends as many of the records as fit into one request to the head of their chains, and returns their receipts.
+    pub fn import_at_head<'a>(
+        &mut self,
+        keeps_values: bool,
+        records: impl Iterator<Item = &'a Copied<'a>>,
+    ) -> io::Result<Vec<Receipt>> {
+        let (mut request, mut sent, mut records) = (Vec::new(), 0, records.take(strict::ITEMS_MAX));
+        strict::begin_import(keeps_values, &mut request);
+        while request.len() < IMPORT_BYTES
+            && let Some(record) = records.next()
+        {
+            questions::push_record(&mut request, record);
+            sent += 1;
+        }
+        valid(Receipt::decode_all(&self.line.ask(&request)?).filter(|receipts| receipts.len() == sent))
+    }
+
+    /// Sends a request for [links](strict::Link).
+    pub fn links(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
+        self.line.ask(request)
     }
 
     /// A legacy node reports an ignored write of equal version as stored, so the values are read back.

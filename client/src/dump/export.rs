@@ -3,6 +3,8 @@
 //! Each thread reads a group of partitions at a time. It streams a partition from one complete copy. Where the digest of
 //! another copy differs, it lists that copy's keys first, and the newest version wins. It remembers the group's keys, so
 //! neither a repeated page nor a retry on another node writes a key twice.
+//!
+//! A strict cluster has no tombstones, so its copies cannot be merged. Each partition is read only from its chain's tail.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::{self, ErrorKind, Write};
@@ -25,6 +27,8 @@ use violet_client::{Client, Key, Placement};
 const GROUPS_MAX: usize = 128;
 /// A thread writes its lines when it has this many bytes.
 const FLUSH_BYTES: usize = 64 * 1024;
+/// The leaves of a whole partition.
+const ALL_LEAVES: u32 = u32::MAX >> (u32::BITS as usize - DIGEST_LEAVES);
 
 /// Writes all keys to standard output.
 pub fn dump(client: &mut Client, list: &str, arguments: &DumpArguments) -> Result<(), Failure> {
@@ -123,11 +127,14 @@ impl<'a> Group<'a> {
     fn read(&mut self, cluster: &Cluster<'_>) -> io::Result<()> {
         let result = cluster.retry(|placement, has_progressed| {
             let before = self.seen.len();
-            let result = self.read_complete(cluster, placement);
+            let result = match cluster.is_strict {
+                true => self.read_tails(cluster, placement),
+                false => self.read_complete(cluster, placement),
+            };
             *has_progressed = before < self.seen.len();
             result
         });
-        if result.is_err() {
+        if result.is_err() && !cluster.is_strict {
             // Salvage what is reachable. These partitions count as unread whether or not that works.
             let copies = Copies::find(cluster, &cluster.placement(), &self.unread, Trust::Any);
             let _ = self.merge(cluster, &copies, Trust::Any);
@@ -142,6 +149,24 @@ impl<'a> Group<'a> {
         copies.recheck_legacy(cluster, placement)?;
         self.unread.retain(|partition| !copies.by_partition.contains_key(partition));
         copies.require(&self.unread)
+    }
+
+    /// A partition is done if its chain was the same before and after the read.
+    fn read_tails(&mut self, cluster: &Cluster<'_>, placement: &Placement) -> io::Result<()> {
+        let (before, mut by_tail) = (cluster.chains(placement, &self.unread), RangesByNode::new());
+        for &partition in &self.unread {
+            if let Ok(chain) = before.of(partition) {
+                by_tail.entry(chain.tail).or_default().push((partition, ALL_LEAVES));
+            }
+        }
+        for (tail, ranges) in by_tail {
+            cluster.with(tail, |connection| {
+                connection.scan(&ranges, Trust::CompleteOnly, |record| self.push(record))
+            })?;
+        }
+        let after = cluster.chains(placement, &self.unread);
+        self.unread.retain(|partition| after.check_unchanged(&before, *partition).is_err());
+        self.unread.iter().try_for_each(|partition| after.check_unchanged(&before, *partition))
     }
 
     /// Writes the newest record of each key in these copies.

@@ -14,7 +14,7 @@ use super::connection::Trust;
 use super::progress::{Progress, say};
 use super::tally::{Count, Tally};
 use super::versions::Versions;
-use super::{LoadArguments, THREADS, has_prefix, replicate};
+use super::{LoadArguments, THREADS, chained, has_prefix, replicate};
 use crate::dump_line::{BadLine, Reader, Record};
 use crate::report::Failure;
 use violet_client::members::Version;
@@ -60,7 +60,31 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
         rate: options.rate,
         awaits_fsync: false,
     };
-    run(Cluster::connect(client, list, options)?, &job, input)
+    let cluster = Cluster::connect(client, list, options)?;
+    // Only a regular file can be read twice.
+    if let Some(path) =
+        file.as_deref().filter(|path| cluster.is_strict && *path != Path::new("-") && path.is_file())
+    {
+        let mut reader = Reader::new(open(Some(path))?.1);
+        while let Ok(Some((number, record))) = reader.next_record() {
+            check_plain(&record).map_err(|reason| {
+                Failure::Usage(format!("nothing was loaded: {} line {number}: {reason}", job.source))
+            })?;
+        }
+    }
+    run(cluster, &job, input)
+}
+
+/// Fails for a record that a strict cluster cannot store: a sibling set with several values.
+pub fn check_plain(record: &Record) -> Result<(), String> {
+    if !record.is_set || SiblingSet::decode(&record.value).is_some_and(|set| set.values().count() <= 1) {
+        return Ok(());
+    }
+    Err(format!(
+        "key {:?} has siblings, which consistency=strict cannot store; put one value in the source cluster, or \
+         replace its line in a dump",
+        String::from_utf8_lossy(record.key.as_bytes())
+    ))
 }
 
 /// Writes the records of a dump to the cluster.
@@ -157,6 +181,11 @@ impl Load<'_, '_> {
                 Ok(Some(next)) => next,
                 end => break end.map(drop),
             };
+            if self.cluster.is_strict
+                && let Err(reason) = check_plain(&record)
+            {
+                break Err(BadLine { number: line, reason });
+            }
             let partition = placement.partition_of(record.key.as_bytes());
             let (batch, bytes) = &mut batches[partition % THREADS];
             *bytes += record.value.len();
@@ -184,11 +213,15 @@ impl Load<'_, '_> {
         let version = self.versions.choose(record.written, line);
         if record.is_set {
             let set = SiblingSet::decode(&record.value).expect("the reader checks sibling sets");
-            if set.is_empty() {
+            let Some(newest) = set.values().last() else {
                 self.tally.add(Count::EmptySet, 1);
                 return None;
-            }
-            if record.written != Some(version) || !set.matches(version) {
+            };
+            if self.cluster.is_strict {
+                // It is the only value; see `check_plain`.
+                (record.version, record.value, record.is_set) =
+                    (newest.version, newest.bytes.to_vec(), false);
+            } else if record.written != Some(version) || !set.matches(version) {
                 record.value = set.reissue(version);
             }
         }
@@ -204,12 +237,16 @@ impl Load<'_, '_> {
         }
         batch.dedup_by_key(|entry| entry.record.key);
         self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
-        if self.job.missing {
-            self.skip_present(&mut batch)?;
-        } else if !self.versions.was_empty {
-            self.skip_outdated(&mut batch)?;
+        if self.cluster.is_strict {
+            self.write_to_chains(&batch)?;
+        } else {
+            if self.job.missing {
+                self.skip_present(&mut batch)?;
+            } else if !self.versions.was_empty {
+                self.skip_outdated(&mut batch)?;
+            }
+            self.write(&batch)?;
         }
-        self.write(&batch)?;
         self.progress.add(lines as u64);
         Ok(())
     }
@@ -255,5 +292,28 @@ impl Load<'_, '_> {
         written.outcomes.retain(|outcome| *outcome != Outcome::Tie);
         self.tally.add_outcomes(&written.outcomes)?;
         self.tally.add_outcomes(&replicate::write(&self.cluster, &ties)?.outcomes)
+    }
+
+    /// The heads decide which records apply, also under `--missing`.
+    fn write_to_chains(&self, batch: &[Entry]) -> io::Result<()> {
+        let mut records: Vec<_> = batch.iter().map(Entry::copied).collect();
+        while !records.is_empty() {
+            let (outcomes, result) = chained::write(&self.cluster, &records, self.job.missing);
+            let mut ties = Vec::new();
+            for (record, outcome) in records.into_iter().zip(outcomes) {
+                match outcome {
+                    // An edited line has the timestamp of the original but another value.
+                    Some(Outcome::Tie) => {
+                        let version = Version { time: record.version.time + 1, ..record.version };
+                        ties.push(Copied { version, ..record });
+                    }
+                    Some(Outcome::Newer) if self.job.missing => self.tally.add(Count::Present, 1),
+                    _ => self.tally.add_outcomes(outcome.as_slice())?,
+                }
+            }
+            result?;
+            records = ties;
+        }
+        Ok(())
     }
 }

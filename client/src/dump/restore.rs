@@ -7,10 +7,10 @@ mod capacity;
 
 use std::io;
 
-use super::RestoreArguments;
 use super::cluster::{Cluster, live_replicas};
 use super::load::{self, Job};
 use super::snapshot::stored::Verified;
+use super::{RestoreArguments, has_prefix};
 use crate::report::Failure;
 use violet_client::Client;
 
@@ -18,6 +18,9 @@ const UNDO_BY_WIPEOUT: &str = ". The cluster was empty and now holds a part of t
      'wipeout' on all nodes, which also erases what clients have written since";
 const UNDO_BY_ROLLBACK: &str = ". A part of the snapshot's keys now have their value from the snapshot, and no other key has \
      changed. To undo the merge instead, run 'wipeout' on all nodes and restore a snapshot from before it";
+/// A strict cluster has no wipeout.
+const UNDO_BY_NEW_CLUSTER: &str = ". The cluster now holds a part of the snapshot. To start over instead, stop all nodes and \
+     empty their data directories, which erases all keys";
 
 /// Restores a snapshot.
 pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) -> Result<(), Failure> {
@@ -25,6 +28,13 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
         arguments;
     let snapshot = Verified::open(directory)?;
     let cluster = Cluster::connect(client, list, options)?;
+    if cluster.is_strict {
+        let checked = snapshot.each_record(|record| match has_prefix(&record.key, prefix.as_deref()) {
+            true => load::check_plain(record).map_err(io::Error::other),
+            false => Ok(()),
+        });
+        checked.map_err(|error| Failure::Usage(format!("nothing was restored: {error}")))?;
+    }
     let was_empty = check_target(&cluster, *merge)?;
     if !skip_capacity_check {
         capacity::check(&cluster, &snapshot, arguments)?;
@@ -33,7 +43,11 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
         command: "restore",
         source: directory.display().to_string(),
         again: if *merge { "the same command again" } else { "the command again with --merge" },
-        undo: if was_empty { UNDO_BY_WIPEOUT } else { UNDO_BY_ROLLBACK },
+        undo: match (cluster.is_strict, was_empty) {
+            (true, _) => UNDO_BY_NEW_CLUSTER,
+            (false, true) => UNDO_BY_WIPEOUT,
+            (false, false) => UNDO_BY_ROLLBACK,
+        },
         replace: *replace,
         missing: *missing,
         prefix: prefix.as_deref(),

@@ -47,6 +47,11 @@ impl<'a> SiblingSet<'a> {
         self.0.is_empty()
     }
 
+    /// The values, oldest first.
+    pub fn values(&self) -> impl Iterator<Item = Value<'a>> {
+        self.0.iter().map(|(_, value)| *value)
+    }
+
     /// Whether the timestamps inside the set belong to this outer version.
     #[must_use]
     pub fn matches(&self, version: Version) -> bool {
