@@ -8,6 +8,7 @@ mod node;
 mod restores;
 mod snapshots;
 mod snapshots_under_load;
+mod strict;
 
 use crate::cluster::ports;
 use std::net::SocketAddr;
@@ -61,14 +62,7 @@ impl Nodes {
     /// Starts the nodes that have no process yet, and waits until the cluster has settled.
     fn spawn(&mut self) {
         for address in &self.addresses[self.processes.len()..] {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-            command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
-            command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
-            command.args(self.settings.split_whitespace());
-            if let Some(data) = &self.data {
-                command.arg("--data").arg(data.path().join(address.port().to_string()));
-            }
-            self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+            self.processes.push(self.serve(*address).spawn().unwrap());
         }
         let is_settled = |client: &mut Client, node| {
             let stats: serde_json::Value = serde_json::from_str(&client.stats(node).ok()?).ok()?;
@@ -82,6 +76,19 @@ impl Nodes {
             )
         };
         wait_until(|| self.addresses.iter().all(|node| is_settled(&mut self.client, *node) == Some(true)));
+    }
+
+    /// The command that runs a node.
+    fn serve(&self, address: SocketAddr) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
+        command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
+        command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
+        command.args(self.settings.split_whitespace());
+        if let Some(data) = &self.data {
+            command.arg("--data").arg(data.path().join(address.port().to_string()));
+        }
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        command
     }
 
     fn kill(&mut self, index: usize) {
