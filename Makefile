@@ -18,6 +18,7 @@ SWARM_SEEDS ?= 20000
 RELEASE ?= 5d1e898 5895255
 OLD     = $(DIR)/releases/$$release
 MOOD_SEEDS ?= 3000
+STRICT_SEEDS ?= 1000
 DIST_PORT ?= 28410
 CELLS   ?= S1,S16,S32,R1,R16,R32,R64,R128,R256
 
@@ -219,10 +220,11 @@ sim: build ## Simulate SEEDS seeds
 swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everything` fault profile (45 minutes on one core)
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
-# The last line is about both. Status 1 says that a seed failed, and is no reason to leave out the others.
-sim-long: build ## Run the swarm plus MOOD_SEEDS seeds per fault profile (1.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
+# The last line is about all three. Status 1 says that a seed failed, and is no reason to leave out the others.
+sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, and STRICT_SEEDS in strict mode (2.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
-	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile
+	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile; status=$$?; [ $$status -le 1 ] || exit $$status; \
+	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict
 
 .PHONY: model-check
 model-check: ## Model-check strict mode's reconfiguration (2 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample

@@ -39,18 +39,32 @@ impl Drop for Node {
     }
 }
 
-#[test]
-fn data_of_format_1_opens_whole() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/log-1.txt");
-    restore(&fs::read_to_string(recorded).expect("the record"), directory.path());
+/// Starts a node on a recorded directory, and returns it with its address.
+fn start(fixture: &str, directory: &Path, flags: &[&str]) -> (Node, String) {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats").join(fixture);
+    restore(&fs::read_to_string(recorded).expect("the record"), directory);
     let address = format!("127.0.0.1:{}", ports::free(1));
     let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(["serve", "--listen", &address, "--data"]).arg(directory.path()).stdout(Stdio::piped());
+    command.args(["serve", "--listen", &address, "--data"]).arg(directory).args(flags).stdout(Stdio::piped());
     let mut node = Node(command.spawn().expect("the binary runs"));
     let lines = BufReader::new(node.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
     assert!(lines.into_iter().any(|line| line.starts_with("violet: ready on")), "it starts");
+    (node, address)
+}
 
+#[test]
+fn strict_data_of_format_1_opens_whole() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (_node, address) = start("log-1-strict.txt", directory.path(), &["--consistency", "strict"]);
+    let mut client = Client::new(vec![address.parse().expect("an address")]).expect("a client");
+    let mut get = |key: &[u8]| client.get(key).expect("it answers").map(|stored| stored.bytes);
+    assert_eq!((get(b"color"), get(b"gone")), (Some(b"violet".to_vec()), None));
+}
+
+#[test]
+fn data_of_format_1_opens_whole() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (_node, address) = start("log-1.txt", directory.path(), &[]);
     let new_client = || Client::new(vec![address.parse().expect("an address")]).expect("a client");
     let mut client = new_client();
     let mut get =

@@ -123,7 +123,10 @@ impl Node {
     /// An empty queue for the requests that a replay finds.
     pub(super) fn replayed_requests(&self) -> ReplayedRequests {
         let requests = ReplayedRequests::new(self.roles.shared.reply_cache());
-        if self.roles.strict.is_some() { requests.ignoring_jumps() } else { requests }
+        match &self.roles.strict {
+            Some(strict) => requests.for_strict(strict.records_max()),
+            None => requests,
+        }
     }
 
     /// Restores the completion records after a replay, and the state of strict mode.

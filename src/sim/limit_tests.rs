@@ -3,6 +3,7 @@
 //! Datagrams are handed to the nodes directly while virtual time stands still, so that nothing expires.
 
 mod batches;
+mod strict;
 
 use super::Bugs;
 use super::client::key_of;

@@ -224,7 +224,9 @@ fn member_lists_survive_the_wire_and_differences_are_short() {
 
 #[test]
 fn messages_survive_the_wire_and_cut_ones_do_not() {
-    for message in samples().into_iter().chain(samples_2()).chain(samples_3()) {
+    for message in
+        samples().into_iter().chain(samples_2()).chain(samples_3()).chain([Message::Strict(b"body")])
+    {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         assert_eq!(Message::decode(&bytes), Some(message));
@@ -238,6 +240,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Covered { .. }
                 | Message::Writes { .. }
                 | Message::Notice(_)
+                | Message::Strict(_)
                 | Message::Fragment(_)
         );
         if !open_ended {

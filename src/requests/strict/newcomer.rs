@@ -59,8 +59,8 @@ struct Batch {
     /// The request that is under way.
     ticket: Option<u64>,
     rounds: u32,
-    /// The partitions whose digest matches, with their freeze.
-    matched: Vec<(u16, FreezeId, Sequence)>,
+    /// The partitions whose digest matches, with their freeze, their last write and that digest.
+    matched: Vec<(u16, FreezeId, Sequence, u64)>,
 }
 
 #[derive(Debug)]
@@ -297,10 +297,8 @@ impl Strict {
                 Freeze::Refused => {}
                 Freeze::Draining => is_draining = true,
                 Freeze::Drained { id, applied, root } => {
-                    if root == self.shared.replica.digest(partition).root()
-                        || inject!(self, last_delta_is_skipped)
-                    {
-                        batch.matched.push((partition, id, applied));
+                    if self.has_digest(partition, root) {
+                        batch.matched.push((partition, id, applied, root));
                     } else {
                         differing.insert(partition, epoch);
                     }
@@ -315,6 +313,10 @@ impl Strict {
         let matched: VecDeque<u16> = batch.matched.iter().map(|(partition, ..)| *partition).collect();
         batch.stage = if matched.is_empty() { Stage::Fsync(0) } else { Stage::Completions(matched, 0) };
         Some(true)
+    }
+
+    fn has_digest(&self, partition: u16, root: u64) -> bool {
+        root == self.shared.replica.digest(partition).root() || inject!(self, last_delta_is_skipped)
     }
 
     fn take_records(
@@ -350,9 +352,10 @@ impl Strict {
     fn offer(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id) {
         let Some(batch) = copies.batches.get_mut(&head) else { return };
         let mut offers = Vec::new();
-        for &(partition, id, applied) in &batch.matched {
-            let epoch = batch.partitions[&partition];
-            if self.slots.lock(partition).link.offer(epoch, applied) {
+        for &(partition, id, applied, root) in &batch.matched {
+            let (epoch, mut slot) = (batch.partitions[&partition], self.slots.lock(partition));
+            // A change of the layout may have made this node drop the copy since it matched.
+            if self.has_digest(partition, root) && slot.link.offer(epoch, applied) {
                 batch.partitions.remove(&partition);
                 offers.push((partition, epoch, id));
             }

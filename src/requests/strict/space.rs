@@ -122,6 +122,12 @@ impl Space {
 }
 
 impl Strict {
+    /// The most completion records that a process can have had, and so must restore from its log.
+    #[must_use]
+    pub fn records_max(&self) -> usize {
+        self.space.record_bytes_range.1 / size_of::<u64>()
+    }
+
     /// Records that a write did not fit without the reserve.
     pub(super) fn note_full(&self) {
         if self.space.full_at_bytes.load(Relaxed) == 0 {

@@ -203,11 +203,13 @@ impl Strict {
         if !slot.link.is_drained() && !self.space.may_buffer() {
             return turn.outbox.count(Metric::PeerShed);
         }
+        let replica = &self.shared.replica;
+        // A read-only member still passes on refusals, or its clients would get no answer.
+        if replica.is_saturated() && (write.effect.is_some() || !replica.is_read_only()) {
+            turn.outbox.count(Metric::PeerShedDisk);
+            return self.on_stall(turn, partition, slot);
+        }
         if let Some(effect) = &write.effect {
-            if self.shared.replica.is_saturated() {
-                turn.outbox.count(Metric::PeerShedDisk);
-                return self.on_stall(turn, partition, slot);
-            }
             self.shared.clock.observe(effect.version.time);
             let request = write.request.map_or(RequestKey(0), |(hash, _)| request_key(partition, hash));
             if !self.store(partition, effect, request, false) {
@@ -240,7 +242,7 @@ impl Strict {
     fn pass_on(&self, turn: &mut Turn<'_>, partition: u16, slot: &mut Slot, write: &Write<'_>, bytes: &[u8]) {
         if let Some((hash, _)) = write.request {
             self.space.change(&mut slot.completions, |completions| completions.insert(hash, write.status));
-            if write.effect.is_none() {
+            if write.effect.is_none() && !self.shared.replica.is_read_only() {
                 self.log_completion(turn.now, partition, hash, write.status);
             }
         }

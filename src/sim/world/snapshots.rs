@@ -141,8 +141,16 @@ impl World {
                 "an invented value"
             }
             _ if write.lost_at.is_some() => return None,
-            // Without a tombstone, a key's versions may start over.
-            _ if history.is_strict && history.ops.iter().any(may_follow) => return None,
+            // A replaced head may have given the write a version that was never committed.
+            Some((_, bytes)) if history.is_strict => match history.writer_of(key, bytes, None) {
+                Seen::Found(copied)
+                    if history.ops[copied].window().until < write.invoked
+                        && history.ops[copied].is_acknowledged() =>
+                {
+                    "an older value"
+                }
+                _ => return None,
+            },
             Some((copied, _)) if *copied < version => "an older value",
             Some(_) => return None,
             None if history.is_removed_after(key, Some(version), Instant::FAR) => return None,

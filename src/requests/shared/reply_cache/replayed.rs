@@ -67,10 +67,12 @@ impl ReplayedRequests {
         }
     }
 
-    /// The same for strict mode, where a jump of cluster time must not expire requests. Idle time then counts only in part.
+    /// The same for strict mode, which has its own size limit. A jump of cluster time must not expire its requests, so idle
+    /// time counts only in part.
     #[must_use]
-    pub fn ignoring_jumps(self) -> Self {
-        Self { gap_ms_max: self.window_ms / 8, window_ms: self.window_ms + self.window_ms / 4, ..self }
+    pub fn for_strict(self, len_max: usize) -> Self {
+        let (gap_ms_max, window_ms) = (self.window_ms / 8, self.window_ms + self.window_ms / 4);
+        Self { gap_ms_max, window_ms, len_max, ..self }
     }
 
     /// Adds a request, unless its key is 0, and drops the oldest ones beyond the window or the size limit.

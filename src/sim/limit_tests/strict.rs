@@ -1,0 +1,75 @@
+//! The limits of strict mode.
+
+use super::{CLIENT, Cluster, Sent, messages, put, request, status};
+use crate::metrics::Metric;
+use crate::peer::Message;
+use crate::requests::strict::message::{Body, Request};
+use crate::time::Duration;
+use violet_client::{Key, Operation, Status, Value};
+
+fn cluster(nodes: usize, settings: &[(&str, &str)]) -> Cluster {
+    Cluster::new(nodes, &[settings, &[("consistency", "strict"), ("data", "yes")]].concat())
+}
+
+/// Node 0 gets one write after another for a key that it heads. Returns how many it forwards.
+fn forwarded(cluster: &mut Cluster, writes: u128, value: &[u8]) -> usize {
+    let (key, value) = (cluster.key_coordinated_by(0), Value { bytes: value, version: 0 });
+    let sent =
+        (0..writes).map(|number| cluster.handle(0, CLIENT, &request(number, Operation::Put { key, value })));
+    sent.filter(|sent| !sent.is_empty()).count()
+}
+
+fn outcome(cluster: &mut Cluster, number: u128, key: Key) -> Option<Status> {
+    let sent: Sent = vec![(cluster.0.hosts[0].address, put(number, key))];
+    status(&cluster.deliver(CLIENT, sent))
+}
+
+#[test]
+fn excess_strict_writes_are_held_then_dropped() {
+    let mut cluster = cluster(3, &[]);
+    assert_eq!(forwarded(&mut cluster, 800, &[0; 1_000]), 256);
+    let held = 800 - 256 - cluster.count(0, Metric::ShedPending);
+    assert!((450..=512).contains(&held), "{held}");
+    cluster.0.run_for(Duration::from_secs(1));
+    assert_eq!(cluster.count(2, Metric::WritesApplied), 256 + held);
+}
+
+#[test]
+fn unconfirmed_writes_take_a_bounded_share_of_memory() {
+    let mut cluster = cluster(3, &[("memory-mib", "64")]);
+    assert_eq!(forwarded(&mut cluster, 120, &[0; 10_000]), 104);
+    cluster.0.run_for(Duration::from_secs(1));
+    assert_eq!(cluster.count(2, Metric::WritesApplied), 120);
+}
+
+#[test]
+fn writes_are_dropped_until_excess_completion_records_expire() {
+    let mut cluster = cluster(1, &[("reply-cache-mib", "1")]);
+    let key = cluster.key_coordinated_by(0);
+    let dropped = (0..200_000).find(|&number| {
+        if number % 1_000 == 0 {
+            cluster.0.run_for(Duration::from_millis(25));
+        }
+        outcome(&mut cluster, number, key).is_none()
+    });
+    assert!(dropped.is_some_and(|number| 50_000 < number), "{dropped:?}");
+    assert_eq!(cluster.count(0, Metric::ShedPending), 1);
+    cluster.0.run_for(Duration::from_secs(14));
+    assert_eq!(outcome(&mut cluster, u128::MAX, key), Some(Status::Success));
+}
+
+#[test]
+fn a_strict_request_is_dropped_after_eighteen_forwards() {
+    let mut cluster = cluster(2, &[("replicas", "1")]);
+    let key = cluster.key_coordinated_by(1);
+    let sent = cluster.handle(0, CLIENT, &put(0, key));
+    let [Message::Strict(body)] = messages(&sent)[..] else { panic!("it is forwarded") };
+    let Some(Body::Request(request)) = Body::decode(body) else { panic!("it is a request") };
+    let mut forwards = |hops| {
+        let mut body = Vec::new();
+        Body::Request(Request { hops, ..request }).encode(&mut body);
+        cluster.handle_message(&Message::Strict(&body)).len()
+    };
+    assert_eq!([17, 18, u8::MAX].map(&mut forwards), [1, 0, 0]);
+    assert_eq!(cluster.count(0, Metric::DroppedHops), 2);
+}
