@@ -14,6 +14,11 @@ use violet_client::members::import::Outcome;
 use violet_client::members::questions::Copied;
 use violet_client::members::strict::{Chains, Receipt};
 
+/// The most unconfirmed records and bytes that one thread has at a head. The head sends them in one burst, and sends them
+/// again if the chain takes longer than some tens of milliseconds.
+const WINDOW_RECORDS_MAX: usize = 96;
+const WINDOW_BYTES_MAX: usize = 128 * 1024;
+
 /// Writes records, which must be sorted by partition. Returns the outcomes, of which some are missing after an error.
 pub fn write(
     cluster: &Cluster<'_>,
@@ -41,6 +46,14 @@ struct State {
     outcome: Option<Outcome>,
 }
 
+/// The unconfirmed records at one head, and those of them that are yet to be sent.
+#[derive(Default)]
+struct Window {
+    records: usize,
+    bytes: usize,
+    unsent: Vec<usize>,
+}
+
 impl Batch<'_> {
     /// Settles the records that are confirmed, and sends those that are in no chain. It fails while any is left.
     fn attempt(
@@ -54,11 +67,12 @@ impl Batch<'_> {
         let mut partitions: Vec<u16> = open.iter().map(|at| self.records[*at].partition).collect();
         partitions.dedup();
         let chains = cluster.chains(placement, &partitions);
-        let mut by_head = BTreeMap::<SocketAddr, Vec<usize>>::new();
+        let mut by_head = BTreeMap::<SocketAddr, Window>::new();
         for &at in &open {
             let (Ok(chain), state) = (chains.of(self.records[at].partition), &mut self.states[at]) else {
                 continue;
             };
+            let window = by_head.entry(chain.head).or_default();
             match state.receipt {
                 Some(Receipt { outcome, position: Some((epoch, sequence)) }) if epoch == chain.epoch => {
                     // The next head finds a record that has survived the end of its epoch.
@@ -66,12 +80,17 @@ impl Batch<'_> {
                     let outcome = if is_own { Outcome::Stored } else { outcome };
                     state.outcome = (sequence <= chain.confirmed).then_some(outcome);
                 }
-                _ => by_head.entry(chain.head).or_default().push(at),
+                _ if WINDOW_RECORDS_MAX <= window.records || WINDOW_BYTES_MAX <= window.bytes => continue,
+                _ => window.unsent.push(at),
+            }
+            if state.outcome.is_none() {
+                window.records += 1;
+                window.bytes += self.records[at].value.map_or(0, |value| value.bytes.len());
             }
         }
         let mut sent = Ok(());
-        for (head, indices) in by_head {
-            sent = sent.and(cluster.with(head, |connection| self.send(connection, &indices)));
+        for (head, window) in by_head {
+            sent = sent.and(cluster.with(head, |connection| self.send(connection, &window.unsent)));
         }
         *has_progressed = open.iter().any(|at| self.states[*at].outcome.is_some());
         sent?;

@@ -23,6 +23,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Imports leave the rest of a partition's window to clients.
 const IMPORT_WINDOW_MAX: usize = WINDOW_MAX / 2;
+/// Imports stop when this fraction (1/n) of the buffer for unconfirmed writes is used. A member that fills up must take what
+/// all its heads have in flight from a reserve as large as one such buffer.
+const IMPORT_BUFFER_SHARE: usize = 4;
 /// The bits of an imported version's writer that are replaced by a hash of the value.
 const HASH_BITS: u64 = u32::MAX as u64;
 
@@ -99,7 +102,8 @@ impl Strict {
         let is_busy = is_overloaded
             || (replica.is_behind() && !replica.is_read_only())
             || IMPORT_WINDOW_MAX <= link.unconfirmed().len()
-            || !(link.is_drained() || self.space.may_buffer());
+            || self.space.buffered_bytes_max / IMPORT_BUFFER_SHARE
+                <= self.space.buffered_bytes.load(Ordering::Relaxed);
         is_busy.then_some(Outcome::Busy)
     }
 

@@ -23,8 +23,8 @@ const FREED_BYTES_MIN: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct Space {
     budget: Arc<Budget>,
-    buffered_bytes: AtomicUsize,
-    buffered_bytes_max: usize,
+    pub(super) buffered_bytes: AtomicUsize,
+    pub(super) buffered_bytes_max: usize,
     record_bytes: AtomicUsize,
     record_bytes_range: (usize, usize),
     /// The live bytes at which a write last needed the reserve; 0 if none did since memory was freed.
