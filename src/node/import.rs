@@ -1,6 +1,7 @@
 //! Answers the bulk requests of `violet-client load`: checks each record against the layout and the cluster's clock.
 
 use super::Node;
+use crate::ids::Version;
 use crate::log::{Log, ReadSlot};
 use crate::peer::transfer::{self, Copied, Kept, TIME};
 use crate::replica::import::apply;
@@ -48,11 +49,21 @@ impl Node {
             } else if time_max < record.version.time {
                 Receipt { outcome: Outcome::Future, position: None }
             } else {
-                strict.import(now, read, record, keeps_values)
+                strict.import(now, self.version_if_equal(read, record), record, keeps_values)
             };
             receipt.encode(response);
         });
         decoded.is_some() || refuse_direct_import(request, response)
+    }
+
+    /// The version of the key's record, if that has the same time and value as this one. It may read the disk.
+    fn version_if_equal(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Option<Version> {
+        let (replica, mut bytes) = (&self.replica, Vec::new());
+        replica
+            .meta(record.partition, &record.key)
+            .filter(|held| held.version.time == record.version.time)?;
+        let held = replica.read_through(record.partition, &record.key, read, &mut bytes).ok()??;
+        (held.version.time == record.version.time && held.value == record.value).then_some(held.version)
     }
 
     fn import(&self, time_max: u64, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {

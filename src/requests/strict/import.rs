@@ -11,7 +11,6 @@ use super::message::{Effect, Write};
 use super::slots::Slot;
 use super::writes::WINDOW_MAX;
 use crate::ids::{RequestKey, Version};
-use crate::log::ReadSlot;
 use crate::peer::transfer::Copied;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
@@ -47,10 +46,11 @@ impl Strict {
     }
 
     /// Orders an imported record if this node is the head of its chain. The caller has checked its partition and time.
+    /// `equal` is a version of the key that is known to have this value.
     pub fn import(
         &self,
         now: Instant,
-        read: ReadSlot<'_>,
+        equal: Option<Version>,
         record: &Copied<'_>,
         keeps_values: bool,
     ) -> Receipt {
@@ -62,8 +62,6 @@ impl Strict {
         if self.shared.replica.has_wiped(record.version) {
             return refused(Outcome::Wiped);
         }
-        // This may read the disk, so it precedes the lock.
-        let equal = self.version_if_equal(read, record);
         let slot = &mut *self.slots.lock(partition);
         if let Some(outcome) = self.import_obstacle(slot) {
             return refused(outcome);
@@ -82,16 +80,6 @@ impl Strict {
         Receipt { outcome, position: Some((slot.link.epoch(), sequence)) }
     }
 
-    /// The version of the key's record, if that has the same time and value as this one.
-    fn version_if_equal(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Option<Version> {
-        let (replica, mut bytes) = (&self.shared.replica, Vec::new());
-        replica
-            .meta(record.partition, &record.key)
-            .filter(|held| held.version.time == record.version.time)?;
-        let held = replica.read_through(record.partition, &record.key, read, &mut bytes).ok()??;
-        (held.version.time == record.version.time && held.value == record.value).then_some(held.version)
-    }
-
     /// Why the client must send a record again later, or elsewhere.
     fn import_obstacle(&self, slot: &Slot) -> Option<Outcome> {
         let (link, replica) = (&slot.link, &self.shared.replica);
@@ -107,7 +95,7 @@ impl Strict {
         is_busy.then_some(Outcome::Busy)
     }
 
-    /// The outcome if the key stays as it is. `equal` is a version that is known to have the imported value.
+    /// The outcome if the key stays as it is.
     fn reason_to_keep(
         &self,
         partition: u16,
