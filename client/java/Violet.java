@@ -156,7 +156,7 @@ public final class Violet implements AutoCloseable {
         0x33, "the source address is not in allow-clients",
         0x34, "wrong client key",
         0x35, "wrong cluster key",
-        0x36, "the command is disabled (admin-commands=off)");
+        0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)");
 
     private static final SecureRandom RANDOM = new SecureRandom();
     private static final long START = System.nanoTime();

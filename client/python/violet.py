@@ -139,7 +139,7 @@ _REFUSALS = {
     0x33: "the source address is not in allow-clients",
     0x34: "wrong client key",
     0x35: "wrong cluster key",
-    0x36: "the command is disabled (admin-commands=off)",
+    0x36: "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
 }
 
 # The port of all servers in a file that names none.

@@ -468,8 +468,13 @@ impl Replica {
     /// Logs the outcome of a request that left no record. With a saturated log only the reply cache has it.
     pub fn note_done(&self, now: Instant, request: RequestKey, status: u32) {
         if !self.is_saturated() {
-            self.note(&Entry::Done { request, time: now.as_nanos(), status });
+            self.force_done(now, request, status);
         }
+    }
+
+    /// The same whatever the log's backlog. The caller applies backpressure.
+    pub fn force_done(&self, now: Instant, request: RequestKey, status: u32) {
+        self.note(&Entry::Done { request, time: now.as_nanos(), status });
     }
 
     /// Passes the current time to the log.

@@ -32,6 +32,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_link::{Counts, Jitter, Rng};
 
+/// A strict run has up to this many bursts of contended load: one at its start, and the others shortly before a fault.
+const CONTENTIONS_MAX: usize = 3;
+const CONTENTION_LEAD: Duration = Duration::from_millis(50);
 /// Time that a new cluster gets before clients start.
 const SETTLE: Duration = Duration::from_millis(1_500);
 /// The same when messages between them take as long as in the wide area.
@@ -269,6 +272,10 @@ impl Stage {
         if self.config.data.is_some() {
             self.world.take_snapshots(until + self.aftermath());
         }
+        let mut contentions = 0..if self.is_strict() { CONTENTIONS_MAX } else { 0 };
+        if contentions.next().is_some() {
+            self.add_contention(until);
+        }
         if let Some(timeline) = self.timeline.clone() {
             self.violations.extend(timeline.play(&mut self.world, &mut self.tally));
         }
@@ -290,6 +297,10 @@ impl Stage {
             faults.into_iter().enumerate().map(|(number, (at, fault))| ((at, number), fault)).collect();
         let mut count = faults.len();
         while let Some(((at, _), fault)) = faults.pop_first().filter(|((at, _), _)| *at < until) {
+            if !contentions.is_empty() && self.rng.chance(300_000) && contentions.next().is_some() {
+                self.world.run_for(at.since(self.world.now).saturating_sub(CONTENTION_LEAD));
+                self.add_contention(until);
+            }
             self.world.run_until(at);
             for (after, next) in fault.strike(&mut self.world, &mut self.tally) {
                 faults.insert((at + after, count), next);

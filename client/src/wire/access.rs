@@ -94,7 +94,9 @@ impl fmt::Display for Refusal {
             Self::SourceNotAllowed => "the source address is not in allow-clients",
             Self::WrongClientKey => "wrong client key",
             Self::WrongClusterKey => "wrong cluster key",
-            Self::CommandDisabled => "the command is disabled (admin-commands=off)",
+            Self::CommandDisabled => {
+                "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)"
+            }
         })
     }
 }

@@ -91,7 +91,7 @@ mod tests {
             outbox.take_news().into_iter().map(|event| event.text).collect::<Vec<_>>(),
             [
                 "accepted WIPEOUT from 10.0.0.1:7",
-                "refused WIPEOUT from 10.0.0.1:7: the command is disabled (admin-commands=off) (90 similar lines suppressed)"
+                "refused WIPEOUT from 10.0.0.1:7: the command is disabled (admin-commands=off, or WIPEOUT in strict mode) (90 similar lines suppressed)"
             ]
         );
     }

@@ -23,10 +23,31 @@ pub struct Heartbeat {
     pub is_candidate: bool,
     /// The lowest candidate that it is connected to.
     pub leader: Option<Id>,
+    /// What heads must spare it.
+    pub pressure: Pressure,
+}
+
+/// The state of a member's memory, or the worst of a chain's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pressure {
+    /// It is nearly full.
+    pub is_short: bool,
     /// It has no space for more data.
     pub is_full: bool,
     /// It has no memory for more completion records.
     pub is_overloaded: bool,
+}
+
+impl Pressure {
+    /// The worse of two.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        Self {
+            is_short: self.is_short || other.is_short,
+            is_full: self.is_full || other.is_full,
+            is_overloaded: self.is_overloaded || other.is_overloaded,
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -7,6 +7,7 @@
 //! must not decide it.
 
 use super::Strict;
+use super::detector::Pressure;
 use super::message::{Effect, Write};
 use super::slots::Slot;
 use super::writes::WINDOW_MAX;
@@ -22,8 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Imports leave the rest of a partition's window to clients.
 const IMPORT_WINDOW_MAX: usize = WINDOW_MAX / 2;
-/// Imports stop when this fraction (1/n) of the buffer for unconfirmed writes is used. A member that fills up must take what
-/// all its heads have in flight from a reserve as large as one such buffer.
+/// Imports stop when this fraction (1/n) of the buffer for unconfirmed writes is used.
 const IMPORT_BUFFER_SHARE: usize = 4;
 /// The bits of an imported version's writer that are replaced by a hash of the value.
 const HASH_BITS: u64 = u32::MAX as u64;
@@ -69,7 +69,7 @@ impl Strict {
         let effect = Effect { key, version: version_of(record), value };
         let outcome = self
             .reason_to_keep(partition, &effect, equal, keeps_values)
-            .unwrap_or_else(|| self.store_import(partition, slot, &effect));
+            .unwrap_or_else(|| self.store_import(now, partition, slot, &effect));
         let effect = (outcome == Outcome::Stored).then_some(effect);
         let (write, mut bytes) = (Write { request: None, status: Status::Success, effect }, Vec::new());
         write.encode(&mut bytes);
@@ -86,10 +86,11 @@ impl Strict {
         if !link.may_order() || self.is_closed.load(Ordering::Relaxed) {
             return Some(Outcome::NotReplica);
         }
-        let [_, is_overloaded] = self.space.limits_of(link.members());
+        let Pressure { is_short, is_full, is_overloaded } = self.space.pressure_of(link.members());
         let is_busy = is_overloaded
             || (replica.is_behind() && !replica.is_read_only())
             || IMPORT_WINDOW_MAX <= link.unconfirmed().len()
+            || !self.space.may_order(false, is_short && !is_full)
             || self.space.buffered_bytes_max / IMPORT_BUFFER_SHARE
                 <= self.space.buffered_bytes.load(Ordering::Relaxed);
         is_busy.then_some(Outcome::Busy)
@@ -116,8 +117,8 @@ impl Strict {
         }
     }
 
-    fn store_import(&self, partition: u16, slot: &Slot, effect: &Effect<'_>) -> Outcome {
-        let [is_full, _] = self.space.limits_of(slot.link.members());
+    fn store_import(&self, now: Instant, partition: u16, slot: &Slot, effect: &Effect<'_>) -> Outcome {
+        let is_full = self.space.pressure_of(slot.link.members()).is_full;
         if self.shared.replica.is_read_only()
             || (is_full && effect.value.is_some_and(|value| self.grows(partition, &effect.key, value)))
         {
@@ -127,7 +128,7 @@ impl Strict {
         if self.store(partition, effect, RequestKey(0), false) {
             return Outcome::Stored;
         }
-        self.note_full();
+        self.note_full(now);
         Outcome::NoSpace
     }
 }

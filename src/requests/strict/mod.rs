@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
 //! | Failure detection and shrinking | [`detector`], [`leader`] | `register` |
-//! | Reads and writes | [`link`], [`completions`] | `routing`, `reads`, `writes` |
+//! | Reads and writes | [`link`], [`completions`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
 //!
 //! It replaces the other roles' handling of keys, and anti-entropy. Gossip and its layout only suggest where data goes.
@@ -14,6 +14,7 @@
 
 pub mod chains;
 pub mod completions;
+mod confirmations;
 pub mod detector;
 mod head;
 mod import;
@@ -74,7 +75,7 @@ pub struct Strict {
     slots: slots::Slots,
     space: space::Space,
     held: Mutex<routing::Held>,
-    timers: Mutex<writes::Timers>,
+    timers: Mutex<confirmations::Timers>,
     copies: Mutex<newcomer::Copies>,
     /// When [`Strict::tick`] is due, and its part for the register, in nanoseconds.
     due: AtomicU64,

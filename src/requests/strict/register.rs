@@ -137,6 +137,12 @@ impl Strict {
             return;
         }
         self.install_chains(now, &chains);
+        if inject!(self, proposals_ignore_epochs) {
+            for proposal in register.received.values_mut() {
+                let chain = &chains.chains[usize::from(proposal.partition)];
+                proposal.epoch = if chain.members[..] == proposal.members { 0 } else { chain.epoch };
+            }
+        }
         let is_open =
             |partition: &u16, it: &mut Proposal| chains.chains[usize::from(*partition)].epoch <= it.epoch;
         register.proposals.retain(is_open);
@@ -158,7 +164,14 @@ impl Strict {
     pub(super) fn on_register_message(&self, turn: &mut Turn<'_>, from: Id, control: Control) {
         let register = &mut *self.register.lock();
         match control {
-            Control::Heartbeat(heartbeat) => register.detector.on_heartbeat(turn.now, from, heartbeat),
+            Control::Heartbeat(heartbeat) => {
+                let is_news =
+                    register.detector.connected(from).is_none_or(|it| it.pressure != heartbeat.pressure);
+                register.detector.on_heartbeat(turn.now, from, heartbeat);
+                if is_news {
+                    self.follow_pressure(register);
+                }
+            }
             Control::Ask(epoch, ask) => self.on_ask(turn, register, from, epoch, &ask),
             Control::Vote(epoch, vote) => self.on_vote(turn, register, from, epoch, vote),
             Control::Decided(epoch, change) => self.on_decided(turn, register, epoch, &change),
@@ -273,9 +286,11 @@ impl Strict {
         let heartbeat = self.heartbeat(turn, register);
         let (last, sent_at) = &mut register.heartbeat;
         register.has_news |= Heartbeat { epoch: last.epoch, ..heartbeat.clone() } != *last;
+        // Until the heads know, this node takes their writes from its reserve.
+        let is_urgent = last.pressure.with(heartbeat.pressure) != last.pressure;
         *last = heartbeat;
         let due = *sent_at + if register.has_news { every / 8 } else { every };
-        if turn.now < due {
+        if turn.now < due && !is_urgent {
             return self.wake_register(due);
         }
         register.has_news = false;
@@ -287,8 +302,12 @@ impl Strict {
             .filter(|member| !member.has_left())
             .for_each(|member| self.send(turn, member.id.0, &body, 0));
         register.detector.retain(|id| turn.view.index_of(MemberId(id)).is_some());
-        self.space.follow(register.detector.all_connected().chain([(self.me, &register.heartbeat.0)]));
+        self.follow_pressure(register);
         self.log_changes(turn, register);
+    }
+
+    fn follow_pressure(&self, register: &Register) {
+        self.space.follow(register.detector.all_connected().chain([(self.me, &register.heartbeat.0)]));
     }
 
     fn heartbeat(&self, turn: &Turn<'_>, register: &mut Register) -> Heartbeat {
@@ -297,12 +316,8 @@ impl Strict {
         self.has_quorum.store(has_quorum, Ordering::Relaxed);
         let detector = &register.detector;
         register.quorum_since = has_quorum.then(|| register.quorum_since.unwrap_or(turn.now));
-        let mut heartbeat = Heartbeat {
-            process: self.process(),
-            is_full: self.is_full(),
-            is_overloaded: self.space.is_overloaded(),
-            ..Heartbeat::default()
-        };
+        let mut heartbeat =
+            Heartbeat { process: self.process(), pressure: self.pressure(), ..Heartbeat::default() };
         let Some(chains) = &register.chains else {
             let is_blank =
                 |id: Id| id == self.me || detector.connected(id).is_some_and(|it| it.register == 0);
@@ -389,9 +404,6 @@ impl Strict {
             update.prune = unplaced.filter(|id| chains.is_unused(*id)).collect();
         }
         let epoch_of = |it: &Proposal| chains.chains[usize::from(it.partition)].epoch;
-        if inject!(self, proposals_ignore_epochs) {
-            register.received.values_mut().for_each(|it| it.epoch = epoch_of(it));
-        }
         register.received.retain(|_, it| epoch_of(it) == it.epoch);
         update.proposals = register.received.values().take(PROPOSALS_MAX).cloned().collect();
         update

@@ -14,7 +14,7 @@ use crate::requests::{Arrival, Client, Shared};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use violet_client::{Operation, Status};
+use violet_client::{Operation, Refusal, Status};
 
 /// Twice through the longest chain, since a read restarts when the epoch changes.
 pub const HOPS_MAX: u8 = 2 * super::chains::CHAIN_MAX as u8 + 2;
@@ -51,8 +51,12 @@ impl Strict {
             Operation::Get { key } => (key, Command::Get { epoch: 0, vouched: 0 }),
             Operation::Put { key, value } => (key, Command::Mutate(arrival.request.short(), Some(value))),
             Operation::Remove { key } => (key, Command::Mutate(arrival.request.short(), None)),
-            Operation::GetSiblings { .. } | Operation::PutWithContext { .. } | Operation::Wipeout => {
+            Operation::GetSiblings { .. } | Operation::PutWithContext { .. } => {
                 self.shared.answer_status(turn, &arrival.client, Status::UnknownCommand);
+                return true;
+            }
+            Operation::Wipeout => {
+                self.shared.answer_status(turn, &arrival.client, Refusal::CommandDisabled.status());
                 return true;
             }
             _ => return false,
@@ -78,7 +82,10 @@ impl Strict {
 
     pub(super) fn on_request(&self, turn: &mut Turn<'_>, request: Request<'_>, late_by: Duration) {
         turn.outbox.count(Metric::ForwardsReceived);
-        self.route(turn, request, late_by);
+        // After a clock has frozen, frames seem late for minutes. A read takes several hops, so that must not add up.
+        let is_read = matches!(request.command, Command::Get { .. });
+        let counted = if is_read { Duration::from_millis(request.waited_ms.into()) } else { Duration::ZERO };
+        self.route(turn, request, late_by.saturating_sub(counted));
     }
 
     fn route(&self, turn: &mut Turn<'_>, mut request: Request<'_>, waited: Duration) {

@@ -18,6 +18,13 @@ pub(super) struct Unconfirmed {
     pub(super) bytes: Box<[u8]>,
 }
 
+impl Unconfirmed {
+    /// Its size, rounded up.
+    pub(super) fn kib(&self) -> usize {
+        self.bytes.len().div_ceil(1 << 10)
+    }
+}
+
 /// One partition.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
@@ -25,7 +32,8 @@ pub(super) struct Slot {
     pub(super) completions: Completions,
     /// Writes of this epoch that have overtaken an earlier one.
     pub(super) early: BTreeMap<Sequence, Box<[u8]>>,
-    /// When the oldest unconfirmed write was last sent, or the last one before it was confirmed.
+    /// When the oldest unconfirmed write was last sent, or the last one before it was confirmed. Zero if some
+    /// write was not sent in this epoch.
     pub(super) sent_at: Instant,
     /// Retransmissions since then.
     pub(super) resends: u8,

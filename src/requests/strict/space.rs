@@ -1,12 +1,14 @@
 //! Admission control. A member cannot skip a write, so the head refuses what any member may have no space for. Members
-//! report that in their heartbeats, and take what is already under way from their memory reserve.
+//! report that in their heartbeats, and take what is already under way from their memory reserve. So that it fits, heads keep
+//! little in flight to a member that is nearly full.
 
 use super::Strict;
 use super::chains::Id;
 use super::completions::Completions;
-use super::detector::Heartbeat;
+use super::detector::{Heartbeat, Pressure};
 use crate::config::Config;
 use crate::storage::Budget;
+use crate::time::Instant;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// Unconfirmed and early writes may take this fraction (1/n) of `memory-mib`.
 const BUFFERED_SHARE: usize = 64;
+/// While a member is nearly full, the heads of its chains use this fraction of that.
+const SHORT_BUFFERED_SHARE: usize = 16;
 /// Completion records may always take this fraction, which values never get, and at most a third.
 const RECORDS_SHARE_MIN: usize = 24;
 /// A node that was full takes new keys again after this many bytes were freed.
@@ -29,9 +33,11 @@ pub(super) struct Space {
     record_bytes_range: (usize, usize),
     /// The live bytes at which a write last needed the reserve; 0 if none did since memory was freed.
     full_at_bytes: AtomicUsize,
+    /// The last heartbeat said that this node is nearly full.
+    is_short: AtomicBool,
     is_any_limited: AtomicBool,
-    /// The members, this one included, that are full and that are overloaded.
-    limited: Mutex<[Vec<Id>; 2]>,
+    /// The members under memory pressure, this one included.
+    limited: Mutex<Vec<(Id, Pressure)>>,
     is_any_overdue: AtomicBool,
     /// The active members that have missed heartbeats.
     overdue: Mutex<Vec<Id>>,
@@ -48,6 +54,7 @@ impl Space {
             record_bytes: AtomicUsize::new(0),
             record_bytes_range: (records_max.min(memory_bytes / RECORDS_SHARE_MIN), records_max),
             full_at_bytes: AtomicUsize::new(0),
+            is_short: AtomicBool::new(false),
             is_any_limited: AtomicBool::new(false),
             limited: Mutex::default(),
             is_any_overdue: AtomicBool::new(false),
@@ -57,6 +64,21 @@ impl Space {
 
     pub(super) fn may_buffer(&self) -> bool {
         self.buffered_bytes.load(Relaxed) < self.buffered_bytes_max
+    }
+
+    /// Whether a head may order a write. A drained chain has a larger limit, so that stalled ones do not block it.
+    pub(super) fn may_order(&self, is_drained: bool, may_fill_up: bool) -> bool {
+        let bytes_max = match (may_fill_up, is_drained) {
+            (true, _) => self.buffered_bytes_max / SHORT_BUFFERED_SHARE,
+            (false, true) => 2 * self.buffered_bytes_max,
+            (false, false) => self.buffered_bytes_max,
+        };
+        self.buffered_bytes.load(Relaxed) < bytes_max
+    }
+
+    /// Whether requests may be held for lack of buffer space.
+    pub(super) fn is_throttling(&self) -> bool {
+        !self.may_order(false, self.is_any_limited.load(Relaxed))
     }
 
     pub(super) fn on_buffered(&self, bytes: usize) {
@@ -85,20 +107,17 @@ impl Space {
     }
 
     /// Whether completion records have taken half of the memory that nothing else uses.
-    pub(super) fn is_overloaded(&self) -> bool {
+    fn is_overloaded(&self) -> bool {
         let (bytes, (least, most)) = (self.record_bytes(), self.record_bytes_range);
         let available = (self.budget.limit_bytes() + bytes).saturating_sub(self.budget.used_bytes());
         (available / 2).clamp(least, most) <= bytes
     }
 
     pub(super) fn follow<'a>(&self, heartbeats: impl Iterator<Item = (Id, &'a Heartbeat)>) {
-        let [mut full, mut overloaded] = [Vec::new(), Vec::new()];
-        for (id, heartbeat) in heartbeats {
-            full.extend(heartbeat.is_full.then_some(id));
-            overloaded.extend(heartbeat.is_overloaded.then_some(id));
-        }
-        self.is_any_limited.store(!full.is_empty() || !overloaded.is_empty(), Relaxed);
-        *self.limited.lock() = [full, overloaded];
+        let all = heartbeats.map(|(id, heartbeat)| (id, heartbeat.pressure));
+        let limited: Vec<_> = all.filter(|(_, pressure)| *pressure != Pressure::default()).collect();
+        self.is_any_limited.store(!limited.is_empty(), Relaxed);
+        *self.limited.lock() = limited;
     }
 
     pub(super) fn set_overdue(&self, overdue: Vec<Id>) {
@@ -111,13 +130,15 @@ impl Space {
         self.is_any_overdue.load(Relaxed) && self.overdue.lock().iter().any(|id| members.contains(id))
     }
 
-    /// Whether any of these members is full, and whether any is overloaded.
+    /// The worst pressure among these members.
     #[inline]
-    pub(super) fn limits_of(&self, members: &[Id]) -> [bool; 2] {
+    pub(super) fn pressure_of(&self, members: &[Id]) -> Pressure {
         if !self.is_any_limited.load(Relaxed) {
-            return [false; 2];
+            return Pressure::default();
         }
-        self.limited.lock().each_ref().map(|limited| limited.iter().any(|id| members.contains(id)))
+        let limited = self.limited.lock();
+        let of_chain = limited.iter().filter(|(id, _)| members.contains(id));
+        of_chain.fold(Pressure::default(), |worst, (_, pressure)| worst.with(*pressure))
     }
 }
 
@@ -128,10 +149,26 @@ impl Strict {
         self.space.record_bytes_range.1 / size_of::<u64>()
     }
 
+    /// This node's pressure, for a heartbeat.
+    pub(super) fn pressure(&self) -> Pressure {
+        let is_short = self.shared.replica.is_short();
+        self.space.is_short.store(is_short, Relaxed);
+        Pressure { is_short, is_full: self.is_full(), is_overloaded: self.space.is_overloaded() }
+    }
+
+    /// Sends a heartbeat at once if the last write has made this node nearly full.
+    #[inline]
+    pub(super) fn note_growth(&self, now: Instant) {
+        if !self.space.is_short.load(Relaxed) && self.shared.replica.is_short() {
+            self.wake_register(now);
+        }
+    }
+
     /// Records that a write did not fit without the reserve.
-    pub(super) fn note_full(&self) {
+    pub(super) fn note_full(&self, now: Instant) {
         if self.space.full_at_bytes.load(Relaxed) == 0 {
             self.space.full_at_bytes.store(self.shared.replica.usage().live_bytes.max(1), Relaxed);
+            self.wake_register(now);
         }
     }
 

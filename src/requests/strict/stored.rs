@@ -11,7 +11,6 @@ use super::message::to_bytes;
 use super::paxos::Acceptor;
 use super::register::Register;
 use crate::ids::RequestKey;
-use crate::log::Entry;
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -121,8 +120,8 @@ impl Strict {
     /// Logs the outcome of a request that has no record in this node's log. The caller applies the log's backpressure.
     pub(super) fn log_completion(&self, now: Instant, partition: u16, hash: u64, status: Status) {
         let clock = &self.shared.clock;
-        let (time, status) = (clock.latest(now).as_nanos().max(clock.last()), status.code(Format::Protobuf));
-        self.shared.replica.note(&Entry::Done { request: request_key(partition, hash), time, status });
+        let time = clock.latest(now).max(Instant::from_nanos(clock.last()));
+        self.shared.replica.force_done(time, request_key(partition, hash), status.code(Format::Protobuf));
     }
 
     /// Drops a partition's completion records. Those of a former member may name writes that were never committed.

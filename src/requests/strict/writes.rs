@@ -1,48 +1,27 @@
 //! PUT and REMOVE: the head executes a request and numbers the result, every member applies the results in that order, and
 //! the tail acknowledges. A request that changes nothing travels the chain too, since only the tail can commit its status.
 //!
-//! Invariant: a write is kept and retransmitted until the tail confirms it; no timeout completes or cancels it. With
-//! `durability=sync` a member forwards a write only after its own fsync.
+//! Invariant: with `durability=sync` a member forwards a write only after its own fsync.
 
 use super::Strict;
-use super::chains::{Chains, Epoch, Id};
-use super::completions::{Completions, SWEEPS_PER_WINDOW};
+use super::chains::{Epoch, Id};
+use super::confirmations::RESEND_AFTER;
+use super::detector::Pressure;
 use super::link::{Arrival, Phase, Sequence};
-use super::message::{Body, Control, Effect, Request, Write};
+use super::message::{Body, Effect, Request, Write};
 use super::routing::Routed;
 use super::slots::{Slot, Unconfirmed};
 use super::stored::request_key;
 use crate::cluster::Turn;
-use crate::ids::{MemberId, RequestKey};
+use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::peer::{self, WriteOutcome};
 use crate::requests::commit::Evidence;
-use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
+use crate::time::Instant;
 use violet_client::{Key, Status, Value};
 
 /// The most unconfirmed writes of one partition.
 pub const WINDOW_MAX: usize = 256;
-/// How long the tail collects confirmations.
-const CONFIRM_AFTER: Duration = Duration::from_millis(4);
-/// Confirmations per frame, so that it needs no fragments.
-const CONFIRMS_MAX: usize = 48;
-/// How often unconfirmed writes are checked, and their timeout beyond the chain's RTTs. It doubles up to three times.
-const RESEND_CHECK_EVERY: Duration = Duration::from_millis(10);
-const RESEND_AFTER: Duration = Duration::from_millis(20);
-/// One retransmission of a partition stops after this many bytes.
-const RESEND_BYTES_MAX: usize = 64 << 10;
-
-/// The deadlines of the write path.
-#[derive(Debug, Default)]
-pub(super) struct Timers {
-    confirm_at: Instant,
-    resend_at: Instant,
-    /// The next partition whose completion records are swept, and when the current round began.
-    sweep: (u16, Instant),
-    /// Writes that were committed when this node became the tail.
-    committed: Vec<Unconfirmed>,
-}
 
 impl Strict {
     /// Executes a mutation if this node is the head of its chain.
@@ -75,13 +54,14 @@ impl Strict {
             }
             return Routed::Done;
         }
-        let [is_full, is_overloaded] = self.space.limits_of(link.members());
+        let Pressure { is_short, is_full, is_overloaded } = self.space.pressure_of(link.members());
         if replica.is_behind() && !self.yields(turn, partition, slot) || is_overloaded {
             turn.outbox.count(if is_overloaded { Metric::ShedPending } else { Metric::ShedDisk });
             return Routed::Done;
         }
         let link = &slot.link;
-        if WINDOW_MAX <= link.unconfirmed().len() || !(link.is_drained() || self.space.may_buffer()) {
+        let may_fill_up = is_short && !is_full && value.is_some();
+        if WINDOW_MAX <= link.unconfirmed().len() || !self.space.may_order(link.is_drained(), may_fill_up) {
             return Routed::Hold;
         }
         let write = self.execute(turn.now, partition, (request.key, value), hash, is_full);
@@ -129,7 +109,7 @@ impl Strict {
         if self.store(partition, &effect, request_key(partition, hash), false) {
             Write { effect: Some(effect), ..unchanged(Status::Success) }
         } else {
-            self.note_full();
+            self.note_full(now);
             unchanged(Status::OutOfSpace)
         }
     }
@@ -213,8 +193,7 @@ impl Strict {
             self.shared.clock.observe(effect.version.time);
             let request = write.request.map_or(RequestKey(0), |(hash, _)| request_key(partition, hash));
             if !self.store(partition, effect, request, false) {
-                self.note_full();
-                self.wake_register(turn.now);
+                self.note_full(turn.now);
                 if !self.store(partition, effect, request, true) {
                     return self.on_stall(turn, partition, slot);
                 }
@@ -267,6 +246,7 @@ impl Strict {
         bytes: &[u8],
     ) -> Sequence {
         (slot.logged_until, slot.stalled_since) = (self.shared.log_end(), None);
+        self.note_growth(now);
         if slot.link.is_drained() && !slot.link.is_tail() {
             (slot.sent_at, slot.resends) = (now, 0);
             self.slots.to_resend.add(partition);
@@ -278,7 +258,7 @@ impl Strict {
         })
     }
 
-    fn send_write(
+    pub(super) fn send_write(
         &self,
         turn: &mut Turn<'_>,
         to: Id,
@@ -296,7 +276,7 @@ impl Strict {
         );
     }
 
-    fn acknowledge(&self, turn: &mut Turn<'_>, write: &Write<'_>) {
+    pub(super) fn acknowledge(&self, turn: &mut Turn<'_>, write: &Write<'_>) {
         let Some(client) = write.request.map(|(_, client)| self.local(client)) else { return };
         match self.shared.commit(turn, Evidence::AtTail(write.status)) {
             Some(committed) => self.shared.acknowledge(turn, &client, committed, None),
@@ -307,147 +287,6 @@ impl Strict {
                     &client,
                     &violet_client::Response::of_status(client.id, write.status),
                 );
-            }
-        }
-    }
-
-    fn confirm_soon(&self, now: Instant, partition: u16) {
-        self.slots.to_confirm.add(partition);
-        self.wake_at(now + CONFIRM_AFTER);
-    }
-
-    pub(super) fn on_confirm(&self, now: Instant, confirmed: &[(u16, Epoch, Sequence)]) {
-        let (mut bytes, mut was_window_full) = (0, false);
-        for &(partition, epoch, sequence) in confirmed {
-            let Some(mut slot) = self.slots.get(partition) else { continue };
-            was_window_full |= WINDOW_MAX <= slot.link.unconfirmed().len();
-            let before = bytes;
-            bytes += slot.link.confirm(epoch, sequence).map(|write| write.bytes.len()).sum::<usize>();
-            if before < bytes {
-                (slot.sent_at, slot.resends) = (now, 0);
-            }
-        }
-        if was_window_full || !self.space.may_buffer() {
-            self.release_held(now);
-        }
-        self.space.on_released(bytes);
-    }
-
-    /// Moves the slots to a new value of the register.
-    pub(super) fn install_chains(&self, now: Instant, chains: &Chains) {
-        let is_listed =
-            chains.lists(self.me, &self.process()) || inject!(self, restarted_members_stay_in_chains);
-        let mut committed = Vec::new();
-        for (partition, chain) in (0..).zip(&chains.chains) {
-            let mut slot = self.slots.lock(partition);
-            if slot.link.epoch() == chain.epoch {
-                continue;
-            }
-            let released = slot.link.install(chain, is_listed.then_some(self.me));
-            let early = std::mem::take(&mut slot.early);
-            self.space.on_released(
-                released.iter().map(|write| &write.bytes).chain(early.values()).map(|it| it.len()).sum(),
-            );
-            (slot.sent_at, slot.resends, slot.stalled_since) = (Instant::ZERO, 0, None);
-            if slot.link.is_tail() && slot.link.has_copies() {
-                committed.extend(released);
-            }
-            if inject!(self, unconfirmed_writes_are_dropped) {
-                let applied = slot.link.applied();
-                self.space.on_released(
-                    slot.link.confirm(chain.epoch, applied).map(|write| write.bytes.len()).sum(),
-                );
-            }
-            if !slot.link.is_drained() {
-                self.slots.to_resend.add(partition);
-            }
-        }
-        let mut timers = self.timers.lock();
-        timers.committed.append(&mut committed);
-        timers.resend_at = now;
-    }
-
-    pub(super) fn tick_writes(&self, turn: &mut Turn<'_>) {
-        let (now, mut timers) = (turn.now, self.timers.lock());
-        let committed = std::mem::take(&mut timers.committed);
-        let [confirms, resends] = [timers.confirm_at <= now, timers.resend_at <= now];
-        if confirms {
-            timers.confirm_at = now + CONFIRM_AFTER / 2;
-        } else {
-            self.wake_at(timers.confirm_at);
-        }
-        if resends {
-            timers.resend_at = now + RESEND_CHECK_EVERY;
-        } else {
-            self.wake_at(timers.resend_at);
-        }
-        let to_sweep = self.next_sweeps(now, &mut timers.sweep);
-        drop(timers);
-        committed
-            .iter()
-            .filter_map(|write| Write::decode(&write.bytes))
-            .for_each(|write| self.acknowledge(turn, &write));
-        if confirms {
-            self.send_confirmations(turn);
-        }
-        if resends {
-            self.slots.to_resend.take().into_iter().for_each(|partition| self.resend(turn, partition));
-        }
-        for partition in to_sweep {
-            let slot = &mut *self.slots.lock(partition);
-            // A newcomer pages through the records of a frozen partition.
-            if !matches!(slot.link.phase(), Phase::Frozen(_)) {
-                self.space.change(&mut slot.completions, Completions::sweep);
-            }
-        }
-    }
-
-    /// The partitions to sweep now. A round is spread over its interval, and a late tick does not catch up: that would shorten
-    /// the next interval.
-    fn next_sweeps(&self, now: Instant, (next, due): &mut (u16, Instant)) -> std::ops::Range<u16> {
-        const STEPS: u16 = 8;
-        if now < *due {
-            return 0..0;
-        }
-        let partitions = *next..*next + self.slots.count() / STEPS;
-        *next = partitions.end % self.slots.count();
-        *due = now + self.shared.settings.reply_window / (SWEEPS_PER_WINDOW * u32::from(STEPS));
-        partitions
-    }
-
-    fn send_confirmations(&self, turn: &mut Turn<'_>) {
-        let (mut owed, mut logged_until) = (BTreeMap::<Id, Vec<_>>::new(), 0);
-        for partition in self.slots.to_confirm.take() {
-            let slot = self.slots.lock(partition);
-            logged_until = logged_until.max(slot.logged_until);
-            for member in slot.link.upstream() {
-                owed.entry(*member).or_default().push((partition, slot.link.epoch(), slot.link.confirmed()));
-            }
-        }
-        for (member, confirmed) in owed {
-            for some in confirmed.chunks(CONFIRMS_MAX) {
-                self.send(turn, member, &Body::Control(Control::Confirm(some.to_vec())), logged_until);
-            }
-        }
-    }
-
-    fn resend(&self, turn: &mut Turn<'_>, partition: u16) {
-        let mut slot = self.slots.lock(partition);
-        let Some(next) = slot.link.successor().filter(|_| !slot.link.is_drained()) else { return };
-        self.slots.to_resend.add(partition);
-        self.wake_at(turn.now + RESEND_CHECK_EVERY);
-        let round_trips: Duration = slot.link.members().iter().map(|id| turn.round_trip(MemberId(*id))).sum();
-        if turn.now.since(slot.sent_at) < round_trips + RESEND_AFTER * (1 << slot.resends) {
-            return;
-        }
-        (slot.sent_at, slot.resends) = (turn.now, (slot.resends + 1).min(3));
-        let mut bytes = 0;
-        for (sequence, write) in (slot.link.confirmed() + 1..).zip(slot.link.unconfirmed()) {
-            turn.outbox.count(Metric::Retransmissions);
-            self.send_write(turn, next, partition, &slot, sequence, &write.bytes);
-            bytes += write.bytes.len();
-            if RESEND_BYTES_MAX <= bytes {
-                break;
             }
         }
     }

@@ -4,6 +4,7 @@ use super::{CLIENT, Cluster, Sent, messages, put, request, status};
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::requests::strict::message::{Body, Request};
+use crate::sim::script::play;
 use crate::time::Duration;
 use violet_client::{Key, Operation, Status, Value};
 
@@ -40,6 +41,23 @@ fn unconfirmed_writes_take_a_bounded_share_of_memory() {
     assert_eq!(forwarded(&mut cluster, 120, &[0; 10_000]), 104);
     cluster.0.run_for(Duration::from_secs(1));
     assert_eq!(cluster.count(2, Metric::WritesApplied), 120);
+    let mut cluster = self::cluster(3, &[("memory-mib", "32"), ("partitions-log2", "10")]);
+    let (keys, value) = (cluster.keys_coordinated_by(0, 200), Value { bytes: &[0; 10_000], version: 0 });
+    let sent = (0..)
+        .zip(keys)
+        .map(|(number, key)| cluster.handle(0, CLIENT, &request(number, Operation::Put { key, value })));
+    assert_eq!(sent.filter(|sent| !sent.is_empty()).count(), 104);
+}
+
+#[test]
+fn retransmissions_have_a_budget() {
+    let mut cluster = cluster(3, &[]);
+    let keys = cluster.keys_coordinated_by(0, 2_000);
+    (0..).zip(keys).for_each(|(number, key)| _ = cluster.handle(0, CLIENT, &put(number, key)));
+    cluster.0.partition(&[0], &[1, 2], true);
+    cluster.0.run_for(Duration::from_millis(100));
+    let retransmissions = cluster.count(0, Metric::Retransmissions);
+    assert!((200..1_500).contains(&retransmissions), "{retransmissions}");
 }
 
 #[test]
@@ -72,4 +90,31 @@ fn a_strict_request_is_dropped_after_eighteen_forwards() {
     };
     assert_eq!([17, 18, u8::MAX].map(&mut forwards), [1, 0, 0]);
     assert_eq!(cluster.count(0, Metric::DroppedHops), 2);
+}
+
+#[test]
+fn the_delays_of_a_reads_hops_do_not_add_up() {
+    let mut cluster = cluster(3, &[]);
+    let key = cluster.key_coordinated_by(0);
+    let mut sent = cluster.handle(0, CLIENT, &request(0, Operation::Get { key }));
+    let mut from = cluster.0.hosts[0].address;
+    for _ in 0..2 {
+        cluster.0.run_for(Duration::from_millis(1_200));
+        let (to, frame) = sent.pop().expect("it is forwarded");
+        let node = cluster.0.hosts.iter().position(|host| host.address == to).unwrap();
+        (sent, from) = (cluster.handle(node, from, &frame), to);
+    }
+    assert_eq!(status(&sent), Some(Status::NoSuchKey));
+}
+
+#[test]
+fn writes_in_flight_fit_into_a_member_that_fills_up() {
+    let puts = (0..3_200).map(|number| {
+        let wait = if number % 100 == 99 { "await\n" } else { "" };
+        format!("send put k{number}=x*9000 via n{}\n{wait}", number % 5)
+    });
+    let script = format!("nodes 5 consistency=strict memory-mib=32\n{}strict n0\n", puts.collect::<String>());
+    let played = play(&script).unwrap();
+    assert!(played.contains("out of space") && played.ends_with("n0: voters n0 n1 n2 n3 n4\n"));
+    assert_eq!(played.matches("no answer").count(), 0);
 }

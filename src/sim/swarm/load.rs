@@ -74,6 +74,20 @@ impl Stage {
         }
     }
 
+    /// Adds a short load on two new keys, so that a chain has several writes in flight. The other clients rarely meet.
+    pub(super) fn add_contention(&mut self, until: Instant) {
+        const CLIENTS: usize = 4;
+        const LASTS: Duration = Duration::from_millis(700);
+        let (until, first) = (until.min(self.world.now + LASTS), self.world.history.keys.len());
+        let keys = [first, first + 1].map(|number| self.world.history.key(key_of(&format!("hot{number}"))));
+        for _ in 0..CLIENTS {
+            let think = Duration::from_millis(8);
+            let habits = Habits { think, unique: 0, value_bytes_max: 100, ..self.habits(until, &keys) };
+            let profile = self.profile();
+            self.start_client(profile, habits);
+        }
+    }
+
     /// Adds a read-only client with a short timeout. The others spend most of a fault waiting for an unavailable node.
     pub(super) fn add_reader(&mut self, until: Instant) {
         use FaultProfile::{Churn, Crashes, Everything, Forget, Guests, Pauses, Rough, Split};

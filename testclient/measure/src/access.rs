@@ -11,6 +11,7 @@ pub fn is_admin_only(refusal: Refusal) -> bool {
 /// The cause of a refusal and its remedy.
 pub fn advice(refusal: Refusal) -> String {
     let remedy = match refusal {
+        Refusal::CommandDisabled => "start the nodes with admin-commands=open and the default consistency",
         _ if is_admin_only(refusal) => "start the nodes with admin-commands=open",
         Refusal::ClientKeyRequired | Refusal::WrongClientKey => {
             "the test client cannot authenticate, so start the nodes without client-key-file and restrict them with \
