@@ -547,6 +547,8 @@ fn count_of(client: &mut Client, node: SocketAddr) -> Option<Count> {
     });
     let stats: serde_json::Value = serde_json::from_str(&stats.ok()?).ok()?;
     let members = usize::try_from(stats["members_alive"].as_u64()?).ok()?;
-    let settled = stats["catching_up"] == false && stats["repair"]["unsettled"] == 0;
+    // Lost partitions wait for `violet-client recover`, which may be the command to run.
+    let needs_operator = stats["strict"]["lost_partitions"].as_u64().is_some_and(|lost| 0 < lost);
+    let settled = needs_operator || (stats["catching_up"] == false && stats["repair"]["unsettled"] == 0);
     Some(Count { members, settled })
 }

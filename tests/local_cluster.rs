@@ -305,3 +305,16 @@ fn conflicts_with_strict_mode_are_refused_before_any_node_starts() {
         assert!(!directory.path().join("pids.txt").exists());
     }
 }
+
+#[test]
+fn a_strict_cluster_that_needs_recover_runs_its_command() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let run = |script: &str| {
+        let flags = ["--data", "--set", "consistency=strict", "--", "sh", "-c", script];
+        violet(directory.path()).args(flags).output().expect("the binary runs")
+    };
+    run(&format!("kill -9 $(cat '{}')", directory.path().join("pids.txt").display()));
+    let output = run("echo running");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains("running"), "{output:?}");
+}

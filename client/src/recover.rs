@@ -55,8 +55,7 @@ pub fn run(
     let target = Target { node, cluster_key, deadline: Instant::now() + Duration::from_secs(seconds) };
     let plan = target.await_plan(report, seconds)?;
     if !plan.is_empty() && !arguments.accept_loss {
-        let advice =
-            "nothing was changed; restart the missing members if you can, or else repeat with --accept-loss";
+        let advice = "nothing was changed; if no missing member can be restarted, repeat with --accept-loss";
         let text = describe(&format!("a recovery through {node} would give up:"), &plan);
         return report.result(&text, to_json(node, "needed", &plan), Some(&Failure::Refused(advice.into())));
     }
@@ -203,7 +202,7 @@ fn describe(heading: &str, plan: &Plan) -> String {
         ));
     }
     if !plan.emptied.is_empty() {
-        lines.push(format!("{}: emptied. All keys are lost", partitions(&plan.emptied)));
+        lines.push(format!("{}: emptied. Their keys are lost", partitions(&plan.emptied)));
     }
     lines.join("\n  ")
 }

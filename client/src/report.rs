@@ -92,7 +92,9 @@ impl Failure {
             Self::NoReply(servers) => {
                 format!("no reply from {}; check that the servers are running", servers.join(", "))
             }
-            Self::NotReady => "the servers are overloaded or not ready yet".into(),
+            Self::NotReady => {
+                "the servers are overloaded or not ready yet; `violet-client top` shows their state".into()
+            }
             Self::StillThere(server, seconds) => format!(
                 "{server} still answers after {seconds} s; its leave continues (see its log, or run `leave --cancel`)"
             ),

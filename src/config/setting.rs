@@ -91,6 +91,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         "Storage and replication",
         &[
             "data",
+            "consistency",
             "durability",
             "flush-ms",
             "await-members-s",

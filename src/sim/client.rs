@@ -163,6 +163,13 @@ impl Client {
         self
     }
 
+    /// Whether it can receive a reply that comes from another node than the one it asked. Otherwise it takes a retry until
+    /// that node proxies replies.
+    #[must_use]
+    pub fn gets_every_reply(&self) -> bool {
+        !self.profile.needs_front_end || 1 < self.profile.policy.waits.len()
+    }
+
     /// Makes it use session IDs.
     #[must_use]
     pub fn in_session(mut self) -> Self {

@@ -63,8 +63,8 @@ fn without_the_flag_it_only_prints_the_plan() {
         &[not_now(), loss(2)],
         &[],
         expect![[r#"
-        out: "a recovery through SERVER would give up:\n  unreachable members: 127.0.0.2:9 (0000000000000001), 0000000000000002\n  the voter majority: the reachable members replace it. Stop the unreachable members for good, or restart them only when they can reach this side. Writes that they accept or have accepted on their own are discarded\n  9 partitions (0, 1, 2, 3, 4, 5, 6, 7, …): rolled back to an earlier copy. The latest acknowledged writes may be missing, and deleted keys may return\n  1 partition (40): emptied. All keys are lost\n"
-        err: "violet-client: SERVER: a newer layout is being fetched; retrying for up to 30 s\nviolet-client: nothing was changed; restart the missing members if you can, or else repeat with --accept-loss\n"
+        out: "a recovery through SERVER would give up:\n  unreachable members: 127.0.0.2:9 (0000000000000001), 0000000000000002\n  the voter majority: the reachable members replace it. Stop the unreachable members for good, or restart them only when they can reach this side. Writes that they accept or have accepted on their own are discarded\n  9 partitions (0, 1, 2, 3, 4, 5, 6, 7, …): rolled back to an earlier copy. The latest acknowledged writes may be missing, and deleted keys may return\n  1 partition (40): emptied. Their keys are lost\n"
+        err: "violet-client: SERVER: a newer layout is being fetched; retrying for up to 30 s\nviolet-client: nothing was changed; if no missing member can be restarted, repeat with --accept-loss\n"
         exit: 4
         accepted: 0
     "#]],
@@ -73,7 +73,7 @@ fn without_the_flag_it_only_prints_the_plan() {
         &[loss(2)],
         &["--json"],
         expect![[r#"
-        out: "{\"emptied\":[40],\"error\":\"nothing was changed; restart the missing members if you can, or else repeat with --accept-loss\",\"outcome\":\"refused\",\"recovery\":\"needed\",\"replaces_voters\":true,\"rolled_back\":[0,1,2,3,4,5,6,7,8],\"server\":\"SERVER\",\"unreachable\":[{\"address\":\"127.0.0.2:9\",\"id\":\"0000000000000001\"},{\"address\":null,\"id\":\"0000000000000002\"}]}\n"
+        out: "{\"emptied\":[40],\"error\":\"nothing was changed; if no missing member can be restarted, repeat with --accept-loss\",\"outcome\":\"refused\",\"recovery\":\"needed\",\"replaces_voters\":true,\"rolled_back\":[0,1,2,3,4,5,6,7,8],\"server\":\"SERVER\",\"unreachable\":[{\"address\":\"127.0.0.2:9\",\"id\":\"0000000000000001\"},{\"address\":null,\"id\":\"0000000000000002\"}]}\n"
         err: ""
         exit: 4
         accepted: 0

@@ -101,12 +101,7 @@ impl Strict {
             register_id: AtomicU64::new(0),
             has_quorum: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
-            register: Mutex::new(register::Register::new(
-                config,
-                (me.0, seed),
-                now,
-                shared.settings.suspect_after,
-            )),
+            register: Mutex::new(register::Register::new((me.0, seed), now, shared.settings.suspect_after)),
             slots,
             space: space::Space::new(config, budget),
             held: Mutex::default(),

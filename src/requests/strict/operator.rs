@@ -5,7 +5,7 @@
 use super::Strict;
 use super::chains::{Chain, Chains, Epoch, Id, Update, Voters};
 use super::leader::choose_voters;
-use super::register::Register;
+use super::register::{Register, founders};
 use super::status::{Recovery, StrictStatus, VoterStatus};
 use super::target::Targets;
 use crate::cluster::{ClusterView, Turn};
@@ -13,7 +13,7 @@ use crate::events::Level;
 use crate::ids::MemberId;
 use crate::replica::anti_entropy::Backlog;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A condition is logged once it has lasted this long, and again when it ends.
 const LOG_AFTER: Duration = Duration::from_secs(3);
@@ -23,6 +23,8 @@ const LOG_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Logged {
     checked_at: Instant,
     voters: Voters,
+    /// A recovery that an operator has started through this node.
+    accepted: Option<Recovery>,
     /// For each warning: since when it applies, and whether it was logged.
     warnings: BTreeMap<&'static str, (Instant, bool)>,
 }
@@ -204,6 +206,9 @@ impl Strict {
                 .map(MemberId)
                 .collect();
         }
+        if accepts_loss && !plan.is_empty() {
+            register.logged.accepted = Some(plan.clone());
+        }
         if accepts_loss && replaces_voters {
             let random = register.seed ^ now.as_millis();
             self.install(now, register, chains.forced(&Update { recovers: true, ..update }, random));
@@ -233,24 +238,38 @@ impl Strict {
                 format!("strict: the voters are {}", names(&mut status.voters.iter().map(|voter| voter.id)));
             turn.outbox.say(Level::Info, "voters", text);
         }
+        if let Some(Recovery { replaces_voters, rolled_back, emptied, .. }) = register.logged.accepted.take()
+        {
+            let voters = if replaces_voters { "the voters are replaced, " } else { "" };
+            let (rolled_back, emptied) = (rolled_back.len(), emptied.len());
+            let text = format!(
+                "strict: an operator has accepted data loss: {voters}{rolled_back} partitions are rolled back and {emptied} emptied"
+            );
+            turn.outbox.say(Level::Warn, "recover", text);
+        }
+        let is_silent = |id: &Id| *id != self.me && register.detector.connected(*id).is_none();
+        let down = register.chains.iter().flat_map(|all| all.chains.iter().filter(|chain| !all.is_up(chain)));
+        let last: BTreeSet<Id> =
+            down.flat_map(|chain| chain.members.iter().copied()).filter(is_silent).collect();
+        let last = names(&mut last.into_iter().map(MemberId));
         let is_awaited = |id: &MemberId| id.0 != self.me && register.detector.connected(id.0).is_none();
-        let awaited = names(&mut register.founders(turn).map(|member| member.id).filter(is_awaited));
+        let awaited = names(&mut founders(turn).map(|member| member.id).filter(is_awaited));
         let StrictStatus { epoch, unavailable, lost, foreign_members, .. } = status;
         let warnings = [
             ("founding", (epoch == 0 && !awaited.is_empty()).then(|| format!(
-                "waiting for {awaited}: a new cluster starts when all its seeds run, or as many as bootstrap-expect says"
+                "waiting for {awaited}: a new cluster starts when all its seeds run"
             ))),
             ("no-quorum", (0 < epoch && !status.has_quorum).then(|| {
                 "no majority of the voters is reachable, so no chain can change; if they are gone for good, run `violet-client recover`".into()
             })),
             ("unavailable", (status.has_quorum && lost < unavailable).then(|| format!(
-                "{} partitions are unavailable until one of their last replicas returns; if none will, run `violet-client recover`", unavailable - lost
+                "{} partitions are unavailable until one of their last replicas returns ({last}); if none will, run `violet-client recover`", unavailable - lost
             ))),
             ("lost", (0 < lost).then(|| format!(
                 "{lost} partitions are down because all their replicas may have lost writes; run `violet-client recover`"
             ))),
             ("foreign", (0 < foreign_members).then(|| format!(
-                "{foreign_members} members belong to another layout register; restart the newer side with empty data directories and seeds of the older one"
+                "{foreign_members} members belong to another layout register, so there are two clusters; this node has {} keys. Stop the one that began with empty directories, empty them again and start it with seeds of the other", self.shared.replica.usage().keys
             ))),
         ];
         for (name, text) in warnings {

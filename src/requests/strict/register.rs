@@ -11,8 +11,7 @@ use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members, review_voters};
 use super::message::{Body, Control};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
-use crate::cluster::{Member, MemberState, Turn};
-use crate::config::Config;
+use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
@@ -41,8 +40,6 @@ const VOTES_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Register {
     pub(super) seed: u64,
-    /// `bootstrap-expect` says how many nodes found the cluster, so seeds that never answer are not awaited.
-    expects_count: bool,
     /// When the log was replayed, and the offset after the entry that records this start.
     pub(super) started_at: Option<(Instant, u64)>,
     pub(super) chains: Option<Arc<Chains>>,
@@ -71,10 +68,9 @@ pub(super) struct Register {
 }
 
 impl Register {
-    pub(super) fn new(config: &Config, (me, seed): (Id, u64), now: Instant, timeout: Duration) -> Self {
+    pub(super) fn new((me, seed): (Id, u64), now: Instant, timeout: Duration) -> Self {
         Self {
             seed,
-            expects_count: 1 < config.bootstrap_expect,
             started_at: None,
             chains: None,
             acceptor: Acceptor::default(),
@@ -115,15 +111,13 @@ impl Register {
             all.filter(|(id, it)| it.register == chains.register && chains.votes(*id, &it.process))
         })
     }
+}
 
-    /// The members that must all agree to found a register. Two groups that know a common member cannot both do so.
-    pub(super) fn founders<'a>(&self, turn: &Turn<'a>) -> impl Iterator<Item = &'a Member> + use<'a> {
-        let (view, expects_count) = (turn.view, self.expects_count);
-        view.members().iter().filter(move |member| {
-            let is_running = member.state == MemberState::Alive && Instant::ZERO < member.peer.heard_at();
-            member.id == view.member(view.me()).id || (!member.has_left() && (is_running || !expects_count))
-        })
-    }
+/// The members that must all agree to found a register. Two groups that know a common member cannot both do so. A silent seed
+/// counts even with `bootstrap-expect`, because it may have the data of an existing cluster.
+pub(super) fn founders<'a>(turn: &Turn<'a>) -> impl Iterator<Item = &'a Member> + use<'a> {
+    let view = turn.view;
+    view.members().iter().filter(|member| member.id == view.member(view.me()).id || !member.has_left())
 }
 
 impl Strict {
@@ -323,7 +317,7 @@ impl Strict {
                 |id: Id| id == self.me || detector.connected(id).is_some_and(|it| it.register == 0);
             heartbeat.is_candidate = self.shared.states.condition().has_joined()
                 && detector.is_settled()
-                && register.founders(turn).all(|member| is_blank(member.id.0));
+                && founders(turn).all(|member| is_blank(member.id.0));
             return heartbeat;
         };
         (heartbeat.register, heartbeat.epoch) = (chains.register, chains.epoch);
@@ -418,7 +412,7 @@ impl Strict {
             let heartbeat = heartbeat.filter(|it| it.is_candidate && it.register == 0)?;
             Some((member.id.0, (heartbeat.process, turn.view.current().site_of(member.id))))
         };
-        let members: Option<BTreeMap<_, _>> = register.founders(turn).map(founder).collect();
+        let members: Option<BTreeMap<_, _>> = founders(turn).map(founder).collect();
         let Some(members) = members.filter(|members| members.keys().next() == Some(&self.me)) else {
             register.proposer = None;
             return;

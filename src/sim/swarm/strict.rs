@@ -161,6 +161,7 @@ impl Stage {
             |op: &&Op| !faults.iter().any(|it| it.extended(AVAILABLE_WITHIN).overlaps(op.window()));
         for (kind, is_mutation) in [("reads", false), ("writes", true)] {
             let ops = self.world.history.ops.iter().take(self.probes_from);
+            let ops = ops.filter(|op| self.world.clients[op.client].gets_every_reply());
             let ops: Vec<&Op> =
                 ops.filter(|op| op.is_mutation() == is_mutation).filter(is_undisturbed).collect();
             let (count, failed) = (
