@@ -18,6 +18,7 @@ const LOCAL_DELAY_WINDOW: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Fences this node if the controller was paused.
+    #[inline]
     pub(crate) fn detect_pause(&self, now: Instant, outbox: &mut Outbox) {
         if self.states.check_controller(now) {
             self.on_pause(now, outbox);
@@ -25,6 +26,7 @@ impl Node {
     }
 
     /// Fences this node if the controller or the workers were paused.
+    #[inline]
     pub(super) fn detect_worker_pause(&self, now: Instant, outbox: &mut Outbox) {
         self.detect_pause(now, outbox);
         if !inject!(self.replica, worker_pauses_are_not_detected) && self.states.check_workers(now) {
@@ -65,6 +67,8 @@ impl Node {
         }
     }
 
+    #[cold]
+    #[inline(never)]
     fn on_pause(&self, now: Instant, outbox: &mut Outbox) {
         // Set before anything is sent, so that peers do not mistake the pause for a network partition.
         self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });

@@ -65,9 +65,14 @@ impl Completeness {
     /// Whether this copy lacks records of a member that satisfies the predicate.
     #[inline]
     pub fn lacks_from(&self, partition: u16, predicate: impl Fn(MemberId) -> bool) -> bool {
+        self.lacks_any.load(Ordering::Acquire) && self.has_lacking_source(partition, predicate)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn has_lacking_source(&self, partition: u16, predicate: impl Fn(MemberId) -> bool) -> bool {
         let sources = (partition, MemberId(0))..=(partition, MemberId(u64::MAX));
-        self.lacks_any.load(Ordering::Acquire)
-            && self.lacking.lock().range(sources).any(|(_, source)| predicate(*source))
+        self.lacking.lock().range(sources).any(|(_, source)| predicate(*source))
     }
 
     pub(super) fn set_lacking(&self, lacking: BTreeSet<(u16, MemberId)>) {

@@ -370,7 +370,13 @@ impl ReplicaStates {
     #[inline]
     #[must_use]
     pub fn holds_requests_for(&self) -> Option<Duration> {
-        self.condition().is_isolated().then(|| self.history.lock().isolation)?.map(|(_, hold)| hold)
+        self.condition().is_isolated().then(|| self.isolation_hold())?
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn isolation_hold(&self) -> Option<Duration> {
+        self.history.lock().isolation.map(|(_, hold)| hold)
     }
 
     /// Whether the catch-up has ended, or waits only for members that satisfy the predicate.

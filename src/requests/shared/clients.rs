@@ -158,10 +158,13 @@ impl Clients {
 
     /// Whether a client is to be answered through its front end.
     #[must_use]
+    #[inline]
     pub fn needs_proxy(&self, now: Instant, client: SocketAddr) -> bool {
-        if self.known.load(Ordering::Relaxed) == 0 {
-            return false;
-        }
+        self.known.load(Ordering::Relaxed) != 0 && self.is_known_to_need_proxy(now, client)
+    }
+
+    #[inline(never)]
+    fn is_known_to_need_proxy(&self, now: Instant, client: SocketAddr) -> bool {
         let needing = self.needing_proxy.lock();
         let is_known = |client: SocketAddr| needing.get(&client).is_some_and(|until| now < *until);
         is_known(client) || is_known(wildcard_of(client))

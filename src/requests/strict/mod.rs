@@ -114,6 +114,7 @@ impl Strict {
     }
 
     /// Handles the body of a strict frame. `late_by` is its excess delay.
+    #[inline(never)]
     pub fn on_frame(&self, turn: &mut Turn<'_>, from: u16, bytes: &[u8], late_by: Duration) {
         if self.is_closed.load(Ordering::Relaxed) {
             return;

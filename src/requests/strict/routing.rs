@@ -46,6 +46,7 @@ pub(super) enum Routed {
 
 impl Strict {
     /// Takes a client's request if it concerns the data.
+    #[inline(never)]
     pub(crate) fn take(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, operation: &Operation<'_>) -> bool {
         let (key, command) = match *operation {
             Operation::Get { key } => (key, Command::Get { epoch: 0, vouched: 0 }),
