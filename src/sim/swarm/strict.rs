@@ -4,6 +4,7 @@
 
 use super::Stage;
 use crate::config::Durability;
+use crate::requests::strict::status::StrictStatus;
 use crate::sim::checker::{self, Findings};
 use crate::sim::fault_log::Window;
 use crate::sim::faults;
@@ -105,7 +106,11 @@ impl Stage {
                 && living.iter().all(|peer| alive.contains(&self.world.hosts[*peer].address))
         };
         let with_quorum = || statuses.iter().filter(|(_, status)| status.has_quorum);
-        (with_quorum().count() == 0 || with_quorum().any(|(_, status)| 0 < status.lost))
+        // A chain may also wait for a member that was replaced.
+        let are_all_started =
+            self.world.hosts.iter().all(|it| it.has_process() || it.boots == 0 || it.is_gone);
+        let needs_operator = |it: &StrictStatus| 0 < it.lost || (0 < it.unavailable && are_all_started);
+        (with_quorum().count() == 0 || with_quorum().any(|(_, status)| needs_operator(status)))
             && living.iter().all(is_in_contact)
     }
 
