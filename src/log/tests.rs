@@ -344,6 +344,29 @@ fn a_full_disk_takes_what_replaces_something() {
 }
 
 #[test]
+fn a_full_disk_compacts_recent_entries_unless_that_is_ruled_out() {
+    let written_before_and_after = |never_compacts_early| {
+        let mut disk = Disk::with_slots(12);
+        let mut node = Node::start(&mut disk, Instant::ZERO, 0, Bugs::default()).expect("a new disk");
+        node.writer.never_compacts_early = never_compacts_early;
+        [Instant::ZERO, Instant::ZERO + times(0).keep_for].map(|now| {
+            let mut write = |round: &u32| {
+                while node.work(now, &mut disk, false) {}
+                let has_room = !node.log.is_behind();
+                if has_room {
+                    node.record(round % 8, Some(50_000));
+                }
+                has_room
+            };
+            (0..400).filter(&mut write).count()
+        })
+    };
+    assert_eq!(written_before_and_after(false), [400, 400]);
+    let [before, after] = written_before_and_after(true);
+    assert!(before < 130 && 0 < after, "{before} {after}");
+}
+
+#[test]
 fn a_log_survives_running_out_of_space_at_any_page() {
     let (mut disk, mut now, mut rng) = (Disk::default(), Instant::ZERO, Rng::new(1));
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");

@@ -126,6 +126,8 @@ pub struct Writer {
     generation: Generation,
     begun_by: Generation,
     times: Times,
+    /// Entries stay for [`Times::keep_for`] even on a full disk, and writes wait instead.
+    pub never_compacts_early: bool,
     /// The slots of the segments that are needed, the oldest first.
     segments: VecDeque<u32>,
     /// Bytes of entries in each of them.
@@ -231,6 +233,7 @@ impl Writer {
             generation,
             begun_by: generation,
             times,
+            never_compacts_early: false,
             segments: VecDeque::new(),
             filled: VecDeque::new(),
             closed_at: VecDeque::new(),
@@ -533,7 +536,8 @@ impl Writer {
         let has_waste = SEGMENT_BYTES + self.standing_bytes / 16 < waste || segments < self.segments.len();
         let is_long = limit < log_bytes || (self.refused_at.is_some() && has_waste);
         let (oldest, next) = (self.epochs.front()?, self.epochs.get(1)?);
-        let is_old = self.times.keep_for <= now.since(next.begun_at) || self.refused_at.is_some();
+        let is_old = self.times.keep_for <= now.since(next.begun_at)
+            || (self.refused_at.is_some() && !self.never_compacts_early);
         (is_long && is_old && self.release.is_none()).then_some(oldest.number)
     }
 

@@ -171,10 +171,12 @@ impl DiskPlane {
             node.replica.restore_wiped(loaded.wiped_at());
         }
         let times = Times { flush_after, keep_for: window };
-        let writer = match loaded {
+        let mut writer = match loaded {
             Some(loaded) => Writer::resume(&log, loaded, now, times),
             None => Writer::begin(&log, (id, slots.count()), now, times),
         };
+        // The entries are also the completion records, and strict mode must not execute a retry again.
+        writer.never_compacts_early = node.roles.strict.is_some();
         #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
         *node.persisted.lock() = persisted;
