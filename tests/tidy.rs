@@ -355,8 +355,12 @@ fn the_core_touches_nothing_outside() {
         if SHELL.contains(&module.as_str()) {
             continue;
         }
-        let is_allowed =
-            |impure: &str| impure == "std::thread" && THREADED.iter().any(|file| path.ends_with(file));
+        let is_allowed = |impure: &str| match impure {
+            "std::thread" => THREADED.iter().any(|file| path.ends_with(file)),
+            // The swarm tests read how many seeds to run.
+            "std::env" => path.ends_with("sim/tests.rs"),
+            _ => false,
+        };
         let impure = IMPURE.iter().filter(|impure| code.contains(**impure) && !is_allowed(impure));
         for impure in impure {
             wrong.push(format!("{} has {impure}", path.display()));

@@ -10,7 +10,7 @@
 //! [`super::duplicates`] repeats the check at run time.
 
 use crate::cluster::layout::replicas_in;
-use crate::config::{Config, GossipPreset};
+use crate::config::{Config, Consistency, GossipPreset};
 use crate::ids::{Generation, MemberId};
 use crate::inject::Bugs;
 use crate::node::Boot;
@@ -79,7 +79,7 @@ pub struct Claim {
     identity: Identity,
     /// The stored cluster ID; 0 if there is none.
     cluster: u64,
-    /// The stored cluster has no other member, so nothing depends on the ID.
+    /// The stored cluster has no other member and no layout register, so nothing depends on the ID.
     is_standalone: bool,
     has_met_old_release: bool,
     /// A member has answered about this candidate.
@@ -140,6 +140,7 @@ impl Claim {
             origin,
             cluster: state.cluster,
             is_standalone: targets.is_empty()
+                && config.consistency != Consistency::Strict
                 && state.departed.is_empty()
                 && members.all(|id| id == state.id()),
             has_met_old_release: false,
