@@ -209,6 +209,7 @@ impl Control {
     /// Takes the addresses that the seed list resolves to now; `is_complete` unless a name has failed.
     pub fn update_seeds(&mut self, now: Instant, addresses: &[SocketAddr], is_complete: bool) {
         self.membership.update_seeds(now, addresses, is_complete);
+        self.node.update_seeds(addresses, is_complete);
     }
 
     /// Handles the result of [`Outbox::ask_bulk`], exactly once per ticket. `None` means failure: an unreachable member, a

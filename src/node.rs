@@ -278,6 +278,7 @@ impl Node {
             let is_strict = config.consistency == Consistency::Strict;
             is_strict.then(|| Strict::new(shared, config, Arc::clone(&budget), (me, boot.seed), boot.now))
         });
+        roles.strict.iter().for_each(|strict| strict.update_seeds(&boot.members, true));
         Self {
             me,
             site: if config.site.is_none() { listed_site } else { config.site },

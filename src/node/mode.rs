@@ -13,6 +13,7 @@ use crate::requests::shared::reply_cache::ReplayedRequests;
 use crate::requests::strict::Unusable;
 use crate::requests::strict::status::{Recovery, StrictStatus};
 use crate::time::Instant;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::Key;
 
@@ -96,6 +97,11 @@ impl Node {
 
     pub(super) fn pending_handoffs_to(&self, turn: &Turn<'_>, member: u16) -> usize {
         if self.roles.strict.is_some() { 0 } else { self.anti_entropy.pending_handoffs_to(turn, member) }
+    }
+
+    /// Passes on the seed list, all of which must found a layout register together.
+    pub(crate) fn update_seeds(&self, addresses: &[SocketAddr], is_complete: bool) {
+        self.roles.strict.iter().for_each(|strict| strict.update_seeds(addresses, is_complete));
     }
 
     /// Whether a restarted node must wait for members with newer data. In strict mode the register says who has it.

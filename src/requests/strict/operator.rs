@@ -254,6 +254,8 @@ impl Strict {
         let last = names(&mut last.into_iter().map(MemberId));
         let is_awaited = |id: &MemberId| id.0 != self.me && register.detector.connected(id.0).is_none();
         let awaited = names(&mut founders(turn).map(|member| member.id).filter(is_awaited));
+        let unknown = register.unknown_seeds(turn).take(5).map(|seed| seed.to_string());
+        let awaited = unknown.chain((!awaited.is_empty()).then_some(awaited)).collect::<Vec<_>>().join(", ");
         let StrictStatus { epoch, unavailable, lost, foreign_members, .. } = status;
         let warnings = [
             ("founding", (epoch == 0 && !awaited.is_empty()).then(|| format!(

@@ -16,6 +16,7 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -40,6 +41,8 @@ const VOTES_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Register {
     pub(super) seed: u64,
+    /// The addresses in the seed list.
+    seeds: BTreeSet<SocketAddr>,
     /// When the log was replayed, and the offset after the entry that records this start.
     pub(super) started_at: Option<(Instant, u64)>,
     pub(super) chains: Option<Arc<Chains>>,
@@ -71,6 +74,7 @@ impl Register {
     pub(super) fn new((me, seed): (Id, u64), now: Instant, timeout: Duration) -> Self {
         Self {
             seed,
+            seeds: BTreeSet::new(),
             started_at: None,
             chains: None,
             acceptor: Acceptor::default(),
@@ -88,6 +92,11 @@ impl Register {
             recovers_at: None,
             logged: super::operator::Logged::default(),
         }
+    }
+
+    /// The seeds that are no known member's address. Gossip does not list a silent seed once members have their own IDs.
+    pub(super) fn unknown_seeds(&self, turn: &Turn<'_>) -> impl Iterator<Item = SocketAddr> {
+        self.seeds.iter().copied().filter(|seed| founders(turn).all(|member| member.address != *seed))
     }
 
     fn epoch(&self) -> Epoch {
@@ -147,6 +156,13 @@ impl Strict {
         (register.acceptor, register.proposer, register.is_stored) = (Acceptor::default(), None, false);
         self.release_held(now);
         self.wake_register(now);
+    }
+
+    /// Adds the addresses that the seed list resolves to now. If it `is_complete`, they replace the others.
+    pub fn update_seeds(&self, addresses: &[SocketAddr], is_complete: bool) {
+        let seeds = &mut self.register.lock().seeds;
+        seeds.retain(|_| !is_complete);
+        seeds.extend(addresses);
     }
 
     /// Queues a change of one of this node's chains. It is sent to the leader until the chain's epoch changes.
@@ -317,6 +333,7 @@ impl Strict {
                 |id: Id| id == self.me || detector.connected(id).is_some_and(|it| it.register == 0);
             heartbeat.is_candidate = self.shared.states.condition().has_joined()
                 && detector.is_settled()
+                && register.unknown_seeds(turn).next().is_none()
                 && founders(turn).all(|member| is_blank(member.id.0));
             return heartbeat;
         };
