@@ -56,9 +56,13 @@ impl Control {
         self.applicants.clear_refusal(datagram.from);
         self.membership.merge_cluster_id(theirs.cluster);
         self.node.hear_replicas(theirs.replicas);
-        let mut sends = Vec::new();
+        let (mut sends, generation) = (Vec::new(), self.membership.own_name().generation);
         if !self.membership.handle(now, packet, &mut sends) {
             outbox.count(Metric::GossipRejected);
+        }
+        if generation < self.membership.own_name().generation {
+            // A rejoin adds one, which never overtakes the generation of a predecessor whose clock was ahead.
+            self.membership.advance_generation(now, theirs.start, &mut sends);
         }
         self.send(now, sends, outbox);
     }
