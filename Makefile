@@ -226,8 +226,12 @@ sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, and S
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict
 
+.PHONY: recovery
+recovery: build ## Kill a master of a cluster with backups, verify every key, and draw the recovery in DIR/recovery; RECOVERY_OPTIONS=--help lists the options
+	PYTHONPATH=testclient:client/python exec python3 -B -m recovery --violet $(VIOLET) --dir $(DIR)/recovery $(RECOVERY_OPTIONS)
+
 .PHONY: model-check
-model-check: ## Model-check strict mode's reconfiguration (2 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample
+model-check: ## Model-check strict mode's reconfiguration and the logs of backups (3 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample
 	$(CARGO) fmt --manifest-path tests/model/Cargo.toml --check
 	$(CARGO) run --locked --manifest-path tests/model/Cargo.toml --target-dir $(TARGET)/model -- $(MODEL)
 

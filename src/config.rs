@@ -117,6 +117,9 @@ settings! {
     consistency "consistency": Consistency, "mode", "available", ANY,
         "Behavior under faults: available (every side of a network partition keeps serving) or strict (every key is \
          linearizable, and a minority stops serving). strict needs data. Must match on all members.";
+    backups "backups": usize, "members", "0", range(0, 3),
+        "Members that keep each segment of a node's log on their disks, in place of further copies in memory (RAMCloud mode). \
+         Any value but 0 needs replicas=1 and data, and implies consistency=strict. Must match on all members, as must durability then.";
     write_rule "write-rule": WriteRule, "rule", "all-live", ANY,
         "Replicas that must apply a PUT or REMOVE before it is acknowledged: all-live (every live \
          replica), quorum (a sloppy majority) or one (the coordinator).";
@@ -258,6 +261,11 @@ impl Config {
         // Left out at its default, so that the frame key stays that of earlier releases.
         shared
             .extend((self.consistency == Consistency::Strict).then(|| ("consistency", "strict".to_owned())));
+        if 0 < self.backups {
+            // A backup vouches for its copies after a crash only if their master has waited for its fsyncs.
+            let durability = if self.durability == Durability::Sync { "sync" } else { "buffered" };
+            shared.extend([("backups", self.backups.to_string()), ("durability", durability.to_owned())]);
+        }
         shared
     }
 

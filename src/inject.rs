@@ -283,4 +283,36 @@ pub struct Bugs {
     pub votes_skip_fsync: bool,
     /// Strict: a voter votes with a new data directory.
     pub lost_directories_vote: bool,
+    /// Backups: one backup's acknowledgement commits a round.
+    pub one_backup_commits: bool,
+    /// Backups: a round without entries ends at once.
+    pub reads_are_not_confirmed: bool,
+    /// Backups: a backup takes appends after it has listed a dead log.
+    pub backups_do_not_fence: bool,
+    /// Backups: a backup answers for a log that it has deleted after its recovery.
+    pub deleted_logs_lose_their_fence: bool,
+    /// Backups: a restarted backup answers for its predecessor.
+    pub restarted_backups_acknowledge: bool,
+    /// Backups: a new head takes writes before the old one is closed.
+    pub closes_are_not_awaited: bool,
+    /// Backups: a master replaces a failed backup without the register.
+    pub heads_change_without_anchor: bool,
+    /// Backups: an abandoned head may end a log.
+    pub anchors_are_ignored: bool,
+    /// Backups: a copy proves the head although its process crashed with buffered writes.
+    pub crashed_backups_are_trusted: bool,
+    /// Backups: a damaged copy of the head passes for the end of the log.
+    pub torn_heads_are_trusted: bool,
+    /// Backups: a log is replayed although a segment is missing.
+    pub gaps_are_ignored: bool,
+    /// Backups: cleaned segments are freed before a digest omits them.
+    pub segments_are_freed_early: bool,
+    /// Backups: a dead log is deleted once its partitions are assigned.
+    pub dead_logs_are_freed_early: bool,
+    /// Backups: recovered partitions are claimed before the new backups have them.
+    pub claims_skip_fsync: bool,
+    /// Backups: a replay drops the completion records.
+    pub completions_are_not_recovered: bool,
+    /// Backups: a replay ignores that a partition had moved away.
+    pub replays_keep_dropped_partitions: bool,
 }

@@ -7,6 +7,7 @@ extern crate violet_cli_support;
 pub mod inject;
 
 pub mod admin;
+pub mod backup;
 pub mod clock;
 pub mod cluster;
 pub mod config;

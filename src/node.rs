@@ -5,6 +5,7 @@
 //!
 //! Invariant: each datagram is handled under one immutable view, after the check for a pause.
 
+mod backups;
 mod bulk;
 pub mod capacity;
 mod catch_up;
@@ -29,6 +30,7 @@ mod timeouts;
 
 pub use cold_reads::COLD_READS_MAX;
 
+use crate::backup::Buffers;
 use crate::clock::HybridClock;
 use crate::cluster::layout::Layout;
 use crate::cluster::link::Link;
@@ -51,6 +53,7 @@ use crate::replica::witness::Witnesses;
 use crate::requests::access::{Access, AccessKeys};
 use crate::requests::shared::reply_cache::ReplyCache;
 use crate::requests::strict::Strict;
+use crate::requests::strict::ramcloud::RamCloud;
 use crate::requests::{NodeRequest, Parts, Roles, Settings};
 use crate::storage::chunks::Chunks;
 use crate::storage::ram::{Ram, Tiered};
@@ -221,13 +224,17 @@ impl Node {
         let share = |mib: u64, part: usize| (mib as usize * 1024 * 1024).min(memory_bytes / part);
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
         let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);
-        let engine = Ram::with_workers(chunks, boot.seed, boot.log.clone(), config.workers);
+        let buffers = Buffers::of(log_bytes);
+        let remote_log =
+            (0 < config.backups).then(|| Arc::new(Log::remote(buffers.log_bytes, config.partitions_log2)));
+        let log = remote_log.clone().or_else(|| boot.log.clone());
+        let engine = Ram::with_workers(chunks, boot.seed, log.clone(), config.workers);
         let engine: Box<dyn Engine> = match boot.log.as_ref().and_then(|log| log.space()) {
             Some(space) => Box::new(Tiered::new(engine, space)),
             None => Box::new(engine),
         };
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
-        let replica = Arc::new(Replica::new(engine, hints, witnesses, boot.log.clone()));
+        let replica = Arc::new(Replica::new(engine, hints, witnesses, log).with_local_log(boot.log.clone()));
         let states = Arc::new(ReplicaStates::new(
             view.partitions(),
             Duration::from_millis(config.fence_after_ms),
@@ -276,7 +283,10 @@ impl Node {
         };
         let roles = Roles::new(parts, |shared| {
             let is_strict = config.consistency == Consistency::Strict;
-            is_strict.then(|| Strict::new(shared, config, Arc::clone(&budget), (me, boot.seed), boot.now))
+            let ramcloud = remote_log.map(|log| RamCloud::new(config, log, buffers));
+            is_strict.then(|| {
+                Strict::new(shared, config, (Arc::clone(&budget), ramcloud), (me, boot.seed), boot.now)
+            })
         });
         roles.strict.iter().for_each(|strict| strict.update_seeds(&boot.members, true));
         Self {
@@ -357,7 +367,7 @@ impl Node {
             }
             Some((client, NodeRequest::Leave)) => match self.begin_leaving() {
                 Ok(()) => self.roles.shared.answer_status(&mut turn, &client, Status::Success),
-                Err(refusal @ (Refusal::NoCapacity(_) | Refusal::Wiped(_))) => {
+                Err(refusal @ (Refusal::NoCapacity(_) | Refusal::Wiped(_) | Refusal::TooFewBackups(_))) => {
                     self.roles.shared.answer_with_text(
                         &mut turn,
                         &client,

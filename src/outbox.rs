@@ -130,6 +130,7 @@ pub struct Outbox {
     /// [`Outbox::required`].
     required: Cell<u64>,
     wants_commit: bool,
+    wants_backup_write: bool,
 }
 
 impl Outbox {
@@ -149,6 +150,7 @@ impl Outbox {
             serves_flooders: false,
             required: Cell::new(0),
             wants_commit: false,
+            wants_backup_write: false,
         }
     }
 
@@ -307,6 +309,16 @@ impl Outbox {
     /// Says from whom comes what is handled from now on.
     pub fn set_serves_flooders(&mut self, serves_flooders: bool) {
         self.serves_flooders = serves_flooders;
+    }
+
+    /// Asks the driver to wake the thread that writes other masters' segments.
+    pub fn request_backup_write(&mut self) {
+        self.wants_backup_write = true;
+    }
+
+    /// Whether [`Outbox::request_backup_write`] was called since the last time.
+    pub fn take_backup_request(&mut self) -> bool {
+        self.wants_backup_write && std::mem::take(&mut self.wants_backup_write)
     }
 
     /// Asks the driver to end this process once the outbox is sent (the SHUTDOWN command).

@@ -20,6 +20,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("cluster", &["clock", "config", "ids", "metrics", "outbox", "peer", "time"]),
     ("log", &["ids", "inject", "time"]),
     ("storage", &["ids", "log", "time"]),
+    ("backup", &["inject", "log", "time"]),
     (
         "replica",
         &[
@@ -31,14 +32,14 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "requests",
         &[
             "clock", "cluster", "config", "events", "ids", "inject", "metrics", "outbox", "peer", "replica",
-            "storage", "time",
+            "storage", "time", "backup", "log",
         ],
     ),
     (
         "node",
         &[
-            "clock", "cluster", "config", "events", "requests", "ids", "log", "metrics", "outbox", "peer",
-            "replica", "storage", "time",
+            "backup", "clock", "cluster", "config", "events", "requests", "ids", "log", "metrics", "outbox",
+            "peer", "replica", "storage", "time",
         ],
     ),
     (
@@ -49,7 +50,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("sim", &["*"]),
-    ("server", &["config", "control", "events", "ids", "log", "metrics", "node", "outbox", "peer", "time"]),
+    (
+        "server",
+        &["backup", "config", "control", "events", "ids", "log", "metrics", "node", "outbox", "peer", "time"],
+    ),
     ("admin", &["metrics", "node", "requests"]),
     ("local_cluster", &["config"]),
     // Items of `main.rs`.

@@ -5,7 +5,7 @@ use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
 use crate::node::Node;
 use crate::node::state::{NodeState, ReportedState};
-use crate::requests::strict::status::{StrictStatus, VoterStatus};
+use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -315,6 +315,45 @@ impl Page<'_> {
             status.voters.iter().map(|voter| (labels(voter), u8::from(status.leader == Some(voter.id))));
         let help = "1 for the voter that proposes layout changes, by voter ID and address.";
         self.family("strict_voter_leader", "gauge", help, leads);
+        status.backups.iter().for_each(|status| self.backups(status));
+    }
+
+    fn backups(&mut self, it: &BackupStatus) {
+        let gauges = [
+            (
+                "spare_members",
+                "Active members that may fail before too few are left to serve.",
+                it.members.saturating_sub(it.backups + 1) as u64,
+            ),
+            (
+                "log_writable",
+                "1 if this node's log has a head with all its backups. Otherwise the node serves nothing.",
+                it.is_writable.into(),
+            ),
+            ("log_bytes", "Length of this node's log, counting each segment once.", it.log_bytes),
+            ("log_segments", "Segments of this node's log.", it.segments as u64),
+            (
+                "log_segments_under_replicated",
+                "Segments of this node's log with too few copies.",
+                it.under_replicated_segments as u64,
+            ),
+            ("stored_bytes", "Bytes of other members' segments on this node's disk.", it.copy_bytes),
+            ("disk_full", "1 if this node's disk refuses other members' segments.", it.is_disk_full.into()),
+            (
+                "partitions_recovering",
+                "Partitions of dead logs that are being recovered.",
+                it.recovering as u64,
+            ),
+            ("partitions_blocked", "Partitions of dead logs that lack a segment.", it.blocked as u64),
+            (
+                "replay_segments_left",
+                "Segments that this node's running replay has not finished.",
+                (it.replayed_segments.1 - it.replayed_segments.0) as u64,
+            ),
+        ];
+        for (name, help, value) in gauges {
+            self.gauge(&format!("backup_{name}"), help, value);
+        }
     }
 }
 
@@ -352,6 +391,7 @@ mod tests {
             lost: 3,
             under_replicated: 9,
             foreign_members: 2,
+            backups: Some(BackupStatus::default()),
         };
         let mut text = String::new();
         Page(&mut text).strict(&status);

@@ -71,6 +71,9 @@ impl Config {
                 config.apply(setting, text, origin)?;
             }
         }
+        if 0 < config.backups && values.iter().all(|given| given.setting.name != "consistency") {
+            config.consistency = super::Consistency::Strict;
+        }
         Ok(config)
     }
 

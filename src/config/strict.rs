@@ -1,6 +1,6 @@
-//! The settings that `consistency=strict` rules out.
+//! The settings that `consistency=strict` and `backups` rule out.
 
-use super::{Config, Consistency, FanOut, ReadRule, WriteRule};
+use super::{Config, Consistency, FanOut, ReadRule, Values, WriteRule};
 
 /// A setting that conflicts with `consistency=strict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +18,16 @@ pub enum StrictConflict {
     ReadRule,
     #[error("fan-out: consistency=strict allows only adaptive, because a read does not choose its replicas")]
     FanOut,
+    #[error("backups: only consistency=strict can fence a master; remove the consistency setting")]
+    BackupsAvailable,
+    #[error("backups: they need a data directory for other members' segments; pass --data")]
+    BackupsWithoutData,
+    #[error("backups: they take the place of copies in memory; also set replicas=1")]
+    BackupsWithReplicas,
+    #[error(
+        "backups: values=disk reads from a node's own log, which is on other members then; use values=memory"
+    )]
+    BackupsWithColdValues,
 }
 
 impl Config {
@@ -26,7 +36,16 @@ impl Config {
     /// # Errors
     /// The first conflict.
     pub fn check_consistency(&self, has_data: bool) -> Result<(), StrictConflict> {
+        let has_backups = 0 < self.backups;
         match self.consistency {
+            Consistency::Available if has_backups => Err(StrictConflict::BackupsAvailable),
+            Consistency::Strict if has_backups && !has_data => Err(StrictConflict::BackupsWithoutData),
+            Consistency::Strict if has_backups && self.replicas != 1 => {
+                Err(StrictConflict::BackupsWithReplicas)
+            }
+            Consistency::Strict if has_backups && self.values == Values::Disk => {
+                Err(StrictConflict::BackupsWithColdValues)
+            }
             Consistency::Available => Ok(()),
             Consistency::Strict if !has_data => Err(StrictConflict::NoData),
             Consistency::Strict if self.write_rule != WriteRule::AllLive => Err(StrictConflict::WriteRule),

@@ -119,6 +119,12 @@ impl<'a> Entry<'a> {
         (Self::value_offset(key_bytes) + value_bytes).next_multiple_of(UNIT_BYTES)
     }
 
+    /// The length of the entry that these bytes begin with.
+    #[must_use]
+    pub fn encoded_bytes(bytes: &[u8]) -> Option<usize> {
+        Some(usize::from(u16::from_le_bytes(*bytes.first_chunk()?)) * UNIT_BYTES)
+    }
+
     /// Appends the entry.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();

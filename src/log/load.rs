@@ -43,6 +43,10 @@ pub enum ReplayError {
         "consistency: the data was written in the other mode; start with that one, or move the data with `violet-client snapshot` and `restore`"
     )]
     OtherConsistency,
+    #[error(
+        "backups: the data was written with another setting, and it cannot change between 0 and other values; move the data with `violet-client dump` and `load`"
+    )]
+    OtherBackups,
     #[error("partitions-log2: a cluster with consistency=strict cannot change it")]
     OtherPartitions,
 }

@@ -18,6 +18,7 @@ mod load;
 mod location;
 mod pinned;
 mod pins;
+mod remote;
 mod salvage;
 mod space;
 mod superseded;
@@ -389,7 +390,7 @@ impl Log {
     }
 
     /// What is appended from now on belongs to the next epoch.
-    fn begin_epoch(&self) -> u64 {
+    pub fn begin_epoch(&self) -> u64 {
         self.buffer.change_epoch(|epoch| epoch + 1)
     }
 

@@ -81,7 +81,7 @@ pub struct Restored {
 #[must_use]
 pub fn new_log(config: &Config, buffer_bytes: usize) -> Log {
     Log::new(buffer_bytes, config.partitions_log2)
-        .in_sync_mode(config.durability == Durability::Sync)
+        .in_sync_mode(config.durability == Durability::Sync && config.backups == 0)
         .with_values_on_disk((config.values == Values::Disk).then_some(config.disk_mib << 20))
 }
 
@@ -160,7 +160,9 @@ impl DiskPlane {
         let last_slot =
             loaded.as_ref().and_then(|loaded| loaded.segments().last()).map_or(0, |(_, slot)| slot);
         if 0 < entries && strict.is_some() != node.roles.strict.is_some() {
-            return Err(Damage::Refused { slot: last_slot, source: ReplayError::OtherConsistency });
+            let source =
+                if 0 < node.backups() { ReplayError::OtherBackups } else { ReplayError::OtherConsistency };
+            return Err(Damage::Refused { slot: last_slot, source });
         }
         let log_id = loaded.as_ref().map_or(id, Loaded::id);
         if let Some(loaded) = &loaded {
@@ -183,6 +185,9 @@ impl DiskPlane {
         node.restore_requests(now, log_id, strict.as_deref(), requests).map_err(
             |unusable| match unusable {
                 Unusable::Malformed => Damage::Undecodable { slot: last_slot, source: Unreadable::Malformed },
+                Unusable::OtherBackups => {
+                    Damage::Refused { slot: last_slot, source: ReplayError::OtherBackups }
+                }
                 Unusable::OtherPartitions => {
                     Damage::Refused { slot: last_slot, source: ReplayError::OtherPartitions }
                 }
@@ -234,8 +239,12 @@ impl DiskPlane {
         if let Some(tiered) = self.node.replica.tiered() {
             self.writer.note_standing(tiered.live_log_bytes());
         } else {
-            let usage = self.node.replica.usage();
-            self.writer.note_standing(usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones));
+            let has_records = self.node.backups() == 0;
+            self.writer.note_standing(if has_records {
+                self.node.replica.logged_bytes() as usize
+            } else {
+                0
+            });
             self.compact(now);
         }
         self.log.note_held(self.writer.held_bytes());
@@ -315,9 +324,9 @@ impl DiskPlane {
         }
         let begin = || self.writer.epoch_to_go(now).map(|epoch| (epoch, 0, Cursor::default()));
         let Some((epoch, mut partition, mut cursor)) = self.compacting.or_else(begin) else { return };
-        let partitions = self.node.view().partitions();
+        let partitions = if self.node.backups() == 0 { self.node.view().partitions() } else { 0 };
         let usage = self.node.replica.usage();
-        let in_each = (usage.keys + usage.tombstones) / usize::from(partitions) + 1;
+        let in_each = (usage.keys + usage.tombstones) / usize::from(partitions.max(1)) + 1;
         let waiting = self.log.waiting_bytes();
         let room =
             if self.log.is_sync() { waiting + waiting.max(COMPACTED_BYTES_PER_GROUP) } else { usize::MAX };

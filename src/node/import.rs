@@ -32,7 +32,7 @@ impl Node {
         if request == STATUS {
             let (log_end, log_written) = self.replica.log_offsets();
             let (wiped_at, is_empty) = (self.replica.wiped_at(), self.replica.partitions_held().is_empty());
-            let log_durable = self.replica.log().map_or(0, Log::durable_offset);
+            let log_durable = self.replica.local_log().map_or(0, Log::durable_offset);
             NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
             response.extend(self.roles.strict.as_ref().map(|_| strict::STATUS_MARK));
             return true;

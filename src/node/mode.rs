@@ -156,7 +156,7 @@ impl Node {
         self.roles.strict.iter().for_each(|strict| strict.persist());
     }
 
-    fn last_tick(&self) -> Instant {
+    pub(super) fn last_tick(&self) -> Instant {
         Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed))
     }
 }

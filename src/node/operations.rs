@@ -26,6 +26,10 @@ pub enum Refusal {
     NotLeaving,
     /// The leave is too far along to cancel.
     Exiting,
+    /// The remaining members could not have this many backups each.
+    TooFewBackups(usize),
+    /// `backups` needs one replica.
+    HasBackups,
 }
 
 impl fmt::Display for Refusal {
@@ -39,6 +43,12 @@ impl fmt::Display for Refusal {
             ),
             Self::NotJoined => f.write_str("the node has not joined the cluster yet; retry when it is ready"),
             Self::InvalidCount => write!(f, "the replica count must be 1 to {REPLICAS_MAX}"),
+            Self::TooFewBackups(backups) => {
+                write!(f, "backups={backups} needs {} members to stay; add a node first", backups + 1)
+            }
+            Self::HasBackups => {
+                f.write_str("a cluster with backups keeps one replica; move the data with dump and load")
+            }
             Self::NotLeaving => f.write_str("the node is not leaving"),
             Self::Exiting => {
                 f.write_str("the node has handed off all data and is exiting; start it again to rejoin")
@@ -73,6 +83,9 @@ impl Node {
         if !(1..=REPLICAS_MAX).contains(&count) {
             return Err(Refusal::InvalidCount);
         }
+        if 0 < self.backups() && count != 1 {
+            return Err(Refusal::HasBackups);
+        }
         if !self.states.condition().has_joined() {
             return Err(Refusal::NotJoined);
         }
@@ -103,8 +116,10 @@ impl Node {
                 && self.is_there(&view, index)
                 && !view.member(index).peer.member_status().leaving
         };
-        if !(0..view.members().len() as u16).any(stays) {
-            return Err(Refusal::LastMember);
+        match (0..view.members().len() as u16).filter(|index| stays(*index)).count() {
+            0 => return Err(Refusal::LastMember),
+            staying if staying <= self.backups() => return Err(Refusal::TooFewBackups(self.backups())),
+            _ => {}
         }
         let is_obstacle =
             |member: &SocketAddr| *member != view.member(view.me()).address && !self.is_leaving();

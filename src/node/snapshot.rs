@@ -40,6 +40,9 @@ impl Node {
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         let log = self.replica.log().ok_or(Refusal::NoLog)?;
+        if 0 < self.backups() {
+            return Err(Refusal::HasBackups);
+        }
         let held = || log.pinned(pin)?.ok_or(Refusal::UnknownPin);
         let mut last_slot = None;
         let read = &mut |slot, at, bytes: &mut [u8]| {

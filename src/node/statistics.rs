@@ -5,7 +5,7 @@ use super::health::Redundancy;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
-use crate::requests::strict::status::{StrictStatus, VoterStatus};
+use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
@@ -178,6 +178,27 @@ fn strict_json(status: &StrictStatus) -> serde_json::Value {
         "lost_partitions": status.lost,
         "under_replicated_partitions": status.under_replicated,
         "foreign_members": status.foreign_members,
+        "backups": status.backups.as_ref().map(backups_json),
+    })
+}
+
+fn backups_json(status: &BackupStatus) -> serde_json::Value {
+    serde_json::json!({
+        "backups": status.backups,
+        "active_members": status.members,
+        "writable": status.is_writable,
+        "log_bytes": status.log_bytes,
+        "segments": status.segments,
+        "under_replicated_segments": status.under_replicated_segments,
+        "copies": status.copies,
+        "copy_bytes": status.copy_bytes,
+        "disk_full": status.is_disk_full,
+        "segments_read": status.segments_read,
+        "recovering_partitions": status.recovering,
+        "blocked_partitions": status.blocked,
+        "missing": status.missing,
+        "replayed_segments": status.replayed_segments.0,
+        "segments_to_replay": status.replayed_segments.1,
     })
 }
 
@@ -227,6 +248,7 @@ mod tests {
             lost: 3,
             under_replicated: 9,
             foreign_members: 2,
+            backups: None,
         };
         let expected = serde_json::json!({
             "epoch": 7, "recoveries": 1, "active": true, "quorum": false, "leader": "0000000000000001",
@@ -235,7 +257,7 @@ mod tests {
                 { "id": "0000000000000002", "address": null, "reachable": false },
             ],
             "unavailable_partitions": 5, "read_only_partitions": 4, "lost_partitions": 3,
-            "under_replicated_partitions": 9, "foreign_members": 2,
+            "under_replicated_partitions": 9, "foreign_members": 2, "backups": null,
         });
         assert_eq!(strict_json(&status), expected);
     }

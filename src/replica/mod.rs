@@ -44,7 +44,9 @@ const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 #[derive(Debug)]
 pub struct Replica {
     engine: Box<dyn Engine>,
+    /// The log of the records, and that of all other state. They differ only with `backups`.
     log: Option<Arc<Log>>,
+    local_log: Option<Arc<Log>>,
     /// Writes kept for unavailable replicas.
     pub hints: Hints,
     /// Witnessed writes that their coordinator has not replicated here yet.
@@ -76,6 +78,7 @@ impl Replica {
             claims: Claims::new(log.clone()),
             removals: removals::Removals::default(),
             unreadable: cold::Unreadable::default(),
+            local_log: log.clone(),
             log,
             hints,
             witnesses,
@@ -87,6 +90,12 @@ impl Replica {
             #[cfg(test)]
             bugs: std::sync::OnceLock::new(),
         }
+    }
+
+    /// The same replica with another log for the state that is not records.
+    #[must_use]
+    pub fn with_local_log(self, local_log: Option<Arc<Log>>) -> Self {
+        Self { local_log, ..self }
     }
 
     /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
@@ -417,15 +426,27 @@ impl Replica {
         self.claims.take_durable()
     }
 
-    /// The log, if there is one.
+    /// The log on this node's disk, if there is one.
+    pub(crate) fn local_log(&self) -> Option<&Log> {
+        self.local_log.as_deref()
+    }
+
+    /// About the bytes that the log entries of all records take.
+    #[must_use]
+    pub fn logged_bytes(&self) -> u64 {
+        let usage = self.usage();
+        (usage.payload_bytes + Entry::record_bytes(0, 0) * (usage.keys + usage.tombstones)) as u64
+    }
+
+    /// The log of the records, if there is one.
     pub(crate) fn log(&self) -> Option<&Log> {
         self.log.as_deref()
     }
 
-    /// The state of the log, if there is one.
+    /// The state of the local log, if there is one.
     #[must_use]
     pub fn log_state(&self) -> Option<LogState> {
-        self.log.as_ref().map(|log| log.state())
+        self.local_log.as_ref().map(|log| log.state())
     }
 
     /// Whether the data outlives the process.
@@ -452,10 +473,10 @@ impl Replica {
         self.log.as_ref().is_some_and(|log| log.is_read_only())
     }
 
-    /// The log's appended and written offsets; zeros without a log. Written entries survive a process crash.
+    /// The local log's appended and written offsets; zeros without a log. Written entries survive a process crash.
     #[must_use]
     pub fn log_offsets(&self) -> (u64, u64) {
-        self.log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
+        self.local_log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
     }
 
     /// The datagrams that wait for an fsync, with `durability=sync`.
@@ -474,19 +495,21 @@ impl Replica {
 
     /// The same whatever the log's backlog. The caller applies backpressure.
     pub fn force_done(&self, now: Instant, request: RequestKey, status: u32) {
-        self.note(&Entry::Done { request, time: now.as_nanos(), status });
+        if let Some(log) = &self.log {
+            log.append(&Entry::Done { request, time: now.as_nanos(), status });
+        }
     }
 
     /// Passes the current time to the log.
     pub fn note_time(&self, time: u64) {
-        if let Some(log) = &self.log {
+        if let Some(log) = &self.local_log {
             log.note_time(time);
         }
     }
 
     /// Appends a metadata entry to the log.
     pub fn note(&self, entry: &Entry<'_>) {
-        if let Some(log) = &self.log {
+        if let Some(log) = &self.local_log {
             log.append(entry);
         }
     }
@@ -494,7 +517,7 @@ impl Replica {
     /// Appends the state of strict mode to the log, and has it fsynced soon. Returns the offset after it.
     pub fn note_strict(&self, state: &[u8]) -> u64 {
         self.note(&Entry::Strict { state });
-        self.log.as_ref().map_or(u64::MAX, |log| log.request_sync())
+        self.local_log.as_ref().map_or(u64::MAX, |log| log.request_sync())
     }
 
     /// Compacts one page of a partition; see [`Engine::compact`].

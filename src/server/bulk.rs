@@ -385,7 +385,12 @@ impl<P: BulkPlane> BulkThread<P> {
                 return;
             }
             let Ok(ask) = self.asks.try_recv() else { return };
-            self.asking.ask(ask, &mut self.tools);
+            if ask.member == self.tools.identity.me {
+                // A recovering node reads its own disk like any other backup's.
+                self.asking.conclude(ask.ticket, self.answering.answer_own(&ask), &self.tools);
+            } else {
+                self.asking.ask(ask, &mut self.tools);
+            }
         }
     }
 

@@ -73,6 +73,12 @@ pub fn has_log(directory: &Path) -> bool {
     names.into_iter().any(|path| path.ends_with("lock") || path.extension().is_some_and(|it| it == "slot"))
 }
 
+/// Whether a node with `backups` has used this directory.
+#[must_use]
+pub fn has_backups(directory: &Path) -> bool {
+    super::backups::SegmentFiles::of(directory).exist()
+}
+
 /// Opens a directory read-only.
 ///
 /// # Errors

@@ -11,6 +11,7 @@ mod progress;
 mod replay_threads;
 mod zero_ahead;
 
+use super::backups::SegmentFiles;
 use super::clock::Clock;
 use super::data::{DataError, Files, lock_directory, open_file, take};
 use super::heartbeat::ReportingSlots;
@@ -49,7 +50,7 @@ const LAST_WRITES_MAX: Duration = Duration::from_secs(10);
 /// How often the files are looked up by path.
 const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
 /// Status of a process whose disk failed.
-const DISK_STATUS: i32 = 5;
+pub(super) const DISK_STATUS: i32 = 5;
 /// Only the node's user may read values.
 const DIRECTORY_MODE: u32 = 0o700;
 /// The unit of `st_blocks`.
@@ -177,7 +178,7 @@ impl Directory {
 }
 
 /// Creates a directory durably.
-fn create(path: &Path) -> io::Result<()> {
+pub(super) fn create(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
     missing.into_iter().try_for_each(sync_parent)
@@ -329,6 +330,9 @@ impl Disk {
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), slots, begin);
         drop(threads);
         let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
+        if 0 < node.backups() {
+            SegmentFiles::of(path).load(node, on_progress)?;
+        }
         directory.adopt_slots(on_progress).map_err(fail)?;
         while !plane.may_serve() {
             let task = plane.next_task(clock.now()).ok_or_else(|| DataError::DiskFull(path.to_owned()))?;

@@ -211,6 +211,8 @@ pub(super) struct Runner {
     pub(super) outbox_bytes_max: usize,
     /// Wakes the disk thread for a group commit.
     pub(super) disk: Unparker,
+    /// Wakes the thread that writes other masters' segments.
+    pub(super) backups: Unparker,
     /// Set with `values=disk`.
     pub(super) readers: Option<ReadQueue>,
 }
@@ -280,6 +282,9 @@ impl Runner {
     pub(super) fn flush(&mut self) {
         if self.outbox.take_commit_request() {
             self.disk.unpark();
+        }
+        if self.outbox.take_backup_request() {
+            self.backups.unpark();
         }
         if let Some(readers) = &self.readers {
             // If the queue is full, the waiter times out.

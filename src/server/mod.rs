@@ -14,6 +14,7 @@
 
 mod alarm;
 mod allocator;
+mod backups;
 mod batch;
 mod bulk;
 mod cgroup;
@@ -60,6 +61,7 @@ use crate::outbox::{Lane, Outbox};
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::Instant;
 use alarm::Alarm;
+use backups::{BackupThreads, SegmentFiles};
 use batch::{Batch, BatchPool, SLOT_BYTES};
 use bulk::{Bulk, Identity, Times};
 use controller::{Command, Controller, GossipInlet};
@@ -149,6 +151,7 @@ pub struct Server {
     bulk: Bulk,
     readers: Option<Readers>,
     disk: Option<Disk>,
+    backups: Option<BackupThreads>,
     restored: Option<Restored>,
     commands: flume::Sender<Command>,
     controller_waker: Arc<Waker>,
@@ -179,7 +182,7 @@ impl Server {
         let limit = cgroup::memory_limit(Path::new("/"));
         resources::warnings(&config, &granted, limit.as_ref()).iter().for_each(|text| warn(text));
         let controller_senders = senders.pop().expect("the plan counts the controller");
-        let disk_senders = senders.pop_if(|_| config.durability == Durability::Sync);
+        let mut disk_senders = senders.split_off(senders.len() - disk_threads_that_send(&config));
         let reader_senders = senders.split_off(senders.len() - memory::readers(&config));
         let (peers, gossip) = members.map(|members| (members.peers, members.gossip)).unzip();
 
@@ -201,11 +204,16 @@ impl Server {
         let lanes = receive_lanes((clients, flooders), peers, &own_addresses, config);
         let disk_waker = disk.as_ref().map_or_else(|| Parker::new().unparker().clone(), Disk::waker);
         let reads = (!reader_senders.is_empty()).then(readers::queue);
-        let storage = Storage { disk: disk_waker, readers: reads.as_ref().map(|(queue, _)| queue.clone()) };
+        let (backup_parker, readers) = (Parker::new(), reads.as_ref().map(|(queue, _)| queue.clone()));
+        let storage = Storage { disk: disk_waker, backups: backup_parker.unparker().clone(), readers };
         let open_slots = disk.as_ref().map(|disk| Arc::clone(&disk.open_slots));
-        if let Some((disk, senders)) = disk.as_ref().zip(disk_senders) {
-            disk.send_with(runner(config, clock, &metrics, (senders, &storage)));
-        }
+        let mut disk_runners =
+            disk_senders.drain(..).map(|senders| runner(config, clock, &metrics, (senders, &storage)));
+        let files = config.data.as_deref().filter(|_| 0 < config.backups).map(SegmentFiles::of);
+        let start_backups =
+            |files| BackupThreads::start(&node, files, backup_parker, disk_runners.by_ref().collect());
+        let backups = files.clone().map(start_backups).transpose()?;
+        disk.iter().zip(disk_runners).for_each(|(disk, runner)| disk.send_with(runner));
         let parts = Parts {
             storage: storage.clone(),
             lanes,
@@ -231,6 +239,9 @@ impl Server {
                 directory: config.data.clone(),
                 open_slots,
                 disk: storage.disk.clone(),
+                segments: files.map(|files| (files, storage.backups.clone())),
+                round: Default::default(),
+                data_plane: Arc::clone(&data_threads.shared),
             }),
             identity: identity(config, &boot),
             clock,
@@ -269,6 +280,7 @@ impl Server {
             bulk,
             readers,
             disk,
+            backups,
             restored,
             commands,
             controller_waker,
@@ -333,6 +345,8 @@ impl Server {
         self.bulk.stop();
         self.data_threads.stop();
         self.readers.into_iter().for_each(Readers::stop);
+        // The log's last entry says that the segments are complete.
+        self.backups.into_iter().for_each(BackupThreads::stop);
         self.disk.into_iter().for_each(Disk::stop);
         stderr::finish();
     }
@@ -354,6 +368,7 @@ fn warn(text: &str) {
 #[derive(Clone)]
 struct Storage {
     disk: Unparker,
+    backups: Unparker,
     readers: Option<ReadQueue>,
 }
 
@@ -475,6 +490,7 @@ fn runner(
 ) -> Runner {
     Runner {
         disk: storage.disk.clone(),
+        backups: storage.backups.clone(),
         readers: storage.readers.clone(),
         clock,
         outbox: Outbox::new(metrics.sheet()),
@@ -506,12 +522,17 @@ fn plan(config: &Config, workers: usize) -> Plan {
         address: config.listen,
         lanes: config.lanes,
         sharing: Sharing::of(config),
-        // The listener, the controller and the readers send too, and in sync mode the disk thread.
-        threads: workers + 2 + memory::readers(config) + usize::from(config.durability == Durability::Sync),
+        // The listener, the controller and the readers send too.
+        threads: workers + 2 + memory::readers(config) + disk_threads_that_send(config),
         segments: config.receive_segments == Switch::On,
         receive_bytes: config.receive_buffer_kib * 1024,
         send_bytes: config.send_buffer_kib * 1024,
     }
+}
+
+/// The two threads of `backups`, or in sync mode the log's thread.
+fn disk_threads_that_send(config: &Config) -> usize {
+    if 0 < config.backups { 2 } else { usize::from(config.durability == Durability::Sync) }
 }
 
 /// A shared lane is for systems without batched calls, and for comparison with them.

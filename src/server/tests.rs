@@ -98,7 +98,7 @@ impl Bench {
         let clock = Clock::start();
         let disk = Parker::new().unparker().clone();
         let parts = Parts {
-            storage: super::Storage { disk, readers: None },
+            storage: super::Storage { backups: disk.clone(), disk, readers: None },
             lanes,
             gossip: inlet,
             senders,

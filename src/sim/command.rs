@@ -69,6 +69,11 @@ pub fn command() -> Command {
             .conflicts_with_all(["count", "script"]),
         )
         .arg(
+            flag("backups", "members", "Run strict nodes with one replica and this many backups, 1 to 3.")
+                .value_parser(value_parser!(u64).range(1..=3))
+                .conflicts_with_all(["count", "script", "consistency"]),
+        )
+        .arg(
             flag("seconds", "s", "Duration of fault injection in virtual time, 1 to 3600.")
                 .default_value("10")
                 .value_parser(value_parser!(u64).range(1..=3_600)),
@@ -154,13 +159,16 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     let number = |name: &str| *matches.get_one::<u64>(name).expect("the flag has a default");
     let profile = matches.get_one::<String>("profile");
     let is_traced = matches.get_flag("trace");
-    let is_strict = matches.get_one::<String>("consistency").is_some_and(|mode| mode == "strict");
+    let backups = matches.get_one::<u64>("backups").map_or(0, |count| *count as usize);
+    let is_strict =
+        0 < backups || matches.get_one::<String>("consistency").is_some_and(|mode| mode == "strict");
     let options = Options {
         seed: number("seed"),
         size: matches.get_one("nodes").copied(),
         profile: profile
             .and_then(|name| FaultProfile::ALL.into_iter().find(|profile| profile.name() == name)),
         consistency: if is_strict { Consistency::Strict } else { Consistency::Available },
+        backups,
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
@@ -203,13 +211,14 @@ pub fn flags(options: &Options) -> String {
     if let Some(profile) = options.profile {
         flags.push_str(&format!(" --profile {}", profile.name()));
     }
-    flags + mode_flag(options)
+    flags + &mode_flag(options)
 }
 
-fn mode_flag(options: &Options) -> &'static str {
-    match options.consistency {
-        Consistency::Available => "",
-        Consistency::Strict => " --consistency strict",
+fn mode_flag(options: &Options) -> String {
+    match (options.consistency, options.backups) {
+        (Consistency::Available, _) => String::new(),
+        (Consistency::Strict, 0) => " --consistency strict".into(),
+        (Consistency::Strict, backups) => format!(" --backups {backups}"),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The disk of a machine: it outlives processes, and a power cut takes what was not synced.
 
+use super::segment_disk::SegmentDisk;
 use crate::log::{Outcome, PAGE_BYTES, SEGMENT_BYTES, Slots, Task};
 use std::collections::BTreeMap;
 use violet_link::Rng;
@@ -12,6 +13,8 @@ type Place = (u32, usize);
 /// Files whose pages are safe only after a sync.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
+    /// With `backups`, the segments of other masters.
+    pub segments: SegmentDisk,
     slots: u32,
     /// There is room for so many; 0 = for any number.
     slots_max: u32,
@@ -124,6 +127,7 @@ impl Disk {
 
     /// Of what was not synced, some pages stay, some do not, and some are torn.
     pub fn lose_power(&mut self, rng: &mut Rng) {
+        self.segments.lose_power(rng);
         let mut pages = std::mem::take(&mut self.unsynced_pages);
         pages.append(&mut self.lost_pages);
         for (place, old) in pages {

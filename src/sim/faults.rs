@@ -42,6 +42,8 @@ pub enum Fault {
     Replicas(usize, u8),
     /// The disk dies, and the process with it; or a bit of it is flipped.
     LoseDisk(usize, bool),
+    /// One of its segment files is damaged, by these dice, whether or not it runs.
+    RotSegment(usize, u64),
     /// A new process.
     Start(usize),
     /// A machine without a process gets a new address, or exchanges it with another one without a process.
@@ -126,6 +128,10 @@ impl Fault {
             Self::LoseDisk(node, dies) => {
                 tally.disks_lost += 1;
                 world.lose_disk(*node, *dies);
+            }
+            Self::RotSegment(node, seed) => {
+                world.history.faults.has_lost_state = true;
+                world.hosts[*node].segments().rot(&mut Rng::new(*seed));
             }
             // A node that has left in the meantime stays away.
             Self::Start(node) => {

@@ -5,6 +5,7 @@
 //! their first bytes, as the kernel does it, and each lane's buffer is bounded. A *paused* process
 //! keeps its memory and its queues (SIGSTOP); a *down* one has lost both.
 
+mod backups;
 mod controller;
 mod inspection;
 mod keeper;
@@ -23,6 +24,7 @@ pub use reads::ReadFaults;
 use super::Bugs;
 use super::disk::Disk;
 use super::network::Place;
+use super::resources::Resources;
 use crate::config::{Config, Durability};
 use crate::control::{Control, Tick};
 use crate::ids::{MemberId, OwnAddress, Version};
@@ -33,6 +35,7 @@ use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::{Duration, Instant};
+use backups::BackupThreads;
 use keeper::Keeper;
 use loading::Loading;
 use std::collections::BTreeMap;
@@ -67,6 +70,8 @@ pub enum Plane {
     Control,
     /// What keeps the data on a disk, if that is to be.
     Disk,
+    /// The threads that write other masters' segments.
+    Backups,
 }
 
 /// What a machine's process is doing.
@@ -97,6 +102,7 @@ pub struct Process {
     data: Thread,
     controller: Thread,
     keeper: Option<Keeper>,
+    backups: Option<BackupThreads>,
 }
 
 /// What a step leads to.
@@ -172,6 +178,8 @@ pub struct Host {
     pub members: Vec<SocketAddr>,
     /// The batch sizes of its processes.
     pub limits: Limits,
+    /// What bulk data costs on it.
+    pub resources: Resources,
     loading: Option<Loading>,
     /// A copy of its disk.
     backup: Disk,
@@ -221,6 +229,7 @@ impl Host {
             unheard: 0,
             members,
             limits: Limits::DEFAULT,
+            resources: Resources::default(),
             backup: Disk::default(),
             plan,
             rng: Rng::of_part(seed, "host", number as u64),
@@ -291,6 +300,7 @@ impl Host {
     /// Other programs fill its disk up, or make room again.
     pub fn fill_disk(&mut self, is_full: bool) {
         self.disk.limit(if is_full { self.disk.count().max(1) } else { 0 });
+        self.disk.segments.is_full = is_full;
     }
 
     /// Its disk has room for this many slots.
@@ -342,7 +352,7 @@ impl Host {
     }
 
     /// Lets it go on (SIGCONT); returns when each thread does.
-    pub fn resume(&mut self, now: Instant) -> Option<[(Plane, Instant); 3]> {
+    pub fn resume(&mut self, now: Instant) -> Option<[(Plane, Instant); 4]> {
         let process = self.process.as_mut().filter(|_| self.state == State::Paused)?;
         self.state = State::Up;
         self.resumed_at = now;
@@ -354,21 +364,27 @@ impl Host {
         if let Some(keeper) = &mut process.keeper {
             keeper.thread.wakes_at = Instant::FAR;
         }
+        process.backups.iter_mut().for_each(|backups| backups.thread.wakes_at = Instant::FAR);
         let (data, controller) = (process.data.busy_until, process.controller.busy_until);
-        Some([(Plane::Data, data), (Plane::Control, controller), (Plane::Disk, now)])
+        Some([(Plane::Data, data), (Plane::Control, controller), (Plane::Disk, now), (Plane::Backups, now)])
     }
 
-    /// Another machine asks by the bulk transport.
-    pub fn answer_bulk(&self, from: MemberId, request: &[u8]) -> Option<Vec<u8>> {
-        let mut response = Vec::new();
-        let process = self.process.as_ref()?;
-        let is_answer = process.node.answer_bulk(
-            from,
-            request,
-            &mut |slot, at, bytes| self.disk.read_at(slot, at, bytes),
-            &mut response,
-        );
-        is_answer.then_some(response)
+    /// A machine asks by the bulk transport. Returns the response, and when its disk has read it.
+    pub fn answer_bulk(
+        &mut self,
+        now: Instant,
+        from: MemberId,
+        request: &[u8],
+    ) -> Option<(Vec<u8>, Instant)> {
+        let (mut response, mut read_bytes, node) = (Vec::new(), 0, &self.process.as_ref()?.node);
+        let read_copy = &mut |name, at, bytes: &mut [u8]| {
+            read_bytes += bytes.len();
+            self.disk.segments.read(name, at, bytes)
+        };
+        let read_slot = &mut |slot, at, bytes: &mut [u8]| self.disk.read_at(slot, at, bytes);
+        let is_answer = node.answer_backup(from, request, read_copy, &mut response)
+            || node.answer_bulk(from, request, read_slot, &mut response);
+        is_answer.then(|| (response, self.resources.read(now, read_bytes)))
     }
 
     /// What became of a question that this machine asked.
@@ -430,6 +446,7 @@ impl Host {
             Plane::Data => &mut process.data,
             Plane::Control => &mut process.controller,
             Plane::Disk => &mut process.keeper.as_mut()?.thread,
+            Plane::Backups => &mut process.backups.as_mut()?.thread,
         })
     }
 
@@ -442,13 +459,17 @@ impl Host {
         if now < busy_until {
             return Some(Stepped { leaves_at: now, next_at: busy_until, handled: None });
         }
-        if plane != Plane::Disk && !self.starved_by.is_zero() && self.rng.chance(STARVED_STEPS) {
+        if matches!(plane, Plane::Data | Plane::Control)
+            && !self.starved_by.is_zero()
+            && self.rng.chance(STARVED_STEPS)
+        {
             return Some(self.lose_core(now));
         }
         match plane {
             Plane::Data => self.step_data(now),
             Plane::Control => self.step_control(now),
             Plane::Disk => self.step_disk(now),
+            Plane::Backups => self.step_backups(now),
         }
     }
 

@@ -26,7 +26,9 @@ pub mod profile;
 pub mod record;
 pub mod report;
 pub mod reproduction;
+pub mod resources;
 pub mod script;
+pub mod segment_disk;
 pub mod size;
 pub mod swarm;
 pub mod timeline;
@@ -39,6 +41,8 @@ pub use crate::inject::Bugs;
 mod access_tests;
 #[cfg(test)]
 mod apart_tests;
+#[cfg(test)]
+mod backup_tests;
 #[cfg(test)]
 mod bad_node_tests;
 #[cfg(test)]

@@ -27,6 +27,10 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
     }
     if world.history.is_strict {
         script.push_str(" consistency=strict");
+        if 0 < config.backups {
+            let segment_bytes = world.hosts[0].limits.segment_bytes_max;
+            script.push_str(&format!(" backups={} segment-bytes={segment_bytes}", config.backups));
+        }
         script.push_str(if config.durability == Durability::Sync { " durability=sync" } else { "" });
     }
     for (node, host) in world.hosts.iter().enumerate() {

@@ -5,6 +5,7 @@
 //! on the preference list of a key: `k.0` coordinates `k`, `k.1` is the next replica. The commands are
 //! listed at [`Script::obey`].
 
+mod backups;
 mod identity;
 mod requests;
 mod strict;
@@ -19,6 +20,7 @@ use super::network::{Place, quiet};
 use super::world::World;
 use crate::config::{Config, Durability};
 use crate::ids::Site;
+use crate::limits::Limits;
 use crate::metrics::Metric;
 use crate::time::Duration;
 use std::collections::BTreeMap;
@@ -81,6 +83,8 @@ struct Script {
     world: Option<World>,
     bugs: Bugs,
     named: BTreeMap<String, usize>,
+    /// Nodes, by the names that `let` has given them.
+    aliases: BTreeMap<String, usize>,
     /// Requests that were sent and not awaited: in words, client, request.
     open: Vec<(String, usize, OpId)>,
     last: Option<usize>,
@@ -95,7 +99,8 @@ impl Script {
     /// nodes 3 [spares=2] [n1=+5s] [setting=value …]   a cluster, settled; clocks may be wrong;
     ///                                      'n1:setting=value': for this node alone;
     ///                                      'sites=3': dealt out to so many sites in turn;
-    ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first
+    ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first;
+    ///                                      'segment-bytes=256': with 'backups', short segments
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
     ///                                      open lists those that have no reply yet
@@ -139,6 +144,11 @@ impl Script {
     /// chain k via NODE                     the chain of a key, head first
     /// recover [plan] via NODE              accepts the loss of voters or chains; 'plan' only says what would be lost
     /// outage via NODE for TIME after COMMAND    the longest time without an answer for any of 16 keys
+    /// let NAMES = NODES|others|head of NODE|first of NODE    names nodes, or those with a copy of a segment of its log
+    /// flip|truncate head|first of NODE on NODES    damages these copies
+    /// segments NODE                        how many copies on running nodes the segments of its log have
+    /// fill-disk NODE yes|no                its disk has no room, or has again
+    /// time-recovery NODE bytes=N cpu=NS read=NS write=NS link=NS    fills and kills it, with these costs per byte
     /// said NODE                            what its user has read since the last time
     /// unheard NODE                         datagrams that came since the last time while it had no process
     /// count METRIC                         summed over all nodes
@@ -174,13 +184,17 @@ impl Script {
             "strict" => self.strict_status(rest),
             "chain" => self.chain(rest),
             "recover" => self.recover(rest),
+            "let" => self.name_nodes(rest),
+            "flip" | "truncate" => self.damage_segment(command, rest),
+            "segments" => self.count_segments(rest),
+            "time-recovery" => self.time_recovery(rest),
             "outage" => self.measure_outage(rest),
             "move" | "swap" | "clone" | "forget" | "release" | "roster" | "ready" => {
                 self.identity(command, rest)
             }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
             | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync"
-            | "replay" | "stop" => self.disturb(command, rest),
+            | "replay" | "stop" | "fill-disk" => self.disturb(command, rest),
             "partition" | "cut" | "heal" => self.divide(command, rest),
             "drop-above" => self.drop_above(rest),
             "set" => self.change_links(rest),
@@ -221,7 +235,7 @@ impl Script {
         let mut skews = vec![0i64; nodes + spares];
         let mut settings = BTreeMap::from([("partitions-log2", "6")]);
         let mut links = quiet();
-        let mut sites = None;
+        let (mut sites, mut limits) = (None, Limits::DEFAULT);
         let mut own: Vec<(usize, &str, &str)> = Vec::new();
         for word in words {
             let (name, value) = word.split_once('=').ok_or("expected name=value")?;
@@ -233,6 +247,10 @@ impl Script {
                 "spares" => continue,
                 "sites" => {
                     sites = Some(value.parse::<usize>().map_err(|_| "expected sites=COUNT")?.max(1));
+                    continue;
+                }
+                "segment-bytes" => {
+                    limits.segment_bytes_max = value.parse().map_err(|_| "expected segment-bytes=COUNT")?;
                     continue;
                 }
                 "loss" | "delay" | "jitter" => {
@@ -250,7 +268,11 @@ impl Script {
             *skews.get_mut(number).ok_or("no such node")? =
                 if value.starts_with('-') { -nanos } else { nanos };
         }
-        if settings.get("consistency") == Some(&"strict") {
+        let has_backups = settings.get("backups").is_some_and(|backups| *backups != "0");
+        if has_backups {
+            settings.entry("replicas").or_insert("1");
+        }
+        if has_backups || settings.get("consistency") == Some(&"strict") {
             settings.entry("data").or_insert("yes");
         }
         let plan = |(node, skew_nanos): (usize, i64)| {
@@ -271,6 +293,7 @@ impl Script {
         };
         let plans = skews.into_iter().enumerate().map(plan).collect::<Result<_, String>>()?;
         let mut world = World::new(1, plans, nodes, links);
+        world.hosts.iter_mut().for_each(|host| host.limits = limits);
         for node in 0..nodes {
             world.start(node);
         }
@@ -281,6 +304,9 @@ impl Script {
     }
 
     fn node(&mut self, name: &str) -> Result<usize, String> {
+        if let Some(node) = self.aliases.get(name) {
+            return Ok(*node);
+        }
         let world = self.world()?;
         let count = world.hosts.len();
         if let Some(number) = name.strip_prefix('n').and_then(|number| number.parse().ok()) {
@@ -357,6 +383,7 @@ impl Script {
                     argument.split_once('=').ok_or("expected 'configure NODE setting=value'")?;
                 world.hosts[node].configure(setting, value)?;
             }
+            "fill-disk" => world.hosts[node].fill_disk(argument == "yes"),
             "fsync" => world.hosts[node].fsync_delay = time_of(argument)?,
             "replay" if matches!(argument, "stalls" | "continues") => {
                 world.stall_replay(node, argument == "stalls")
@@ -376,7 +403,11 @@ impl Script {
             _ => world.starve(node, time_of(argument)?),
         }
         // A name like `k.0` may mean another node later on, so the output says which one it was.
-        Ok(if name.starts_with('n') { Vec::new() } else { vec![format!("n{node}")] })
+        Ok(if name.starts_with('n') || self.aliases.contains_key(name) {
+            Vec::new()
+        } else {
+            vec![format!("n{node}")]
+        })
     }
 
     fn divide(&mut self, command: &str, rest: &str) -> Output {

@@ -8,13 +8,14 @@ use super::swarm::{self, Options};
 use crate::config::Consistency;
 use crate::time::Duration;
 
-fn options(seed: u64, profile: FaultProfile) -> Options {
+pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
     let (profile, trouble) = (Some(profile), Duration::from_secs(6));
     Options {
         seed,
         size: None,
         profile,
         consistency: Consistency::Strict,
+        backups: 0,
         timeline: None,
         trouble,
         is_traced: false,
@@ -38,7 +39,7 @@ fn a_seed_repeats_its_run() {
 }
 
 /// The scenario's transcript lacks this wrong result, and the bug must produce it.
-fn check_shows(bugs: Bugs, scenario: &str, wrong: &str) {
+pub(super) fn check_shows(bugs: Bugs, scenario: &str, wrong: &str) {
     let played = play_with(scenario, bugs).expect("every scenario can be played");
     assert!(played.contains(wrong) && !scenario.contains(wrong), "no {wrong:?} in:\n{played}");
 }

@@ -23,7 +23,7 @@ use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
-use crate::config::{Config, Consistency, CutFrames, Durability, WriteRule};
+use crate::config::{Config, Consistency, CutFrames, Durability, Values, WriteRule};
 use crate::metrics::Metric;
 use crate::node::disk::new_log;
 use crate::time::{Duration, Instant};
@@ -67,6 +67,8 @@ pub struct Options {
     pub profile: Option<FaultProfile>,
     /// The mode of the nodes, which also selects the checks.
     pub consistency: Consistency,
+    /// Their `backups`, which need strict mode.
+    pub backups: usize,
     /// The scenario file to be played; it decides on nodes, links and trouble.
     pub timeline: Option<Arc<Timeline>>,
     /// For how long things go wrong.
@@ -127,7 +129,7 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     }
     let profile = options.profile.unwrap_or(FaultProfile::ALL[rng.index(FaultProfile::ALL.len())]);
     let nodes = options.size.map(|size| size.of_run(options.seed));
-    let nodes = nodes.unwrap_or(3 + rng.index(6));
+    let nodes = nodes.unwrap_or((options.backups + 2).max(3) + rng.index(6));
     (profile, nodes, rng)
 }
 
@@ -180,13 +182,17 @@ impl Stage {
         if let Some(timeline) = &options.timeline {
             config.gossip = timeline.gossip();
         }
-        let limits = limits_of(options.seed, &mut config);
+        let mut limits = limits_of(options.seed, &mut config);
         let is_strict = options.consistency == Consistency::Strict;
         let variant = if is_strict { Variant::of_strict } else { Variant::of }(profile, options.seed);
         if is_strict {
             (config.consistency, config.data) = (Consistency::Strict, Some("yes".into()));
             (config.write_rule, config.read_rule) =
                 (Config::default().write_rule, Config::default().read_rule);
+        }
+        if 0 < options.backups {
+            (config.backups, config.replicas, config.values) = (options.backups, 1, Values::Memory);
+            limits.segment_bytes_max = [512, 4 << 10, 64 << 10][rng.index(3)];
         }
         if variant.sync {
             config.durability = Durability::Sync;
@@ -269,7 +275,7 @@ impl Stage {
         let until = from + trouble;
         self.add_clients(until + self.aftermath());
         self.add_reader(until + self.aftermath().min(MENDED_WITHIN));
-        if self.config.data.is_some() {
+        if self.config.data.is_some() && self.config.backups == 0 {
             self.world.take_snapshots(until + self.aftermath());
         }
         let mut contentions = 0..if self.is_strict() { CONTENTIONS_MAX } else { 0 };
@@ -291,6 +297,9 @@ impl Stage {
         let mut faults = faults::plan(self.profile, self.variant, self.first, from, until, &mut self.rng);
         if self.is_strict() {
             faults::strict::adapt(&mut faults, self.profile, self.variant, &mut self.rng);
+        }
+        if 0 < self.config.backups {
+            faults::strict::plan_rot(&mut faults, self.profile, self.first, (from, until), &mut self.rng);
         }
         // By moment, and then in the order in which they were planned.
         let mut faults: BTreeMap<(Instant, usize), Fault> =

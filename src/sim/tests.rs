@@ -18,6 +18,7 @@ fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         size: None,
         profile,
         consistency: Consistency::Available,
+        backups: 0,
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,

@@ -141,7 +141,7 @@ impl World {
         if is_old(&self.hosts[node]) {
             self.history.faults.old_release_starts.push(self.now);
         }
-        for plane in [Plane::Data, Plane::Control, Plane::Disk] {
+        for plane in [Plane::Data, Plane::Control, Plane::Disk, Plane::Backups] {
             self.wake(node, plane, self.now);
         }
     }
@@ -346,6 +346,7 @@ impl World {
                 Event::Client { client } => self.poke(client),
                 Event::ColdRead(read) => self.continue_cold_read(read),
                 Event::Question { ask, request } => self.answer_bulk(ask, &request),
+                Event::Received { ask, response } => self.receive_bulk_answer(ask, response),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
                 Event::Snapshot(taker) => self.step_snapshot(taker),
             }
@@ -422,6 +423,9 @@ impl World {
         if self.hosts[node].take_disk_wakeup() {
             self.wake(node, Plane::Disk, stepped.leaves_at);
         }
+        if self.hosts[node].take_backup_wakeup() {
+            self.wake(node, Plane::Backups, stepped.leaves_at);
+        }
         if self.hosts[node].process.as_ref().is_some_and(|process| process.outbox.wants_exit()) {
             let refusal =
                 self.hosts[node].process.as_ref().and_then(|process| process.control.refusal().cloned());
@@ -439,12 +443,13 @@ impl World {
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
         self.start_cold_reads(node, leaves_at);
         let Self { hosts, network, events, sequence, history, .. } = self;
-        let host = &hosts[node];
+        let (host, mut resources) = (&hosts[node], hosts[node].resources);
         let Some(process) = &host.process else { return };
         for (address, bytes) in joined(&process.outbox, history) {
             let Some(to) = place_of(hosts, address) else { continue };
             let bytes = &bytes[..];
-            let deliveries = network.send(leaves_at, Place::Node(node), to, bytes);
+            let deliveries =
+                network.send(resources.send(leaves_at, bytes.len()), Place::Node(node), to, bytes);
             for (copy, delivery) in deliveries.enumerate() {
                 if 0 < copy {
                     note_duplicate(history, bytes);
@@ -455,7 +460,9 @@ impl World {
                 events.push(Reverse(Entry { at: delivery.at, sequence: *sequence, event }));
             }
         }
-        let (boot, process) = (host.boots, hosts[node].process.as_mut().expect("it was just used"));
+        let boot = host.boots;
+        hosts[node].resources = resources;
+        let process = hosts[node].process.as_mut().expect("it was just used");
         process.outbox.clear();
         process.outbox.end_requests(leaves_at);
         for bulk in process.outbox.bulk_asks() {

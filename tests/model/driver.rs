@@ -1,14 +1,17 @@
 //! `make model-check`: explores every interleaving of strict mode's reconfiguration within small bounds, with stateright.
 //!
 //! The models run the server's own state machines ([`strict`]) and add only the glue of their drivers. [`register`] checks
-//! that one value is decided per epoch. [`chain`] assumes that, and checks that a partition is linearizable. Each of the
-//! [`searches`] is then repeated with a broken rule, for which the checker must find a counterexample.
+//! that one value is decided per epoch. [`chain`] assumes that, and checks that a partition is linearizable; [`log`]
+//! does so for a master with `backups`. Each of the [`searches`] is then repeated with a broken rule, for which the checker
+//! must find a counterexample.
 //!
 //! An argument selects the searches or mutations whose name contains it, and prints their counterexamples.
 
+mod backup;
 mod chain;
 mod cluster;
 mod common;
+mod log;
 mod register;
 mod searches;
 mod strict;
@@ -28,6 +31,10 @@ fn main() -> ExitCode {
     for search in searches::CHAIN {
         let (bounds, goals) = (search.bounds, search.goals);
         run.search(search, |mutation| chain::ChainModel { bounds, goals, mutation });
+    }
+    for search in searches::LOG {
+        let (bounds, goals) = (search.bounds, search.goals);
+        run.search(search, |mutation| log::LogModel { bounds, goals, mutation });
     }
     let Run { searches, states, mutations, failures, .. } = run;
     println!("{searches} searches, {states} states, {mutations} mutations, {failures} failed");

@@ -3,6 +3,7 @@
 //! The state count multiplies with every bound, so each search allows a few kinds of events and leaves out the others.
 
 use crate::chain::{self, Mutation::*, goals::*};
+use crate::log;
 use crate::register::{self, Mutation::*};
 
 /// One exhaustive search.
@@ -220,3 +221,54 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
         mutations: &[],
     },
 ];
+
+const HEADS: log::Bounds = log::Bounds {
+    choices: &[&[[2, 3]], &[[2, 3], [3, 4], [4, 5]]],
+    writes: 2,
+    has_read: false,
+    restarts: 0,
+    deletes: false,
+};
+
+pub const LOG: &[Search<log::Bounds, log::Goal, log::Mutation>] = {
+    use log::Mutation::*;
+    &[
+        Search {
+            name: "log/heads",
+            bounds: HEADS,
+            goals: &[log::AFTER_CLOSE, log::AFTER_ANCHOR],
+            mutations: &[
+                OneBackupCommits,
+                BackupsDoNotFence,
+                OneCloseSuffices,
+                HeadsChangeWithoutAnchor,
+                DeadLogsTakeAnchors,
+                AnchorIsIgnored,
+            ],
+        },
+        Search {
+            name: "log/three-heads",
+            bounds: log::Bounds { choices: &[&[[2, 3]], &[[3, 4]], &[[2, 4]]], ..HEADS },
+            goals: &[log::AFTER_CLOSE, log::AFTER_ANCHOR],
+            mutations: &[],
+        },
+        Search {
+            name: "log/reads",
+            bounds: log::Bounds {
+                choices: &[&[[2, 3]], &[[3, 4]]],
+                writes: 0,
+                has_read: true,
+                deletes: true,
+                ..HEADS
+            },
+            goals: &[log::READ_ENDS],
+            mutations: &[OneBackupConfirmsReads, DeletedLogsLoseTheirFence],
+        },
+        Search {
+            name: "log/restarts",
+            bounds: log::Bounds { choices: &[&[[2, 3]], &[[3, 4]]], restarts: 1, ..HEADS },
+            goals: &[log::AFTER_RESTART],
+            mutations: &[RestartedBackupsAcknowledge, CrashedBackupsAreTrusted],
+        },
+    ]
+};

@@ -6,6 +6,8 @@
 pub mod chains;
 #[path = "../../src/requests/strict/link.rs"]
 pub mod link;
+#[path = "../../src/requests/strict/logs.rs"]
+pub mod logs;
 #[path = "../../src/requests/strict/paxos.rs"]
 pub mod paxos;
 

@@ -109,10 +109,12 @@ pub enum Refusal {
     DiskFull,
     /// The pinned log cannot be read, or fails its checksums.
     Damaged,
+    /// The node's log is on other members.
+    HasBackups,
 }
 
 impl Refusal {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::NoLog,
         Self::NotReady,
         Self::ReadOnly,
@@ -120,6 +122,7 @@ impl Refusal {
         Self::UnknownPin,
         Self::DiskFull,
         Self::Damaged,
+        Self::HasBackups,
     ];
 
     /// Decodes a response's first byte.
@@ -133,6 +136,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoLog => "it runs without --data, so it has no log to copy; use 'dump' instead",
+            Self::HasBackups => "it runs with backups, so its log is on other members; use 'dump' instead",
             Self::NotReady => "it has not checked its data directory against its peers yet",
             Self::ReadOnly => "it is read-only and cannot write its log; repair its disk, or use 'dump'",
             Self::TooManyPins => "too many snapshots are in progress",

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 pub use health::{Health, Warning};
-pub use strict::{Strict, Voter};
+pub use strict::{Backups, Strict, Voter};
 pub use watcher::{Watcher, ask};
 
 /// Counts that are older say nothing about the load of now.

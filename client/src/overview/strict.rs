@@ -8,6 +8,8 @@ use crate::members::MemberId;
 
 /// Voters kept of one report, which comes from the network. A register has fewer.
 const VOTERS_MAX: usize = 16;
+/// The same for the text that names a missing segment.
+const MISSING_CHARS_MAX: usize = 400;
 
 /// One member's view of the layout register and the chains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +37,55 @@ pub struct Strict {
     pub under_replicated: u64,
     /// Reachable members that belong to another register.
     pub foreign_members: u64,
+    /// Set with `backups`.
+    pub backups: Option<Backups>,
+}
+
+/// One member's view of the logs, with `backups`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backups {
+    /// The copies of each segment.
+    pub count: u64,
+    /// The active members.
+    pub members: u64,
+    /// Partitions that are being recovered.
+    pub recovering: u64,
+    /// Partitions whose log is incomplete.
+    pub blocked: u64,
+    /// What the first such log lacks.
+    pub missing: Option<String>,
+    /// The segments that this member's running replay has finished.
+    pub replayed: u64,
+    /// All segments of that replay.
+    pub to_replay: u64,
+}
+
+impl Backups {
+    fn parse(backups: &Value) -> Option<Self> {
+        let count = |name: &str| backups[name].as_u64().unwrap_or(0);
+        Some(Self {
+            count: backups["backups"].as_u64()?,
+            members: count("active_members"),
+            recovering: count("recovering_partitions"),
+            blocked: count("blocked_partitions"),
+            missing: backups["missing"].as_str().map(|text| text.chars().filter(|it| !it.is_control()).take(MISSING_CHARS_MAX).collect()),
+            replayed: count("replayed_segments"),
+            to_replay: count("segments_to_replay"),
+        })
+    }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "backups": self.count,
+            "active_members": self.members,
+            "recovering_partitions": self.recovering,
+            "blocked_partitions": self.blocked,
+            "missing": self.missing,
+            "replayed_segments": self.replayed,
+            "segments_to_replay": self.to_replay,
+        })
+    }
 }
 
 /// A voter of the layout register.
@@ -68,6 +119,7 @@ impl Strict {
             lost: count("lost_partitions"),
             under_replicated: count("under_replicated_partitions"),
             foreign_members: count("foreign_members"),
+            backups: Backups::parse(&strict["backups"]),
         })
     }
 
@@ -96,6 +148,7 @@ impl Strict {
             "lost_partitions": self.lost,
             "under_replicated_partitions": self.under_replicated,
             "foreign_members": self.foreign_members,
+            "backups": self.backups.as_ref().map(Backups::to_json),
         })
     }
 }

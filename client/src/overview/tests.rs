@@ -327,7 +327,7 @@ fn strict_status(epoch: u64, reachable: [bool; 3]) -> Value {
             { "id": "0000000000000003", "address": null, "reachable": reachable[2] },
         ],
         "unavailable_partitions": 0, "read_only_partitions": 0, "lost_partitions": 0,
-        "under_replicated_partitions": 0, "foreign_members": 0,
+        "under_replicated_partitions": 0, "foreign_members": 0, "backups": null,
     })
 }
 

@@ -115,8 +115,12 @@ pub fn strict(health: &Health, width: usize) -> Vec<Line> {
         (true, false) => voter.name(),
     };
     let voters = strict.voters.iter().map(voter).collect::<Vec<_>>().join(", ");
-    let texts = [summary, format!("voters: {}", or_unknown(&voters))];
-    texts.map(|text| Line { text: cut(&text, width), tone: Tone::Plain }).into()
+    let recovery = strict.backups.as_ref().filter(|it| 0 < it.recovering).map(|it| {
+        let replay = if 0 < it.to_replay { format!(" · replayed {} of {} segments", it.replayed, it.to_replay) } else { String::new() };
+        format!("recovery: {} partitions{replay}", grouped(it.recovering))
+    });
+    let texts = [summary, format!("voters: {}", or_unknown(&voters))].into_iter().chain(recovery);
+    texts.map(|text| Line { text: cut(&text, width), tone: Tone::Plain }).collect()
 }
 
 fn level_tone(level: Level) -> Tone {

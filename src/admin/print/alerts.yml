@@ -171,3 +171,20 @@ groups:
         annotations:
           summary: "Members of {{ $labels.job }} belong to different layout registers"
           description: "The groups share no data. Compare the voters in violet-client stats, and stop the nodes that do not belong."
+      # These apply only with backups.
+      - alert: VioletNoSpareMember
+        expr: max by (job) (violet_backup_spare_members) == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} stops serving if another node fails"
+          description: "Each node needs other members as its backups. Restart the members that are down or add nodes."
+      - alert: VioletSegmentMissing
+        expr: max by (job) (violet_backup_partitions_blocked) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} cannot be recovered"
+          description: "A log lacks a segment, which violet-client top names. Start the stopped nodes, or run violet-client recover."

@@ -5,6 +5,7 @@
 //! Invariant: every member of a chain has all committed writes of its partition, and any change of a chain or of a
 //! member's process gives it a new epoch. Only [`Update::recovers`] may break the first half.
 
+use super::logs::{LogUpdate, Logs};
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::placement::{PARTITIONS_LOG2_MAX, PARTITIONS_LOG2_MIN, PartitionTable};
 use serde::{Deserialize, Serialize};
@@ -86,6 +87,8 @@ pub struct Chains {
     pub voters: Voters,
     /// By partition.
     pub chains: Vec<Chain>,
+    /// Set with `backups`.
+    pub logs: Option<Logs>,
 }
 
 /// What the voters decide on.
@@ -95,6 +98,10 @@ pub enum Change {
     Found(Founding),
     /// Any later one.
     Update(Update),
+    /// The first value with `backups`.
+    FoundWithLogs(Founding),
+    /// A later one that also changes logs.
+    UpdateLogs(Update, LogUpdate),
 }
 
 /// The inputs of the first value.
@@ -139,7 +146,7 @@ pub struct Proposal {
     pub epoch: Epoch,
     /// The new chain.
     pub members: Vec<Id>,
-    /// The member that joins, and the incarnation that has copied the partition.
+    /// The member that joins, and the incarnation that has copied the partition; with `backups`, the start of its log.
     pub newcomer: Option<(Id, u64)>,
     /// The new chain has all its replicas.
     pub is_complete: bool,
@@ -155,8 +162,22 @@ impl Chains {
     pub fn after(before: Option<&Self>, change: &Change) -> Option<Self> {
         match (before, change) {
             (None, Change::Found(founding)) => Self::found(founding),
+            (None, Change::FoundWithLogs(founding)) => Self::found(founding).map(|mut first| {
+                first.logs.insert(Logs::default()).follow_members(
+                    [&first.members; 2],
+                    &mut first.chains,
+                    first.epoch,
+                );
+                first
+            }),
             (Some(before), Change::Update(update)) => Some(before.updated(update, before.epoch + 1)),
-            (None, Change::Update(_)) | (Some(_), Change::Found(_)) => None,
+            (Some(before), Change::UpdateLogs(update, log_update)) => {
+                let mut next = before.updated(update, before.epoch + 1);
+                next.logs.as_mut()?.apply(log_update, &mut next.chains, next.epoch);
+                Some(next)
+            }
+            (None, Change::Update(_) | Change::UpdateLogs(..))
+            | (Some(_), Change::Found(_) | Change::FoundWithLogs(_)) => None,
         }
     }
 
@@ -180,6 +201,7 @@ impl Chains {
                 .collect(),
             voters: voters.clone(),
             chains: (0..table.partitions() as u16).map(chain).collect(),
+            logs: None,
         })
     }
 
@@ -201,14 +223,18 @@ impl Chains {
             let since = if self.lists(id, &process) { self.members[&id].since } else { epoch };
             next.members.insert(id, Member { process, since, is_active: true });
         }
-        if !update.deactivate.is_empty() || !update.activate.is_empty() {
+        if let Some(logs) = &mut next.logs {
+            logs.follow_members([&self.members, &next.members], &mut next.chains, epoch);
+        } else if !update.deactivate.is_empty() || !update.activate.is_empty() {
             for chain in &mut next.chains {
                 chain.follow_members(&self.members, &next.members, epoch);
             }
         }
         update.proposals.iter().for_each(|proposal| next.apply(proposal));
-        if update.recovers {
-            next.recover();
+        match &mut next.logs {
+            Some(logs) => logs.dead.values_mut().for_each(|dead| dead.accepts_loss |= update.recovers),
+            None if update.recovers => next.recover(),
+            None => {}
         }
         if let Some(voters) = &update.voters {
             next.voters.clone_from(voters);
@@ -225,17 +251,19 @@ impl Chains {
         }
         let has_data = |id: &Id| {
             self.members.get(id).is_some_and(|member| {
-                member.is_active
-                    && (chain.members.contains(id)
-                        || proposal.newcomer == Some((*id, member.process.incarnation)))
+                let log = self.logs.as_ref().and_then(|logs| logs.of(*id));
+                let copier = log.map_or(member.process.incarnation, |log| log.since);
+                member.is_active && (chain.members.contains(id) || proposal.newcomer == Some((*id, copier)))
             })
         };
-        if (1..=CHAIN_MAX).contains(&proposal.members.len()) && proposal.members.iter().all(has_data) {
+        let members_max = if self.logs.is_some() { 1 } else { CHAIN_MAX };
+        if (1..=members_max).contains(&proposal.members.len()) && proposal.members.iter().all(has_data) {
             chain.replace(Ids::from_slice(&proposal.members), self.epoch);
             chain.needs_two = 1 < chain.members.len();
-            chain.former.retain(|_| !proposal.is_complete);
+            chain.former.retain(|_| !proposal.is_complete && self.logs.is_none());
         }
         chain.epoch = self.epoch;
+        self.logs.iter_mut().for_each(|logs| logs.on_proposal(proposal.partition, !chain.members.is_empty()));
     }
 
     fn recover(&mut self) {
@@ -324,13 +352,18 @@ impl Chains {
             (self.epoch - chain.epoch, indexes(&chain.members), indexes(&chain.former), chain.needs_two)
         };
         let chains: Vec<PackedChain> = self.chains.iter().map(pack).collect();
-        super::message::to_bytes(&(self.register, self.epoch, &self.members, &self.voters, chains))
+        let mut bytes =
+            super::message::to_bytes(&(self.register, self.epoch, &self.members, &self.voters, chains));
+        bytes.extend(self.logs.iter().flat_map(super::message::to_bytes));
+        bytes
     }
 
     /// The inverse of [`Chains::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (register, epoch, members, voters, packed): Packed = postcard::from_bytes(bytes).ok()?;
+        let ((register, epoch, members, voters, packed), rest): (Packed, _) =
+            postcard::take_from_bytes(bytes).ok()?;
+        let logs: Option<Logs> = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose().ok()?;
         let listed: Vec<Id> = members.keys().copied().collect();
         let ids = |indexes: Vec<usize>| {
             let ids = indexes.iter().map(|index| listed.get(*index).copied()).collect::<Option<Ids>>();
@@ -344,8 +377,9 @@ impl Chains {
                 needs_two,
             })
         };
-        let chains = packed.into_iter().map(unpack).collect::<Option<_>>()?;
-        Some(Self { register, epoch, members, voters, chains })
+        let chains: Vec<Chain> = packed.into_iter().map(unpack).collect::<Option<_>>()?;
+        let is_valid = logs.as_ref().is_none_or(|logs| logs.fits(&members, chains.len()));
+        is_valid.then_some(Self { register, epoch, members, voters, chains, logs })
     }
 }
 

@@ -5,7 +5,10 @@ use super::chains::{Change, Epoch, Proposal};
 use super::completions::{code_of, status_of};
 use super::detector::Heartbeat;
 use super::link::{Offer, Sequence};
+use super::logs::Anchor;
 use super::paxos::{Ask, Vote};
+use crate::backup::LogId;
+use crate::backup::message::{Ack, Append};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::requests::Client;
 use serde::{Deserialize, Serialize};
@@ -19,6 +22,8 @@ const WRITE: u8 = 2;
 const FETCH: u8 = 3;
 const FETCHED: u8 = 4;
 const CONTROL: u8 = 5;
+const APPEND: u8 = 6;
+const ACK: u8 = 7;
 
 /// A decoded body.
 #[derive(Clone, Debug)]
@@ -32,6 +37,10 @@ pub enum Body<'a> {
     Fetch(Key, Version),
     /// The answer.
     Fetched(Key, Version, Value<'a>),
+    /// A master's chunk for a backup. It is sent in two parts, and received in the first.
+    Append(Append, [&'a [u8]; 2]),
+    /// The answer.
+    Ack(Ack),
     /// Anything else.
     Control(Control),
 }
@@ -104,6 +113,8 @@ pub enum Control {
     Abandoned(Vec<Offer>),
     /// The sender gives up copying these partitions.
     Thaw(Vec<u16>),
+    /// For the leader: the sender's log needs this anchor.
+    Anchor(LogId, Anchor),
 }
 
 /// Encodes with `postcard`.
@@ -148,6 +159,15 @@ impl<'a> Body<'a> {
                     push_value(out, *value);
                 }
             }
+            Self::Append(append, parts) => {
+                out.push(APPEND);
+                *out = postcard::to_extend(append, std::mem::take(out)).expect("a vector takes any length");
+                parts.iter().for_each(|part| out.extend_from_slice(part));
+            }
+            Self::Ack(ack) => {
+                out.push(ACK);
+                *out = postcard::to_extend(ack, std::mem::take(out)).expect("a vector takes any length");
+            }
             Self::Control(control) => {
                 out.push(CONTROL);
                 out.extend(to_bytes(control));
@@ -179,6 +199,11 @@ impl<'a> Body<'a> {
             },
             FETCH => Self::Fetch(reader.key()?, reader.version()?),
             FETCHED => Self::Fetched(reader.key()?, reader.version()?, reader.value()?),
+            APPEND => {
+                let (append, chunk) = postcard::take_from_bytes(reader.rest()).ok()?;
+                Self::Append(append, [chunk, &[]])
+            }
+            ACK => Self::Ack(postcard::from_bytes(reader.rest()).ok()?),
             CONTROL => Self::Control(postcard::from_bytes(reader.rest()).ok()?),
             _ => return None,
         })

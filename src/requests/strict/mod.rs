@@ -7,6 +7,7 @@
 //! | Failure detection and shrinking | [`detector`], [`leader`] | `register` |
 //! | Reads and writes | [`link`], [`completions`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
+//! | `backups` | [`logs`], [`crate::backup`] | [`ramcloud`] |
 //!
 //! It replaces the other roles' handling of keys, and anti-entropy. Gossip and its layout only suggest where data goes.
 //!
@@ -20,11 +21,13 @@ mod head;
 mod import;
 pub mod leader;
 pub mod link;
+pub mod logs;
 pub mod message;
 mod mirror;
 mod newcomer;
 mod operator;
 pub mod paxos;
+pub mod ramcloud;
 mod reads;
 mod register;
 mod routing;
@@ -77,6 +80,7 @@ pub struct Strict {
     held: Mutex<routing::Held>,
     timers: Mutex<confirmations::Timers>,
     copies: Mutex<newcomer::Copies>,
+    ramcloud: Option<ramcloud::RamCloud>,
     /// When [`Strict::tick`] is due, and its part for the register, in nanoseconds.
     due: AtomicU64,
     register_due: AtomicU64,
@@ -88,7 +92,7 @@ impl Strict {
     pub fn new(
         shared: Arc<Shared>,
         config: &Config,
-        budget: Arc<Budget>,
+        (budget, ramcloud): (Arc<Budget>, Option<ramcloud::RamCloud>),
         (me, seed): (MemberId, u64),
         now: Instant,
     ) -> Self {
@@ -107,6 +111,7 @@ impl Strict {
             held: Mutex::default(),
             timers: Mutex::default(),
             copies: Mutex::default(),
+            ramcloud,
             due: AtomicU64::new(0),
             register_due: AtomicU64::new(0),
             shared,
@@ -127,6 +132,8 @@ impl Strict {
             }
             Some(Body::Fetch(key, version)) => self.on_fetch(turn, (from, late_by), bytes, &key, version),
             Some(Body::Fetched(key, version, value)) => self.on_fetched(turn, key, version, value),
+            Some(Body::Append(append, [chunk, _])) => self.on_append(turn, sender, &append, chunk),
+            Some(Body::Ack(ack)) => self.on_ack(turn, sender, &ack),
             Some(Body::Control(Control::Confirm(confirmed))) => self.on_confirm(turn.now, &confirmed),
             Some(Body::Control(Control::Offer(incarnation, offers))) => {
                 self.on_offer(turn, (sender, incarnation), offers)
@@ -149,6 +156,7 @@ impl Strict {
             self.tick_register(turn);
             self.tick_writes(turn);
             self.tick_held(turn);
+            self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
         }
     }
 

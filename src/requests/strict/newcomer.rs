@@ -51,6 +51,13 @@ pub(super) struct Copies {
     busy_at: Option<Instant>,
 }
 
+impl Copies {
+    /// Forgets the copies and offers, whose data is gone. The freezes at their heads time out.
+    pub(super) fn abandon(&mut self) {
+        (self.batches, self.offers) = Default::default();
+    }
+}
+
 /// The partitions that are copied from one head.
 #[derive(Debug)]
 struct Batch {
@@ -84,7 +91,9 @@ impl Strict {
         self.fetch_register(turn, copies);
         let Some(chains) = self.chains.load_full() else { return };
         let targets = Targets::new(turn.view, &chains);
-        let mut is_busy = self.review_freezes(turn, &targets);
+        let mut is_busy =
+            self.ramcloud.as_ref().is_some_and(|cloud| self.tick_backups(turn, cloud, &chains, copies));
+        is_busy |= self.review_freezes(turn, &targets);
         for head in copies.batches.keys().copied().collect::<Vec<_>>() {
             self.advance(turn, copies, head);
         }
@@ -99,6 +108,7 @@ impl Strict {
             }
         }
         is_busy |= !copies.batches.is_empty() || !copies.offers.is_empty();
+        self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
         copies.busy_at = is_busy.then_some(turn.now + BUSY_TICK);
     }
 
@@ -228,6 +238,9 @@ impl Strict {
         if self.is_closed.load(Ordering::Relaxed) {
             return;
         }
+        if self.on_backup_bulk(turn, ticket, response) {
+            return copies.busy_at = Some(copies.busy_at.unwrap_or(turn.now + BUSY_TICK));
+        }
         if ticket == REGISTER_TICKET {
             let chains = response.and_then(Chains::decode);
             return chains
@@ -239,7 +252,10 @@ impl Strict {
         };
         batch.ticket = None;
         match response.ok_or(Failure::Broken).and_then(|response| self.take_response(turn, batch, response)) {
-            Ok(true) => self.advance(turn, copies, head),
+            Ok(true) => {
+                self.advance(turn, copies, head);
+                self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
+            }
             Ok(false) => {}
             Err(failure) => {
                 turn.outbox.count(Metric::RepairPullsFailed);
@@ -387,7 +403,9 @@ impl Strict {
             if !offers.is_empty() && ASK_EVERY + turn.round_trip(MemberId(*head)) <= turn.now.since(*sent_at)
             {
                 *sent_at = turn.now;
-                self.send_control(turn, *head, Control::Offer(self.process().incarnation, offers.clone()));
+                let log = self.ramcloud.as_ref().map(|cloud| self.copying_log(cloud).unwrap_or_default());
+                let copier = log.map_or(self.process().incarnation, |log| log.since);
+                self.send_control(turn, *head, Control::Offer(copier, offers.clone()));
             }
             !offers.is_empty()
         });

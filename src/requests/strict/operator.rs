@@ -79,6 +79,7 @@ impl Strict {
             status.lost += usize::from(members.iter().all(is_emptied));
             status.under_replicated += usize::from(copies < wanted.max(1));
         }
+        self.ramcloud.iter().for_each(|cloud| cloud.complete_status(self.me, chains, &mut status));
         status
     }
 
@@ -139,7 +140,7 @@ impl Strict {
         self.space.record_bytes()
     }
 
-    /// Whether the node may leave: it is in no chain, does not vote, and most voters know that.
+    /// Whether the node may leave: it is in no chain, does not vote, most voters know that, and it is no backup.
     #[must_use]
     pub fn is_dispensable(&self) -> bool {
         let (has_offers, register) = (self.has_offers(), self.register.lock());
@@ -149,7 +150,8 @@ impl Strict {
                 || register.voters(self.me).filter(|(_, it)| chains.epoch <= it.epoch).count()
                     < chains.majority()
         };
-        !has_offers && !register.chains.as_deref().is_none_or(is_needed)
+        let has_copies = self.ramcloud.as_ref().is_some_and(|cloud| 0 < cloud.store.lock().usage().0);
+        !has_offers && !has_copies && !register.chains.as_deref().is_none_or(is_needed)
     }
 
     /// See [`Node::recover`](crate::node::Node::recover).
@@ -193,7 +195,9 @@ impl Strict {
         }
         let before = chains.forced(&update, 0);
         let mut plan = Recovery { replaces_voters, ..Recovery::default() };
-        for (partition, chain) in (0..).zip(&before.chains).filter(|(_, chain)| !before.is_up(chain)) {
+        let logs = self.ramcloud.as_ref().map(|cloud| cloud.plan_recovery(&before, &mut plan)).transpose()?;
+        let down = (0..).zip(&before.chains).filter(|(_, chain)| logs.is_none() && !before.is_up(chain));
+        for (partition, chain) in down {
             if before.heir(chain).is_some() { &mut plan.rolled_back } else { &mut plan.emptied }
                 .push(partition);
         }
@@ -212,6 +216,8 @@ impl Strict {
         if accepts_loss && replaces_voters {
             let random = register.seed ^ now.as_millis();
             self.install(now, register, chains.forced(&Update { recovers: true, ..update }, random));
+        } else if let Some(logs) = logs {
+            register.log_update.accepted.extend(logs.into_iter().filter(|_| accepts_loss));
         } else if accepts_loss && !plan.is_empty() {
             register.recovers_at = Some::<Epoch>(chains.epoch);
         }
@@ -256,7 +262,9 @@ impl Strict {
         let awaited = names(&mut founders(turn).map(|member| member.id).filter(is_awaited));
         let unknown = register.unknown_seeds(turn).take(5).map(|seed| seed.to_string());
         let awaited = unknown.chain((!awaited.is_empty()).then_some(awaited)).collect::<Vec<_>>().join(", ");
-        let StrictStatus { epoch, unavailable, lost, foreign_members, .. } = status;
+        let StrictStatus { epoch, foreign_members, .. } = status;
+        let (unavailable, lost) =
+            if status.backups.is_none() { (status.unavailable, status.lost) } else { (0, 0) };
         let warnings = [
             ("founding", (epoch == 0 && !awaited.is_empty()).then(|| format!(
                 "waiting for {awaited}: a new cluster starts when all its seeds run"
@@ -274,13 +282,13 @@ impl Strict {
                 "{foreign_members} members belong to another layout register, so there are two clusters; this node has {} keys. Stop the one that began with empty directories, empty them again and start it with seeds of the other", self.shared.replica.usage().keys
             ))),
         ];
-        for (name, text) in warnings {
+        for (name, text) in warnings.into_iter().chain(status.backups.iter().flat_map(|it| it.warnings())) {
             let warnings = &mut register.logged.warnings;
             if let Some(text) = text {
                 let (since, is_logged) = warnings.entry(name).or_insert((turn.now, false));
                 if LOG_AFTER <= turn.now.since(*since) && !std::mem::replace(is_logged, true) {
                     turn.outbox.say(
-                        if name == "lost" { Level::Error } else { Level::Warn },
+                        if ["lost", "missing-segment"].contains(&name) { Level::Error } else { Level::Warn },
                         name,
                         format!("strict: {text}"),
                     );

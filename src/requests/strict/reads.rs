@@ -38,6 +38,9 @@ impl Strict {
             }
             vouched |= if inject!(self, reads_skip_chain_members) { u8::MAX } else { 1 << place };
         }
+        if link.members().is_empty() && self.ramcloud.is_some() && self.has_quorum.load(Ordering::Relaxed) {
+            return Routed::Hold;
+        }
         if link.members().is_empty() || (request.hops == 0 && self.is_cut_off_from(turn, link.members())) {
             self.shared.shed(turn, &self.local(request.client), Metric::DroppedUnavailable);
             return Routed::Done;
@@ -54,15 +57,21 @@ impl Strict {
         let mut bytes = turn.outbox.lend();
         let read = self.shared.replica.read(partition, &request.key, &mut bytes);
         self.shared.reveal(turn, &request.key);
-        drop(slot);
+        let cloud = self.ramcloud.as_ref().map(|cloud| (cloud, slot));
         match read {
             Ok(meta) => {
                 let value = meta
                     .filter(|meta| !meta.removed)
                     .map(|meta| Value { bytes: &bytes, version: meta.client_version });
                 let status = if value.is_some() { Status::Success } else { Status::NoSuchKey };
-                let response = Response { value, ..Response::of_status(request.client.id, status) };
-                self.shared.answer(turn, &self.local(request.client), &response);
+                let (client, response) =
+                    (self.local(request.client), Response::of_status(request.client.id, status));
+                if let Some((cloud, _slot)) = cloud {
+                    turn.outbox.count(Metric::Answered);
+                    cloud.queue_reply(turn, client, status, value);
+                } else {
+                    self.shared.answer(turn, &client, &Response { value, ..response });
+                }
             }
             Err(cold) => self.park_read(turn, request, cold, &mut bytes),
         }

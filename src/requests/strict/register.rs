@@ -9,6 +9,7 @@ use super::Strict;
 use super::chains::{Chains, Change, Epoch, Founding, Id, Proposal, Update};
 use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members, review_voters};
+use super::logs::LogUpdate;
 use super::message::{Body, Control};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
 use crate::cluster::{Member, Turn};
@@ -34,6 +35,8 @@ const HEARTBEAT_SPACING: Duration = Duration::from_millis(2);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Proposals in one change or frame.
 pub const PROPOSALS_MAX: usize = 128;
+/// Partitions that one change assigns for recovery, so that it fits a frame.
+const ASSIGNMENTS_MAX: usize = 8_192;
 /// Votes that wait for an fsync. Further requests are ignored, and repeated by their sender.
 const VOTES_MAX: usize = 16;
 
@@ -67,6 +70,8 @@ pub(super) struct Register {
     propose_at: Instant,
     /// An operator has accepted the loss of the chains that were down at this epoch.
     pub(super) recovers_at: Option<Epoch>,
+    /// With `backups`, what this node would propose for the logs.
+    pub(super) log_update: LogUpdate,
     pub(super) logged: super::operator::Logged,
 }
 
@@ -90,6 +95,7 @@ impl Register {
             received: BTreeMap::new(),
             propose_at: now,
             recovers_at: None,
+            log_update: LogUpdate::default(),
             logged: super::operator::Logged::default(),
         }
     }
@@ -140,6 +146,7 @@ impl Strict {
             return;
         }
         self.install_chains(now, &chains);
+        self.ramcloud.iter().for_each(|cloud| self.install_logs(cloud, &chains));
         if inject!(self, proposals_ignore_epochs) {
             for proposal in register.received.values_mut() {
                 let chain = &chains.chains[usize::from(proposal.partition)];
@@ -171,6 +178,27 @@ impl Strict {
         self.wake_register(now);
     }
 
+    /// The voter that this node takes for the leader.
+    pub(super) fn leader(&self) -> Option<Id> {
+        self.register.lock().heartbeat.0.leader
+    }
+
+    /// Sends a message to the leader once.
+    pub(super) fn tell_leader(&self, turn: &mut Turn<'_>, control: Control) {
+        match self.leader() {
+            Some(leader) if leader != self.me => self.send_control(turn, leader, control),
+            _ => self.on_register_message(turn, self.me, control),
+        }
+    }
+
+    /// At the leader, queues the division of dead logs. What exceeds one change waits for the next division.
+    pub(super) fn propose_assignments(&self, now: Instant, mut assignments: BTreeMap<Id, Vec<u16>>) {
+        let each_max = ASSIGNMENTS_MAX.div_ceil(assignments.len().max(1));
+        assignments.values_mut().for_each(|partitions| partitions.truncate(each_max));
+        self.register.lock().log_update.assignments = assignments;
+        self.wake_register(now);
+    }
+
     pub(super) fn on_register_message(&self, turn: &mut Turn<'_>, from: Id, control: Control) {
         let register = &mut *self.register.lock();
         match control {
@@ -190,6 +218,13 @@ impl Strict {
                 register.received.extend(valid.map(|proposal| (proposal.partition, proposal)));
                 self.wake_register(turn.now);
             }
+            Control::Anchor(log, anchor) => {
+                let known = register.log_update.anchors.entry(log).or_default();
+                if known.segment < anchor.segment {
+                    *known = anchor;
+                }
+                self.wake_register(turn.now);
+            }
             Control::Confirm(_) | Control::Offer(..) | Control::Abandoned(_) | Control::Thaw(_) => {}
         }
     }
@@ -202,7 +237,7 @@ impl Strict {
         let may_vote = is_voter && has_listened && register.ahead().next().is_none();
         if !may_vote
             || epoch != register.epoch()
-            || self.shared.replica.is_saturated()
+            || self.is_log_saturated()
             || VOTES_MAX <= register.votes.len()
         {
             return;
@@ -221,6 +256,10 @@ impl Strict {
         ));
         turn.outbox.request_commit();
         self.wake_register(turn.now + POLL_EVERY);
+    }
+
+    fn is_log_saturated(&self) -> bool {
+        self.shared.replica.local_log().is_some_and(|log| log.is_saturated())
     }
 
     fn on_vote(&self, turn: &mut Turn<'_>, register: &mut Register, from: Id, epoch: Epoch, vote: Vote) {
@@ -268,11 +307,11 @@ impl Strict {
         let every = (self.shared.settings.suspect_after / HEARTBEATS_PER_TIMEOUT).min(HEARTBEAT_EVERY_MAX);
         let every = every.max(HEARTBEAT_SPACING * turn.view.members().len() as u32);
         register.detector.advance(now, turn.suspect_after.max(every * HEARTBEATS_PER_TIMEOUT));
-        let durable = self.shared.replica.log().map_or(0, |log| log.durable_offset());
+        let durable = self.shared.replica.local_log().map_or(0, |log| log.durable_offset());
         if register.started_at.is_none_or(|(_, offset)| durable < offset) {
             return turn.outbox.request_commit();
         }
-        if !register.is_stored && !self.shared.replica.is_saturated() {
+        if !register.is_stored && !self.is_log_saturated() {
             self.store_register(register);
             turn.outbox.request_commit();
         }
@@ -385,7 +424,10 @@ impl Strict {
         let leads =
             (register.heartbeat.0.is_candidate && quorum <= followers) || inject!(self, minorities_decide);
         let recovers = register.recovers_at == Some(chains.epoch);
-        if !(leads || recovers) || register.ahead().next().is_some() {
+        chains.logs.iter().for_each(|logs| logs.trim(&mut register.log_update));
+        if !(leads || recovers || !register.log_update.accepted.is_empty())
+            || register.ahead().next().is_some()
+        {
             (register.proposer, register.received) = (None, BTreeMap::new());
             return;
         }
@@ -394,15 +436,15 @@ impl Strict {
         }
         let update = if leads { self.next_update(turn, register, &chains) } else { Update::default() };
         let update = Update { recovers, ..update };
-        if update != Update::default() {
-            self.begin(
-                turn,
-                register,
-                chains.voters.keys().copied().collect(),
-                quorum,
-                Change::Update(update),
-            );
-        }
+        let accepted = register.log_update.accepted.clone();
+        let logs =
+            if leads { register.log_update.clone() } else { LogUpdate { accepted, ..LogUpdate::default() } };
+        let change = match logs == LogUpdate::default() {
+            true if update == Update::default() => return,
+            true => Change::Update(update),
+            false => Change::UpdateLogs(update, logs),
+        };
+        self.begin(turn, register, chains.voters.keys().copied().collect(), quorum, change);
     }
 
     fn next_update(&self, turn: &Turn<'_>, register: &mut Register, chains: &Chains) -> Update {
@@ -444,7 +486,8 @@ impl Strict {
                 replicas: turn.view.changed_replicas().unwrap_or(self.shared.settings.replicas),
                 partitions_log2: self.slots.count().ilog2() as u8,
             };
-            self.begin(turn, register, ids, count, Change::Found(founding));
+            let change = if self.ramcloud.is_some() { Change::FoundWithLogs } else { Change::Found };
+            self.begin(turn, register, ids, count, change(founding));
         }
     }
 

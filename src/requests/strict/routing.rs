@@ -106,7 +106,7 @@ impl Strict {
             Command::Mutate(hash, value) => self.order(turn, partition, &request, hash, value),
         };
         match routed {
-            Routed::Done => {}
+            Routed::Done => self.ramcloud.iter().for_each(|cloud| self.pump_replies(turn, cloud)),
             Routed::To(_) if HOPS_MAX <= request.hops => turn.outbox.count(Metric::DroppedHops),
             Routed::To(next) => {
                 turn.outbox.count(Metric::Forwarded);

@@ -125,6 +125,10 @@ impl Space {
         *self.overdue.lock() = overdue;
     }
 
+    pub(super) fn is_anyone_overdue(&self) -> bool {
+        self.is_any_overdue.load(Relaxed)
+    }
+
     #[inline]
     pub(super) fn is_any_overdue(&self, members: &[Id]) -> bool {
         self.is_any_overdue.load(Relaxed) && self.overdue.lock().iter().any(|id| members.contains(id))

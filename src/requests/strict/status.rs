@@ -28,6 +28,41 @@ pub struct StrictStatus {
     pub under_replicated: usize,
     /// Reachable members that belong to another layout register.
     pub foreign_members: usize,
+    /// Set with `backups`.
+    pub backups: Option<BackupStatus>,
+}
+
+/// One node as a master, as a backup, and in recoveries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupStatus {
+    /// The setting.
+    pub backups: usize,
+    /// The active members.
+    pub members: usize,
+    /// Its log has a head with all its backups. Otherwise it serves nothing.
+    pub is_writable: bool,
+    /// The length of its log, counting each segment once.
+    pub log_bytes: u64,
+    /// The segments of its log.
+    pub segments: usize,
+    /// Those with too few copies.
+    pub under_replicated_segments: usize,
+    /// The segments of other members on its disk.
+    pub copies: usize,
+    /// Their bytes.
+    pub copy_bytes: u64,
+    /// That disk refuses writes.
+    pub is_disk_full: bool,
+    /// The segments that it has read for recoveries.
+    pub segments_read: u64,
+    /// In the cluster: partitions that are being recovered.
+    pub recovering: usize,
+    /// In the cluster: partitions whose log is incomplete.
+    pub blocked: usize,
+    /// What the first such log lacks.
+    pub missing: Option<String>,
+    /// The segments that its running replay has finished, and all of them.
+    pub replayed_segments: (usize, usize),
 }
 
 /// One voter.

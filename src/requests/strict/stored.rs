@@ -18,7 +18,10 @@ use std::sync::atomic::Ordering;
 use violet_client::{Format, Status};
 
 /// As the hash of a request: the partition's earlier completion records are void.
-const RESET: u64 = 0;
+pub(super) const RESET: u64 = 0;
+
+/// Follows [`Stored`] with `backups`.
+const HAS_BACKUPS: &[u8] = &[1];
 
 /// The content of the log entry. It is encoded with `postcard`: fields can only be appended.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,11 +41,18 @@ pub enum Unusable {
     Malformed,
     /// It was written with another partition count.
     OtherPartitions,
+    /// It was written with `backups` and is opened without, or the reverse.
+    OtherBackups,
 }
 
 /// The log's name for a request. It includes the partition, which replay needs for a request without a key.
 pub(super) fn request_key(partition: u16, hash: u64) -> RequestKey {
     RequestKey(1 << 127 | u128::from(partition) << 64 | u128::from(hash))
+}
+
+/// The inverse of [`request_key`]; `None` for a key that names no request.
+pub(super) fn partition_of_request(request: RequestKey) -> Option<u16> {
+    (request.0 >> 127 == 1).then_some((request.0 >> 64) as u16)
 }
 
 impl Strict {
@@ -57,8 +67,12 @@ impl Strict {
         entry: Option<&[u8]>,
         requests: ReplayedRequests,
     ) -> Result<(), Unusable> {
-        let stored: Option<Stored> =
-            entry.map(postcard::from_bytes).transpose().map_err(|_| Unusable::Malformed)?;
+        let stored: Option<(Stored, _)> =
+            entry.map(postcard::take_from_bytes).transpose().map_err(|_| Unusable::Malformed)?;
+        if stored.as_ref().is_some_and(|(_, rest)| rest.starts_with(HAS_BACKUPS) != self.ramcloud.is_some()) {
+            return Err(Unusable::OtherBackups);
+        }
+        let stored = stored.map(|(stored, _)| stored);
         let chains = stored.as_ref().and_then(|stored| stored.chains.as_deref());
         let chains = chains.map(|bytes| Chains::decode(bytes).ok_or(Unusable::Malformed)).transpose()?;
         if chains.as_ref().is_some_and(|chains| chains.chains.len() != usize::from(self.slots.count())) {
@@ -80,6 +94,7 @@ impl Strict {
             intact_since,
             ..earlier
         });
+        self.ramcloud.iter().for_each(|cloud| self.own_store(cloud));
         if let Some(chains) = chains {
             self.install(now, &mut register, chains);
         }
@@ -98,12 +113,15 @@ impl Strict {
 
     /// Appends the register's state and has it fsynced soon. Returns the offset after it.
     pub(super) fn store_register(&self, register: &mut Register) -> u64 {
-        let is_intact = self.shared.is_sync() || self.is_closed.load(Ordering::Relaxed);
+        let is_sync = self.ramcloud.as_ref().map_or(self.shared.is_sync(), |cloud| cloud.is_sync());
+        let is_intact = is_sync || self.is_closed.load(Ordering::Relaxed);
         let chains = register.chains.as_ref().map(|chains| chains.encode());
         let stored =
             Stored { process: self.process(), is_intact, acceptor: register.acceptor.clone(), chains };
         register.is_stored = true;
-        self.shared.replica.note_strict(&to_bytes(&stored))
+        self.shared.replica.note_strict(
+            &[&to_bytes(&stored)[..], if self.ramcloud.is_some() { HAS_BACKUPS } else { &[] }].concat(),
+        )
     }
 
     /// Appends the state again, before compaction frees its last entry.

@@ -49,6 +49,9 @@ impl Strict {
         if let Some(status) = slot.completions.get(hash).filter(|_| !inject!(self, no_dedup)) {
             if link.unconfirmed().iter().any(|write| write.request == hash) {
                 turn.outbox.count(Metric::DroppedDuplicate);
+            } else if let Some(cloud) = &self.ramcloud {
+                [Metric::RepliesRepeated, Metric::Answered].into_iter().for_each(|it| turn.outbox.count(it));
+                cloud.queue_reply(turn, self.local(request.client), status, None);
             } else {
                 self.shared.answer_again(turn, &self.local(request.client), &[], status);
             }
@@ -278,6 +281,9 @@ impl Strict {
 
     pub(super) fn acknowledge(&self, turn: &mut Turn<'_>, write: &Write<'_>) {
         let Some(client) = write.request.map(|(_, client)| self.local(client)) else { return };
+        if let Some(cloud) = &self.ramcloud {
+            return cloud.queue_reply(turn, client, write.status, None);
+        }
         match self.shared.commit(turn, Evidence::AtTail(write.status)) {
             Some(committed) => self.shared.acknowledge(turn, &client, committed, None),
             None => {

@@ -14,6 +14,7 @@ use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn, new_nonce};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::outbox::BulkAsk;
 use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
 use crate::time::{Duration, Instant};
 use mio::Token;
@@ -100,6 +101,12 @@ impl<P: BulkPlane> Answering<P> {
         tools.count(Metric::BulkAccepted, 1);
         self.connections
             .insert(token, Inbound { pipe, step: Step::Unproven, from: None, has_request: false });
+    }
+
+    /// Answers a request of this node to itself.
+    pub(super) fn answer_own(&self, ask: &BulkAsk) -> Option<Vec<u8>> {
+        let mut response = Vec::new();
+        self.plane.answer(ask.member, &ask.request, &mut response).then_some(response)
     }
 
     /// Goes on with a connection as far as it can now, or until one request is done.

@@ -123,7 +123,7 @@ impl Asking {
         let is_too_much = FRAME_BYTES_MAX < ask.request.len()
             || ASKED_BYTES_MAX < self.queued_bytes + ask.request.len()
             || self.members.get(&ask.member).is_some_and(Asked::is_full);
-        if is_too_much || ask.member == tools.identity.me {
+        if is_too_much {
             return self.outcomes.conclude(ask.ticket, None, tools);
         }
         let (member, to) = (ask.member, ask.to);
@@ -136,6 +136,12 @@ impl Asking {
         if let Some(connection) = &asked.connection {
             tools.ready.push_back(connection.token);
         }
+    }
+
+    /// Passes on the outcome of a request that needed no connection.
+    pub(super) fn conclude(&mut self, ticket: u64, response: Option<Vec<u8>>, tools: &Tools) {
+        tools.count(Metric::BulkAsked, 1);
+        self.outcomes.conclude(ticket, response, tools);
     }
 
     /// Whether there is room for outcomes, and so for requests.

@@ -5,8 +5,11 @@ use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
 use crate::node::room::Filesystem;
+use crate::server::backups::SegmentFiles;
+use crate::server::job::Shared;
 use crate::server::readers::OpenSlots;
 use crossbeam_utils::sync::Unparker;
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -25,6 +28,12 @@ pub(in crate::server) struct NodePlane {
     pub(in crate::server) open_slots: Option<Arc<OpenSlots>>,
     /// Wakes the disk thread for a group commit.
     pub(in crate::server) disk: Unparker,
+    /// With `backups`: other masters' segments, and the waker of their writer.
+    pub(in crate::server) segments: Option<(SegmentFiles, Unparker)>,
+    /// The round that the last response must wait for.
+    pub(in crate::server) round: Mutex<Option<u64>>,
+    /// Wakes the listener, which begins that round.
+    pub(in crate::server) data_plane: Arc<Shared>,
 }
 
 impl NodePlane {
@@ -47,6 +56,17 @@ impl BulkPlane for NodePlane {
             self.node.room_for(&demand, self.filesystem()).encode(response);
             return true;
         }
+        if let Some((files, writer)) = &self.segments
+            && self.node.answer_backup(
+                from,
+                request,
+                &mut |name, at, bytes| files.read(name, at, bytes),
+                response,
+            )
+        {
+            writer.unpark();
+            return true;
+        }
         for _ in (0..DELAYS_MAX).take_while(|_| self.node.should_delay_bulk(request)) {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -61,17 +81,26 @@ impl BulkPlane for NodePlane {
         let mut read_value = |slot, at, bytes: &mut [u8]| {
             self.open_slots.as_ref().ok_or(io::ErrorKind::NotFound)?.read(slot, at, bytes)
         };
-        self.node.answer_snapshot(request, &mut read, response)
-            || self.node.answer_bulk(from, request, &mut read_value, response)
+        let mark = self.node.round_mark(request);
+        let is_answered = self.node.answer_snapshot(request, &mut read, response)
+            || self.node.answer_bulk(from, request, &mut read_value, response);
+        *self.round.lock() =
+            mark.filter(|_| !response.is_empty()).and_then(|mark| self.node.request_round(mark));
+        is_answered
     }
 
     fn begin_commit(&self, from: MemberId) -> Option<u64> {
+        if let Some(round) = self.round.lock().take() {
+            self.data_plane.wake_for(|| self.node.next_deadline());
+            return Some(round);
+        }
         // A member logs what it copies itself. A client must not see an import or a record that a power cut could undo.
         let queue = self.node.replica().commit_queue().filter(|_| from == MemberId::PROGRAM)?;
         Some(queue.end()).filter(|end| !queue.is_durable(*end)).inspect(|_| self.disk.unpark())
     }
 
     fn is_durable(&self, offset: u64) -> bool {
-        self.node.replica().commit_queue().is_none_or(|queue| queue.is_durable(offset))
+        let is_fsynced = || self.node.replica().commit_queue().is_none_or(|queue| queue.is_durable(offset));
+        self.node.has_round_ended(offset).unwrap_or_else(is_fsynced)
     }
 }

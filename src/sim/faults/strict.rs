@@ -6,7 +6,7 @@ use super::{Fault, Faults, pick};
 use crate::sim::host::State;
 use crate::sim::profile::{FaultProfile, Variant};
 use crate::sim::world::World;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use violet_link::Rng;
 
 /// How often an ambush looks for a new layout, and for how long.
@@ -79,4 +79,23 @@ pub fn adapt(plan: &mut Faults, profile: FaultProfile, variant: Variant, rng: &m
         }
     }
     plan.append(&mut ambushes);
+}
+
+/// With `backups`, damages some segment files of one machine in the profiles with bad disks.
+pub fn plan_rot(
+    plan: &mut Faults,
+    profile: FaultProfile,
+    nodes: usize,
+    (from, until): (Instant, Instant),
+    rng: &mut Rng,
+) {
+    if matches!(profile, FaultProfile::Disks | FaultProfile::Cold) {
+        let node = rng.index(nodes);
+        for _ in 0..rng.index(30) {
+            plan.push((
+                from + rng.time(Duration::ZERO, until.since(from)),
+                Fault::RotSegment(node, rng.roll()),
+            ));
+        }
+    }
 }

@@ -18,10 +18,10 @@ pub const LOG_BYTES: usize = 4 << 20;
 /// Partitions are restored in an order that is not the log's.
 pub(super) const EXECUTOR: Inline = Inline(2);
 /// How often the thread looks for something to do, as in the server.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// What a write and a sync take.
-const WRITE_MAX: Duration = Duration::from_micros(500);
-const SYNC_MAX: Duration = Duration::from_millis(8);
+pub(super) const WRITE_MAX: Duration = Duration::from_micros(500);
+pub(super) const SYNC_MAX: Duration = Duration::from_millis(8);
 
 /// A shutdown gives up on a full disk after this many tasks and waits.
 const CLOSING_STEPS_MAX: usize = 2_000;
@@ -59,6 +59,9 @@ impl Host {
     /// Closes the log, completes the remaining disk tasks in no virtual time, and ends the process.
     pub fn stop(&mut self, now: Instant) {
         let mut now = self.local(now);
+        if !self.flush_backups(now) {
+            return self.crash();
+        }
         if let Some(Keeper { plane, task, .. }) = self.process.as_mut().and_then(|it| it.keeper.as_mut()) {
             plane.close();
             for _ in 0..CLOSING_STEPS_MAX {

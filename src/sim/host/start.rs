@@ -1,5 +1,6 @@
 //! The start of a simulated process: its inputs, its claim, and the replay of its disk.
 
+use super::backups::BackupThreads;
 use super::keeper::{self, Keeper};
 use super::thread::Thread;
 use super::{CLIENT_KEY, Host, Plan, Process, State};
@@ -103,6 +104,7 @@ impl Host {
         let (data, controller, unflushed) =
             (Thread::new(now), Thread::new(now), Outbox::new(metrics.sheet()));
         self.process = Some(Process {
+            backups: BackupThreads::start(&node, &self.disk.segments, now),
             node,
             control,
             metrics,

@@ -76,6 +76,10 @@ fn status_text(world: &World, status: &StrictStatus) -> String {
     ];
     parts
         .extend(counts.iter().filter(|(count, _)| 0 < *count).map(|(count, what)| format!("{count} {what}")));
+    if let Some(missing) = status.backups.as_ref().and_then(|it| it.missing.as_ref()) {
+        parts
+            .push(if missing.contains("head") { "a head is missing" } else { "a segment is missing" }.into());
+    }
     parts.join(", ")
 }
 

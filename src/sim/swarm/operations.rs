@@ -81,7 +81,9 @@ impl Stage {
         while self.world.now < until {
             let node = self.any_living();
             match self.rng.index(4) {
-                _ if !is_settled || self.world.living().len() < 3 => self.join_spare(),
+                _ if !is_settled || self.world.living().len() < (self.config.backups + 2).max(3) => {
+                    self.join_spare()
+                }
                 0 => self.join_spare(),
                 1 => {
                     self.tally.crashes += 1;

@@ -38,17 +38,33 @@ impl World {
         self.mix(xxh3_64(request));
         let is_cut = self.is_cut_between(ask);
         let asker = self.hosts[ask.asker].id;
-        let host = &self.hosts[ask.asked];
+        let (now, host) = (self.now, &mut self.hosts[ask.asked]);
         let (response, wait) = match host.state {
             State::Up if !is_cut && host.id != ask.member => (None, BULK_REFUSAL),
-            State::Up if !is_cut => (host.answer_bulk(asker, request), Duration::ZERO),
+            State::Up if !is_cut => match host.answer_bulk(now, asker, request) {
+                Some((response, read_at)) => {
+                    let sent_at = host.resources.send(now, response.len()).max(read_at);
+                    (Some(response), sent_at.since(now))
+                }
+                None => (None, Duration::ZERO),
+            },
             State::Down if !is_cut => (None, BULK_REFUSAL),
             State::Up | State::Paused | State::Down => (None, BULK_PATIENCE),
         };
         let bytes = response.as_ref().map_or(0, Vec::len);
         let link = self.network.settings(Place::Node(ask.asked), Place::Node(ask.asker));
         let at = self.now + wait + bulk_time(&mut self.bulk_rng, &link, bytes);
-        self.push(at, Event::Answer { ask, response });
+        let resources = &mut self.hosts[ask.asker].resources;
+        let at = at + resources.receive(now, bytes).since(now).saturating_sub(wait);
+        self.push(at, Event::Received { ask, response });
+    }
+
+    /// A response has arrived, and waits for the asker's CPU.
+    pub(super) fn receive_bulk_answer(&mut self, ask: Ask, response: Option<Vec<u8>>) {
+        match self.hosts[ask.asker].resources.compute(self.now, response.as_ref().map_or(0, Vec::len)) {
+            at if at == self.now => self.take_bulk_answer(ask, response),
+            at => self.push(at, Event::Answer { ask, response }),
+        }
     }
 
     pub(super) fn is_cut_between(&self, ask: Ask) -> bool {
@@ -74,6 +90,12 @@ impl World {
                 self.note("answer", ask.ticket, response.as_ref().map_or(0, |bytes| xxh3_64(bytes)));
                 self.hosts[ask.asker].on_bulk(self.now, ask.ticket, response.as_deref());
                 self.dispatch(ask.asker, self.now);
+                if 0 < self.hosts[ask.asker].config().backups {
+                    // The response may have moved their deadlines.
+                    [Plane::Data, Plane::Control]
+                        .into_iter()
+                        .for_each(|plane| self.wake(ask.asker, plane, self.now));
+                }
             }
         }
     }

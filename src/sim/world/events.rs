@@ -33,7 +33,12 @@ pub(super) enum Event {
         ask: Ask,
         request: Vec<u8>,
     },
-    /// Its answer, or the news that there is none, reaches the asker.
+    /// Its answer, or the news that there is none, reaches the asker's machine.
+    Received {
+        ask: Ask,
+        response: Option<Vec<u8>>,
+    },
+    /// The asker's controller takes it.
     Answer {
         ask: Ask,
         response: Option<Vec<u8>>,

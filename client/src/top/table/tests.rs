@@ -145,6 +145,7 @@ fn strict_mode_adds_the_register_and_its_voters() {
             { "id": "0000000000000003", "address": null, "reachable": false },
         ],
         "unavailable_partitions": 1_024, "read_only_partitions": 3, "lost_partitions": 2,
+        "backups": { "backups": 2, "recovering_partitions": 1_022, "replayed_segments": 30, "segments_to_replay": 80 },
     } });
     let (address, mut sheet) = (([10, 0, 0, 1], 1).into(), Sheet::default());
     let listed = Listed { address, is_alive: true, has_left: false, owned_share: None };
@@ -158,6 +159,7 @@ fn strict_mode_adds_the_register_and_its_voters() {
         [
             "strict: epoch 12 · quorum · partitions: 1,024 unavailable, 3 read-only, 2 lost",
             "voters: 10.0.0.1:1, 10.0.0.1:2 (leader), 0000000000000003 (unreachable)",
+            "recovery: 1,022 partitions · replayed 30 of 80 segments",
         ]
     );
 }

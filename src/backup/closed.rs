@@ -1,0 +1,245 @@
+//! A master's table of the segments before its head: who holds each, which need another copy, and whom to audit.
+//!
+//! Invariant: a copy is given up only when the segment is freed, the copy is known to be bad, or enough others are fsynced.
+
+use super::message::{Ack, Append, COPIES_PER_PAGE};
+use super::scatter::Candidate;
+use super::stream::{Stream, Transport};
+use super::{Backup, Id, LogId, Name, SegmentNumber};
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A copy that is not fsynced after this long no longer counts.
+const FSYNC_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+struct Holder {
+    backup: Backup,
+    /// Since when its fsync is awaited.
+    unsynced_since: Option<Instant>,
+    /// It is active, and its fsync is not overdue.
+    is_present: bool,
+    is_leaving: bool,
+}
+
+#[derive(Debug)]
+struct Segment {
+    length: u32,
+    closed_at: Instant,
+    holders: Vec<Holder>,
+}
+
+/// A segment that needs another copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// Which.
+    pub name: Name,
+    /// Its committed bytes.
+    pub length: u32,
+    /// The members that it can be read from, and all that have it.
+    pub sources: Vec<Id>,
+    /// See `sources`.
+    pub holders: Vec<Id>,
+}
+
+/// The closed and abandoned segments of one log.
+#[derive(Debug)]
+pub struct ClosedSegments {
+    log: LogId,
+    backups: usize,
+    segments: BTreeMap<SegmentNumber, Segment>,
+    last: Option<(SegmentNumber, u32)>,
+    /// Derived from `segments`: the copies per member, and the newest segment that no present member has.
+    loads: BTreeMap<Id, usize>,
+    newest_lost: Option<SegmentNumber>,
+    /// Members that may have more or fewer copies than listed here.
+    pub to_audit: BTreeSet<Id>,
+}
+
+impl Segment {
+    fn present(&self) -> impl Iterator<Item = &Holder> {
+        self.holders.iter().filter(|it| it.is_present)
+    }
+
+    fn copies(&self) -> usize {
+        self.present().filter(|it| !it.is_leaving).count()
+    }
+}
+
+impl ClosedSegments {
+    /// An empty table for a log with this many copies.
+    #[must_use]
+    pub fn new(log: LogId, backups: usize) -> Self {
+        let (segments, loads, to_audit) = Default::default();
+        Self { log, backups, segments, last: None, loads, newest_lost: None, to_audit }
+    }
+
+    /// Adds the former head.
+    pub fn push(&mut self, now: Instant, head: &Stream) {
+        let length = head.committed();
+        let holders = head.followers.iter().map(|it| Holder {
+            backup: it.backup,
+            unsynced_since: (it.synced < length).then_some(now),
+            is_present: true,
+            is_leaving: false,
+        });
+        self.segments
+            .insert(head.name.segment, Segment { length, closed_at: now, holders: holders.collect() });
+        self.last = Some((head.name.segment, length));
+    }
+
+    /// Records a copy that re-replication has completed.
+    pub fn add_holder(&mut self, now: Instant, segment: SegmentNumber, backup: Backup) {
+        let holder = Holder { backup, unsynced_since: Some(now), is_present: true, is_leaving: false };
+        self.segments.entry(segment).and_modify(|it| it.holders.push(holder));
+        self.to_audit.extend((!self.segments.contains_key(&segment)).then_some(backup.id));
+        self.derive();
+    }
+
+    /// Records that a member's copy is gone or damaged.
+    pub fn remove_holder(&mut self, segment: SegmentNumber, id: Id) {
+        self.segments.entry(segment).and_modify(|it| it.holders.retain(|holder| holder.backup.id != id));
+        self.derive();
+    }
+
+    /// Takes the active members from the register.
+    pub fn follow(&mut self, now: Instant, members: &[Candidate]) {
+        let members: BTreeMap<Id, &Candidate> = members.iter().map(|it| (it.backup.id, it)).collect();
+        for segment in self.segments.values_mut() {
+            segment.holders.retain_mut(|holder| {
+                let Some(member) = members.get(&holder.backup.id) else {
+                    holder.is_present = false;
+                    return true;
+                };
+                let has_restarted = member.backup != holder.backup;
+                let is_overdue = holder.unsynced_since.is_some_and(|since| FSYNC_WITHIN < now.since(since));
+                if has_restarted || (!holder.is_present && !is_overdue) {
+                    self.to_audit.insert(holder.backup.id);
+                }
+                let has_survived =
+                    holder.unsynced_since.is_none() && member.backup.directory == holder.backup.directory;
+                (holder.backup, holder.is_present, holder.is_leaving) =
+                    (member.backup, !is_overdue, member.is_leaving);
+                !has_restarted || has_survived
+            });
+            let counts = |it: &Holder| it.is_present && !it.is_leaving && it.unsynced_since.is_none();
+            if self.backups <= segment.holders.iter().filter(|it| counts(it)).count() {
+                self.to_audit.extend(segment.holders.extract_if(.., |it| !counts(it)).map(|it| it.backup.id));
+                self.to_audit.extend(segment.holders.drain(self.backups..).map(|it| it.backup.id));
+            }
+        }
+        self.derive();
+    }
+
+    fn derive(&mut self) {
+        self.loads.clear();
+        for holder in self.segments.values().flat_map(|it| &it.holders) {
+            *self.loads.entry(holder.backup.id).or_default() += 1;
+        }
+        self.newest_lost =
+            self.segments.iter().rfind(|(_, it)| it.present().next().is_none()).map(|(number, _)| *number);
+    }
+
+    /// Takes a backup's report of an fsync.
+    pub fn on_ack(&mut self, from: Id, ack: &Ack) {
+        let Some(segment) =
+            self.segments.get_mut(&ack.name.segment).filter(|it| !ack.is_refused && it.length <= ack.synced)
+        else {
+            return;
+        };
+        let is_sender = |it: &&mut Holder| (it.backup.id, it.backup.incarnation) == (from, ack.incarnation);
+        segment.holders.iter_mut().filter(is_sender).for_each(|it| it.unsynced_since = None);
+    }
+
+    /// Asks for the outstanding fsyncs.
+    pub fn poll_fsyncs(&self, transport: &mut impl Transport) {
+        for (&segment, Segment { length, holders, .. }) in &self.segments {
+            for Holder { backup, .. } in
+                holders.iter().filter(|it| it.is_present && it.unsynced_since.is_some())
+            {
+                let name = Name { log: self.log, segment };
+                let append =
+                    Append { name, incarnation: backup.incarnation, at: *length, stamp: 0, wants_sync: true };
+                transport.send(backup.id, &append, [&[], &[]], false);
+            }
+        }
+    }
+
+    /// Frees the segments that an fsynced digest no longer names.
+    pub fn free_before(&mut self, first: SegmentNumber) {
+        if self.segments.range(..first).next().is_some() {
+            let freed = self.segments.extract_if(..first, |_, _| true);
+            self.to_audit.extend(freed.flat_map(|(_, it)| it.holders).map(|it| it.backup.id));
+            self.derive();
+        }
+    }
+
+    /// Whether all present copies of a segment are fsynced.
+    #[must_use]
+    pub fn is_synced(&self, segment: SegmentNumber) -> bool {
+        self.segments
+            .get(&segment)
+            .is_none_or(|it| it.present().all(|holder| holder.unsynced_since.is_none()))
+    }
+
+    /// The newest segment that no present member has. Only the cleaner can repair that.
+    #[must_use]
+    pub fn newest_lost(&self) -> Option<SegmentNumber> {
+        self.newest_lost
+    }
+
+    /// The segments with too few copies.
+    pub fn shortages(&self) -> impl DoubleEndedIterator<Item = Shortage> {
+        self.segments.iter().filter(|(_, it)| it.copies() < self.backups).map(|(segment, it)| Shortage {
+            name: Name { log: self.log, segment: *segment },
+            length: it.length,
+            sources: it.present().map(|holder| holder.backup.id).collect(),
+            holders: it.holders.iter().map(|holder| holder.backup.id).collect(),
+        })
+    }
+
+    /// One page of the segments that a member should have, with their lengths.
+    #[must_use]
+    pub fn list_of(&self, id: Id, from: SegmentNumber) -> Vec<(SegmentNumber, u32)> {
+        let held = self
+            .segments
+            .range(from..)
+            .filter(|(_, it)| it.holders.iter().any(|holder| holder.backup.id == id));
+        held.map(|(number, it)| (*number, it.length)).take(COPIES_PER_PAGE).collect()
+    }
+
+    /// How many segments a member has.
+    #[must_use]
+    pub fn held_by(&self, id: Id) -> usize {
+        self.loads.get(&id).copied().unwrap_or(0)
+    }
+
+    /// The newest segment and its length, even if it is freed.
+    #[must_use]
+    pub fn last(&self) -> Option<(SegmentNumber, u32)> {
+        self.last
+    }
+
+    /// The oldest segment that was still the head at this time.
+    #[must_use]
+    pub fn first_closed_after(&self, time: Instant) -> Option<SegmentNumber> {
+        self.segments
+            .iter()
+            .rev()
+            .take_while(|(_, it)| time <= it.closed_at)
+            .last()
+            .map(|(number, _)| *number)
+    }
+
+    /// The number of segments.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Their bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.segments.values().map(|it| u64::from(it.length)).sum()
+    }
+}

@@ -1,0 +1,90 @@
+//! The rule by which a master moves to a new head. It knows no bytes, network or time, so the model checker runs it as it is.
+//!
+//! ```text
+//! Open ──all have the header──► Close ──all backups of the old head have its trailer──► Write
+//!   │                             │ one of them fails                                     ▲
+//!   └──there is no old head───► Anchor ──the layout register names the new head───────────┘
+//! ```
+//!
+//! Invariant: a head takes writes only after every backup of its predecessor has closed that, or the register has named it.
+//! A fenced backup closes nothing and the register names no head of a dead log, so a deposed master cannot escape to new
+//! backups.
+
+use super::SegmentNumber;
+
+/// What the newest segment waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Step {
+    /// Its backups must store the header.
+    Open,
+    /// The backups of the previous head must store the trailer.
+    Close,
+    /// The register must name it.
+    Anchor,
+    /// Nothing.
+    Write,
+}
+
+/// The progress of one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Rollover {
+    head: SegmentNumber,
+    step: Step,
+    /// The previous head took writes, and none of its backups has failed.
+    may_close: bool,
+}
+
+impl Default for Rollover {
+    fn default() -> Self {
+        Self { head: 0, step: Step::Open, may_close: false }
+    }
+}
+
+impl Rollover {
+    /// The newest segment; 0 before the first.
+    #[must_use]
+    pub fn head(&self) -> SegmentNumber {
+        self.head
+    }
+
+    /// See [`Step`].
+    #[must_use]
+    pub fn step(&self) -> Step {
+        self.step
+    }
+
+    /// Gives up the head for a new one. If it never took writes, it may be open on a backup, and only an anchor disowns it.
+    pub fn begin(&mut self) -> SegmentNumber {
+        *self = Self { head: self.head + 1, step: Step::Open, may_close: self.step == Step::Write };
+        self.head
+    }
+
+    /// All backups of the head have its header.
+    pub fn on_opened(&mut self) {
+        self.advance(Step::Open, if self.may_close { Step::Close } else { Step::Anchor });
+    }
+
+    /// All backups of the previous head have its trailer.
+    pub fn on_closed(&mut self) {
+        self.advance(Step::Close, Step::Write);
+    }
+
+    /// One of them will not store it.
+    pub fn on_close_failed(&mut self) {
+        self.may_close = false;
+        self.advance(Step::Close, Step::Anchor);
+    }
+
+    /// The register names this segment as the log's anchor.
+    pub fn on_anchor(&mut self, segment: SegmentNumber) {
+        if segment == self.head {
+            self.advance(Step::Anchor, Step::Write);
+        }
+    }
+
+    fn advance(&mut self, from: Step, to: Step) {
+        if self.step == from {
+            self.step = to;
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! What the shell calls with `backups`: the files of other masters' segments, and the bulk requests that read them.
+
+use super::Node;
+use crate::backup::store::{Lane, Task, UnknownFormat};
+use crate::backup::{Name, ReadCopy};
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::log::Outcome;
+use crate::outbox::Outbox;
+use crate::requests::strict::ramcloud::RamCloud;
+use crate::time::Instant;
+use violet_client::members::strict::Link;
+
+impl Node {
+    fn ramcloud(&self) -> Option<&RamCloud> {
+        self.roles.strict.as_ref()?.ramcloud()
+    }
+
+    /// The copies of each log segment; 0 without `backups`.
+    #[must_use]
+    pub fn backups(&self) -> usize {
+        self.ramcloud().map_or(0, RamCloud::backups)
+    }
+
+    /// Adds a segment file of this length that an earlier process has left.
+    ///
+    /// # Errors
+    /// [`UnknownFormat`].
+    pub fn load_copy(&self, name: Name, bytes: u64, read: ReadCopy<'_>) -> Result<(), UnknownFormat> {
+        self.ramcloud().map_or(Ok(()), |cloud| cloud.store.lock().load(name, bytes, read))
+    }
+
+    /// The next task of a lane. Report it to [`Node::on_backup_task`] before asking again.
+    #[must_use]
+    pub fn next_backup_task(&self, now: Instant, lane: Lane) -> Option<Task> {
+        self.ramcloud()?.store.lock().next_task(now, lane)
+    }
+
+    /// Whether the copy of a running task still exists. Otherwise its file may be gone.
+    #[must_use]
+    pub fn needs_backup_task(&self, task: &Task) -> bool {
+        self.ramcloud().is_some_and(|cloud| cloud.store.lock().needs(task))
+    }
+
+    /// Takes the outcome of a task. Only an fsync sends something.
+    pub fn on_backup_task(&self, now: Instant, task: &Task, outcome: Outcome, outbox: &mut Outbox) {
+        let turn = &mut Turn { now, view: &self.view.load(), suspect_after: self.suspect_after, outbox };
+        self.roles.strict.iter().for_each(|strict| strict.on_backup_task(turn, task, outcome));
+    }
+
+    /// Has all segments fsynced at once, and returns whether they are. A clean stop needs that before the log is closed.
+    #[must_use]
+    pub fn flush_backups(&self) -> bool {
+        self.ramcloud().is_none_or(|cloud| cloud.store.lock().flush())
+    }
+
+    /// Appends the response to a bulk request for this node as a backup, which may come from the node itself. Returns
+    /// `false` for any other request.
+    pub fn answer_backup(
+        &self,
+        from: MemberId,
+        request: &[u8],
+        read: ReadCopy<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
+        let (view, strict) = (self.view.load(), self.roles.strict.as_ref());
+        strict.is_some_and(|it| {
+            view.index_of(from).is_some()
+                && it.answer_backup(self.last_tick(), &view, request, read, response)
+        })
+    }
+
+    /// If the response to a client's bulk request must wait for a round, the mark to pass to [`Node::request_round`]
+    /// afterwards. That holds for its links, by which it checks all that it has read and written before.
+    #[must_use]
+    pub fn round_mark(&self, request: &[u8]) -> Option<u64> {
+        self.ramcloud().filter(|_| Link::requested(request).is_some()).map(RamCloud::log_mark)
+    }
+
+    /// Has a round begun at the next tick, and returns its number.
+    #[must_use]
+    pub fn request_round(&self, mark: u64) -> Option<u64> {
+        Some(self.roles.strict.as_ref()?.request_round(self.ramcloud()?, mark))
+    }
+
+    /// Whether that round has ended; `None` without `backups`.
+    #[must_use]
+    pub fn has_round_ended(&self, round: u64) -> Option<bool> {
+        Some(self.ramcloud()?.has_ended(round))
+    }
+}

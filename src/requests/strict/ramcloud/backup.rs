@@ -1,0 +1,159 @@
+//! Drives this node's [`Store`](crate::backup::store::Store): appends from masters, and the bulk requests of masters and of
+//! recovering nodes.
+//!
+//! Invariant: bytes from the disk leave only after their checksums are verified.
+
+use super::{RamCloud, backup_of};
+use crate::backup::message::{Append, Request, Response};
+use crate::backup::segment::{CHUNK_BYTES_MAX, chunks};
+use crate::backup::split::Split;
+use crate::backup::store::{Owner, Task};
+use crate::backup::{Name, ReadCopy};
+use crate::cluster::{ClusterView, Turn};
+use crate::log::{Entry, Outcome};
+use crate::peer::bulk::FRAME_BYTES_MAX;
+use crate::requests::strict::Strict;
+use crate::requests::strict::chains::{Chains, Id};
+use crate::requests::strict::message::Body;
+use crate::requests::strict::stored::partition_of_request;
+use crate::time::Instant;
+use std::ops::Range;
+
+/// The payload of a bulk frame.
+const PAGE_BYTES: usize = FRAME_BYTES_MAX - 1_024;
+const _: () = assert!(4 * CHUNK_BYTES_MAX < PAGE_BYTES);
+
+impl RamCloud {
+    /// Reads a range of a copy from its file and its buffers. A read error counts as damage.
+    fn read(&self, name: Name, range: Range<u32>, read: ReadCopy<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+        let unwritten = self.store.lock().unwritten(name, range.clone())?;
+        let written = range.len() - unwritten.len();
+        bytes.resize(range.len(), 0);
+        if 0 < written && read(name, range.start as usize, &mut bytes[..written]).is_err() {
+            self.store.lock().note_damage(name, range.start);
+            return None;
+        }
+        bytes[written..].copy_from_slice(&unwritten);
+        Some(bytes)
+    }
+
+    /// Appends the chunks at the start of a range.
+    fn read_chunks(
+        &self,
+        name: Name,
+        range: Range<u32>,
+        read: ReadCopy<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
+        let start = range.start as usize;
+        let bytes =
+            self.read(name, range.start..range.end.min((start + PAGE_BYTES) as u32), read, Vec::new())?;
+        let Some(last) = chunks(name, start, &bytes).last() else {
+            self.store.lock().note_damage(name, range.start);
+            return None;
+        };
+        Response::Chunks.encode(out);
+        out.extend_from_slice(&bytes[..last.end - start]);
+        Some(())
+    }
+}
+
+impl Strict {
+    /// Tells the store which process runs it.
+    pub(in super::super) fn own_store(&self, cloud: &RamCloud) {
+        let process = self.process();
+        cloud.store.lock().owner = Owner {
+            backup: backup_of(self.me, process),
+            intact_since: process.intact_since,
+            bugs: self.injected(),
+        };
+    }
+
+    pub(in super::super) fn on_append(&self, turn: &mut Turn<'_>, from: Id, append: &Append, chunk: &[u8]) {
+        let Some(cloud) = self.ramcloud.as_ref().filter(|_| from == append.name.log.master) else { return };
+        let mut store = cloud.store.lock();
+        // A recovered log was deleted together with its fence. Under the lock, this value is no older than that deletion's.
+        let is_gone = |chains: &Chains| {
+            chains.logs.as_ref().is_some_and(|logs| logs.is_gone(append.name.log, chains.epoch))
+        };
+        if self.chains.load().as_deref().is_some_and(is_gone) && !inject!(self, deleted_logs_lose_their_fence)
+        {
+            return;
+        }
+        let (ack, wakes) = store.append(turn.now, append, chunk);
+        drop(store);
+        if wakes {
+            turn.outbox.request_backup_write();
+        }
+        self.send(turn, from, &Body::Ack(ack), 0);
+    }
+
+    /// Takes the outcome of a disk task, and reports an fsync to the master.
+    pub fn on_backup_task(&self, turn: &mut Turn<'_>, task: &Task, outcome: Outcome) {
+        if let Some(ack) =
+            self.ramcloud.as_ref().and_then(|cloud| cloud.store.lock().on_done(turn.now, task, outcome))
+        {
+            self.send(turn, ack.name.log.master, &Body::Ack(ack), 0);
+        }
+    }
+
+    /// Appends the response to a member's bulk request for this backup. Returns `false` for any other request.
+    pub fn answer_backup(
+        &self,
+        now: Instant,
+        view: &ClusterView,
+        request: &[u8],
+        read: ReadCopy<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Some((cloud, (request, bytes))) = self.ramcloud.as_ref().zip(Request::decode(request)) else {
+            return false;
+        };
+        let response = match request {
+            Request::Fence(log, from) => {
+                let mut inventory = cloud.store.lock().fence(log, from);
+                inventory.free_bytes = self.free_bytes(cloud);
+                Some(Response::Inventory(inventory))
+            }
+            Request::Entries { name, length, partitions, cursor } => {
+                let load = |buffer| {
+                    let split = Split::new(name, cloud.read(name, 0..length, read, buffer)?, |entry| {
+                        partition_of(view, entry)
+                    });
+                    split.inspect_err(|valid| cloud.store.lock().note_damage(name, *valid)).ok()
+                };
+                let mut cache = cloud.cache.lock();
+                let Some(split) = cache.get((name, length), self.segment_bytes(cloud) * 5 / 2, load) else {
+                    Response::Refused.encode(out);
+                    return true;
+                };
+                let page_bytes = PAGE_BYTES.min(self.segment_bytes(cloud));
+                let mut runs = Vec::with_capacity(page_bytes);
+                Response::Entries(split.copy(&partitions, cursor, page_bytes, &mut runs)).encode(out);
+                out.extend_from_slice(&runs);
+                None
+            }
+            Request::Read(name, range) => {
+                cloud.read_chunks(name, range, read, out).is_none().then_some(Response::Refused)
+            }
+            Request::Write { name, at, serial } => {
+                Some(cloud.store.lock().write(now, (name, at, serial), bytes))
+            }
+            Request::Audit { log, range, keep, serial } => {
+                Some(cloud.store.lock().audit((log, serial), range, &keep))
+            }
+        };
+        response.inspect(|response| response.encode(out));
+        true
+    }
+}
+
+/// The partition that an entry belongs to.
+fn partition_of(view: &ClusterView, entry: &Entry<'_>) -> Option<u16> {
+    match entry {
+        Entry::Record { key, .. } | Entry::Gone { key } => Some(view.partition_of(key.as_bytes())),
+        Entry::Forgotten { partition, .. } => Some(*partition),
+        Entry::Done { request, .. } => partition_of_request(*request),
+        Entry::Cluster { .. } | Entry::Strict { .. } => None,
+    }
+}

@@ -1,0 +1,158 @@
+//! Drives this node's log on the request path: rounds, acknowledgements, new heads and their anchors.
+//!
+//! Invariant: when the register ends the log, its waiting replies are dropped, and the next log begins only after the
+//! controller has dropped all data.
+
+use super::RamCloud;
+use super::replies::Batch;
+use crate::backup::message::{Ack, Append};
+use crate::backup::replicator::Replicator;
+use crate::backup::segment::SIZES_MAX;
+use crate::backup::stream::{PROBE_AFTER, Transport};
+use crate::backup::{LogId, SegmentNumber, Size};
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::requests::strict::Strict;
+use crate::requests::strict::chains::{Chains, Epoch, Id};
+use crate::requests::strict::logs::Anchor;
+use crate::requests::strict::message::{Body, Control};
+use crate::time::{Duration, Instant};
+
+/// How often the members are reviewed, fsyncs are polled, and an anchor is requested again.
+const REVIEW_EVERY: Duration = Duration::from_millis(100);
+
+/// This node as a master.
+#[derive(Debug, Default)]
+pub(super) struct Master {
+    /// Its log according to the register.
+    log: Option<LogId>,
+    /// A log has ended, and its data is still in memory.
+    needs_reset: bool,
+    pub(super) replicator: Option<Replicator>,
+    /// The replies of the running round.
+    batch: Batch,
+    /// The register's epoch and the time of the last review.
+    reviewed: (Epoch, Instant),
+    /// The last anchor that was requested, and when.
+    anchored: (SegmentNumber, Instant),
+}
+
+impl Master {
+    /// Whether the data must be dropped now.
+    pub(super) fn take_reset(&mut self) -> bool {
+        std::mem::take(&mut self.needs_reset)
+    }
+
+    /// The log that should begin now.
+    pub(super) fn due_log(&self) -> Option<LogId> {
+        self.log.filter(|_| !self.needs_reset && self.replicator.is_none())
+    }
+}
+
+struct Frames<'a, 'b> {
+    strict: &'a Strict,
+    turn: &'a mut Turn<'b>,
+}
+
+impl Transport for Frames<'_, '_> {
+    fn send(&mut self, to: Id, append: &Append, chunk: [&[u8]; 2], is_retry: bool) {
+        self.turn.outbox.count_many(Metric::Retransmissions, is_retry.into());
+        self.strict.send(self.turn, to, &Body::Append(*append, chunk), 0);
+    }
+
+    fn round_trip(&self, to: Id) -> Duration {
+        self.turn.round_trip(MemberId(to))
+    }
+}
+
+impl Strict {
+    /// Follows a new value of the register, after the slots.
+    pub(in super::super) fn install_logs(&self, cloud: &RamCloud, chains: &Chains) {
+        let log = chains
+            .logs
+            .as_ref()
+            .and_then(|logs| logs.of(self.me))
+            .filter(|_| chains.lists(self.me, &self.process()));
+        let master = &mut *cloud.master.lock();
+        if master.log.is_some() && master.log != log {
+            *master = Master { needs_reset: true, ..Master::default() };
+            cloud.replies.lock().void();
+        }
+        master.log = log;
+    }
+
+    /// Begins a round for the replies that a handler has queued, unless one is running.
+    #[inline]
+    pub(in super::super) fn pump_replies(&self, turn: &mut Turn<'_>, cloud: &RamCloud) {
+        if cloud.replies.lock().is_due() {
+            self.pump(turn, cloud);
+        }
+    }
+
+    pub(in super::super) fn on_ack(&self, turn: &mut Turn<'_>, from: Id, ack: &Ack) {
+        let Some(cloud) = &self.ramcloud else { return };
+        cloud.master.lock().replicator.iter_mut().for_each(|it| it.on_ack(turn.now, from, ack));
+        self.pump(turn, cloud);
+    }
+
+    /// Does all that is due for the log. The caller must hold neither the register's lock nor a slot's.
+    pub(in super::super) fn pump(&self, turn: &mut Turn<'_>, cloud: &RamCloud) {
+        let Some(chains) = self.chains.load_full() else { return };
+        let mut guard = cloud.master.lock();
+        let Master { replicator: Some(replicator), batch, reviewed, anchored, .. } = &mut *guard else {
+            return;
+        };
+        let (now, log) = (turn.now, &*cloud.log);
+        if reviewed.0 < chains.epoch || (reviewed.0 == chains.epoch && REVIEW_EVERY <= now.since(reviewed.1))
+        {
+            *reviewed = (chains.epoch, now);
+            let anchor = chains.logs.as_ref().and_then(|logs| logs.live.get(&replicator.id));
+            replicator.follow(now, anchor.map_or(0, |it| it.segment), &self.candidates(turn.view, &chains));
+            replicator.poll_fsyncs(&mut Frames { strict: self, turn });
+        }
+        let committed = replicator.advance(log).then(|| std::mem::take(batch));
+        if !replicator.is_busy() {
+            let mut replies = cloud.replies.lock();
+            replies.end();
+            if let Some(next) = replies.begin(replicator.has_news(log)) {
+                drop(replies);
+                *batch = next;
+                replicator.begin_round(log);
+                if replicator.advance(log) {
+                    self.send_replies(turn, std::mem::take(batch));
+                    cloud.replies.lock().end();
+                }
+            }
+        }
+        // Another thread may have followed a later value, whose members this one lacks.
+        if replicator.needs_head() && reviewed.0 == chains.epoch {
+            replicator.open_head(now, &self.candidates(turn.view, &chains), || self.sizes());
+        }
+        let wants_sync =
+            replicator.synced() < log.urgent_offset() && log.urgent_offset() <= replicator.taken();
+        if replicator.send(now, wants_sync, &mut Frames { strict: self, turn }) {
+            self.wake_at(now + PROBE_AFTER);
+        }
+        let is_due = |(segment, _): &(SegmentNumber, _)| {
+            *segment != anchored.0 || REVIEW_EVERY <= now.since(anchored.1)
+        };
+        let anchor = replicator.wanted_anchor().filter(is_due).map(|(segment, backups)| {
+            turn.outbox.count_many(Metric::LogAnchors, (segment != anchored.0).into());
+            *anchored = (segment, now);
+            Control::Anchor(replicator.id, Anchor { segment, backups })
+        });
+        drop(guard);
+        committed.into_iter().for_each(|batch| self.send_replies(turn, batch));
+        anchor.into_iter().for_each(|anchor| self.tell_leader(turn, anchor));
+    }
+
+    fn sizes(&self) -> Vec<(u16, Size)> {
+        let replica = &self.shared.replica;
+        let size = |partition| {
+            let size = replica.size(partition);
+            (partition, Size { bytes: size.live_bytes as u64, records: size.records as u64 })
+        };
+        replica.partitions_held().into_iter().take(SIZES_MAX).map(size).collect()
+    }
+}

@@ -1,0 +1,259 @@
+//! `backups`: every chain has one member, which replicates its log to the disks of others. This drives [`crate::backup`] with
+//! the layout register as its coordinator. See docs/internals/ramcloud.md.
+//!
+//! | Driver | Thread | Job |
+//! |---|---|---|
+//! | `master`, `replies` | workers | Rounds, and the replies that wait for them |
+//! | `backup` | workers, bulk, disk | Other masters' segments |
+//! | `upkeep`, `copies` | controller | Cleaning, audits and re-replication |
+//! | `survey`, `recovery`, `replay` | controller | Fencing, proving, dividing and replaying dead logs |
+//!
+//! Invariant: a reply that depends on a partition leaves only after a round that began later.
+
+mod backup;
+mod copies;
+mod master;
+mod recovery;
+mod replay;
+mod replies;
+mod report;
+mod survey;
+mod upkeep;
+
+use super::Strict;
+use super::chains::{Chains, Id, Process};
+use crate::backup::message::{Request, Response};
+use crate::backup::scatter::Candidate;
+use crate::backup::split::Cache;
+use crate::backup::store::Store;
+use crate::backup::{Backup, Buffers, LogId};
+use crate::cluster::{ClusterView, Turn};
+use crate::config::{Config, Durability};
+use crate::ids::MemberId;
+use crate::log::Log;
+use crate::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The tickets of this module's bulk requests have this bit.
+const TICKET_BIT: u64 = 1 << 63;
+/// Bulk requests at once: as many as the transport has connections.
+const ASKS_MAX: usize = 16;
+
+/// The state that `backups` adds to strict mode.
+///
+/// Lock order: `control`, the register, `master`, one slot, and then any other lock here.
+#[derive(Debug)]
+pub struct RamCloud {
+    backups: usize,
+    is_sync: bool,
+    buffers: Buffers,
+    log: Arc<Log>,
+    master: Mutex<master::Master>,
+    replies: Mutex<replies::Replies>,
+    /// Other masters' segments. The disk threads take their tasks from it.
+    pub store: Mutex<Store>,
+    /// Locked before `store`.
+    cache: Mutex<Cache>,
+    control: Mutex<Control>,
+    report: Mutex<report::Report>,
+}
+
+/// The controller's state.
+#[derive(Debug, Default)]
+struct Control {
+    asks: Asks,
+    /// Set while this node has a log.
+    upkeep: Option<upkeep::Upkeep>,
+    recovery: recovery::Recovery,
+    /// The register's epoch and the time of the last review.
+    reviewed: (u64, Instant),
+}
+
+/// Why a bulk request was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Upkeep,
+    Survey(LogId),
+    Replay,
+}
+
+/// The bulk requests in flight: at most one per member, because each has one connection.
+#[derive(Debug, Default)]
+struct Asks {
+    open: BTreeMap<Id, (u64, Purpose)>,
+    tickets: u64,
+}
+
+/// A decoded response and the bytes after it; `None` if the request has failed.
+type Answer<'a> = Option<(Response, &'a [u8])>;
+
+impl Asks {
+    fn is_free(&self, member: Id) -> bool {
+        self.open.len() < ASKS_MAX && !self.open.contains_key(&member)
+    }
+
+    /// Sends a request if the member is known and idle, and returns its ticket. Tickets increase.
+    fn ask(
+        &mut self,
+        turn: &mut Turn<'_>,
+        member: Id,
+        purpose: Purpose,
+        (request, bytes): (&Request, &[u8]),
+    ) -> Option<u64> {
+        let address =
+            turn.view.member(turn.view.index_of(MemberId(member)).filter(|_| self.is_free(member))?).address;
+        self.tickets += 1;
+        self.open.insert(member, (self.tickets | TICKET_BIT, purpose));
+        turn.outbox.ask_bulk(
+            address,
+            MemberId(member),
+            self.tickets | TICKET_BIT,
+            &[&request.encode(), bytes].concat(),
+        );
+        Some(self.tickets | TICKET_BIT)
+    }
+}
+
+impl RamCloud {
+    /// The state of a starting node whose engine appends to this log.
+    #[must_use]
+    pub fn new(config: &Config, log: Arc<Log>, buffers: Buffers) -> Self {
+        Self {
+            backups: config.backups,
+            is_sync: config.durability == Durability::Sync,
+            buffers,
+            log,
+            master: Mutex::default(),
+            replies: Mutex::default(),
+            store: Mutex::new(Store::new(buffers.store_bytes, Duration::from_millis(config.flush_ms))),
+            cache: Mutex::default(),
+            control: Mutex::default(),
+            report: Mutex::default(),
+        }
+    }
+
+    /// The copies of each segment.
+    #[must_use]
+    pub fn backups(&self) -> usize {
+        self.backups
+    }
+
+    /// Whether backups acknowledge with their fsync.
+    pub(super) fn is_sync(&self) -> bool {
+        self.is_sync
+    }
+}
+
+fn backup_of(id: Id, Process { incarnation, directory, starts, .. }: Process) -> Backup {
+    Backup { id, incarnation, directory, starts }
+}
+
+/// A member's address for messages, or its ID if gossip does not know it.
+fn name_of(view: &ClusterView, id: Id) -> String {
+    view.index_of(MemberId(id))
+        .map_or_else(|| MemberId(id).to_string(), |index| view.member(index).address.to_string())
+}
+
+impl Strict {
+    /// The state of `backups`, if that is set.
+    #[must_use]
+    pub fn ramcloud(&self) -> Option<&RamCloud> {
+        self.ramcloud.as_ref()
+    }
+
+    /// The members that can back up this node's log.
+    fn candidates(&self, view: &ClusterView, chains: &Chains) -> Vec<Candidate> {
+        let others = chains.members.iter().filter(|(id, member)| member.is_active && **id != self.me);
+        let candidate = |(&id, member): (&Id, &super::chains::Member)| Candidate {
+            backup: backup_of(id, member.process),
+            site: view.current().site_of(MemberId(id)),
+            is_leaving: view
+                .index_of(MemberId(id))
+                .is_some_and(|index| view.member(index).peer.member_status().leaving),
+        };
+        others.map(candidate).collect()
+    }
+
+    /// Runs the controller's work, and returns whether more is due within milliseconds.
+    pub(super) fn tick_backups(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        chains: &Chains,
+        copies: &mut super::newcomer::Copies,
+    ) -> bool {
+        const REVIEW_EVERY: Duration = Duration::from_millis(50);
+        let control = &mut *cloud.control.lock();
+        if cloud.master.lock().take_reset() {
+            self.reset_data(turn, cloud, control, copies);
+        }
+        if control.upkeep.is_none() {
+            control.upkeep = self.begin_log(turn, cloud);
+        }
+        // A request to a member that has failed may take long to time out.
+        let failed: Vec<_> =
+            control.asks.open.iter().filter(|(id, _)| !chains.is_active(**id)).map(|(_, it)| it.0).collect();
+        failed.into_iter().for_each(|ticket| self.take_answer(turn, cloud, control, ticket, None));
+        let is_due = control.reviewed.0 != chains.epoch || REVIEW_EVERY <= turn.now.since(control.reviewed.1);
+        if is_due {
+            control.reviewed = (chains.epoch, turn.now);
+            self.review_recovery(turn, cloud, control, chains);
+        }
+        let is_busy = self.continue_backups(turn, cloud, control, chains);
+        if is_due {
+            self.publish_report(turn, cloud, control, chains);
+        }
+        // The register's changes do not wake the controller, so it polls when one is likely.
+        is_busy || self.space.is_anyone_overdue()
+    }
+
+    fn continue_backups(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        control: &mut Control,
+        chains: &Chains,
+    ) -> bool {
+        let is_recovering = self.continue_recovery(turn, cloud, control, chains);
+        let is_busy = self.continue_upkeep(turn, cloud, control, chains);
+        self.pump(turn, cloud);
+        is_recovering || is_busy
+    }
+
+    /// Handles the result of a bulk request, and returns whether it was one of this module.
+    pub(super) fn on_backup_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) -> bool {
+        let Some((cloud, chains)) =
+            self.ramcloud.as_ref().zip(self.chains.load_full()).filter(|_| ticket & TICKET_BIT != 0)
+        else {
+            return false;
+        };
+        let control = &mut *cloud.control.lock();
+        self.take_answer(turn, cloud, control, ticket, response.and_then(Response::decode));
+        self.continue_backups(turn, cloud, control, &chains);
+        true
+    }
+
+    fn take_answer(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        control: &mut Control,
+        ticket: u64,
+        answer: Answer<'_>,
+    ) {
+        let Some((from, (_, purpose))) = control.asks.open.extract_if(.., |_, it| it.0 == ticket).next()
+        else {
+            return;
+        };
+        match purpose {
+            Purpose::Upkeep => control
+                .upkeep
+                .iter_mut()
+                .for_each(|it| it.copies.on_answer(turn, cloud, ticket, answer.clone())),
+            Purpose::Survey(log) => control.recovery.on_inventory(turn.now, (log, from), answer),
+            Purpose::Replay => control.recovery.on_entries(turn.now, (ticket, from), answer),
+        }
+    }
+}

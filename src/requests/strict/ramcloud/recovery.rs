@@ -1,0 +1,329 @@
+//! Takes each dead log from its survey to new masters: the leader divides its partitions, each member replays its share into
+//! its own log, and claims the partitions in the register once the backups have fsynced them.
+//!
+//! Invariant: a partition is served only after the register has granted its claim, and a dead log is deleted only after that.
+
+use super::replay::{Progress, Replay};
+use super::survey::Survey;
+use super::{Answer, Control, RamCloud, name_of};
+use crate::backup::assignment::{Orphan, assign};
+use crate::backup::proof::Gap;
+use crate::backup::{LogId, Name};
+use crate::cluster::{ClusterView, Turn};
+use crate::events::Level;
+use crate::metrics::Metric;
+use crate::requests::strict::Strict;
+use crate::requests::strict::chains::{Chains, Epoch, Id, Proposal};
+use crate::requests::strict::logs::{DeadLog, Logs};
+use crate::requests::strict::target::Targets;
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node that had no memory for a partition takes none for this long.
+const NO_SPACE_PAUSE: Duration = Duration::from_secs(5);
+
+/// The state of one dead log on this node.
+#[derive(Debug)]
+pub(super) struct Dead {
+    pub(super) survey: Survey,
+    noticed_at: Instant,
+}
+
+/// Partitions that were replayed, with their epochs.
+#[derive(Debug)]
+struct Claim {
+    partitions: BTreeMap<u16, Epoch>,
+    /// The log must be fsynced up to here first; 0 once they are proposed.
+    offset: u64,
+}
+
+/// The controller's state.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    pub(super) dead: BTreeMap<LogId, Dead>,
+    pub(super) replay: Option<Replay>,
+    claims: Vec<Claim>,
+    /// See [`NO_SPACE_PAUSE`].
+    pub(super) is_full_until: Instant,
+}
+
+impl Recovery {
+    pub(super) fn is_replaying(&self) -> bool {
+        self.replay.is_some() || !self.claims.is_empty()
+    }
+
+    pub(super) fn on_inventory(&mut self, now: Instant, (log, from): (LogId, Id), answer: Answer<'_>) {
+        self.dead.entry(log).and_modify(|dead| dead.survey.on_answer(now, from, answer));
+    }
+
+    pub(super) fn on_entries(&mut self, now: Instant, ticket: (u64, Id), answer: Answer<'_>) {
+        if let Some(replay) = &mut self.replay {
+            replay.on_answer(now, ticket, answer);
+        }
+    }
+
+    /// The findings of a log, if they allow a replay.
+    fn usable(&self, log: LogId, dead: &DeadLog) -> Option<&super::survey::Findings> {
+        self.dead.get(&log)?.survey.findings.as_ref().filter(|it| it.plan.gap.is_none() || dead.accepts_loss)
+    }
+}
+
+/// Names what a dead log lacks.
+pub(super) fn describe_gap(view: &ClusterView, log: LogId, dead: &DeadLog, gap: Gap) -> String {
+    let master = name_of(view, log.master);
+    match gap {
+        Gap::Segment(segment) => format!("the log of {master} lacks {}", Name { log, segment }),
+        Gap::Head(segment) => {
+            let backups: Vec<String> = dead.anchor.backups.iter().map(|id| name_of(view, *id)).collect();
+            let on = if segment == dead.anchor.segment {
+                format!(" (written to {})", backups.join(" and "))
+            } else {
+                String::new()
+            };
+            format!(
+                "the log of {master} lacks an intact copy of its head, {}{on} or later",
+                Name { log, segment }
+            )
+        }
+    }
+}
+
+impl Strict {
+    /// Follows the register's dead logs.
+    pub(super) fn review_recovery(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        control: &mut Control,
+        chains: &Chains,
+    ) {
+        let (Some(logs), recovery) = (&chains.logs, &mut control.recovery) else { return };
+        let is_freed_early = |log| {
+            inject!(self, dead_logs_are_freed_early)
+                && logs.dead.get(&log).is_some_and(|it| !it.shares.contains_key(&None))
+        };
+        cloud.store.lock().collect(|log| logs.is_gone(log, chains.epoch) || is_freed_early(log));
+        for (log, dead) in recovery.dead.extract_if(.., |log, _| !logs.dead.contains_key(log)) {
+            let millis = turn.now.since(dead.noticed_at).as_millis();
+            let text = format!(
+                "backups: all partitions of {} have new masters, after {millis} ms",
+                name_of(turn.view, log.master)
+            );
+            turn.outbox.say(Level::Info, "recovery-done", text);
+        }
+        if logs.dead.is_empty()
+            && let Some(mut cache) = cloud.cache.try_lock()
+        {
+            cache.clear();
+        }
+        for (log, dead) in &logs.dead {
+            recovery.dead.entry(*log).or_insert_with(|| {
+                let text = format!(
+                    "backups: recovering {} partitions from the log of {}",
+                    dead.partitions().count(),
+                    name_of(turn.view, log.master)
+                );
+                turn.outbox.say(Level::Warn, "recovery-begun", text);
+                Dead { survey: Survey::default(), noticed_at: turn.now }
+            });
+        }
+        let is_current =
+            |partition: &u16, epoch: &mut Epoch| chains.chains[usize::from(*partition)].epoch <= *epoch;
+        recovery.claims.retain_mut(|claim| {
+            claim.partitions.retain(is_current);
+            !claim.partitions.is_empty()
+        });
+        recovery.replay.iter_mut().for_each(|replay| replay.partitions.retain(is_current));
+        recovery.replay.take_if(|replay| replay.partitions.is_empty());
+    }
+
+    /// Returns whether more is due within milliseconds.
+    pub(super) fn continue_recovery(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        control: &mut Control,
+        chains: &Chains,
+    ) -> bool {
+        let (Some(logs), Some(own)) = (&chains.logs, control.upkeep.as_ref().map(|upkeep| upkeep.log)) else {
+            return false;
+        };
+        if logs.dead.is_empty() || logs.of(self.me) != Some(own) {
+            return false;
+        }
+        let has_news = self.advance_surveys(turn, control, logs);
+        if has_news || control.reviewed.1 == turn.now {
+            self.divide(turn, &control.recovery, chains, logs);
+        }
+        if control.recovery.replay.is_none() {
+            control.recovery.replay = self.begin_replay(turn, &control.recovery, chains, logs);
+        }
+        self.advance_replay(turn, cloud, control, chains);
+        self.propose_claims(turn, cloud, &mut control.recovery, own);
+        let recovery = &control.recovery;
+        let is_stuck = |(log, dead): (&LogId, &DeadLog)| {
+            recovery.usable(*log, dead).is_none()
+                && recovery.dead.get(log).is_some_and(|it| !it.survey.is_busy())
+        };
+        !logs.dead.iter().all(is_stuck)
+    }
+
+    fn advance_surveys(
+        &self,
+        turn: &mut Turn<'_>,
+        Control { recovery, asks, .. }: &mut Control,
+        logs: &Logs,
+    ) -> bool {
+        let (members, mut has_news): (BTreeSet<LogId>, _) = (logs.live.keys().copied().collect(), false);
+        let is_replaying = recovery.is_replaying();
+        for (log, Dead { survey, .. }) in &mut recovery.dead {
+            let Some(dead) = logs.dead.get(log) else { continue };
+            let is_first = survey.findings.is_none();
+            if is_first || !is_replaying || dead.shares.contains_key(&None) {
+                survey.refresh(turn.now, &members);
+            }
+            let anchor = if inject!(self, anchors_are_ignored) {
+                dead.anchor.segment.min(1)
+            } else {
+                dead.anchor.segment
+            };
+            has_news |= survey.advance(turn, asks, (*log, anchor), &members);
+            if let Some(findings) = &mut survey.findings {
+                findings.plan.gap.take_if(|_| inject!(self, gaps_are_ignored));
+            }
+            if let Some(plan) =
+                survey.findings.as_ref().map(|it| &it.plan).filter(|plan| is_first && plan.gap.is_none())
+            {
+                let (master, mib) = (
+                    name_of(turn.view, log.master),
+                    plan.parts.iter().map(|it| f64::from(it.length)).sum::<f64>() / f64::from(1 << 20),
+                );
+                let text = format!(
+                    "backups: the log of {master} is fenced and complete: {} segments, {mib:.1} MiB",
+                    plan.parts.len()
+                );
+                turn.outbox.say(Level::Info, "recovery-fenced", text);
+            }
+        }
+        has_news
+    }
+
+    /// At the leader, assigns the partitions of the logs that can be replayed. They are balanced together, so that after a
+    /// restart of all nodes each gets its own partitions back.
+    fn divide(&self, turn: &Turn<'_>, recovery: &Recovery, chains: &Chains, logs: &Logs) {
+        let is_surveyed = |log: &LogId| recovery.dead.get(log).is_some_and(|it| it.survey.findings.is_some());
+        let is_due =
+            logs.dead.values().any(|it| it.shares.contains_key(&None)) && logs.dead.keys().all(is_surveyed);
+        if !is_due || self.leader() != Some(self.me) {
+            return;
+        }
+        let (targets, mut orphans, mut free_bytes) =
+            (Targets::new(turn.view, chains), Vec::new(), BTreeMap::new());
+        for (dead, findings) in
+            logs.dead.iter().filter_map(|(log, dead)| Some((dead, recovery.usable(*log, dead)?)))
+        {
+            free_bytes.extend(findings.free_bytes.iter().filter(|(id, _)| chains.is_active(**id)));
+            orphans.extend(dead.partitions().map(|(partition, assignee)| {
+                let size = findings.sizes.get(&partition).copied().unwrap_or_default();
+                Orphan { partition, size, target: targets.of(partition).first().copied(), assignee }
+            }));
+        }
+        free_bytes.retain(|_, bytes| 0 < *bytes);
+        self.propose_assignments(turn.now, assign(orphans, &free_bytes));
+    }
+
+    fn begin_replay(
+        &self,
+        turn: &mut Turn<'_>,
+        recovery: &Recovery,
+        chains: &Chains,
+        logs: &Logs,
+    ) -> Option<Replay> {
+        logs.dead.iter().find_map(|(log, dead)| {
+            let (share, plan) = (dead.shares.get(&Some(self.me))?, &recovery.usable(*log, dead)?.plan);
+            let is_claimed = |partition: u16, epoch: Epoch| {
+                recovery.claims.iter().any(|it| it.partitions.get(&partition) == Some(&epoch))
+            };
+            let partitions =
+                share.iter().map(|partition| (*partition, chains.chains[usize::from(*partition)].epoch));
+            let partitions: BTreeMap<u16, Epoch> = partitions
+                .filter(|(partition, epoch)| {
+                    !is_claimed(*partition, *epoch) && self.clear_for_replay(turn.now, *partition, *epoch)
+                })
+                .collect();
+            (!partitions.is_empty()).then(|| {
+                let text = format!(
+                    "backups: replaying {} partitions of {}",
+                    partitions.len(),
+                    name_of(turn.view, log.master)
+                );
+                turn.outbox.say(Level::Info, "recovery-reading", text);
+                Replay::new(*log, plan, partitions, dead.partitions().count())
+            })
+        })
+    }
+
+    fn advance_replay(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        Control { recovery, asks, .. }: &mut Control,
+        chains: &Chains,
+    ) {
+        let Some(replay) = &mut recovery.replay else { return };
+        let progress = self.continue_replay(turn, cloud, replay, (asks, chains));
+        let master = name_of(turn.view, replay.log.master);
+        if !replay.abandoned.is_empty() {
+            let text = format!(
+                "backups: no memory for {} partitions of {master}; other members must recover them",
+                replay.abandoned.len()
+            );
+            turn.outbox.say(Level::Warn, "recovery-full", text);
+            for (&partition, &epoch) in &replay.abandoned {
+                self.propose(
+                    turn.now,
+                    Proposal { partition, epoch, members: Vec::new(), newcomer: None, is_complete: false },
+                );
+            }
+            recovery.claims.push(Claim { partitions: std::mem::take(&mut replay.abandoned), offset: 0 });
+            recovery.is_full_until = turn.now + NO_SPACE_PAUSE;
+        }
+        match recovery.replay.take_if(|_| progress != Progress::Running) {
+            Some(replay) if progress == Progress::Complete => {
+                let mib = replay.replayed_bytes as f64 / f64::from(1 << 20);
+                turn.outbox.say(
+                    Level::Info,
+                    "recovery-replayed",
+                    format!("backups: replayed {mib:.1} MiB of the log of {master}"),
+                );
+                let offset = if inject!(self, claims_skip_fsync) { 1 } else { cloud.log.request_sync() };
+                recovery.claims.push(Claim { partitions: replay.partitions, offset });
+            }
+            Some(replay) => {
+                _ = recovery.dead.entry(replay.log).and_modify(|it| it.survey = Survey::default())
+            }
+            None => {}
+        }
+    }
+
+    fn propose_claims(&self, turn: &mut Turn<'_>, cloud: &RamCloud, recovery: &mut Recovery, own: LogId) {
+        let durable = cloud.log.durable_offset().max(inject!(self, claims_skip_fsync).into());
+        for claim in recovery.claims.iter_mut().filter(|it| (1..=durable).contains(&it.offset)) {
+            claim.offset = 0;
+            claim.partitions.retain(|partition, epoch| self.slots.lock(*partition).link.offer(*epoch, 0));
+            for (&partition, &epoch) in &claim.partitions {
+                let newcomer = Some((self.me, own.since));
+                self.propose(
+                    turn.now,
+                    Proposal { partition, epoch, members: vec![self.me], newcomer, is_complete: true },
+                );
+            }
+            turn.outbox.count_many(Metric::PartitionsRecovered, claim.partitions.len() as u64);
+            let text = format!(
+                "backups: {} recovered partitions are fsynced on this node's backups",
+                claim.partitions.len()
+            );
+            turn.outbox.say(Level::Info, "recovery-durable", text);
+        }
+    }
+}

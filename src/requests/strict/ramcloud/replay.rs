@@ -1,0 +1,241 @@
+//! Replays some partitions of a dead log into the engine, and so into this node's own log. It fetches the next segments from
+//! several backups at once, and applies them in order: a deletion leaves no tombstone that could outrank an older entry.
+//!
+//! Invariant: a partition is changed only while it is spare in the epoch of its assignment.
+
+use super::{Answer, Asks, Purpose, RamCloud};
+use crate::backup::message::{Request, Response};
+use crate::backup::proof::{Part, Plan};
+use crate::backup::split::runs;
+use crate::backup::{Id, LogId, Name, SegmentNumber};
+use crate::cluster::Turn;
+use crate::ids::{RequestKey, Version};
+use crate::log::Entry;
+use crate::metrics::Metric;
+use crate::requests::strict::Strict;
+use crate::requests::strict::chains::{Chains, Epoch};
+use crate::requests::strict::message::Effect;
+use crate::requests::strict::slots::Slot;
+use crate::requests::strict::stored::RESET;
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, VecDeque};
+use violet_client::{Format, Status};
+
+/// The bounds of how many segments are fetched ahead.
+const AHEAD_MIN: usize = 2;
+const AHEAD_MAX: usize = 64;
+/// A failed request is repeated after this long, at the next holder. After so many failures the log is surveyed again.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+const FAILURES_MAX: usize = 8;
+
+/// What became of a replay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Running,
+    Complete,
+    /// No holder of some segment has delivered it.
+    Failed,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    part: Part,
+    /// Where the next request continues; `None` when all pages are here.
+    cursor: Option<u32>,
+    ticket: Option<u64>,
+    not_before: Instant,
+    failures: usize,
+    pages: VecDeque<Vec<u8>>,
+}
+
+/// One replay.
+#[derive(Debug)]
+pub(super) struct Replay {
+    pub(super) log: LogId,
+    pub(super) partitions: BTreeMap<u16, Epoch>,
+    /// Those that did not fit, since the caller last took them.
+    pub(super) abandoned: BTreeMap<u16, Epoch>,
+    /// The entries so far, and the segments that are done out of all.
+    pub(super) replayed_bytes: u64,
+    pub(super) segments: (usize, usize),
+    fetches: VecDeque<Fetch>,
+    recent: SegmentNumber,
+    /// So many segments have about one segment's worth of these partitions.
+    ahead: usize,
+}
+
+impl Replay {
+    /// A replay of these partitions, out of the `total` that the log still has.
+    pub(super) fn new(log: LogId, plan: &Plan, partitions: BTreeMap<u16, Epoch>, total: usize) -> Self {
+        let fetch = |part: &Part| Fetch {
+            part: part.clone(),
+            cursor: Some(0),
+            ticket: None,
+            not_before: Instant::ZERO,
+            failures: 0,
+            pages: VecDeque::new(),
+        };
+        Self {
+            log,
+            ahead: (total / partitions.len()).clamp(AHEAD_MIN, AHEAD_MAX),
+            partitions,
+            abandoned: BTreeMap::new(),
+            replayed_bytes: 0,
+            segments: (0, plan.parts.len()),
+            fetches: plan.parts.iter().map(fetch).collect(),
+            recent: plan.recent,
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, now: Instant, (ticket, from): (u64, Id), answer: Answer<'_>) {
+        let Some(fetch) = self.fetches.iter_mut().take(self.ahead).find(|it| it.ticket == Some(ticket))
+        else {
+            return;
+        };
+        fetch.ticket = None;
+        match answer {
+            Some((Response::Entries(next), bytes)) if runs(bytes).is_some() => {
+                fetch.pages.push_back(bytes.to_vec());
+                fetch.cursor = next;
+            }
+            Some(_) => fetch.part.holders.retain(|id| *id != from),
+            None => (fetch.failures, fetch.not_before) = (fetch.failures + 1, now + RETRY_AFTER),
+        }
+    }
+
+    /// Returns whether every segment in reach can still be had.
+    fn fetch(&mut self, turn: &mut Turn<'_>, asks: &mut Asks, chains: &Chains, bytes_max: usize) -> bool {
+        let mut bytes = 0;
+        for fetch in self.fetches.iter_mut().take(self.ahead) {
+            bytes += fetch.pages.iter().map(Vec::len).sum::<usize>();
+            let Some(cursor) = fetch
+                .cursor
+                .filter(|_| fetch.ticket.is_none() && fetch.not_before <= turn.now && bytes <= bytes_max)
+            else {
+                continue;
+            };
+            let Part { segment, length, holders } = &mut fetch.part;
+            holders.retain(|id| chains.is_active(*id));
+            let Some(&holder) =
+                holders.get(fetch.failures % holders.len().max(1)).filter(|_| fetch.failures < FAILURES_MAX)
+            else {
+                return false;
+            };
+            if asks.is_free(holder) {
+                let (name, partitions) =
+                    (Name { log: self.log, segment: *segment }, self.partitions.keys().copied().collect());
+                fetch.ticket = asks.ask(
+                    turn,
+                    holder,
+                    Purpose::Replay,
+                    (&Request::Entries { name, length: *length, partitions, cursor }, &[]),
+                );
+                fetch.failures += usize::from(fetch.ticket.is_none());
+            }
+        }
+        true
+    }
+}
+
+impl Strict {
+    /// Empties a partition for its replay, if it is spare in this epoch.
+    pub(super) fn clear_for_replay(&self, now: Instant, partition: u16, epoch: Epoch) -> bool {
+        let slot = &mut *self.slots.lock(partition);
+        let is_spare = slot.link.is_spare(epoch);
+        if is_spare {
+            self.shared.replica.forget_partition(partition);
+            self.reset_completions(now, partition, &mut slot.completions);
+        }
+        is_spare
+    }
+
+    /// Applies the pages that are next, as far as the log takes them, and requests further ones.
+    pub(super) fn continue_replay(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        replay: &mut Replay,
+        (asks, chains): (&mut Asks, &Chains),
+    ) -> Progress {
+        while let Some(fetch) = replay.fetches.front_mut().filter(|_| cloud.log.admits_background()) {
+            let is_recent =
+                replay.recent <= fetch.part.segment && !inject!(self, completions_are_not_recovered);
+            if let Some(page) = fetch.pages.pop_front() {
+                turn.outbox.count_many(Metric::RecoveredBytes, page.len() as u64);
+                replay.replayed_bytes += page.len() as u64;
+                runs(&page)
+                    .into_iter()
+                    .flatten()
+                    .for_each(|run| self.apply_run(turn.now, replay, run, is_recent));
+            } else if fetch.cursor.is_none() {
+                replay.fetches.pop_front();
+                replay.segments.0 += 1;
+            } else {
+                break;
+            }
+        }
+        if replay.fetches.is_empty() || replay.partitions.is_empty() {
+            Progress::Complete
+        } else if replay.fetch(turn, asks, chains, self.segment_bytes(cloud)) {
+            Progress::Running
+        } else {
+            Progress::Failed
+        }
+    }
+
+    fn apply_run(
+        &self,
+        now: Instant,
+        replay: &mut Replay,
+        (partition, mut entries): (u16, &[u8]),
+        is_recent: bool,
+    ) {
+        let Some(&epoch) = replay.partitions.get(&partition) else { return };
+        let slot = &mut *self.slots.lock(partition);
+        while slot.link.is_spare(epoch) && !entries.is_empty() {
+            let entry = Entry::decode(&mut entries).expect("the backup has decoded it");
+            if entry.is_some_and(|entry| !self.apply_entry(now, (partition, slot), &entry, is_recent)) {
+                self.shared.replica.forget_partition(partition);
+                replay.abandoned.extend(replay.partitions.remove_entry(&partition));
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the entry fits.
+    fn apply_entry(
+        &self,
+        now: Instant,
+        (partition, slot): (u16, &mut Slot),
+        entry: &Entry<'_>,
+        is_recent: bool,
+    ) -> bool {
+        let replica = &self.shared.replica;
+        match *entry {
+            Entry::Record { key, version, value, request, .. } => {
+                let request = if is_recent { request } else { RequestKey(0) };
+                self.shared.clock.observe(version.time);
+                if request != RequestKey(0) {
+                    self.space
+                        .change(&mut slot.completions, |it| it.insert(request.short(), Status::Success));
+                }
+                return self.store(partition, &Effect { key, version, value }, request, false);
+            }
+            Entry::Gone { key } => {
+                replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX })
+            }
+            Entry::Forgotten { .. } if inject!(self, replays_keep_dropped_partitions) => {}
+            Entry::Forgotten { .. } => replica.forget_partition(partition),
+            Entry::Done { request, .. } if is_recent && request.short() == RESET => {
+                self.reset_completions(now, partition, &mut slot.completions)
+            }
+            Entry::Done { request, status, .. } if is_recent => {
+                let status = Status::from_code(status, Format::Protobuf);
+                self.space.change(&mut slot.completions, |it| it.insert(request.short(), status));
+                self.log_completion(now, partition, request.short(), status);
+            }
+            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+        }
+        true
+    }
+}

@@ -1,0 +1,133 @@
+//! The replies that wait for a round (output commit).
+//!
+//! Invariant: a reply is queued under its partition's lock, so none from before the end of a log reaches a round of the next.
+
+use super::RamCloud;
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::requests::Client;
+use crate::requests::commit::Evidence;
+use crate::requests::strict::Strict;
+use std::ops::Range;
+use violet_client::{Response, Status, Value};
+
+#[derive(Debug)]
+struct Reply {
+    client: Client,
+    status: Status,
+    /// The value's place in the batch, and its version.
+    value: Option<(Range<usize>, i32)>,
+}
+
+/// The replies of one round.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    replies: Vec<Reply>,
+    values: Vec<u8>,
+}
+
+/// The next round.
+#[derive(Debug, Default)]
+pub(super) struct Replies {
+    batch: Batch,
+    /// The rounds that have begun, the last that has ended, and the last of an earlier log.
+    begun: u64,
+    ended: u64,
+    voided: u64,
+    /// A bulk response waits for it.
+    is_wanted: bool,
+}
+
+impl Batch {
+    fn bytes(&self) -> usize {
+        self.values.len() + size_of_val(&self.replies[..])
+    }
+}
+
+impl Replies {
+    /// Begins a round if anything waits for one, or the log `has_news`.
+    pub(super) fn begin(&mut self, has_news: bool) -> Option<Batch> {
+        let is_due = std::mem::take(&mut self.is_wanted) || has_news || !self.batch.replies.is_empty();
+        self.begun += u64::from(is_due);
+        is_due.then(|| std::mem::take(&mut self.batch))
+    }
+
+    /// The running round has ended.
+    pub(super) fn end(&mut self) {
+        self.ended = self.begun;
+    }
+
+    /// Drops everything, because the log has ended.
+    pub(super) fn void(&mut self) {
+        let next = self.begun + 1;
+        *self = Self { begun: next, ended: next, voided: next, ..Self::default() };
+    }
+
+    /// Whether a round should begin: otherwise the end of the running one sees to that.
+    pub(super) fn is_due(&self) -> bool {
+        self.begun == self.ended && !self.batch.replies.is_empty()
+    }
+}
+
+impl RamCloud {
+    /// Queues a reply. Call it under the lock of the partition that the reply is about.
+    pub(in super::super) fn queue_reply(
+        &self,
+        turn: &Turn<'_>,
+        client: Client,
+        status: Status,
+        value: Option<Value<'_>>,
+    ) {
+        let batch = &mut self.replies.lock().batch;
+        // The running round may hold as much again.
+        if self.buffers.reply_bytes / 2 < batch.bytes() {
+            return turn.outbox.count(Metric::CommitQueueDropped);
+        }
+        let value = value.map(|Value { bytes, version }| {
+            batch.values.extend_from_slice(bytes);
+            (batch.values.len() - bytes.len()..batch.values.len(), version)
+        });
+        batch.replies.push(Reply { client, status, value });
+    }
+
+    /// Identifies this node's current log for [`Strict::request_round`].
+    #[must_use]
+    pub fn log_mark(&self) -> u64 {
+        self.replies.lock().voided
+    }
+
+    /// Whether a round that was requested has ended.
+    #[must_use]
+    pub fn has_ended(&self, round: u64) -> bool {
+        let replies = self.replies.lock();
+        replies.voided < round && round <= replies.ended
+    }
+}
+
+impl Strict {
+    /// Has a round begun for a result that was computed after this [`RamCloud::log_mark`], and returns its number. If that
+    /// log has ended, the round never does.
+    #[must_use]
+    pub fn request_round(&self, cloud: &RamCloud, mark: u64) -> u64 {
+        self.wake_at(crate::time::Instant::ZERO);
+        let mut replies = cloud.replies.lock();
+        replies.is_wanted = true;
+        if mark == replies.voided { replies.begun + 1 } else { 0 }
+    }
+
+    pub(super) fn send_replies(&self, turn: &mut Turn<'_>, Batch { replies, values }: Batch) {
+        for Reply { client, status, value } in replies {
+            match client.mutates.then(|| self.shared.commit(turn, Evidence::AtTail(status))).flatten() {
+                Some(committed) => self.shared.acknowledge(turn, &client, committed, None),
+                None => {
+                    let value = value.map(|(place, version)| Value { bytes: &values[place], version });
+                    self.shared.reply(
+                        turn,
+                        &client,
+                        &Response { value, ..Response::of_status(client.id, status) },
+                    );
+                }
+            }
+        }
+    }
+}

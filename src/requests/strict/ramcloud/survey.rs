@@ -1,0 +1,118 @@
+//! Fences a dead log on all active members, collects their inventories, and proves the log from them. Every node does so for
+//! itself, so any of them can replay the log, divide it, or name what is missing.
+//!
+//! Invariant: a plan is safe whichever members have answered. Waiting for all of them only exposes damage.
+
+use super::{Answer, Asks, Purpose};
+use crate::backup::message::{Inventory, Request, Response};
+use crate::backup::proof::{Plan, prove};
+use crate::backup::{Id, LogId, SegmentNumber, Size};
+use crate::cluster::Turn;
+use crate::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A round goes on without the members that have not answered after this long, beyond some RTTs.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The pauses before a failed request and before the next round.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+
+/// The result of a round.
+#[derive(Debug)]
+pub(super) struct Findings {
+    pub(super) plan: Plan,
+    pub(super) sizes: BTreeMap<u16, Size>,
+    /// Of the members that have answered.
+    pub(super) free_bytes: BTreeMap<Id, u64>,
+    at: Instant,
+    /// The processes that were active.
+    members: BTreeSet<LogId>,
+}
+
+#[derive(Debug, Default)]
+struct Answers {
+    inventory: Inventory,
+    is_complete: bool,
+    not_before: Instant,
+}
+
+/// The state for one dead log.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    pub(super) findings: Option<Findings>,
+    /// The running round: when it began, and what each member has answered.
+    round: Option<(Instant, BTreeMap<Id, Answers>)>,
+}
+
+impl Survey {
+    /// Whether a round is running.
+    pub(super) fn is_busy(&self) -> bool {
+        self.round.is_some()
+    }
+
+    /// Begins a round if there are no findings, or they are old or from other members. `members` are the live logs.
+    pub(super) fn refresh(&mut self, now: Instant, members: &BTreeSet<LogId>) {
+        let is_due = self
+            .findings
+            .as_ref()
+            .is_none_or(|it| REPEAT_AFTER <= now.since(it.at) || it.members != *members);
+        if is_due && self.round.is_none() {
+            self.round = Some((now, BTreeMap::new()));
+        }
+    }
+
+    /// Sends the requests that are due. Returns whether that has ended the round.
+    pub(super) fn advance(
+        &mut self,
+        turn: &mut Turn<'_>,
+        asks: &mut Asks,
+        (log, anchor): (LogId, SegmentNumber),
+        members: &BTreeSet<LogId>,
+    ) -> bool {
+        let Some((begun_at, answers)) = &mut self.round else { return false };
+        answers.retain(|id, _| members.iter().any(|it| it.master == *id));
+        for member in members.iter().map(|it| it.master) {
+            let Answers { inventory, is_complete, not_before } = answers.entry(member).or_default();
+            if !*is_complete && *not_before <= turn.now {
+                asks.ask(
+                    turn,
+                    member,
+                    Purpose::Survey(log),
+                    (&Request::Fence(log, inventory.next.unwrap_or(0)), &[]),
+                );
+            }
+        }
+        let round_trip = turn.farthest(members.iter().map(|it| crate::ids::MemberId(it.master)));
+        if !answers.values().all(|it| it.is_complete) && turn.now.since(*begun_at) < PATIENCE + 8 * round_trip
+        {
+            return false;
+        }
+        let complete =
+            || answers.iter().filter(|(_, it)| it.is_complete).map(|(id, it)| (*id, &it.inventory));
+        let plan =
+            prove(anchor, complete().flat_map(|(id, it)| it.copies.iter().map(move |copy| (id, copy))));
+        let newest = complete()
+            .map(|(_, it)| it)
+            .filter(|it| !it.sizes.is_empty())
+            .max_by_key(|it| it.copies.last().map(|copy| copy.segment));
+        let sizes = newest.iter().flat_map(|it| it.sizes.iter().copied()).collect();
+        let free_bytes = complete().map(|(id, it)| (id, it.free_bytes)).collect();
+        self.findings = Some(Findings { plan, sizes, free_bytes, at: turn.now, members: members.clone() });
+        self.round = None;
+        true
+    }
+
+    pub(super) fn on_answer(&mut self, now: Instant, from: Id, answer: Answer<'_>) {
+        let Some(answers) =
+            self.round.as_mut().and_then(|(_, all)| all.get_mut(&from)).filter(|it| !it.is_complete)
+        else {
+            return;
+        };
+        let Some((Response::Inventory(mut page), _)) = answer else {
+            return answers.not_before = now + RETRY_AFTER;
+        };
+        page.copies.append(&mut answers.inventory.copies);
+        page.copies.sort_by_key(|copy| copy.segment);
+        (answers.is_complete, answers.inventory) = (page.next.is_none(), page);
+    }
+}

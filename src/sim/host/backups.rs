@@ -1,0 +1,94 @@
+//! The two threads of a simulated process that write and fsync other masters' segments.
+
+use super::keeper::{LOOK_EVERY, SYNC_MAX, WRITE_MAX};
+use super::thread::Thread;
+use super::{Host, Stepped};
+use crate::backup::store::{Lane, Task};
+use crate::log::Outcome;
+use crate::node::Node;
+use crate::sim::segment_disk::SegmentDisk;
+use crate::time::{Duration, Instant};
+
+const LANES: [Lane; 2] = [Lane::Write, Lane::Sync];
+
+/// Both threads.
+#[derive(Debug)]
+pub(super) struct BackupThreads {
+    pub(super) thread: Thread,
+    /// Each lane's task, and when it ends.
+    tasks: [Option<(Task, Instant)>; 2],
+}
+
+impl BackupThreads {
+    /// Tells a node with `backups` of its files.
+    pub(super) fn start(node: &Node, disk: &SegmentDisk, now: Instant) -> Option<Self> {
+        for (name, bytes) in disk.list() {
+            node.load_copy(name, bytes as u64, &mut |name, at, bytes| disk.read(name, at, bytes))
+                .expect("it has written the file");
+        }
+        (0 < node.backups()).then(|| Self { thread: Thread::new(now), tasks: [None, None] })
+    }
+}
+
+impl Host {
+    /// Its segment files.
+    pub fn segments(&mut self) -> &mut SegmentDisk {
+        &mut self.disk.segments
+    }
+
+    /// Whether a handler has asked for a write.
+    pub fn take_backup_wakeup(&mut self) -> bool {
+        self.process.as_mut().is_some_and(|process| process.outbox.take_backup_request())
+    }
+
+    /// Ends the tasks that are due, and begins the next.
+    pub(super) fn step_backups(&mut self, now: Instant) -> Option<Stepped> {
+        let local = self.local(now);
+        let process = self.process.as_mut()?;
+        let mut next_at = now + LOOK_EVERY;
+        for (lane, running) in LANES.into_iter().zip(&mut process.backups.as_mut()?.tasks) {
+            if let Some((task, _)) = running.take_if(|(_, ends_at)| *ends_at <= now) {
+                process.node.on_backup_task(
+                    local,
+                    &task,
+                    self.disk.segments.obey(&task),
+                    &mut process.outbox,
+                );
+            }
+            if running.is_none()
+                && let Some(task) = process.node.next_backup_task(local, lane)
+            {
+                let (delay, longest) = if lane == Lane::Sync {
+                    (self.fsync_delay, SYNC_MAX)
+                } else {
+                    (Duration::ZERO, WRITE_MAX)
+                };
+                let bytes = if let Task::Write { bytes, .. } = &task { bytes.len() } else { 0 };
+                let takes = delay
+                    + self.rng.time(Duration::ZERO, self.slow_disk.0)
+                    + self.rng.time(Duration::ZERO, longest);
+                *running = Some((task, self.resources.write(now, bytes) + takes));
+            }
+            next_at = running.as_ref().map_or(next_at, |(_, ends_at)| next_at.min(*ends_at));
+        }
+        Some(Stepped { leaves_at: now, next_at, handled: None })
+    }
+
+    /// Writes and fsyncs all segments in no virtual time. Returns whether the disk had room.
+    pub(super) fn flush_backups(&mut self, local: Instant) -> bool {
+        let Some(process) = &mut self.process else { return true };
+        let Some(BackupThreads { tasks, .. }) = &mut process.backups else { return true };
+        while !process.node.flush_backups() {
+            let next = |(lane, running): (Lane, &mut Option<(Task, _)>)| {
+                running.take().map(|it| it.0).or_else(|| process.node.next_backup_task(local, lane))
+            };
+            let Some(task) = LANES.into_iter().zip(&mut *tasks).find_map(next) else { return false };
+            let outcome = self.disk.segments.obey(&task);
+            process.node.on_backup_task(local, &task, outcome, &mut process.outbox);
+            if outcome == Outcome::NoRoom {
+                return false;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,188 @@
+"""Measures a recovery with real processes, the partition copy of the default mode, and this machine's disk and loopback."""
+
+import os
+import shutil
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from violet import Client
+
+from .nodes import LOCATE, Failed, Node, wait_for
+
+VALUE_BYTES = 1_000
+KEYS_PER_CALL = 2_000
+# So many keys of the dead master cover all its partitions, and are read in about a tenth of a second.
+SAMPLE_KEYS = 3_000
+# Each phase of the timeline begins at the first of one event, and ends at the last of another.
+PHASES = {
+    "detect": ("kill", "recovery-begun"),
+    "fence": ("recovery-begun", "recovery-fenced"),
+    "assign": ("recovery-fenced", "recovery-reading"),
+    "read": ("recovery-reading", "recovery-replayed"),
+    "replay": ("recovery-reading", "recovery-durable"),
+    "claim": ("recovery-durable", "recovery-done"),
+    "re-replicate": ("rereplication-begun", "rereplication-done"),
+}
+
+
+@dataclass(frozen=True)
+class Setup:
+    """What all clusters of a run have in common."""
+
+    violet: Path
+    directory: Path
+    port: int
+    nodes: int
+    megabytes: int
+
+    def start(self, stack: ExitStack, number: int, seeds: int, flags: list[str]) -> Node:
+        """Starts a node, which the stack kills and deletes."""
+        directory, ports = self.directory / f"node-{number}", [self.port + seed for seed in range(seeds)]
+        shutil.rmtree(directory, ignore_errors=True)
+        memory = ["--memory-mib", str(max(160, 2 * self.megabytes))]
+        node = Node(self.violet, directory, self.port + number, ports, memory + flags)
+        stack.callback(shutil.rmtree, directory / "data", ignore_errors=True)
+        stack.callback(node.kill)
+        return node
+
+
+@dataclass(frozen=True)
+class Recovery:
+    """The result of one run. Times are in seconds after the kill."""
+
+    seconds: float
+    recovered_bytes: int
+    verified_keys: int
+    cpu_ns_per_byte: float
+    segments: int
+    segment_reads: int
+    timeline: dict[str, dict[str, tuple[float, float]]]
+
+
+def _key(number: int) -> bytes:
+    # Of full length, so that both wire formats name the same key.
+    return b"key-%028d" % number
+
+
+def _value(key: bytes) -> bytes:
+    return (key * 32)[:VALUE_BYTES]
+
+
+def _calls(count: int) -> Iterator[list[bytes]]:
+    for first in range(0, count, KEYS_PER_CALL):
+        yield [_key(number) for number in range(first, min(count, first + KEYS_PER_CALL))]
+
+
+def _client(nodes: list[Node]) -> Client:
+    return Client([node.address for node in nodes], datagram_bytes=59_000)
+
+
+def _fill(nodes: list[Node], count: int) -> None:
+    with _client(nodes) as client:
+        for keys in _calls(count):
+            client.put_many((key, _value(key)) for key in keys)
+
+
+def _verify(client: Client, keys: list[bytes]) -> None:
+    for key, value in zip(keys, client.get_many(keys), strict=True):
+        if value != _value(key):
+            raise Failed(f"{key.decode()} is {'missing' if value is None else 'wrong'} after the recovery")
+
+
+def _sample(master: Node, count: int) -> list[bytes]:
+    keys: list[bytes] = []
+    for number in range(count):
+        if (master.ask(LOCATE, _key(number)) or b"").startswith(f"{master.address} ".encode()):
+            keys.append(_key(number))
+        if len(keys) == SAMPLE_KEYS:
+            break
+    return keys
+
+
+def _timeline(node: Node, killed_at: float) -> dict[str, tuple[float, float]]:
+    times: dict[str, list[float]] = {"kill": [0.0]}
+    for event in node.events(killed_at):
+        times.setdefault(event.name, []).append(round(event.at - killed_at, 3))
+    return {name: (times[a][0], times[b][-1]) for name, (a, b) in PHASES.items() if a in times and b in times}
+
+
+def recovery(setup: Setup) -> Recovery:
+    """Fills a cluster, kills a master, and verifies every key."""
+    with ExitStack() as stack:
+        flags = ["--data", "data", "--replicas", "1", "--backups", "2"]
+        nodes = [setup.start(stack, number, setup.nodes, flags) for number in range(setup.nodes)]
+        wait_for("the cluster to start", lambda: all(node.is_settled(setup.nodes) for node in nodes))
+        count, (*survivors, master) = setup.nodes * setup.megabytes * 1_000_000 // VALUE_BYTES, nodes
+        _fill(nodes, count)
+        sample, before = _sample(master, count), master.stats()
+        client = stack.enter_context(_client(survivors))
+        cpu_before, killed_at = sum(node.cpu_seconds() for node in survivors), time.time()
+        master.process.kill()
+
+        def has_logged(node: Node, name: str) -> bool:
+            return any(event.name == name for event in node.events(killed_at))
+
+        wait_for("the recovery", lambda: has_logged(survivors[0], "recovery-done"), every=0.01)
+        cpu_seconds = sum(node.cpu_seconds() for node in survivors) - cpu_before
+        _verify(client, sample)
+        seconds = time.time() - killed_at
+        wait_for("re-replication", lambda: all(has_logged(node, "rereplication-done") for node in survivors))
+        for keys in _calls(count):
+            _verify(client, keys)
+        after, recovered_bytes = [node.stats() for node in survivors], before["memory"]["payload_bytes"]
+        if any(stats["counters"]["logs_ended"] for stats in after):
+            raise Failed("a running node was declared dead; the machine is too busy for this run")
+        return Recovery(
+            seconds=round(seconds, 3),
+            recovered_bytes=recovered_bytes,
+            verified_keys=count,
+            cpu_ns_per_byte=round(cpu_seconds * 1e9 / recovered_bytes, 2),
+            segments=before["strict"]["backups"]["segments"],
+            segment_reads=sum(stats["strict"]["backups"]["segments_read"] for stats in after),
+            timeline={node.address: _timeline(node, killed_at) for node in survivors},
+        )
+
+
+def pull_cpu_ns_per_byte(setup: Setup) -> float:
+    """The CPU time of both ends while a node in the default mode, without a log, copies as much data from another."""
+    with ExitStack() as stack:
+        source = setup.start(stack, 0, 1, [])
+        wait_for("the source to start", lambda: source.is_settled(1))
+        _fill([source], setup.megabytes * 1_000_000 // VALUE_BYTES)
+        memory, cpu_before = source.stats()["memory"], source.cpu_seconds()
+        target = setup.start(stack, 1, 1, [])
+        wait_for("the copy", lambda: (target.stats() or {}).get("memory", {}).get("keys") == memory["keys"])
+        cpu_seconds = source.cpu_seconds() + target.cpu_seconds() - cpu_before
+        return round(cpu_seconds * 1e9 / int(memory["payload_bytes"]), 2)
+
+
+def machine_ns_per_byte(directory: Path) -> dict[str, float]:
+    """The cost of writing with an fsync per 8 MiB, of reading without the page cache, and of TCP over loopback."""
+    block, blocks, path = os.urandom(8 << 20), 32, directory / "disk-test"
+    times = [time.perf_counter()]
+    with path.open("w+b", buffering=0) as file:
+        path.unlink()
+        for _ in range(blocks):
+            file.write(block)
+            os.fdatasync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        times.append(time.perf_counter())
+        buffer = bytearray(block)
+        for number in range(blocks):
+            os.preadv(file.fileno(), [buffer], number * len(block))
+        times.append(time.perf_counter())
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sender:
+        thread = threading.Thread(target=sender.sendall, args=[block * blocks])
+        with server.accept()[0] as receiver:
+            begun = time.perf_counter()
+            thread.start()
+            for _ in range(blocks):
+                receiver.recv_into(buffer, 0, socket.MSG_WAITALL)
+        thread.join()
+    seconds = {"write": times[1] - times[0], "read": times[2] - times[1], "link": time.perf_counter() - begun}
+    return {name: round(value * 1e9 / (blocks * len(block)), 3) for name, value in seconds.items()}
