@@ -228,7 +228,7 @@ sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, and S
 
 .PHONY: recovery
 recovery: build ## Kill a master of a cluster with backups, verify every key, and draw the recovery in DIR/recovery; RECOVERY_OPTIONS=--help lists the options
-	PYTHONPATH=testclient:client/python exec python3 -B -m recovery --violet $(VIOLET) --dir $(DIR)/recovery $(RECOVERY_OPTIONS)
+	PYTHONPATH=testclient exec python3 -B -m recovery --violet $(VIOLET) --dir $(DIR)/recovery $(RECOVERY_OPTIONS)
 
 .PHONY: model-check
 model-check: ## Model-check strict mode's reconfiguration and the logs of backups (3 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample

@@ -293,8 +293,6 @@ pub struct Bugs {
     pub deleted_logs_lose_their_fence: bool,
     /// Backups: a restarted backup answers for its predecessor.
     pub restarted_backups_acknowledge: bool,
-    /// Backups: a new head takes writes before the old one is closed.
-    pub closes_are_not_awaited: bool,
     /// Backups: a master replaces a failed backup without the register.
     pub heads_change_without_anchor: bool,
     /// Backups: an abandoned head may end a log.

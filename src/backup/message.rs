@@ -92,8 +92,9 @@ pub struct Inventory {
 pub enum Request {
     /// Fences a dead log, and lists its copies from a segment on.
     Fence(LogId, SegmentNumber),
-    /// The entries of these partitions, in ascending order, within so many bytes of a segment, from a cursor on.
-    Entries { name: Name, length: u32, partitions: Vec<u16>, cursor: u32 },
+    /// The entries of these partitions, in ascending order, within so many bytes of a segment, from a cursor on. So many
+    /// nodes replay the log.
+    Entries { name: Name, length: u32, partitions: Vec<u16>, cursor: u32, readers: u16 },
     /// The chunks at the start of a range.
     Read(Name, Range<u32>),
     /// Stores the chunks that follow the request in a new copy. A master numbers its requests, so that a late one is refused.
@@ -107,8 +108,8 @@ pub enum Request {
 pub enum Response {
     /// For [`Request::Fence`].
     Inventory(Inventory),
-    /// The [runs](super::split::runs) of entries follow. The cursor is set if there are more.
-    Entries(Option<u32>),
+    /// A [page](super::split::page) of entries follows.
+    Entries,
     /// The chunks follow.
     Chunks,
     /// They are buffered.

@@ -45,11 +45,6 @@ impl Buffers {
     #[must_use]
     pub fn of(bytes: usize) -> Self {
         let part = |sixteenths: usize| bytes / 16 * sixteenths;
-        Self {
-            log_bytes: part(4),
-            reply_bytes: part(2),
-            store_bytes: part(3),
-            segment_bytes: part(2),
-        }
+        Self { log_bytes: part(4), reply_bytes: part(2), store_bytes: part(3), segment_bytes: part(2) }
     }
 }

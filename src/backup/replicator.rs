@@ -152,11 +152,11 @@ impl Replicator {
 
     /// No segment before this one is needed any more. The next digest says so, and then they are freed.
     pub fn release_before(&mut self, first: SegmentNumber) {
+        if inject!(self, segments_are_freed_early) {
+            return self.closed.free_before(first);
+        }
         self.is_retired |= self.first < first;
         self.first = self.first.max(first);
-        if inject!(self, segments_are_freed_early) {
-            self.closed.free_before(first);
-        }
     }
 
     /// Whether [`Replicator::open_head`] is due.
@@ -283,11 +283,7 @@ impl Replicator {
             self.previous.iter_mut().for_each(|previous| previous.push(Kind::Trailer, Bytes::new(), None));
         }
         if let Some(previous) = self.previous.as_mut().filter(|_| self.rollover.step() == Step::Close) {
-            previous.commit(if self.settings.bugs.closes_are_not_awaited {
-                0
-            } else {
-                self.settings.backups
-            });
+            previous.commit(self.settings.backups);
             if previous.is_drained() {
                 self.rollover.on_closed();
             }

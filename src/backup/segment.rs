@@ -144,7 +144,7 @@ mod tests {
     fn format_1_does_not_change() {
         let (header, bytes) = sample();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        expect_test::expect![""].assert_eq(&hex);
+        expect_test::expect!["100000014bee32623918c9f00101020102ac0201040506070108090a070000037466821ecec28e23656e74726965730000000400b27f65b2ad0ddf"].assert_eq(&hex);
         assert_eq!(
             chunks(NAME, 0, &bytes).next().and_then(|chunk| Header::decode(chunk.payload)),
             Some(header)

@@ -25,6 +25,8 @@ pub struct Split {
     bytes: Vec<u8>,
     /// By partition, then by offset.
     entries: Vec<Indexed>,
+    /// The nodes that have got their last page.
+    served: u16,
 }
 
 impl Split {
@@ -51,12 +53,17 @@ impl Split {
             valid = chunk.end;
         }
         entries.sort_unstable_by_key(|it| u64::from(it.partition) << 32 | u64::from(it.at));
-        if valid == bytes.len() { Ok(Self { name, bytes, entries }) } else { Err(valid as u32) }
+        if valid == bytes.len() { Ok(Self { name, bytes, entries, served: 0 }) } else { Err(valid as u32) }
     }
 
-    /// Appends [`runs`] with the entries of these partitions from a cursor on: as many as fit the limit, and at least one.
-    /// Returns the cursor of the rest.
-    pub fn copy(&self, partitions: &[u16], cursor: u32, bytes_max: usize, out: &mut Vec<u8>) -> Option<u32> {
+    /// Appends a [`page`] with the entries of these partitions from a cursor on: as many as fit the limit, and at least one.
+    pub fn copy(&mut self, partitions: &[u16], cursor: u32, bytes_max: usize, out: &mut Vec<u8>) {
+        let next = self.copy_runs(partitions, cursor, bytes_max, out);
+        out.extend(next.unwrap_or(0).to_le_bytes());
+        self.served = self.served.saturating_add(next.is_none().into());
+    }
+
+    fn copy_runs(&self, partitions: &[u16], cursor: u32, bytes_max: usize, out: &mut Vec<u8>) -> Option<u32> {
         let start = out.len();
         for partition in partitions {
             let first = self.entries.partition_point(|it| it.partition < *partition).max(cursor as usize);
@@ -85,20 +92,23 @@ impl Split {
     }
 }
 
-/// The partitions in a response, each with its entries; `None` if it is malformed.
+/// The partitions in a response, each with its entries, and the cursor of the rest.
+pub type Page<'a> = (Vec<(u16, &'a [u8])>, Option<u32>);
+
+/// Decodes a response; `None` if it is malformed.
 #[must_use]
-pub fn runs(mut bytes: &[u8]) -> Option<Vec<(u16, &[u8])>> {
-    let mut runs = Vec::new();
+pub fn page(bytes: &[u8]) -> Option<Page<'_>> {
+    let (mut runs, (mut bytes, next)) = (Vec::new(), bytes.split_last_chunk()?);
     while !bytes.is_empty() {
         let (&[a, b, length @ ..], rest) = bytes.split_first_chunk::<RUN_HEAD_BYTES>()?;
         let (entries, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
         runs.push((u16::from_le_bytes([a, b]), entries));
         bytes = rest;
     }
-    Some(runs)
+    Some((runs, Some(u32::from_le_bytes(*next)).filter(|next| *next != 0)))
 }
 
-/// The segments that were used last. Recovering nodes go through a log at about the same pace, so a few suffice.
+/// The segments that some recovering nodes have yet to fetch. They go through a log at about the same pace, so these are few.
 #[derive(Debug, Default)]
 pub struct Cache {
     splits: VecDeque<Split>,
@@ -107,26 +117,28 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// The split of so many bytes of a segment. `load` gets a buffer to reuse.
+    /// The split of so many bytes of a segment, which this many nodes will fetch. `load` gets a buffer to reuse.
     pub fn get(
         &mut self,
-        (name, length): (Name, u32),
+        (name, length, readers): (Name, u32, u16),
         bytes_max: usize,
         load: impl FnOnce(Vec<u8>) -> Option<Split>,
-    ) -> Option<&Split> {
+    ) -> Option<&mut Split> {
         let found = self.splits.iter().position(|it| it.name == name && it.bytes.len() == length as usize);
         let split = found.and_then(|index| self.splits.remove(index)).or_else(|| {
             let mut buffer = Vec::new();
-            while bytes_max < self.splits.iter().map(Split::memory_bytes).sum::<usize>() + length as usize
-                && let Some(oldest) = self.splits.pop_front()
-            {
-                buffer = oldest.bytes;
+            loop {
+                let is_full =
+                    bytes_max < self.splits.iter().map(Split::memory_bytes).sum::<usize>() + length as usize;
+                let done = self.splits.iter().position(|it| readers <= it.served).or(is_full.then_some(0));
+                let Some(done) = done.and_then(|index| self.splits.remove(index)) else { break };
+                buffer = done.bytes;
             }
             self.reads += 1;
             load(buffer)
         })?;
         self.splits.push_back(split);
-        self.splits.back()
+        self.splits.back_mut()
     }
 
     /// Frees the memory.
@@ -163,16 +175,18 @@ mod tests {
 
     #[test]
     fn pages_of_any_size_give_the_wanted_partitions_in_log_order() {
-        let split = split(|_| ()).unwrap();
+        let mut split = split(|_| ()).unwrap();
         for bytes_max in [0, 38, 100, 1_000] {
             let (mut times, mut next) = (Vec::new(), Some(0));
             while let Some(cursor) = next {
-                let mut page = Vec::new();
-                next = split.copy(&[1, 3, 7], cursor, bytes_max, &mut page);
-                assert!(page.len() <= bytes_max.max(38));
-                for (partition, mut entries) in runs(&page).unwrap() {
+                let mut bytes = Vec::new();
+                let runs;
+                split.copy(&[1, 3, 7], cursor, bytes_max, &mut bytes);
+                assert!(bytes.len() <= bytes_max.max(38) + 4);
+                (runs, next) = page(&bytes).unwrap();
+                for (partition, mut entries) in runs {
                     while let Ok(Some(Entry::Done { time, .. })) = Entry::decode(&mut entries) {
-                        assert_eq!(time % 4, partition.into());
+                        assert_eq!(time % 4, u64::from(partition));
                         times.push(time);
                     }
                 }
@@ -192,7 +206,9 @@ mod tests {
         let mut cache = Cache::default();
         for segment in [1, 2, 1, 2, 3, 2, 1] {
             let name = Name { segment, ..NAME };
-            assert!(cache.get((name, 664), 2_000, |_| Some(Split { name, ..split(|_| ()).ok()? })).is_some());
+            assert!(
+                cache.get((name, 664, 1), 2_000, |_| Some(Split { name, ..split(|_| ()).ok()? })).is_some()
+            );
         }
         assert_eq!((cache.reads, cache.splits.len()), (4, 2));
     }

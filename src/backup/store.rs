@@ -10,7 +10,7 @@ mod tests;
 pub use disk::{Lane, Task, UnknownFormat};
 
 use super::message::{Ack, Append, COPIES_PER_PAGE, Condition, CopyInfo, Inventory, Response};
-use super::segment::{CHUNK_HEAD_BYTES, Header, Kind, chunk_head, chunks};
+use super::segment::{CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, Header, Kind, chunk_head, chunks};
 use super::{Backup, LogId, Name, SegmentNumber};
 use crate::inject::Bugs;
 use crate::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The disk thread is woken for this many bytes of one copy; less waits for its next round.
-const WRITE_BYTES: usize = 128 << 10;
+const WRITE_BYTES: usize = 192 << 10;
 
 /// The process that runs a store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -102,6 +102,10 @@ impl Copy {
         // A trailer travels alone, so a value that ends with the same bytes cannot pass for one.
         self.is_closed = bytes.len() == CHUNK_HEAD_BYTES
             && bytes == chunk_head(name, self.received as usize, Kind::Trailer, &[]);
+        if self.buffer.is_empty() && CHUNK_BYTES_MAX / 2 <= bytes.len() {
+            // More is likely to follow, and growing would copy it all again.
+            self.buffer.reserve_exact(WRITE_BYTES + 2 * CHUNK_BYTES_MAX);
+        }
         self.buffer.extend_from_slice(bytes);
         self.received += bytes.len() as u32;
         self.dirty_since.get_or_insert(now);
@@ -139,6 +143,9 @@ impl Store {
     /// Takes a chunk of a head, or a probe. Returns the answer, and whether to wake the disk thread.
     pub fn append(&mut self, now: Instant, append: &Append, chunk: &[u8]) -> (Ack, bool) {
         let Append { name, incarnation, at, stamp, wants_sync } = *append;
+        if inject!(self, restarted_backups_acknowledge) {
+            self.owner.backup.incarnation = incarnation;
+        }
         let ack = Ack {
             name,
             incarnation: self.owner.backup.incarnation,
@@ -148,8 +155,7 @@ impl Store {
             is_refused: false,
         };
         let (is_full, has_room) = (self.full_until.is_some(), self.has_room(chunk.len()));
-        let is_other_process =
-            incarnation != ack.incarnation && !inject!(self, restarted_backups_acknowledge);
+        let is_other_process = incarnation != ack.incarnation;
         let log = self.logs.entry(name.log).or_default();
         if log.is_fenced || is_other_process || is_full {
             return (Ack { is_refused: true, ..ack }, false);
@@ -184,7 +190,7 @@ impl Store {
         (copy.stamp, copy.urgent) =
             (copy.stamp.max(stamp), if wants_sync { copy.received } else { copy.urgent });
         let wakes = !has_room || copy.synced < copy.urgent || WRITE_BYTES <= copy.buffer.len();
-        (Ack { incarnation, received: copy.received, synced: copy.synced, ..ack }, wakes)
+        (Ack { received: copy.received, synced: copy.synced, ..ack }, wakes)
     }
 
     /// If nothing is left to write, waiting would not help.

@@ -57,7 +57,9 @@ pub(crate) enum Failure {
     KeyLength,
     #[error("{directory}: no log in this directory{}", suggestions(.found))]
     NoLog { directory: PathBuf, found: Vec<PathBuf> },
-    #[error("{0}: this node has backups, so its keys are in segments on other members; use `violet-client dump` on the running cluster")]
+    #[error(
+        "{0}: this node has backups, so its keys are in segments on other members; use `violet-client dump` on the running cluster"
+    )]
     KeysOnBackups(PathBuf),
     #[error("{reason}")]
     Stdout { reason: String },

@@ -135,7 +135,9 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         if matches.get_flag("dump") || wanted.is_some() {
             return Err(Failure::KeysOnBackups(directory.clone()));
         }
-        println!("this node has backups: its log has no keys, and the segments of other members are not checked");
+        println!(
+            "this node has backups: its log has no keys, and the segments of other members are not checked"
+        );
     }
     if matches.get_flag("dump") {
         return super::log_dump::run(directory, &mut slots);

@@ -36,6 +36,12 @@ impl Node {
         self.ramcloud()?.store.lock().next_task(now, lane)
     }
 
+    /// Whether an fsync is due.
+    #[must_use]
+    pub fn is_backup_sync_due(&self, now: Instant) -> bool {
+        self.ramcloud().is_some_and(|cloud| cloud.store.lock().due(now, Lane::Sync).is_some())
+    }
+
     /// Whether the copy of a running task still exists. Otherwise its file may be gone.
     #[must_use]
     pub fn needs_backup_task(&self, task: &Task) -> bool {

@@ -113,21 +113,23 @@ impl BackupThreads {
         let (is_stopping, syncer) = (Arc::new(AtomicBool::new(false)), Parker::new());
         let wakes = [Some(syncer.unparker().clone()), None];
         let lanes = [(Lane::Write, "v-backup-write", parker), (Lane::Sync, "v-backup-sync", syncer)];
-        let start = |(((lane, name, parker), next), mut runner): (
+        let start = |(((lane, name, parker), syncer), mut runner): (
             ((Lane, &str, Parker), Option<Unparker>),
             Runner,
         )| {
             let (node, files, is_stopping, unparker) =
                 (Arc::clone(node), files.clone(), Arc::clone(&is_stopping), parker.unparker().clone());
             let run = move || {
+                let wake_syncer =
+                    |now| syncer.iter().filter(|_| node.is_backup_sync_due(now)).for_each(Unparker::unpark);
                 while !is_stopping.load(Ordering::Acquire) {
                     while let Some(task) = node.next_backup_task(runner.clock.now(), lane) {
                         let outcome = execute(&node, &files, &task);
                         node.on_backup_task(runner.clock.now(), &task, outcome, &mut runner.outbox);
                         runner.flush();
-                        next.iter().for_each(Unparker::unpark);
+                        wake_syncer(runner.clock.now());
                     }
-                    next.iter().for_each(Unparker::unpark);
+                    wake_syncer(runner.clock.now());
                     parker.park_timeout(LOOK_EVERY);
                 }
                 Ok(())

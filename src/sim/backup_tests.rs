@@ -1,1 +1,78 @@
-//! Tests.
+//! `backups`: the fault profiles are linearizable, a master may die at any step of a rollover, and the absence of each rule is
+//! detected.
+
+use super::Bugs;
+use super::profile::FaultProfile::{Churn, Disks, Guests, Rough, Split};
+use super::report::story_of;
+use super::script::play;
+use super::strict_tests::{check_shows, options};
+use super::swarm::{self, Options};
+
+#[test]
+fn fault_profiles_are_linearizable() {
+    for (profile, backups) in [(Rough, 2), (Split, 2), (Guests, 1), (Churn, 2), (Disks, 3)] {
+        let options =
+            Options { backups, size: Some(super::size::Size::exactly(5)), ..options(1_000, profile) };
+        let run = swarm::run(&options);
+        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+    }
+}
+
+#[test]
+fn a_master_may_die_at_any_step_of_a_rollover() {
+    // The first value fills the head, and each step of the rollover takes an RTT.
+    let crash_after = |micros: usize| {
+        format!(
+            "let m = k.0\nput k=old*600 via m\nrun {micros}us\ncrash m\nrun 600ms\nstart m\nrest\nget k via m\nremove k via m\n"
+        )
+    };
+    let steps: String = (0..12).map(|step| crash_after(500 * step)).collect();
+    let played = play(&format!("nodes 4 backups=2 segment-bytes=512 delay=1ms\n{steps}")).unwrap();
+    assert_eq!(played.matches("get k via m\n  oldoldol").count(), 12, "{played}");
+}
+
+#[test]
+fn more_members_recover_the_same_data_faster() {
+    let millis = |nodes: usize| -> u64 {
+        let script = format!(
+            "nodes {nodes} backups=2 segment-bytes=40000 partitions-log2=8\ntime-recovery n0 bytes=600000 cpu=10000 read=200 write=200 link=100"
+        );
+        let played = play(&script).unwrap();
+        played
+            .split("600 keys recovered in ")
+            .nth(1)
+            .and_then(|it| it.split(' ').next()?.parse().ok())
+            .expect(&played)
+    };
+    let (few, many) = (millis(4), millis(10));
+    assert!(2_000 < few && 3 * many < 2 * few, "{few} ms and {many} ms");
+}
+
+/// A test that plays a scenario with one injected bug.
+macro_rules! shows {
+    ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
+        #[test]
+        fn $bug() {
+            let scenario = include_str!(concat!("scenarios/backups_", $scenario, ".txt"));
+            check_shows(Bugs { $bug: true, ..Bugs::default() }, scenario, $wrong);
+        }
+    )*};
+}
+
+shows! {
+    one_backup_commits: "quorum", "once: ok";
+    reads_are_not_confirmed: "fencing", "get k via m once\n  old";
+    backups_do_not_fence: "fencing", "put k=fenced via m once\n  ok";
+    deleted_logs_lose_their_fence: "fencing", "get k via m once\n  old";
+    restarted_backups_acknowledge: "restarted", "put k=fenced via m once\n  ok";
+    heads_change_without_anchor: "anchor", "put k=escaped via m once\n  ok";
+    anchors_are_ignored: "anchor", "get k via b once\n  buffered";
+    crashed_backups_are_trusted: "restart", "get k via n0 once\n  old";
+    torn_heads_are_trusted: "torn_head", "get k via x once\n  old";
+    gaps_are_ignored: "damage", "recover via f1\n  nothing to recover";
+    segments_are_freed_early: "cleaning", "no answer";
+    dead_logs_are_freed_early: "claim", "no answer";
+    claims_skip_fsync: "claim", "no such key";
+    completions_are_not_recovered: "recovery", "get k via a\n  first";
+    replays_keep_dropped_partitions: "moved_back", "of 12; 10 no such key";
+}

@@ -154,6 +154,8 @@ pub struct Host {
     pub read_faults: ReadFaults,
     /// How long each process takes to replay its log.
     pub replay_time: Duration,
+    /// A firewall drops its TCP traffic, but not its datagrams.
+    pub is_tcp_blocked: bool,
     /// A replay makes no progress.
     pub is_replay_stalled: bool,
     /// When its controller is descheduled inside a tick.
@@ -217,6 +219,7 @@ impl Host {
             read_faults: ReadFaults::default(),
             replay_time: Duration::ZERO,
             is_replay_stalled: false,
+            is_tcp_blocked: false,
             loading: None,
             preemption: Preemption::Never,
             starved_until: None,

@@ -147,9 +147,11 @@ impl Script {
     /// let NAMES = NODES|others|head of NODE|first of NODE    names nodes, or those with a copy of a segment of its log
     /// flip|truncate head|first of NODE on NODES    damages these copies
     /// segments NODE                        how many copies on running nodes the segments of its log have
+    /// block-tcp NODE yes|no                a firewall drops its TCP traffic, or ends that
     /// fill-disk NODE yes|no                its disk has no room, or has again
     /// time-recovery NODE bytes=N cpu=NS read=NS write=NS link=NS    fills and kills it, with these costs per byte
     /// said NODE                            what its user has read since the last time
+    /// events|warnings NODE                 the rest of its log since the last time / without level info
     /// unheard NODE                         datagrams that came since the last time while it had no process
     /// count METRIC                         summed over all nodes
     /// run TIME
@@ -194,7 +196,7 @@ impl Script {
             }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
             | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync"
-            | "replay" | "stop" | "fill-disk" => self.disturb(command, rest),
+            | "replay" | "stop" | "fill-disk" | "block-tcp" => self.disturb(command, rest),
             "partition" | "cut" | "heal" => self.divide(command, rest),
             "drop-above" => self.drop_above(rest),
             "set" => self.change_links(rest),
@@ -212,8 +214,8 @@ impl Script {
                 hosts[node].members = listed.iter().map(|listed| hosts[*listed].address).collect();
                 Ok(Vec::new())
             }
-            "said" | "events" | "unheard" | "layouts" | "holders" | "place" | "members" | "hints"
-            | "fenced" | "who" | "ledger" | "gone" | "lost" | "tombstones" | "redundancy" => {
+            "said" | "events" | "warnings" | "unheard" | "layouts" | "holders" | "place" | "members"
+            | "hints" | "fenced" | "who" | "ledger" | "gone" | "lost" | "tombstones" | "redundancy" => {
                 self.tell(command, rest)
             }
             _ => Err("no such command".into()),
@@ -383,6 +385,7 @@ impl Script {
                     argument.split_once('=').ok_or("expected 'configure NODE setting=value'")?;
                 world.hosts[node].configure(setting, value)?;
             }
+            "block-tcp" => world.hosts[node].is_tcp_blocked = argument == "yes",
             "fill-disk" => world.hosts[node].fill_disk(argument == "yes"),
             "fsync" => world.hosts[node].fsync_delay = time_of(argument)?,
             "replay" if matches!(argument, "stalls" | "continues") => {

@@ -7,8 +7,6 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
-from violet import VioletError
-
 from . import measure, page, simulate
 from .nodes import Failed
 
@@ -24,7 +22,7 @@ def sizes(text: str) -> list[int]:
 def main() -> None:
     """Runs the command."""
     parser = argparse.ArgumentParser(prog="recovery", description=__doc__)
-    parser.add_argument("--violet", type=Path, required=True, help="the server's binary")
+    parser.add_argument("--violet", type=Path, required=True, help="the server's binary, beside violet-client")
     parser.add_argument("--dir", type=Path, required=True, help="for the nodes' files and the results")
     parser.add_argument("--port", type=int, default=29410, help="the first port (default: %(default)s)")
     parser.add_argument("--nodes", type=int, default=6, help="4 to 32 (default: %(default)s)")
@@ -57,7 +55,7 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         main()
-    except (Failed, VioletError, OSError) as error:
+    except (Failed, OSError) as error:
         sys.exit(f"recovery: {error}")
     except KeyboardInterrupt:
         sys.exit("recovery: interrupted")

@@ -3,6 +3,7 @@
 import os
 import shutil
 import socket
+import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -10,13 +11,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from violet import Client
-
-from .nodes import LOCATE, Failed, Node, wait_for
+from .nodes import GET, LOCATE, Failed, Node, wait_for
 
 VALUE_BYTES = 1_000
-KEYS_PER_CALL = 2_000
-# So many keys of the dead master cover all its partitions, and are read in about a tenth of a second.
+KEYS_PER_CALL = 50_000
+# So many keys of the dead master cover its partitions. Reading them ends the timing; all keys are verified later.
 SAMPLE_KEYS = 3_000
 # Each phase of the timeline begins at the first of one event, and ends at the last of another.
 PHASES = {
@@ -73,35 +72,41 @@ def _value(key: bytes) -> bytes:
     return (key * 32)[:VALUE_BYTES]
 
 
+def _lines(keys: list[bytes]) -> bytes:
+    return b"".join(b'{"key":"%s","value":"%s"}\n' % (key, _value(key)) for key in keys)
+
+
 def _calls(count: int) -> Iterator[list[bytes]]:
     for first in range(0, count, KEYS_PER_CALL):
         yield [_key(number) for number in range(first, min(count, first + KEYS_PER_CALL))]
 
 
-def _client(nodes: list[Node]) -> Client:
-    return Client([node.address for node in nodes], datagram_bytes=59_000)
+def _client(setup: Setup, nodes: list[Node], command: list[str], lines: bytes) -> bytes:
+    servers = ",".join(node.address for node in nodes)
+    arguments = [setup.violet.with_name("violet-client"), "--servers", servers, *command]
+    result = subprocess.run(arguments, input=lines, capture_output=True, check=False)
+    if result.returncode != 0:
+        raise Failed(f"{command[0]} has failed: {result.stderr.decode()[-500:]}")
+    return result.stdout
 
 
-def _fill(nodes: list[Node], count: int) -> None:
-    with _client(nodes) as client:
-        for keys in _calls(count):
-            client.put_many((key, _value(key)) for key in keys)
+def _fill(setup: Setup, nodes: list[Node], count: int) -> None:
+    for keys in _calls(count):
+        _client(setup, nodes, ["put-many"], _lines(keys))
 
 
-def _verify(client: Client, keys: list[bytes]) -> None:
-    for key, value in zip(keys, client.get_many(keys), strict=True):
-        if value != _value(key):
-            raise Failed(f"{key.decode()} is {'missing' if value is None else 'wrong'} after the recovery")
+def _verify(setup: Setup, nodes: list[Node], keys: list[bytes]) -> None:
+    wanted = b"".join(b'{"key":"%s"}\n' % key for key in keys)
+    lines = _client(setup, nodes, ["get-many", "--file", "-"], wanted).splitlines()
+    for key, line, expected in zip(keys, lines, _lines(keys).splitlines(), strict=True):
+        if not line.startswith(expected[:-1]):
+            raise Failed(f"{key.decode()} is missing or wrong after the recovery: {line[:100]!r}")
 
 
 def _sample(master: Node, count: int) -> list[bytes]:
-    keys: list[bytes] = []
-    for number in range(count):
-        if (master.ask(LOCATE, _key(number)) or b"").startswith(f"{master.address} ".encode()):
-            keys.append(_key(number))
-        if len(keys) == SAMPLE_KEYS:
-            break
-    return keys
+    keys = [_key(number) for number in range(count)]
+    places = zip(keys, master.ask(LOCATE, keys), strict=True)
+    return [key for key, place in places if (place or b"").startswith(f"{master.address} ".encode())]
 
 
 def _timeline(node: Node, killed_at: float) -> dict[str, tuple[float, float]]:
@@ -118,9 +123,8 @@ def recovery(setup: Setup) -> Recovery:
         nodes = [setup.start(stack, number, setup.nodes, flags) for number in range(setup.nodes)]
         wait_for("the cluster to start", lambda: all(node.is_settled(setup.nodes) for node in nodes))
         count, (*survivors, master) = setup.nodes * setup.megabytes * 1_000_000 // VALUE_BYTES, nodes
-        _fill(nodes, count)
-        sample, before = _sample(master, count), master.stats()
-        client = stack.enter_context(_client(survivors))
+        _fill(setup, nodes, count)
+        sample, before = _sample(master, min(count, setup.nodes * SAMPLE_KEYS)), master.stats()
         cpu_before, killed_at = sum(node.cpu_seconds() for node in survivors), time.time()
         master.process.kill()
 
@@ -129,11 +133,12 @@ def recovery(setup: Setup) -> Recovery:
 
         wait_for("the recovery", lambda: has_logged(survivors[0], "recovery-done"), every=0.01)
         cpu_seconds = sum(node.cpu_seconds() for node in survivors) - cpu_before
-        _verify(client, sample)
+        if not sample or survivors[0].ask(GET, sample) != [_value(key) for key in sample]:
+            raise Failed("some keys of the dead master are not readable after its recovery")
         seconds = time.time() - killed_at
         wait_for("re-replication", lambda: all(has_logged(node, "rereplication-done") for node in survivors))
         for keys in _calls(count):
-            _verify(client, keys)
+            _verify(setup, survivors, keys)
         after, recovered_bytes = [node.stats() for node in survivors], before["memory"]["payload_bytes"]
         if any(stats["counters"]["logs_ended"] for stats in after):
             raise Failed("a running node was declared dead; the machine is too busy for this run")
@@ -153,7 +158,7 @@ def pull_cpu_ns_per_byte(setup: Setup) -> float:
     with ExitStack() as stack:
         source = setup.start(stack, 0, 1, [])
         wait_for("the source to start", lambda: source.is_settled(1))
-        _fill([source], setup.megabytes * 1_000_000 // VALUE_BYTES)
+        _fill(setup, [source], setup.megabytes * 1_000_000 // VALUE_BYTES)
         memory, cpu_before = source.stats()["memory"], source.cpu_seconds()
         target = setup.start(stack, 1, 1, [])
         wait_for("the copy", lambda: (target.stats() or {}).get("memory", {}).get("keys") == memory["keys"])

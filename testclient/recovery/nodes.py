@@ -3,16 +3,18 @@
 import json
 import os
 import socket
-import struct
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-GET_STATS, LOCATE = 0x23, 0x27
+GET, GET_STATS, LOCATE = 0x02, 0x23, 0x27
+# The requests that are in flight at once.
+WINDOW = 50
 
 
 class Failed(Exception):
@@ -53,22 +55,24 @@ class Node:
         self.process.kill()
         self.process.wait()
 
-    def ask(self, command: int, key: bytes = b"") -> bytes | None:
-        """The value in the reply to a request in the raw format."""
+    def ask(self, command: int, keys: list[bytes]) -> list[bytes | None]:
+        """Sends a request in the raw format for each key, without retries. Returns the values of those that succeed."""
         if self.process.poll() is not None:
             raise Failed(f"{self.address} has exited: {self.log.read_text()[-500:]}")
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        ids, replies = [b"\0" + os.urandom(15) for _ in keys], {}
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp, suppress(TimeoutError):
             udp.settimeout(0.5)
-            udp.sendto(b"\0" + os.urandom(15) + bytes([command]) + key, ("127.0.0.1", self.port))
-            try:
-                reply = udp.recv(65_536)
-            except TimeoutError:
-                return None
-        return reply[19 : 19 + struct.unpack_from("<H", reply, 17)[0]] if reply[16] == 0 else None
+            for number in range(len(keys) + WINDOW):
+                if number < len(keys):
+                    udp.sendto(ids[number] + bytes([command]) + keys[number], ("127.0.0.1", self.port))
+                while len(replies) <= number - WINDOW:
+                    reply = udp.recv(65_536)
+                    replies[reply[:16]] = reply[19:] if reply[16] == 0 else None
+        return [replies.get(request) for request in ids]
 
     def stats(self) -> Any:
         """Its statistics; `None` if it does not answer."""
-        return json.loads(self.ask(GET_STATS) or "null")
+        return json.loads(self.ask(GET_STATS, [b""])[0] or "null")
 
     def is_settled(self, members: int) -> bool:
         """Whether it sees so many members, and has nothing to copy."""

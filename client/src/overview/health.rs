@@ -132,9 +132,16 @@ impl Health {
         let no_quorum = self.affected(|report| (!report.strict.as_ref()?.has_quorum).then(String::new));
         let backups = self.strict().and_then(|strict| strict.backups.as_ref());
         let few = backups.filter(|it| it.members < it.count.saturating_add(2));
-        let few = few.map(|it| format!("{} active, {} needed to survive a failure", it.members, it.count.saturating_add(2)));
+        let few = few.map(|it| {
+            format!("{} active, {} needed to survive a failure", it.members, it.count.saturating_add(2))
+        });
         [
-            ("missing-segment", Level::Error, "a recovery is blocked", backups.and_then(|it| it.missing.clone())),
+            (
+                "missing-segment",
+                Level::Error,
+                "a recovery is blocked",
+                backups.and_then(|it| it.missing.clone()),
+            ),
             ("no-quorum", Level::Error, "no voter majority reachable from", no_quorum),
             ("lost", Level::Error, "lost partitions (see violet-client recover) on", counted(|it| it.lost)),
             ("unavailable", Level::Error, "unavailable partitions on", counted(|it| it.unavailable)),

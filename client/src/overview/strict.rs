@@ -69,7 +69,9 @@ impl Backups {
             members: count("active_members"),
             recovering: count("recovering_partitions"),
             blocked: count("blocked_partitions"),
-            missing: backups["missing"].as_str().map(|text| text.chars().filter(|it| !it.is_control()).take(MISSING_CHARS_MAX).collect()),
+            missing: backups["missing"]
+                .as_str()
+                .map(|text| text.chars().filter(|it| !it.is_control()).take(MISSING_CHARS_MAX).collect()),
             replayed: count("replayed_segments"),
             to_replay: count("segments_to_replay"),
         })

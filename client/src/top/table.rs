@@ -116,7 +116,11 @@ pub fn strict(health: &Health, width: usize) -> Vec<Line> {
     };
     let voters = strict.voters.iter().map(voter).collect::<Vec<_>>().join(", ");
     let recovery = strict.backups.as_ref().filter(|it| 0 < it.recovering).map(|it| {
-        let replay = if 0 < it.to_replay { format!(" · replayed {} of {} segments", it.replayed, it.to_replay) } else { String::new() };
+        let replay = if 0 < it.to_replay {
+            format!(" · replayed {} of {} segments", it.replayed, it.to_replay)
+        } else {
+            String::new()
+        };
         format!("recovery: {} partitions{replay}", grouped(it.recovering))
     });
     let texts = [summary, format!("voters: {}", or_unknown(&voters))].into_iter().chain(recovery);

@@ -82,16 +82,9 @@ impl Store {
         Ok(())
     }
 
-    /// The next task of a lane. Report it to [`Store::on_done`] before asking again.
-    pub fn next_task(&mut self, now: Instant, lane: Lane) -> Option<Task> {
-        if lane == Lane::Write
-            && let Some(name) = self.garbage.pop_first()
-        {
-            return Some(Task::Remove(name));
-        }
-        if lane == Lane::Write && self.full_until.is_some_and(|until| now < until) {
-            return None;
-        }
+    /// The copy that a lane should serve now.
+    #[must_use]
+    pub fn due(&self, now: Instant, lane: Lane) -> Option<Name> {
         let is_due = |name: &&Name| {
             let it = &self.copies[*name];
             let is_old = it.dirty_since.is_none_or(|since| self.flush_after <= now.since(since));
@@ -102,7 +95,20 @@ impl Store {
         };
         // Round robin, so that a busy master starves no other.
         let after = self.turns[lane as usize].map_or(Unbounded, Excluded);
-        let Some(&name) = self.dirty.range((after, Unbounded)).chain(&self.dirty).find(is_due) else {
+        self.dirty.range((after, Unbounded)).chain(&self.dirty).find(is_due).copied()
+    }
+
+    /// The next task of a lane. Report it to [`Store::on_done`] before asking again.
+    pub fn next_task(&mut self, now: Instant, lane: Lane) -> Option<Task> {
+        if lane == Lane::Write
+            && let Some(name) = self.garbage.pop_first()
+        {
+            return Some(Task::Remove(name));
+        }
+        if lane == Lane::Write && self.full_until.is_some_and(|until| now < until) {
+            return None;
+        }
+        let Some(name) = self.due(now, lane) else {
             self.full_until = self.full_until.filter(|_| lane == Lane::Sync);
             return None;
         };

@@ -1,1 +1,177 @@
-//! Tests.
+//! A store on a simulated disk.
+
+use super::*;
+use crate::backup::segment::{Digest, FORMAT, mark_as_copied};
+use crate::sim::segment_disk::SegmentDisk;
+
+const LOG: LogId = LogId { master: 1, since: 2 };
+const ME: Backup = Backup { id: 3, incarnation: 4, directory: 5, starts: 1 };
+const NOW: Instant = Instant::ZERO;
+
+struct Rig {
+    store: Store,
+    disk: SegmentDisk,
+}
+
+fn name(segment: SegmentNumber) -> Name {
+    Name { log: LOG, segment }
+}
+
+/// A header, two chunks of 1,000 bytes and a trailer, each with its offset.
+fn chunks_of(segment: SegmentNumber) -> Vec<(u32, Vec<u8>)> {
+    let (header, mut end) =
+        (Header { digest: Digest::default(), backups: vec![ME], sizes: Vec::new() }.encode(), 0);
+    let chunk = |(kind, payload): (Kind, &[u8])| {
+        let bytes = [&chunk_head(name(segment), end, kind, payload)[..], payload].concat();
+        end += bytes.len();
+        ((end - bytes.len()) as u32, bytes)
+    };
+    [
+        (Kind::Header, &header[..]),
+        (Kind::Entries, &[1; 988]),
+        (Kind::Entries, &[2; 988]),
+        (Kind::Trailer, &[]),
+    ]
+    .map(chunk)
+    .into()
+}
+
+impl Rig {
+    fn new(buffered_bytes_max: usize) -> Self {
+        let mut store = Store::new(buffered_bytes_max, Duration::ZERO);
+        store.owner = Owner { backup: ME, intact_since: 1, ..Owner::default() };
+        Self { store, disk: SegmentDisk::default() }
+    }
+
+    /// Returns the chunks that the store has after each of these; `None` for a refusal.
+    fn append(&mut self, segment: SegmentNumber, order: &[usize]) -> Vec<Option<usize>> {
+        let chunks = chunks_of(segment);
+        let append = |index: &usize| {
+            let (at, bytes) = &chunks[*index];
+            let append = Append {
+                name: name(segment),
+                incarnation: ME.incarnation,
+                at: *at,
+                stamp: 1,
+                wants_sync: false,
+            };
+            let (ack, _) = self.store.append(NOW, &append, bytes);
+            (!ack.is_refused).then(|| chunks.iter().filter(|(at, _)| *at < ack.received).count())
+        };
+        order.iter().map(append).collect()
+    }
+
+    fn run(&mut self, now: Instant) {
+        while let Some(task) =
+            self.store.next_task(now, Lane::Write).or_else(|| self.store.next_task(now, Lane::Sync))
+        {
+            self.store.on_done(now, &task, self.disk.obey(&task));
+        }
+    }
+
+    fn restart(&mut self, is_intact: bool) -> Result<(), UnknownFormat> {
+        self.store = Self::new(1 << 20).store;
+        (self.store.owner.backup, self.store.owner.intact_since) =
+            (Backup { incarnation: 9, starts: 2, ..ME }, if is_intact { 1 } else { 2 });
+        self.disk.list().try_for_each(|(name, bytes)| {
+            self.store.load(name, bytes as u64, &mut |name, at, bytes| self.disk.read(name, at, bytes))
+        })
+    }
+
+    fn inventory(&mut self) -> Vec<(SegmentNumber, u32, Condition)> {
+        self.store
+            .fence(LOG, 0)
+            .copies
+            .iter()
+            .map(|it| (it.segment, it.length / 1_000, it.condition))
+            .collect()
+    }
+}
+
+#[test]
+fn chunks_may_come_in_any_order_and_twice() {
+    let mut rig = Rig::new(1 << 20);
+    assert_eq!(rig.append(1, &[1, 0, 2, 2, 0, 1, 3, 3]), [0, 1, 1, 1, 1, 3, 4, 4].map(Some));
+    rig.run(NOW);
+    let whole: Vec<u8> = chunks_of(1).into_iter().flat_map(|(_, bytes)| bytes).collect();
+    assert_eq!((rig.disk.bytes_mut(name(1)).cloned(), rig.store.buffered_bytes), (Some(whole), 0));
+}
+
+#[test]
+fn a_full_buffer_delays_and_a_full_disk_refuses_without_losing_what_was_acknowledged() {
+    let mut rig = Rig::new(1_500);
+    assert_eq!(rig.append(1, &[0, 1, 2]), [1, 2, 2].map(Some));
+    rig.disk.is_full = true;
+    rig.run(NOW);
+    assert_eq!(rig.append(1, &[2]), [None]);
+    let (at, chunk) = chunks_of(1).remove(1);
+    assert_eq!(rig.store.unwritten(name(1), at..at + 1_000), Some(chunk));
+    rig.disk.is_full = false;
+    rig.run(NOW + Duration::from_secs(1));
+    assert_eq!(rig.append(1, &[2]), [Some(3)]);
+}
+
+#[test]
+fn a_fenced_log_takes_no_append_copy_or_deletion() {
+    let mut rig = Rig::new(1 << 20);
+    rig.append(1, &[0, 1]);
+    assert_eq!(rig.inventory(), [(1, 1, Condition::Open)]);
+    assert_eq!([rig.append(1, &[2]), rig.append(2, &[0])], [[None], [None]]);
+    assert_eq!(rig.store.write(NOW, (name(2), 0, 1), &chunks_of(2)[0].1), Response::Refused);
+    assert_eq!(rig.store.audit((LOG, 2), 0..9, &[]), Response::Refused);
+    while let Some(task) =
+        rig.store.next_task(NOW, Lane::Write).or_else(|| rig.store.next_task(NOW, Lane::Sync))
+    {
+        assert_eq!(rig.store.on_done(NOW, &task, rig.disk.obey(&task)), None);
+    }
+}
+
+#[test]
+fn an_audit_deletes_the_unlisted_and_a_late_request_changes_nothing() {
+    let mut rig = Rig::new(1 << 20);
+    (1..=4).for_each(|segment| _ = rig.append(segment, &[0, 1]));
+    assert_eq!(rig.store.audit((LOG, 5), 0..4, &[(2, 1_000), (3, 2_000)]), Response::Missing(vec![3]));
+    assert_eq!(rig.store.audit((LOG, 4), 0..9, &[]), Response::Refused);
+    assert_eq!(rig.append(1, &[0]), [None], "a late header");
+    rig.run(NOW);
+    assert_eq!(rig.disk.list().map(|(name, _)| name.segment).collect::<Vec<_>>(), [2, 3, 4]);
+}
+
+#[test]
+fn a_restart_keeps_only_the_proof_that_it_can_give() {
+    use Condition::{Closed, Open, Torn, Unproven};
+    let mut rig = Rig::new(1 << 20);
+    [(1, &[0, 1, 2, 3][..]), (2, &[0, 1]), (3, &[0, 1, 2]), (4, &[0])]
+        .into_iter()
+        .for_each(|(segment, order)| _ = rig.append(segment, order));
+    let mut copied = chunks_of(5).remove(0).1;
+    mark_as_copied(name(5), &mut copied);
+    assert_eq!(rig.store.write(NOW, (name(5), 0, 1), &copied), Response::Written);
+    rig.run(NOW);
+    rig.disk.bytes_mut(name(3)).unwrap().pop();
+    rig.disk.bytes_mut(name(4)).unwrap().truncate(5);
+    rig.restart(true).unwrap();
+    assert_eq!(rig.append(2, &[2]), [None], "it is meant for the earlier process");
+    assert_eq!(rig.inventory(), [(1, 2, Closed), (2, 1, Open), (3, 1, Torn), (5, 0, Unproven)]);
+    rig.restart(false).unwrap();
+    assert_eq!(rig.inventory(), [(1, 2, Closed), (2, 1, Unproven), (3, 1, Unproven), (5, 0, Unproven)]);
+    *rig.disk.bytes_mut(name(4)).unwrap() =
+        [&chunk_head(name(4), 0, Kind::Header, &[FORMAT + 1])[..], &[FORMAT + 1]].concat();
+    assert!(
+        rig.restart(true)
+            .unwrap_err()
+            .to_string()
+            .ends_with("00000004.segment needs a later version of Violet")
+    );
+}
+
+#[test]
+fn a_long_inventory_comes_in_pages_that_fit_a_frame() {
+    let mut rig = Rig::new(1 << 20);
+    (1..=COPIES_PER_PAGE as u32 + 2).for_each(|segment| _ = rig.append(segment, &[0]));
+    let (first, mut bytes) = (rig.store.fence(LOG, 0), Vec::new());
+    let second = rig.store.fence(LOG, first.next.unwrap());
+    assert_eq!((first.copies.len(), second.copies.len(), second.next), (COPIES_PER_PAGE, 2, None));
+    Response::Inventory(first).encode(&mut bytes);
+    assert!(bytes.len() < 128 << 10);
+}

@@ -102,6 +102,11 @@ impl Space {
         }
     }
 
+    /// The part of the budget that is not allocated.
+    pub(super) fn unused_bytes(&self) -> usize {
+        self.budget.limit_bytes().saturating_sub(self.budget.used_bytes())
+    }
+
     pub(super) fn record_bytes(&self) -> usize {
         self.record_bytes.load(Relaxed)
     }

@@ -79,10 +79,7 @@ impl Script {
                 .entry(holders.iter().filter(|it| world.hosts[**it].has_process()).count())
                 .or_default() += 1;
         }
-        let lines = counts.range(1..).map(|(copies, count)| {
-            format!("{} with {copies} copies", if *count <= 12 { "few" } else { "many" })
-        });
-        Ok(lines.collect())
+        Ok(counts.range(1..).map(|(copies, count)| format!("{count} with {copies} copies")).collect())
     }
 
     /// `time-recovery NODE bytes=N cpu=NS read=NS write=NS link=NS`: gives the node so many bytes of 1,000-byte values, and

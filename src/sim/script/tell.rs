@@ -24,7 +24,8 @@ impl Script {
             key_named(rest)?;
         }
         let last = self.last;
-        let asked = if matches!(command, "said" | "events" | "unheard") { self.node(rest)? } else { 0 };
+        let asked =
+            if matches!(command, "said" | "events" | "warnings" | "unheard") { self.node(rest)? } else { 0 };
         let world = self.world()?;
         Ok(match command {
             "holders" => holders(world, rest),
@@ -33,11 +34,12 @@ impl Script {
                 let list = lists.into_iter().find(|list| !list.is_empty()).unwrap_or_default();
                 vec![list.iter().map(|address| trace::name(*address)).collect::<Vec<_>>().join(" ")]
             }
-            "said" | "events" | "unheard" => {
+            "said" | "events" | "warnings" | "unheard" => {
                 let host = &mut world.hosts[asked];
                 match command {
                     "said" => some_or_none(std::mem::take(&mut host.news).into_iter()),
                     "events" => std::mem::take(&mut host.events),
+                    "warnings" => host.events.drain(..).filter(|it| !it.starts_with("info")).collect(),
                     _ => vec![std::mem::take(&mut host.unheard).to_string()],
                 }
             }

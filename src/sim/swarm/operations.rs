@@ -102,8 +102,17 @@ impl Stage {
             is_settled = self.settles_within(FULL_WAIT);
         }
         let hosts = &self.world.hosts;
-        let lost =
-            ballast.iter().filter(|key| hosts.iter().all(|host| host.version_of(key).is_none())).count();
+        // With backups, a partition that fits nowhere stays in its dead log.
+        let mut nodes =
+            hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.node)).filter(|it| 0 < it.backups());
+        let node = nodes.next();
+        let is_in_log = |key: &Key| {
+            node.is_some_and(|it| {
+                it.strict_chain(it.view().partition_of(key.as_bytes())).is_none_or(|it| it.is_empty())
+            })
+        };
+        let is_gone = |key: &&Key| hosts.iter().all(|host| host.version_of(key).is_none()) && !is_in_log(key);
+        let lost = ballast.iter().filter(is_gone).count();
         if 0 < lost && !self.has_recovered() {
             self.fail(
                 "one failure at a time loses nothing",

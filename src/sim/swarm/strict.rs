@@ -124,6 +124,10 @@ impl Stage {
             self.fail("one failure at a time loses nothing", story);
         } else if self.config.durability == Durability::Sync && !self.world.history.faults.has_lost_state {
             self.fail("sync needs no recovery while all disks are intact", story);
+        } else if 0 < self.config.backups
+            && self.tally.crashes + self.tally.power_cuts + self.tally.disks_lost == 0
+        {
+            self.fail("pauses and network partitions need no recovery", story);
         }
         self.operator.recoveries += 1;
         (self.operator.via, self.operator.stuck_since) = (Some(*via), None);

@@ -69,7 +69,8 @@ impl World {
 
     pub(super) fn is_cut_between(&self, ask: Ask) -> bool {
         let (a, b) = (Place::Node(ask.asker), Place::Node(ask.asked));
-        self.network.is_cut(a, b) || self.network.is_cut(b, a)
+        let is_blocked = self.hosts[ask.asker].is_tcp_blocked || self.hosts[ask.asked].is_tcp_blocked;
+        is_blocked || self.network.is_cut(a, b) || self.network.is_cut(b, a)
     }
 
     pub(super) fn take_bulk_answer(&mut self, ask: Ask, response: Option<Vec<u8>>) {

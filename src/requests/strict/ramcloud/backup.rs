@@ -23,6 +23,9 @@ use std::ops::Range;
 const PAGE_BYTES: usize = FRAME_BYTES_MAX - 1_024;
 const _: () = assert!(4 * CHUNK_BYTES_MAX < PAGE_BYTES);
 
+/// The most segments that a backup keeps split beyond its reserved memory.
+const CACHED_SEGMENTS_MAX: usize = 8;
+
 impl RamCloud {
     /// Reads a range of a copy from its file and its buffers. A read error counts as damage.
     fn read(&self, name: Name, range: Range<u32>, read: ReadCopy<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
@@ -115,23 +118,22 @@ impl Strict {
                 inventory.free_bytes = self.free_bytes(cloud);
                 Some(Response::Inventory(inventory))
             }
-            Request::Entries { name, length, partitions, cursor } => {
+            Request::Entries { name, length, partitions, cursor, readers } => {
                 let load = |buffer| {
                     let split = Split::new(name, cloud.read(name, 0..length, read, buffer)?, |entry| {
                         partition_of(view, entry)
                     });
                     split.inspect_err(|valid| cloud.store.lock().note_damage(name, *valid)).ok()
                 };
-                let mut cache = cloud.cache.lock();
-                let Some(split) = cache.get((name, length), self.segment_bytes(cloud) * 5 / 2, load) else {
-                    Response::Refused.encode(out);
-                    return true;
-                };
-                let page_bytes = PAGE_BYTES.min(self.segment_bytes(cloud));
-                let mut runs = Vec::with_capacity(page_bytes);
-                Response::Entries(split.copy(&partitions, cursor, page_bytes, &mut runs)).encode(out);
-                out.extend_from_slice(&runs);
-                None
+                // Nodes that drift apart need more, which memory that nothing uses can give.
+                let (segment_bytes, mut cache) = (self.segment_bytes(cloud), cloud.cache.lock());
+                let bytes_max = segment_bytes * 5 / 2
+                    + (self.space.unused_bytes() / 4).min(CACHED_SEGMENTS_MAX * segment_bytes);
+                let split = cache.get((name, length, readers), bytes_max, load).map(|split| {
+                    Response::Entries.encode(out);
+                    split.copy(&partitions, cursor, PAGE_BYTES.min(segment_bytes), out);
+                });
+                split.is_none().then_some(Response::Refused)
             }
             Request::Read(name, range) => {
                 cloud.read_chunks(name, range, read, out).is_none().then_some(Response::Refused)

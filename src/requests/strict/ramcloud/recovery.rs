@@ -19,6 +19,8 @@ use crate::requests::strict::target::Targets;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The leader waits this long for the surveys of further dead logs.
+const SURVEY_WAIT: Duration = Duration::from_secs(1);
 /// A node that had no memory for a partition takes none for this long.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -211,7 +213,11 @@ impl Strict {
     /// At the leader, assigns the partitions of the logs that can be replayed. They are balanced together, so that after a
     /// restart of all nodes each gets its own partitions back.
     fn divide(&self, turn: &Turn<'_>, recovery: &Recovery, chains: &Chains, logs: &Logs) {
-        let is_surveyed = |log: &LogId| recovery.dead.get(log).is_some_and(|it| it.survey.findings.is_some());
+        let is_surveyed = |log: &LogId| {
+            recovery.dead.get(log).is_some_and(|it| {
+                it.survey.findings.is_some() || SURVEY_WAIT <= turn.now.since(it.noticed_at)
+            })
+        };
         let is_due =
             logs.dead.values().any(|it| it.shares.contains_key(&None)) && logs.dead.keys().all(is_surveyed);
         if !is_due || self.leader() != Some(self.me) {
@@ -258,7 +264,7 @@ impl Strict {
                     name_of(turn.view, log.master)
                 );
                 turn.outbox.say(Level::Info, "recovery-reading", text);
-                Replay::new(*log, plan, partitions, dead.partitions().count())
+                Replay::new(*log, dead, plan, partitions)
             })
         })
     }

@@ -6,7 +6,7 @@
 use super::{Answer, Asks, Purpose, RamCloud};
 use crate::backup::message::{Request, Response};
 use crate::backup::proof::{Part, Plan};
-use crate::backup::split::runs;
+use crate::backup::split::page;
 use crate::backup::{Id, LogId, Name, SegmentNumber};
 use crate::cluster::Turn;
 use crate::ids::{RequestKey, Version};
@@ -14,6 +14,7 @@ use crate::log::Entry;
 use crate::metrics::Metric;
 use crate::requests::strict::Strict;
 use crate::requests::strict::chains::{Chains, Epoch};
+use crate::requests::strict::logs::DeadLog;
 use crate::requests::strict::message::Effect;
 use crate::requests::strict::slots::Slot;
 use crate::requests::strict::stored::RESET;
@@ -62,11 +63,13 @@ pub(super) struct Replay {
     recent: SegmentNumber,
     /// So many segments have about one segment's worth of these partitions.
     ahead: usize,
+    /// The nodes that replay the log.
+    readers: u16,
 }
 
 impl Replay {
-    /// A replay of these partitions, out of the `total` that the log still has.
-    pub(super) fn new(log: LogId, plan: &Plan, partitions: BTreeMap<u16, Epoch>, total: usize) -> Self {
+    /// A replay of these partitions of a log.
+    pub(super) fn new(log: LogId, dead: &DeadLog, plan: &Plan, partitions: BTreeMap<u16, Epoch>) -> Self {
         let fetch = |part: &Part| Fetch {
             part: part.clone(),
             cursor: Some(0),
@@ -77,7 +80,8 @@ impl Replay {
         };
         Self {
             log,
-            ahead: (total / partitions.len()).clamp(AHEAD_MIN, AHEAD_MAX),
+            readers: dead.shares.len() as u16,
+            ahead: (dead.partitions().count() / partitions.len()).clamp(AHEAD_MIN, AHEAD_MAX),
             partitions,
             abandoned: BTreeMap::new(),
             replayed_bytes: 0,
@@ -94,7 +98,7 @@ impl Replay {
         };
         fetch.ticket = None;
         match answer {
-            Some((Response::Entries(next), bytes)) if runs(bytes).is_some() => {
+            Some((Response::Entries, bytes)) if let Some((_, next)) = page(bytes) => {
                 fetch.pages.push_back(bytes.to_vec());
                 fetch.cursor = next;
             }
@@ -128,7 +132,16 @@ impl Replay {
                     turn,
                     holder,
                     Purpose::Replay,
-                    (&Request::Entries { name, length: *length, partitions, cursor }, &[]),
+                    (
+                        &Request::Entries {
+                            name,
+                            length: *length,
+                            partitions,
+                            cursor,
+                            readers: self.readers,
+                        },
+                        &[],
+                    ),
                 );
                 fetch.failures += usize::from(fetch.ticket.is_none());
             }
@@ -160,12 +173,13 @@ impl Strict {
         while let Some(fetch) = replay.fetches.front_mut().filter(|_| cloud.log.admits_background()) {
             let is_recent =
                 replay.recent <= fetch.part.segment && !inject!(self, completions_are_not_recovered);
-            if let Some(page) = fetch.pages.pop_front() {
-                turn.outbox.count_many(Metric::RecoveredBytes, page.len() as u64);
-                replay.replayed_bytes += page.len() as u64;
-                runs(&page)
+            if let Some(bytes) = fetch.pages.pop_front() {
+                turn.outbox.count_many(Metric::RecoveredBytes, bytes.len() as u64);
+                replay.replayed_bytes += bytes.len() as u64;
+                page(&bytes)
+                    .unwrap_or_default()
+                    .0
                     .into_iter()
-                    .flatten()
                     .for_each(|run| self.apply_run(turn.now, replay, run, is_recent));
             } else if fetch.cursor.is_none() {
                 replay.fetches.pop_front();

@@ -63,7 +63,7 @@ impl Strict {
                 turn.outbox.say(
                     Level::Info,
                     "rereplication-begun",
-                    format!("backups: {count} segments of this node's log need another copy"),
+                    format!("backups: segments of this node's log that need another copy: {count}"),
                 );
                 report.short_since = Some(turn.now);
             }

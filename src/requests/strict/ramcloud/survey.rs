@@ -91,12 +91,15 @@ impl Survey {
             || answers.iter().filter(|(_, it)| it.is_complete).map(|(id, it)| (*id, &it.inventory));
         let plan =
             prove(anchor, complete().flat_map(|(id, it)| it.copies.iter().map(move |copy| (id, copy))));
-        let newest = complete()
-            .map(|(_, it)| it)
-            .filter(|it| !it.sizes.is_empty())
-            .max_by_key(|it| it.copies.last().map(|copy| copy.segment));
+        let newest = complete().map(|(_, it)| it).filter(|it| !it.sizes.is_empty());
+        let newest = newest.max_by_key(|it| it.copies.last().map(|copy| copy.segment));
         let sizes = newest.iter().flat_map(|it| it.sizes.iter().copied()).collect();
-        let free_bytes = complete().map(|(id, it)| (id, it.free_bytes)).collect();
+        let free_bytes: BTreeMap<Id, u64> = complete().map(|(id, it)| (id, it.free_bytes)).collect();
+        // A gap counts only if every active member has answered, because an operator may give up data for it.
+        if plan.gap.is_some() && free_bytes.len() < members.len() {
+            (self.findings, self.round) = (None, Some((turn.now, BTreeMap::new())));
+            return false;
+        }
         self.findings = Some(Findings { plan, sizes, free_bytes, at: turn.now, members: members.clone() });
         self.round = None;
         true
