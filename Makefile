@@ -19,6 +19,7 @@ RELEASE ?= 5d1e898 5895255
 OLD     = $(DIR)/releases/$$release
 MOOD_SEEDS ?= 3000
 STRICT_SEEDS ?= 1000
+BACKUP_SEEDS ?= 125
 DIST_PORT ?= 28410
 CELLS   ?= S1,S16,S32,R1,R16,R32,R64,R128,R256
 
@@ -220,11 +221,12 @@ sim: build ## Simulate SEEDS seeds
 swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everything` fault profile (45 minutes on one core)
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
-# The last line is about all three. Status 1 says that a seed failed, and is no reason to leave out the others.
-sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, and STRICT_SEEDS in strict mode (2.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
+# The last line is about all four. Status 1 says that a seed failed, and is no reason to leave out the others.
+sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode and BACKUP_SEEDS with backups (2.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile; status=$$?; [ $$status -le 1 ] || exit $$status; \
-	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict
+	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict; status=$$?; [ $$status -le 1 ] || exit $$status; \
+	  $(SIM_LONG) --seeds $(BACKUP_SEEDS) --each-profile --backups 2
 
 .PHONY: recovery
 recovery: build ## Kill a master of a cluster with backups, verify every key, and draw the recovery in DIR/recovery; RECOVERY_OPTIONS=--help lists the options

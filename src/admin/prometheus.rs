@@ -459,6 +459,16 @@ mod tests {
             violet_strict_voter_reachable{voter="0000000000000002",address=""} 0
             violet_strict_voter_leader{voter="0000000000000001",address="10.0.0.1:4410"} 1
             violet_strict_voter_leader{voter="0000000000000002",address=""} 0
+            violet_backup_spare_members 0
+            violet_backup_log_writable 0
+            violet_backup_log_bytes 0
+            violet_backup_log_segments 0
+            violet_backup_log_segments_under_replicated 0
+            violet_backup_stored_bytes 0
+            violet_backup_disk_full 0
+            violet_backup_partitions_recovering 0
+            violet_backup_partitions_blocked 0
+            violet_backup_replay_segments_left 0
         "#]]
         .assert_eq(&samples);
     }

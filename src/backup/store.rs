@@ -102,9 +102,9 @@ impl Copy {
         // A trailer travels alone, so a value that ends with the same bytes cannot pass for one.
         self.is_closed = bytes.len() == CHUNK_HEAD_BYTES
             && bytes == chunk_head(name, self.received as usize, Kind::Trailer, &[]);
-        if self.buffer.is_empty() && CHUNK_BYTES_MAX / 2 <= bytes.len() {
+        if self.buffer.len() < CHUNK_BYTES_MAX && CHUNK_BYTES_MAX / 2 <= bytes.len() {
             // More is likely to follow, and growing would copy it all again.
-            self.buffer.reserve_exact(WRITE_BYTES + 2 * CHUNK_BYTES_MAX);
+            self.buffer.reserve_exact(2 * WRITE_BYTES - self.buffer.len());
         }
         self.buffer.extend_from_slice(bytes);
         self.received += bytes.len() as u32;

@@ -98,7 +98,8 @@ fn shared_settings_match_their_documentation() {
         .map(|setting| setting.name)
         .collect();
     let names = |config: Config| config.shared().into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-    let shared = names(Config { consistency: Consistency::Strict, ..Config::default() });
+    let mut shared = names(Config { consistency: Consistency::Strict, backups: 2, ..Config::default() });
+    assert_eq!(shared.pop(), Some("durability"), "documented with backups, since it must match only then");
     assert_eq!(shared, documented);
     assert_eq!(
         names(Config::default()),
@@ -154,4 +155,24 @@ fn settings_reference_is_current() {
     }
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
     expect_test::expect_file![path].assert_eq(&page);
+}
+
+#[test]
+fn backups_imply_strict_mode_and_name_their_conflicts() {
+    let check = |settings: &str, has_data| {
+        let flag = |name: &str| {
+            settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+        };
+        let config = Config::load(None, |_| None, flag).unwrap();
+        config.check_consistency(has_data).map(|()| config.shared().len())
+    };
+    assert_eq!(check("backups=0", false), Ok(2));
+    assert_eq!(check("backups=2 replicas=1", true), Ok(5));
+    assert_eq!(check("backups=2 replicas=1", false), Err(StrictConflict::BackupsWithoutData));
+    assert_eq!(check("backups=2", true), Err(StrictConflict::BackupsWithReplicas));
+    assert_eq!(check("backups=2 replicas=1 values=disk", true), Err(StrictConflict::BackupsWithColdValues));
+    assert_eq!(
+        check("backups=2 replicas=1 consistency=available", true),
+        Err(StrictConflict::BackupsAvailable)
+    );
 }

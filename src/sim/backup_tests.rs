@@ -32,6 +32,35 @@ fn a_master_may_die_at_any_step_of_a_rollover() {
 }
 
 #[test]
+fn a_cold_start_works_whichever_nodes_come_first() {
+    // Every ordered pair of nodes starts first once.
+    let orders = (0..4).flat_map(|first| {
+        (1..4).map(move |step| [0, step, step % 3 + 1, (step + 1) % 3 + 1].map(|it| (first + it) % 4))
+    });
+    let restart = |order: [usize; 4]| {
+        let starts = order.map(|node| format!("start n{node}\nrun 500ms\n")).concat();
+        format!("power n0-n3\n{starts}rest\ngets 40 via n0\n")
+    };
+    let restarts: String = orders.map(restart).collect();
+    let played =
+        play(&format!("nodes 4 backups=2 durability=sync segment-bytes=512\nputs 40 via n0\n{restarts}"))
+            .unwrap();
+    assert_eq!(played.matches("rest\ngets 40 via n0\n  40 of 40").count(), 12, "{played}");
+}
+
+#[test]
+fn a_master_without_backups_bounds_its_entries_and_replies() {
+    // Its backups get no large datagram, so no round ends until it gives them up.
+    let script = "nodes 3 backups=2\nlet m = k.0\nput k=v*9000 via m\ndrop-above 600 m>n0-n2\n";
+    let requests = "send put k=v*9000 via m once\nsend get k via m once\nrun 1ms\n".repeat(100);
+    let played = play(&format!("{script}{requests}count shed_disk\ncount commit_queue_dropped")).unwrap();
+    let counts: Vec<usize> =
+        played.lines().rev().step_by(2).take(2).map(|it| it.trim().parse().unwrap()).collect();
+    // The simulator's log buffer has 4 MiB, which leaves room for 58 of these entries and 29 of these replies.
+    assert!((95..=135).contains(&counts[0]) && (40..=44).contains(&counts[1]), "{counts:?}");
+}
+
+#[test]
 fn more_members_recover_the_same_data_faster() {
     let millis = |nodes: usize| -> u64 {
         let script = format!(

@@ -22,6 +22,7 @@ use super::host::{Host, Plan, Plane, Preemption, Report, State};
 use super::message_count;
 use super::network::{Network, Place};
 use super::trace;
+use crate::backup::message::Request;
 use crate::config::Consistency;
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
@@ -468,7 +469,9 @@ impl World {
         for bulk in process.outbox.bulk_asks() {
             // A connection to an address that no machine has any more fails like one to the wrong member.
             let asked = Host::at(hosts, bulk.to).unwrap_or(node);
-            let ask = Ask { asker: node, boot, asked, member: bulk.member, ticket: bulk.ticket };
+            let is_for_entries = matches!(Request::decode(&bulk.request), Some((Request::Entries { .. }, _)));
+            let ask =
+                Ask { asker: node, boot, asked, member: bulk.member, ticket: bulk.ticket, is_for_entries };
             let link = network.settings(Place::Node(node), Place::Node(asked));
             let at = leaves_at + bulk_time(&mut self.bulk_rng, &link, bulk.request.len());
             *sequence += 1;

@@ -38,6 +38,7 @@ def main() -> None:
     print(f"filling {setup.nodes} nodes with {setup.megabytes} MB each", flush=True)
     run = measure.recovery(setup)
     print(f"{run.recovered_bytes / 1e6:.0f} MB were readable {run.seconds:.2f} s after kill -9")
+    print(f"a client had read {run.sample_keys:,} of those keys, without a retry, after {run.sample_seconds:.2f} s")
     print(f"all {run.verified_keys:,} keys are verified; {run.segments} segments took {run.segment_reads} reads")
     print(f"CPU per byte: {run.cpu_ns_per_byte} ns, {run.cpu_ns_per_byte / pull_ns:.2f} of a partition copy's")
     costs, simulated = {"cpu": run.cpu_ns_per_byte, **measure.machine_ns_per_byte(setup.directory)}, {}

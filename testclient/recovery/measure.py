@@ -1,4 +1,4 @@
-"""Measures a recovery with real processes, the partition copy of the default mode, and this machine's disk and loopback."""
+"""Measures a recovery with real processes, the default mode's partition copy, and this machine's disk and loopback."""
 
 import os
 import shutil
@@ -9,13 +9,14 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from .nodes import GET, LOCATE, Failed, Node, wait_for
 
 VALUE_BYTES = 1_000
 KEYS_PER_CALL = 50_000
-# So many keys of the dead master cover its partitions. Reading them ends the timing; all keys are verified later.
+# About so many keys of the dead master are read at once, without retries. All keys are verified later.
 SAMPLE_KEYS = 3_000
 # Each phase of the timeline begins at the first of one event, and ends at the last of another.
 PHASES = {
@@ -55,6 +56,10 @@ class Recovery:
     """The result of one run. Times are in seconds after the kill."""
 
     seconds: float
+    """When the last survivor had taken over its partitions."""
+    sample_seconds: float
+    """When a client had then read `sample_keys` of the dead master's keys."""
+    sample_keys: int
     recovered_bytes: int
     verified_keys: int
     cpu_ns_per_byte: float
@@ -83,7 +88,7 @@ def _calls(count: int) -> Iterator[list[bytes]]:
 
 def _client(setup: Setup, nodes: list[Node], command: list[str], lines: bytes) -> bytes:
     servers = ",".join(node.address for node in nodes)
-    arguments = [setup.violet.with_name("violet-client"), "--servers", servers, *command]
+    arguments = [str(setup.violet.with_name("violet-client")), "--servers", servers, *command]
     result = subprocess.run(arguments, input=lines, capture_output=True, check=False)
     if result.returncode != 0:
         raise Failed(f"{command[0]} has failed: {result.stderr.decode()[-500:]}")
@@ -131,11 +136,13 @@ def recovery(setup: Setup) -> Recovery:
         def has_logged(node: Node, name: str) -> bool:
             return any(event.name == name for event in node.events(killed_at))
 
-        wait_for("the recovery", lambda: has_logged(survivors[0], "recovery-done"), every=0.01)
+        for node in survivors:
+            wait_for("the recovery", partial(has_logged, node, "recovery-done"), every=0.01)
+        seconds = time.time() - killed_at
         cpu_seconds = sum(node.cpu_seconds() for node in survivors) - cpu_before
         if not sample or survivors[0].ask(GET, sample) != [_value(key) for key in sample]:
             raise Failed("some keys of the dead master are not readable after its recovery")
-        seconds = time.time() - killed_at
+        sample_seconds = time.time() - killed_at
         wait_for("re-replication", lambda: all(has_logged(node, "rereplication-done") for node in survivors))
         for keys in _calls(count):
             _verify(setup, survivors, keys)
@@ -144,6 +151,8 @@ def recovery(setup: Setup) -> Recovery:
             raise Failed("a running node was declared dead; the machine is too busy for this run")
         return Recovery(
             seconds=round(seconds, 3),
+            sample_seconds=round(sample_seconds, 3),
+            sample_keys=len(sample),
             recovered_bytes=recovered_bytes,
             verified_keys=count,
             cpu_ns_per_byte=round(cpu_seconds * 1e9 / recovered_bytes, 2),

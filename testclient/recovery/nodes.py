@@ -59,7 +59,8 @@ class Node:
         """Sends a request in the raw format for each key, without retries. Returns the values of those that succeed."""
         if self.process.poll() is not None:
             raise Failed(f"{self.address} has exited: {self.log.read_text()[-500:]}")
-        ids, replies = [b"\0" + os.urandom(15) for _ in keys], {}
+        ids = [b"\0" + os.urandom(15) for _ in keys]
+        replies: dict[bytes, bytes | None] = {}
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp, suppress(TimeoutError):
             udp.settimeout(0.5)
             for number in range(len(keys) + WINDOW):

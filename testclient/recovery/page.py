@@ -91,8 +91,9 @@ def render(run: Recovery, pull_ns: float, ns_per_byte: dict[str, float], simulat
     legend = "".join(f'<li><i style="background: {COLORS[name]}"></i>{name}: {MEANINGS[name]}' for name in PHASES)
     rates = ", ".join(f"{name} {1e3 / cost:,.0f} MB/s" for name, cost in ns_per_byte.items())
     scaling = f"""<h2>Recovery time by cluster size (simulated)</h2>{_scaling(simulated) if simulated else ""}
-<p>The dead master has 600 MB for each survivor. Each simulated node has one core for the recovery, one disk and one link, at the
-rates measured on this machine ({rates}); the link is its loopback. Data and rates are scaled down by 100. RAMCloud's figure is from
+<p>The dead master has 600 MB for each survivor. Each simulated node has one core for the recovery, one disk and one
+link, at the rates measured on this machine ({rates}); the link is its loopback.
+Data and rates are scaled down by 100. RAMCloud's figure is from
 Ongaro et al., <cite>Fast Crash Recovery in RAMCloud</cite>, SOSP 2011, on 60 machines with InfiniBand."""
     return f"""<!doctype html><html lang="en"><meta charset="utf-8"><title>Violet: crash recovery</title>
 <meta name="viewport" content="width=device-width"><style>{STYLE}</style>

@@ -1,4 +1,4 @@
-"""Predicts the recovery time of larger clusters with the simulator. Data, segments and rates are scaled down together."""
+"""Predicts the recovery time of larger clusters with the simulator. Data and rates are scaled down together."""
 
 import re
 import subprocess

@@ -1,6 +1,7 @@
 //! `violet-client dump`, `load`, `snapshot`, `restore` and `leave` against real nodes. The client is taken from beside the server's binary, so both
 //! packages must be built, as they are by a plain `cargo test`.
 
+mod backups;
 mod capacity;
 mod failures;
 mod leaves;

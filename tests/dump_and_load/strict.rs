@@ -19,13 +19,13 @@ impl Nodes {
     }
 
     /// Ends all nodes at once.
-    fn stop_all(&mut self, signal: Signal) {
+    pub(super) fn stop_all(&mut self, signal: Signal) {
         (0..self.processes.len()).for_each(|index| self.signal(index, signal));
         self.processes.drain(..).for_each(|mut process| _ = process.wait().unwrap());
     }
 
     /// A field of a node's strict status.
-    fn strict(&mut self, index: usize, field: &str) -> serde_json::Value {
+    pub(super) fn strict(&mut self, index: usize, field: &str) -> serde_json::Value {
         let stats = self.client.stats(self.addresses[index]).unwrap_or_default();
         serde_json::from_str::<serde_json::Value>(&stats).unwrap_or_default()["strict"][field].take()
     }
@@ -150,7 +150,7 @@ fn the_tools_follow_the_chains_through_a_crash_and_a_return() {
 }
 
 /// Writes keys in batches, and deletes the first. Returns a check that reads them all back.
-fn fill(nodes: &mut Nodes) -> impl Fn(&mut Nodes) + use<> {
+pub(super) fn fill(nodes: &mut Nodes) -> impl Fn(&mut Nodes) + use<> {
     let keys: Vec<Vec<u8>> = (0..200).map(|number| format!("k{number}").into_bytes()).collect();
     let values: Vec<Vec<u8>> = keys.iter().map(|key| key.repeat(100)).collect();
     let puts = Vec::from_iter(keys.iter().zip(&values).map(|(key, value)| (&key[..], &value[..], 0)));

@@ -240,13 +240,14 @@ fn whoever_is_not_there_or_not_the_one_fails() {
     deaf.bind(&nobody.into()).expect("a port");
     a.ask_at(deaf.local_addr().expect("bound").as_socket().expect("an address"), 1, b"x");
     assert_eq!(a.outcome(), (1, None));
+    a.plane.members.lock().insert(a.me);
     a.ask_at(a.address, 2, b"x");
-    assert_eq!(a.outcome(), (2, None), "itself");
+    assert_eq!(a.outcome(), (2, Some(b"x".to_vec())), "a node answers itself without a connection");
     let ask = BulkAsk { to: b.address, member: MemberId(5), ticket: 3, request: vec![] };
     a.line.ask(ask).expect("there is room");
     assert_eq!(a.outcome(), (3, None), "someone else lives there");
     assert_eq!(b.counts(), "bulk_accepted 1, bulk_forged 1");
-    assert_eq!(a.counts(), "bulk_asked 3, bulk_failed 3");
+    assert_eq!(a.counts(), "bulk_asked 3, bulk_failed 2");
     assert_eq!(a.exchange(&b, b"x"), Some(b"x".to_vec()));
 }
 

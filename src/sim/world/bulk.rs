@@ -20,6 +20,14 @@ pub(super) struct Ask {
     /// The member that is meant.
     pub(super) member: MemberId,
     pub(super) ticket: u64,
+    /// It asks for log entries. Only those cost [resources](crate::sim::resources): other messages are not scaled down.
+    pub(super) is_for_entries: bool,
+}
+
+impl Ask {
+    fn cost(self, response: Option<&Vec<u8>>) -> usize {
+        response.filter(|_| self.is_for_entries).map_or(0, Vec::len)
+    }
 }
 
 /// A connection on which nothing moves is given up after this long.
@@ -43,7 +51,7 @@ impl World {
             State::Up if !is_cut && host.id != ask.member => (None, BULK_REFUSAL),
             State::Up if !is_cut => match host.answer_bulk(now, asker, request) {
                 Some((response, read_at)) => {
-                    let sent_at = host.resources.send(now, response.len()).max(read_at);
+                    let sent_at = host.resources.send(now, ask.cost(Some(&response))).max(read_at);
                     (Some(response), sent_at.since(now))
                 }
                 None => (None, Duration::ZERO),
@@ -55,13 +63,13 @@ impl World {
         let link = self.network.settings(Place::Node(ask.asked), Place::Node(ask.asker));
         let at = self.now + wait + bulk_time(&mut self.bulk_rng, &link, bytes);
         let resources = &mut self.hosts[ask.asker].resources;
-        let at = at + resources.receive(now, bytes).since(now).saturating_sub(wait);
+        let at = at + resources.receive(now, ask.cost(response.as_ref())).since(now).saturating_sub(wait);
         self.push(at, Event::Received { ask, response });
     }
 
     /// A response has arrived, and waits for the asker's CPU.
     pub(super) fn receive_bulk_answer(&mut self, ask: Ask, response: Option<Vec<u8>>) {
-        match self.hosts[ask.asker].resources.compute(self.now, response.as_ref().map_or(0, Vec::len)) {
+        match self.hosts[ask.asker].resources.compute(self.now, ask.cost(response.as_ref())) {
             at if at == self.now => self.take_bulk_answer(ask, response),
             at => self.push(at, Event::Answer { ask, response }),
         }

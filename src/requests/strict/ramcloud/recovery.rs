@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The leader waits this long for the surveys of further dead logs.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
+/// See [`Recovery::is_urgent`].
+const URGENT_FOR: Duration = Duration::from_secs(10);
 /// A node that had no memory for a partition takes none for this long.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -52,6 +54,13 @@ pub(super) struct Recovery {
 impl Recovery {
     pub(super) fn is_replaying(&self) -> bool {
         self.replay.is_some() || !self.claims.is_empty()
+    }
+
+    /// Whether this or another member replays a log. One that takes very long must not block re-replication elsewhere.
+    pub(super) fn is_urgent(&self, now: Instant, chains: &Chains) -> bool {
+        let is_recent = |log| self.dead.get(log).is_some_and(|it| now.since(it.noticed_at) < URGENT_FOR);
+        let mut dead = chains.logs.iter().flat_map(|logs| &logs.dead);
+        self.is_replaying() || dead.any(|(log, it)| is_recent(log) && it.shares.keys().any(Option::is_some))
     }
 
     pub(super) fn on_inventory(&mut self, now: Instant, (log, from): (LogId, Id), answer: Answer<'_>) {
@@ -178,10 +187,14 @@ impl Strict {
     ) -> bool {
         let (members, mut has_news): (BTreeSet<LogId>, _) = (logs.live.keys().copied().collect(), false);
         let is_replaying = recovery.is_replaying();
-        for (log, Dead { survey, .. }) in &mut recovery.dead {
+        for (log, Dead { survey, noticed_at }) in &mut recovery.dead {
             let Some(dead) = logs.dead.get(log) else { continue };
             let is_first = survey.findings.is_none();
-            if is_first || !is_replaying || dead.shares.contains_key(&None) {
+            // While others replay, only a replay that fails needs new findings, and its node asks for them itself.
+            if is_first
+                || dead.shares.contains_key(&None)
+                || (!is_replaying && URGENT_FOR <= turn.now.since(*noticed_at))
+            {
                 survey.refresh(turn.now, &members);
             }
             let anchor = if inject!(self, anchors_are_ignored) {

@@ -207,8 +207,8 @@ impl Strict {
         let Some(&epoch) = replay.partitions.get(&partition) else { return };
         let slot = &mut *self.slots.lock(partition);
         while slot.link.is_spare(epoch) && !entries.is_empty() {
-            let entry = Entry::decode(&mut entries).expect("the backup has decoded it");
-            if entry.is_some_and(|entry| !self.apply_entry(now, (partition, slot), &entry, is_recent)) {
+            let apply = |entry| self.apply_entry(now, (partition, slot), &entry, is_recent);
+            if !Entry::decode(&mut entries).is_ok_and(|entry| entry.is_none_or(apply)) {
                 self.shared.replica.forget_partition(partition);
                 replay.abandoned.extend(replay.partitions.remove_entry(&partition));
                 return;

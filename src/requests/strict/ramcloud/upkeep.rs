@@ -112,7 +112,7 @@ impl Strict {
         }
         // Re-replication yields to a replay, because partitions are unavailable until that ends.
         let members = || self.candidates(turn.view, chains);
-        if replicator.is_writable() && !control.recovery.is_replaying() {
+        if replicator.is_writable() && !control.recovery.is_urgent(turn.now, chains) {
             upkeep.copies.plan(turn.now, replicator, members);
         }
         drop(master);

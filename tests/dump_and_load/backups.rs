@@ -1,0 +1,54 @@
+//! Clusters with `backups`: a recovery, the data tools, and restarts of all nodes.
+
+use super::snapshots::scratch;
+use super::strict::fill;
+use super::{Nodes, finish, lines, wait_until};
+use rustix::process::Signal;
+use std::process::{Command, Stdio};
+
+#[test]
+fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_operator() {
+    // A busy machine must not pass for a failed node.
+    let mut nodes = Nodes::with_data(4, 1, "--backups 2 --suspect-after-ms 1000");
+    let check = fill(&mut nodes);
+    nodes.check("load", &lines(1_000..1_200, "loaded"), 0, "200 applied");
+    nodes.kill(3);
+    wait_until(|| {
+        nodes.strict(0, "backups")["active_members"] == 3 && nodes.strict(0, "unavailable_partitions") == 0
+    });
+    check(&mut nodes);
+    nodes.processes.pop();
+    nodes.spawn();
+    let (_directory, path) = scratch();
+    nodes.check(&format!("snapshot {path}"), "", 4, "use 'dump' instead");
+    nodes.check("replicas 2", "", 4, "keeps one replica");
+
+    nodes.stop_all(Signal::TERM);
+    let data = nodes.data.as_ref().unwrap().path().join(nodes.addresses[0].port().to_string());
+    let run = |command: &mut Command| command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    finish(
+        run(Command::new(env!("CARGO_BIN_EXE_violet")).args(["log", "--dump"]).arg(data)),
+        "",
+        2,
+        "this node has backups",
+    );
+    let settings = std::mem::replace(&mut nodes.settings, "--consistency strict");
+    finish(
+        run(&mut nodes.serve(nodes.addresses[0])),
+        "",
+        2,
+        "backups: the data was written with another setting",
+    );
+    nodes.settings = settings;
+    nodes.spawn();
+    check(&mut nodes);
+    assert_eq!(nodes.dump().matches("loaded").count(), 200);
+
+    nodes.stop_all(Signal::KILL);
+    nodes.processes = nodes.addresses.iter().map(|address| nodes.serve(*address).spawn().unwrap()).collect();
+    wait_until(|| nodes.strict(0, "lost_partitions") == 64);
+    assert!(nodes.strict(0, "backups")["missing"].as_str().unwrap().contains(".segment"));
+    nodes.check("recover --accept-loss", "", 0, "");
+    nodes.spawn();
+    check(&mut nodes);
+}
