@@ -1,6 +1,10 @@
 //! The server's own state machines of `backups`, included like those in [`crate::strict`].
 
-#![allow(dead_code, unfulfilled_lint_expectations, reason = "the model needs and documents less than the server")]
+#![allow(
+    dead_code,
+    unfulfilled_lint_expectations,
+    reason = "the model needs and documents less than the server"
+)]
 
 #[path = "../../src/backup/message.rs"]
 pub mod message;

@@ -1,6 +1,7 @@
 //! The fuzz targets, shared by the libFuzzer driver and the seeded property tests. See docs/internals/fuzzing.md.
 
 mod allocator;
+mod backup;
 mod batch;
 mod bulk;
 mod dump;
@@ -28,7 +29,7 @@ const FIXED_BYTES_MAX: usize = 1 << 20;
 /// Heap that a check may use per input byte. Nested JSON objects expand the most.
 const EXPANSION_MAX: usize = 160;
 
-pub static TARGETS: [Target; 8] = [
+pub static TARGETS: [Target; 9] = [
     Target::new("wire", wire::seeds, wire::check),
     Target::new("batch", batch::seeds, batch::check),
     Target::new("peer", peer::seeds, peer::check),
@@ -40,6 +41,7 @@ pub static TARGETS: [Target; 8] = [
     Target::new("state", state::seeds, state::check),
     Target::new("dump", dump::seeds, dump::check),
     Target::new("http", http::seeds, http::check),
+    Target::new("backup", backup::seeds, backup::check),
 ];
 
 pub struct Target {
