@@ -111,12 +111,12 @@ impl BackupThreads {
         runners: Vec<Runner>,
     ) -> io::Result<Self> {
         let (is_stopping, syncer) = (Arc::new(AtomicBool::new(false)), Parker::new());
-        let wakes = [Some(syncer.unparker().clone()), None];
-        let lanes = [(Lane::Write, "v-backup-write", parker), (Lane::Sync, "v-backup-sync", syncer)];
-        let start = |(((lane, name, parker), syncer), mut runner): (
-            ((Lane, &str, Parker), Option<Unparker>),
-            Runner,
-        )| {
+        let lanes = [
+            (Lane::Write, "v-backup-write", parker, Some(syncer.unparker().clone())),
+            (Lane::Sync, "v-backup-sync", syncer, None),
+        ];
+        let mut threads = Vec::new();
+        for ((lane, name, parker, syncer), mut runner) in lanes.into_iter().zip(runners) {
             let (node, files, is_stopping, unparker) =
                 (Arc::clone(node), files.clone(), Arc::clone(&is_stopping), parker.unparker().clone());
             let run = move || {
@@ -134,9 +134,8 @@ impl BackupThreads {
                 }
                 Ok(())
             };
-            Ok((unparker, spawn(name.into(), run)?))
-        };
-        let threads = lanes.into_iter().zip(wakes).zip(runners).map(start).collect::<io::Result<_>>()?;
+            threads.push((unparker, spawn(name.into(), run)?));
+        }
         Ok(Self { node: Arc::clone(node), files, is_stopping, threads })
     }
 

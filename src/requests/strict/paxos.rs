@@ -20,6 +20,7 @@ pub struct Ballot {
 
 /// A message to the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a few exist per change of the layout")]
 pub enum Ask {
     /// Phase 1: accept no lower ballot.
     Prepare(Ballot),
@@ -29,6 +30,7 @@ pub enum Ask {
 
 /// A voter's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a few exist per change of the layout")]
 pub enum Vote {
     /// It has promised this ballot, and had accepted that change.
     Promised(Ballot, Option<(Ballot, Change)>),
