@@ -2,12 +2,18 @@
 //!
 //! A port that `bind` with port 0 has found may be anybody's as soon as it is let go: other tests and the nodes' own
 //! send sockets are given ports from the same range. These are drawn below that range (32768 on Linux), each only
-//! once by one process, and from a start that depends on the process, so that programs side by side seldom meet.
+//! once by one process. A process reserves the blocks that it draws from until it exits, so no other test program takes
+//! the port of a node that is restarting.
 //!
 //! The system's own tables say which ports are in use. To bind one as a trial would take it from others for a moment,
 //! and for longer when another thread starts a process just then, which holds the socket until it runs its program.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 /// Where they start; the Makefile's own ports are above the last one.
@@ -16,8 +22,21 @@ const FIRST: u16 = 10_000;
 const COUNT: u16 = 14_000;
 /// How far apart two processes start that follow each other; a prime number, so that no others start there soon.
 const APART: u32 = 7_919;
+/// The ports in one reservation.
+const BLOCK: u16 = 50;
 
 static DRAWN: AtomicU16 = AtomicU16::new(0);
+static RESERVED: Mutex<BTreeMap<u16, UnixDatagram>> = Mutex::new(BTreeMap::new());
+
+/// Whether this process holds the port's block. The lock is an abstract socket, which the kernel releases at exit.
+fn reserve(port: u16) -> bool {
+    let mut reserved = RESERVED.lock().expect("nothing panics under this lock");
+    let Entry::Vacant(block) = reserved.entry(port / BLOCK) else { return true };
+    SocketAddr::from_abstract_name(format!("violet-test-ports-{}", block.key()))
+        .and_then(|name| UnixDatagram::bind_addr(&name))
+        .map(|socket| block.insert(socket))
+        .is_ok()
+}
 
 /// The local ports of all sockets of this thread's network.
 pub fn in_use() -> Vec<u16> {
@@ -38,7 +57,9 @@ pub fn free(count: u16) -> u16 {
     for _ in 0..COUNT {
         let drawn = DRAWN.fetch_add(count, Ordering::Relaxed);
         let first = FIRST + start.wrapping_add(drawn) % (COUNT - count);
-        if !in_use.iter().any(|port| (first..first + count).contains(port)) {
+        if !in_use.iter().any(|port| (first..first + count).contains(port))
+            && (first..first + count).all(reserve)
+        {
             return first;
         }
     }

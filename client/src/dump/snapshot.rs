@@ -67,7 +67,9 @@ fn ask(cluster: &Cluster<'_>) -> impl FnMut(SocketAddr, &[u8]) -> io::Result<Vec
 fn pin(cluster: &Cluster<'_>) -> Result<Snapshot, Failure> {
     let pinned = cluster.retry(|placement, _| match pin_once(cluster, placement) {
         Err(Error::Io(error)) if error.kind() == ErrorKind::Unsupported => Ok(Err(Error::Io(error))),
-        Err(error @ Error::Refused(_, Refusal::NoLog | Refusal::ReadOnly)) => Ok(Err(error)),
+        Err(error @ Error::Refused(_, Refusal::NoLog | Refusal::ReadOnly | Refusal::HasBackups)) => {
+            Ok(Err(error))
+        }
         Err(error) => Err(io::Error::other(error)),
         Ok(snapshot) => Ok(Ok(snapshot)),
     });
