@@ -190,8 +190,8 @@ impl Strict {
         for (log, Dead { survey, noticed_at }) in &mut recovery.dead {
             let Some(dead) = logs.dead.get(log) else { continue };
             let is_first = survey.findings.is_none();
-            // While others replay, only a replay that fails needs new findings, and its node asks for them itself.
-            if is_first
+            // A complete plan stays valid while others replay. A gap does not: the leader may know a backup that is back.
+            if survey.findings.as_ref().is_none_or(|it| it.plan.gap.is_some())
                 || dead.shares.contains_key(&None)
                 || (!is_replaying && URGENT_FOR <= turn.now.since(*noticed_at))
             {
