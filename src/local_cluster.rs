@@ -20,7 +20,7 @@ mod error;
 
 pub use error::{ClusterError, NodeDied, NotReady};
 
-use crate::config::{Config, Protocol, Setting};
+use crate::config::{Config, Protocol, Setting, StrictConflict};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::Signal;
@@ -146,6 +146,9 @@ fn format(plan: &Plan) -> Result<Format, ClusterError> {
     let environment = |name: &str| std::env::var(name).ok().filter(|_| name != "VIOLET_LISTEN");
     let config = Config::load(None, environment, set)?;
     config.check_consistency(plan.keeps_data)?;
+    if (1..=config.backups).contains(&plan.nodes) {
+        return Err(StrictConflict::TooFewNodes(config.backups).into());
+    }
     Ok(match config.protocol {
         Protocol::Raw => Format::Raw,
         Protocol::Auto | Protocol::Protobuf => Format::Protobuf,

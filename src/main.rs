@@ -186,7 +186,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let is_admitted = await_admission(&server, silence, &progress, || signals.pending().any(is_shutdown));
     drop(progress);
     if is_admitted {
-        announce(&server, &members);
+        announce(&server, &config, &members);
         notify::send(notify::READY);
         if config.after_leave == AfterLeave::Exit {
             signals.forever().any(is_shutdown);
@@ -293,11 +293,12 @@ fn warn(config: &Config, members: &[SocketAddr]) {
 }
 
 /// Prints the ready line.
-fn announce(server: &Server, members: &[SocketAddr]) {
+fn announce(server: &Server, config: &Config, members: &[SocketAddr]) {
     let (listed, ending) = (members.len(), if members.len() == 1 { "" } else { "s" });
     let (workers, plural) = (server.workers(), if server.workers() == 1 { "" } else { "s" });
     let sorting = if server.is_steered() { "" } else { ", one shared lane" };
-    if let Some(restored) = server.restored() {
+    // With backups, the keys come back from other members later.
+    if let Some(restored) = server.restored().filter(|_| config.backups == 0) {
         println!(
             "violet: data: {} keys restored, the log takes {} MiB",
             restored.keys,

@@ -90,7 +90,10 @@ impl Failure {
             Self::Server(error @ Error::TimedOut { .. }) => format!("{error}; is it running?"),
             Self::Server(error) => explain(error),
             Self::NoReply(servers) => {
-                format!("no reply from {}; check that the servers are running", servers.join(", "))
+                format!(
+                    "no reply from {}; check that the servers are running, and whether `violet-client top` shows unavailable partitions",
+                    servers.join(", ")
+                )
             }
             Self::NotReady => {
                 "the servers are overloaded or not ready yet; `violet-client top` shows their state".into()

@@ -22,6 +22,8 @@ pub enum StrictConflict {
     BackupsAvailable,
     #[error("backups: they need a data directory for other members' segments; pass --data")]
     BackupsWithoutData,
+    #[error("backups={0} needs more than {0} nodes, because a node never backs up its own log")]
+    TooFewNodes(usize),
     #[error("backups: they take the place of copies in memory; also set replicas=1")]
     BackupsWithReplicas,
     #[error(

@@ -44,7 +44,7 @@ pub enum ReplayError {
     )]
     OtherConsistency,
     #[error(
-        "backups: the data was written with another setting, and it cannot change between 0 and other values; move the data with `violet-client dump` and `load`"
+        "backups: the data was written with another setting, and it cannot change between 0 and other values; start with the same replicas and backups as before, or move the data with `violet-client dump` and `load`"
     )]
     OtherBackups,
     #[error("partitions-log2: a cluster with consistency=strict cannot change it")]

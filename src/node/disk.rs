@@ -16,7 +16,7 @@ use crate::outbox::Outbox;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
-use crate::requests::strict::Unusable;
+use crate::requests::strict::{Unusable, has_backups};
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 use cleaner::{Cleaner, Parts, Step};
@@ -160,8 +160,9 @@ impl DiskPlane {
         let last_slot =
             loaded.as_ref().and_then(|loaded| loaded.segments().last()).map_or(0, |(_, slot)| slot);
         if 0 < entries && strict.is_some() != node.roles.strict.is_some() {
+            let involves_backups = 0 < node.backups() || strict.as_deref().is_some_and(has_backups);
             let source =
-                if 0 < node.backups() { ReplayError::OtherBackups } else { ReplayError::OtherConsistency };
+                if involves_backups { ReplayError::OtherBackups } else { ReplayError::OtherConsistency };
             return Err(Damage::Refused { slot: last_slot, source });
         }
         let log_id = loaded.as_ref().map_or(id, Loaded::id);

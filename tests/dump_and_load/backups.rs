@@ -32,13 +32,12 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
         2,
         "this node has backups",
     );
-    let settings = std::mem::replace(&mut nodes.settings, "--consistency strict");
-    finish(
-        run(&mut nodes.serve(nodes.addresses[0])),
-        "",
-        2,
-        "backups: the data was written with another setting",
-    );
+    let settings = nodes.settings;
+    for other in ["--consistency strict", ""] {
+        nodes.settings = other;
+        let node = run(&mut nodes.serve(nodes.addresses[0]));
+        finish(node, "", 2, "backups: the data was written with another setting");
+    }
     nodes.settings = settings;
     nodes.spawn();
     check(&mut nodes);
@@ -51,4 +50,13 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
     nodes.check("recover --accept-loss", "", 0, "");
     nodes.spawn();
     check(&mut nodes);
+}
+
+#[test]
+fn a_local_cluster_needs_more_nodes_than_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
+    command.args("cluster --nodes 2 --data --set replicas=1 --set backups=2 --dir".split(' '));
+    let cluster = command.arg(directory.path()).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    finish(cluster.unwrap(), "", 2, "backups=2 needs more than 2 nodes");
 }

@@ -40,7 +40,7 @@ pub mod target;
 mod tests;
 mod writes;
 
-pub use stored::Unusable;
+pub use stored::{Unusable, has_backups};
 
 use crate::cluster::Turn;
 use crate::config::Config;

@@ -45,6 +45,12 @@ pub enum Unusable {
     OtherBackups,
 }
 
+/// Whether this stored state is that of a node with `backups`.
+#[must_use]
+pub fn has_backups(state: &[u8]) -> bool {
+    postcard::take_from_bytes::<Stored>(state).is_ok_and(|(_, rest)| rest.starts_with(HAS_BACKUPS))
+}
+
 /// The log's name for a request. It includes the partition, which replay needs for a request without a key.
 pub(super) fn request_key(partition: u16, hash: u64) -> RequestKey {
     RequestKey(1 << 127 | u128::from(partition) << 64 | u128::from(hash))
