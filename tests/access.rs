@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use violet_cli_support::signals::uninterrupted;
 use violet_client::members::key;
 use violet_client::wire::batch::split_reply_id;
 use violet_client::{AccessKey, Client, Error, Exchange, Format, Operation, Refusal, Request, RetryPolicy};
@@ -151,7 +152,7 @@ fn sources_outside_the_allow_list_are_refused_and_listed_ones_need_no_cookie() {
     exchange.poll(Duration::ZERO);
     socket.send_to(exchange.datagram(), node.address).unwrap();
     while exchange.outcome().is_none() {
-        let length = socket.recv(&mut buffer).unwrap();
+        let length = uninterrupted(|| socket.recv(&mut buffer)).unwrap();
         assert!(length <= 512);
         exchange.on_datagram(Duration::ZERO, &buffer[..length]);
     }

@@ -16,6 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use violet_cli_support::signals::uninterrupted;
 use violet_client::Client;
 use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Status, Value};
 
@@ -153,7 +154,7 @@ fn a_wipe_out_and_the_end_by_command_are_kept_and_repeats_are_known() {
         wire::encode_request(&request, &mut datagram);
         socket.send_to(&datagram, address).expect("sent");
         let mut buffer = [0; 2_000];
-        let bytes = socket.recv(&mut buffer).expect("a reply");
+        let bytes = uninterrupted(|| socket.recv(&mut buffer)).expect("a reply");
         assert_eq!(
             wire::decode_response(Format::Raw, 1, &buffer[..bytes]).expect("a reply").status,
             Status::Success

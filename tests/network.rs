@@ -18,6 +18,7 @@ use violet::metrics::Metric;
 use violet::node::Boot;
 use violet::peer::greeting::Accord;
 use violet::server::{Clock, Server};
+use violet_cli_support::signals::uninterrupted;
 use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Status, Value};
 
 /// Senders, each from a port of its own: which socket the kernel looks at depends on the port.
@@ -209,7 +210,7 @@ fn replies_come_from(asked: IpAddr, listen: &str, known: IpAddr, first: u16) {
             }
             let mut buffer = [0; 2_000];
             for count in 0..16 {
-                let bytes = client.recv(&mut buffer);
+                let bytes = uninterrupted(|| client.recv(&mut buffer));
                 let bytes = bytes.unwrap_or_else(|error| panic!("{count} replies of 16: {error}"));
                 let reply = wire::decode_response(Format::Raw, 2, &buffer[..bytes]).expect("a reply");
                 assert_eq!(reply.status, Status::Success);
@@ -273,7 +274,7 @@ fn members_need_no_ip_fragments() {
                 client.send_to(datagram, members[0]).expect("sent");
                 long_requests += u64::from(PAYLOAD_BYTES_MAX < datagram.len());
             }
-            while !waiting.is_empty() && client.recv(&mut reply).is_ok() {
+            while !waiting.is_empty() && uninterrupted(|| client.recv(&mut reply)).is_ok() {
                 waiting.retain(|(id, _)| !reply.starts_with(&id.0));
             }
         }

@@ -10,6 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
+use violet_cli_support::signals::uninterrupted;
 
 /// The longest wait for a message that is due.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -97,7 +98,7 @@ fn messages(manager: &UnixDatagram) -> impl Iterator<Item = String> {
     manager.set_read_timeout(Some(PATIENCE)).expect("a socket");
     std::iter::repeat_with(|| {
         let mut message = [0; 8_192];
-        let length = manager.recv(&mut message).expect("a message");
+        let length = uninterrupted(|| manager.recv(&mut message)).expect("a message");
         String::from_utf8_lossy(&message[..length]).into_owned()
     })
 }

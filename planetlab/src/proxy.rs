@@ -404,6 +404,7 @@ fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use violet_cli_support::signals::uninterrupted;
     use violet_link::{Endpoint, Ends};
 
     const PORT: u16 = 29_417;
@@ -432,14 +433,14 @@ mod tests {
         let mut buffer = [0; 64];
         let start = Instant::now();
         first.send_to(b"from n1", format!("127.128.0.2:{PORT}")).expect("sent");
-        let (length, from) = second.recv_from(&mut buffer).expect("arrives");
+        let (length, from) = uninterrupted(|| second.recv_from(&mut buffer)).expect("arrives");
         assert_eq!((&buffer[..length], from.to_string()), (&b"from n1"[..], format!("127.128.0.1:{PORT}")));
         assert!(Duration::from_millis(4) < start.elapsed());
         client.send_to(b"asks n1", format!("127.128.0.1:{PORT}")).expect("sent");
-        let (_, alias) = first.recv_from(&mut buffer).expect("arrives");
+        let (_, alias) = uninterrupted(|| first.recv_from(&mut buffer)).expect("arrives");
         assert_eq!(alias.ip().to_string(), "127.129.0.1");
         second.send_to(b"n2 answers", alias).expect("sent");
-        let (length, from) = client.recv_from(&mut buffer).expect("arrives");
+        let (length, from) = uninterrupted(|| client.recv_from(&mut buffer)).expect("arrives");
         assert_eq!(
             (&buffer[..length], from.to_string()),
             (&b"n2 answers"[..], format!("127.128.0.2:{PORT}"))
@@ -448,7 +449,7 @@ mod tests {
         lock(&shared).links.apply(&isolate).expect("few changes");
         first.send_to(b"lost", format!("127.128.0.2:{PORT}")).expect("sent");
         client.send_to(b"after it", format!("127.128.0.1:{PORT}")).expect("sent");
-        first.recv_from(&mut buffer).expect("arrives");
+        uninterrupted(|| first.recv_from(&mut buffer)).expect("arrives");
         assert_eq!(lock(&shared).account.drops.get("cut"), Some(&1));
         stopped.store(true, Ordering::Relaxed);
         proxy.join().expect("ends");

@@ -12,6 +12,7 @@ use crate::node::persisted_state::PersistedState;
 use crate::peer::JOINED_BYTES_MAX;
 use std::cell::RefCell;
 use std::net::UdpSocket;
+use violet_cli_support::signals::uninterrupted;
 
 /// Fills in the identity of `boot` and of the heartbeats.
 ///
@@ -47,7 +48,7 @@ pub(super) fn run(
             sender.borrow_mut().heartbeat.identify(config, boot, &state);
             return Ok(());
         }
-        match socket.as_ref().map(|socket| socket.recv_from(&mut datagram)) {
+        match socket.as_ref().map(|socket| uninterrupted(|| socket.recv_from(&mut datagram))) {
             Ok(Ok((length, from))) => claim.handle(clock.now(), from, &datagram[..length], &mut sends),
             Ok(Err(_)) => {}
             Err(_) => std::thread::sleep(ASK_EVERY),

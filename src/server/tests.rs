@@ -13,6 +13,7 @@ use crate::metrics::Metric;
 use crate::outbox::{Datagram, Lane};
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_cli_support::signals::uninterrupted;
 
 /// Limit of every wait; reached only when something is broken.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
@@ -151,7 +152,7 @@ fn every_request_is_answered_and_a_panic_costs_one() {
         for number in 0..100_u8 {
             client.send(b"planted panic").expect("sent");
             client.send(&[number; 20]).expect("sent");
-            let bytes = client.recv(&mut buffer).expect("an answer");
+            let bytes = uninterrupted(|| client.recv(&mut buffer)).expect("an answer");
             assert_eq!(buffer[..bytes], [number; 20]);
         }
         client.send(&[0; 2_000]).expect("sent");
@@ -270,7 +271,8 @@ fn data_that_needs_the_memory_of_the_workers_loads_with_one_worker() {
         wait_until("the PUT succeeds", || {
             client.send(&request).expect("sent");
             let mut reply = [0; 17];
-            std::iter::from_fn(|| client.recv(&mut reply).ok().map(|_| reply == *success)).any(|is_it| is_it)
+            std::iter::from_fn(|| uninterrupted(|| client.recv(&mut reply)).ok().map(|_| reply == *success))
+                .any(|is_it| is_it)
         });
     }
     server.stop();

@@ -5,6 +5,7 @@ use super::{client, free_address, get};
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::UdpSocket;
 use std::time::Duration;
+use violet_cli_support::signals::uninterrupted;
 
 /// Together the pauses outlast `forget-after-ms`.
 const PAUSE: Duration = Duration::from_millis(600);
@@ -31,7 +32,7 @@ fn a_node_that_replays_slowly_is_not_evicted() {
     let signal = |signal| kill_process(Pid::from_child(&slow.process), signal).expect("it runs");
     let (mut heartbeats, mut datagram) = (0, [0; 2_000]);
     while heartbeats < PAUSES {
-        let length = seed.recv(&mut datagram).expect("a datagram");
+        let length = uninterrupted(|| seed.recv(&mut datagram)).expect("a datagram");
         let contains = |line: &str| datagram[..length].windows(line.len()).any(|it| it == line.as_bytes());
         if contains("\nheartbeat ") {
             signal(Signal::STOP);

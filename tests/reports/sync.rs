@@ -2,6 +2,7 @@
 
 use super::*;
 use std::net::UdpSocket;
+use violet_cli_support::signals::uninterrupted;
 use violet_client::Key;
 use violet_client::members::line::Line;
 use violet_client::members::paging::PageRequest;
@@ -77,7 +78,7 @@ fn answers_after_fsync(fails: bool) -> (usize, usize) {
         node.end();
     }
     socket.set_nonblocking(true).expect("a socket");
-    (std::iter::from_fn(|| socket.recv(&mut [0; 100]).ok()).count(), bulk)
+    (std::iter::from_fn(|| uninterrupted(|| socket.recv(&mut [0; 100])).ok()).count(), bulk)
 }
 
 #[test]

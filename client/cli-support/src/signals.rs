@@ -1,7 +1,8 @@
-//! Signals that a process was started to ignore.
+//! Signal dispositions that a process inherits, and system calls that a signal interrupts.
 //!
-//! A script does that with SIGINT for what it starts by `&`, so that Ctrl-C ends the script and leaves that alone;
-//! `nohup` does it with SIGHUP. To catch such a signal all the same would undo what the person wanted.
+//! A shell ignores SIGINT in its background jobs, and `nohup` ignores SIGHUP. A program must not catch those signals.
+
+use std::io;
 
 /// What `kill` sends. It is meant for this process and no other, so no parent has it ignored to protect its children.
 const SIGTERM: i32 = 15;
@@ -11,6 +12,20 @@ const SIGTERM: i32 = 15;
 pub fn heeded(signals: &[i32]) -> Vec<i32> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     signals.iter().copied().filter(|signal| *signal == SIGTERM || !is_ignored(*signal, &status)).collect()
+}
+
+/// Repeats a system call that fails with `EINTR`. Linux never restarts a receive that has a timeout, and even an ignored
+/// SIGCHLD interrupts one while another thread is starting a process.
+///
+/// # Errors
+/// The call's first other error.
+pub fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
 }
 
 /// Whether a process with this status ignores a signal; where the system does not tell, none is.
@@ -23,6 +38,13 @@ fn is_ignored(signal: i32, status: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_interrupted_call_is_repeated() {
+        let mut kinds = [io::ErrorKind::Interrupted, io::ErrorKind::TimedOut].into_iter();
+        let result: io::Result<()> = uninterrupted(|| Err(kinds.next().unwrap().into()));
+        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
 
     #[test]
     fn the_kernels_mask_counts_signals_from_one() {

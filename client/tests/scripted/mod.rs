@@ -5,6 +5,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+use violet_cli_support::signals::uninterrupted;
 
 use violet_client::wire::{
     self, Accept, DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Response, Status, Value,
@@ -59,7 +60,7 @@ impl Server {
     /// Waits for a datagram.
     pub fn receive(&self) -> Received {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-        let (length, from) = self.socket.recv_from(&mut buffer).expect("a request comes");
+        let (length, from) = uninterrupted(|| self.socket.recv_from(&mut buffer)).expect("a request comes");
         buffer.truncate(length);
         Received { bytes: buffer, from }
     }
@@ -69,7 +70,7 @@ impl Server {
     pub fn receive_soon(&self) -> Option<Received> {
         self.socket.set_nonblocking(true).unwrap();
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-        let received = self.socket.recv_from(&mut buffer).ok();
+        let received = uninterrupted(|| self.socket.recv_from(&mut buffer)).ok();
         self.socket.set_nonblocking(false).unwrap();
         let (length, from) = received?;
         buffer.truncate(length);

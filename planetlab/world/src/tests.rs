@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
+use violet_cli_support::signals::uninterrupted;
 
 use nix::sched::{CloneFlags, setns};
 use violet_link::scenario::Wishes;
@@ -61,7 +62,7 @@ fn pass(from: &UdpSocket, into: &UdpSocket, index: usize, bytes: &[u8]) -> (Vec<
     let start = Instant::now();
     from.send_to(bytes, to(index)).expect("sent");
     let mut buffer = vec![0; 65_535];
-    let length = into.recv(&mut buffer).expect("arrives");
+    let length = uninterrupted(|| into.recv(&mut buffer)).expect("arrives");
     buffer.truncate(length);
     (buffer, start.elapsed())
 }
@@ -124,10 +125,10 @@ fn datagrams_that_lack_a_fragment_do_not_keep_others_out() {
         ask("reset");
         // A few are whole. They would fill the socket, and some may still be on their way when it is empty.
         second.set_nonblocking(true).expect("a socket");
-        while second.recv(&mut [0; 10_000]).is_ok() {}
+        while uninterrupted(|| second.recv(&mut [0; 10_000])).is_ok() {}
         second.set_nonblocking(false).expect("a socket");
         first.send_to(&[8; 9_999], to(1)).expect("sent");
-        while second.recv(&mut [0; 10_000]).expect("the last one arrives") != 9_999 {}
+        while uninterrupted(|| second.recv(&mut [0; 10_000])).expect("the last one arrives") != 9_999 {}
     });
 }
 
@@ -148,7 +149,7 @@ fn what_waits_before_a_low_rate_comes_as_soon_as_it_is_raised() {
         ask("set n1 n2 rate=100Mbit");
         let mut buffer = [0; 972];
         for number in 0..25 {
-            second.recv(&mut buffer).expect("arrives");
+            uninterrupted(|| second.recv(&mut buffer)).expect("arrives");
             assert_eq!(buffer[0], number, "in order");
         }
     });
@@ -351,7 +352,8 @@ fn the_timeline_of_a_scenario_is_played() {
         let (first, second) = (socket(&session, 0), socket(&session, 1));
         second.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
         let (start, mut sent) = (Instant::now(), 0);
-        while second.recv(&mut [0; 9]).is_err() && start.elapsed() < Duration::from_secs(20) {
+        while uninterrupted(|| second.recv(&mut [0; 9])).is_err() && start.elapsed() < Duration::from_secs(20)
+        {
             first.send_to(b"healed?", to(1)).expect("sent");
             sent += 1;
         }

@@ -5,11 +5,12 @@ use super::*;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
+use violet_cli_support::signals::uninterrupted;
 
 /// What has come to a socket, as text.
 fn arrived(socket: &mio::net::UdpSocket) -> Vec<String> {
     let mut buffer = [0; 64];
-    let next = || match socket.recv(&mut buffer) {
+    let next = || match uninterrupted(|| socket.recv(&mut buffer)) {
         Ok(bytes) => Some(String::from_utf8_lossy(&buffer[..bytes]).into_owned()),
         Err(error) if error.kind() == ErrorKind::WouldBlock => None,
         Err(error) => panic!("{error}"),
@@ -105,12 +106,13 @@ fn a_flood_leaves_room_for_others() {
     // This reply waits behind what the flood left in the common buffer.
     wait_until("the common buffer has drained", || {
         other.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
-        other.send(b"first").is_ok() && other.recv(&mut [0; 64]).is_ok()
+        other.send(b"first").is_ok() && uninterrupted(|| other.recv(&mut [0; 64])).is_ok()
     });
     let other = client(bench.address);
     other.set_read_timeout(Some(Duration::from_millis(250))).expect("a time-out");
     let is_answered = |request: &u8| {
-        let ask = || other.send(&[*request; 20]).is_ok() && other.recv(&mut [0; 64]).is_ok();
+        let ask =
+            || other.send(&[*request; 20]).is_ok() && uninterrupted(|| other.recv(&mut [0; 64])).is_ok();
         ask() || ask()
     };
     let answered = (0..ASKED).filter(is_answered).count();

@@ -1,6 +1,7 @@
 //! Sockets, receivers and senders: what the kernel steers, loses, joins and cuts.
 
 use super::*;
+use violet_cli_support::signals::uninterrupted;
 
 /// Receives what is waiting in a lane, as text.
 fn drain(receiver: &mut Receiver, batch: &mut Batch, found: &mut Vec<String>) {
@@ -57,7 +58,11 @@ fn replies_of_all_send_sockets_have_the_service_port_as_source() {
                 senders.of(lane).send_to(b"reply", to).expect("sent");
                 // A connected socket takes datagrams from nowhere but the service port.
                 let mut buffer = [0; 16];
-                assert_eq!(client.recv(&mut buffer).expect("the reply"), 5, "{lanes:?} {lane:?}");
+                assert_eq!(
+                    uninterrupted(|| client.recv(&mut buffer)).expect("the reply"),
+                    5,
+                    "{lanes:?} {lane:?}"
+                );
             }
         }
     }
@@ -225,7 +230,7 @@ fn a_datagram_that_cannot_be_sent_does_not_take_others_down() {
         assert!(outbox.is_empty());
         let mut buffer = [0; 16];
         for number in (0..150_u32).filter(|number| 5 <= number % 50) {
-            assert_eq!(client.recv(&mut buffer).expect("the others"), 4);
+            assert_eq!(uninterrupted(|| client.recv(&mut buffer)).expect("the others"), 4);
             assert_eq!(buffer[..4], number.to_be_bytes(), "{lanes:?} {means:?}");
         }
         let totals =
@@ -258,7 +263,7 @@ fn datagrams_of_all_lengths_arrive_whole_whatever_they_leave_with() {
         for client in &clients {
             let mut arrived: Vec<usize> = (0..expected.len())
                 .map(|_| {
-                    let bytes = client.recv(&mut buffer).expect("a datagram");
+                    let bytes = uninterrupted(|| client.recv(&mut buffer)).expect("a datagram");
                     assert!(buffer[..bytes].iter().all(|byte| *byte == bytes as u8));
                     bytes
                 })
@@ -290,7 +295,7 @@ fn what_leaves_by_one_call_goes_where_it_should_and_only_frames_are_joined() {
         expected.extend(if means == Means::Segmented { vec!["frameframe"] } else { vec!["frame"; 2] });
         let mut buffer = [0; 64];
         let mut receive = |_| {
-            let bytes = client.recv(&mut buffer).expect("a datagram");
+            let bytes = uninterrupted(|| client.recv(&mut buffer)).expect("a datagram");
             String::from_utf8_lossy(&buffer[..bytes]).into_owned()
         };
         let mut arrived: Vec<String> = (0..expected.len()).map(&mut receive).collect();
@@ -322,7 +327,8 @@ fn frames_to_one_member_share_datagrams_and_replies_to_one_client_do_not() {
             _ => vec![1_000, 1_200, 9_000],
         };
         for receiver in &receivers {
-            let arrived = expected.iter().map(|_| receiver.recv(&mut buffer).expect("a datagram"));
+            let arrived =
+                expected.iter().map(|_| uninterrupted(|| receiver.recv(&mut buffer)).expect("a datagram"));
             let mut arrived: Vec<usize> = arrived.collect();
             arrived.sort_unstable();
             assert_eq!(arrived, expected, "{lane:?}");
@@ -403,7 +409,7 @@ fn what_the_kernel_will_not_cut_is_sent_singly_and_others_are_cut_all_the_same()
     assert!(sender.is_segmenting(), "too long for one destination is no fault of the device");
     let mut buffer = [0; 2_000];
     for number in 0..64_u8 {
-        assert_eq!(client.recv(&mut buffer).expect("a datagram"), 1_200);
+        assert_eq!(uninterrupted(|| client.recv(&mut buffer)).expect("a datagram"), 1_200);
         assert!(buffer[..1_200].iter().all(|byte| *byte == number));
     }
 }
@@ -427,7 +433,7 @@ fn an_address_that_is_gone_costs_what_should_leave_from_there_and_no_more() {
     assert_eq!((sent.datagrams, sent.failed), (3, 2));
     assert!(sender.is_segmenting(), "that is no fault of the device");
     for _ in 0..3 {
-        let (_, from) = client.recv_from(&mut [0; 16]).expect("a reply");
+        let (_, from) = uninterrupted(|| client.recv_from(&mut [0; 16])).expect("a reply");
         assert_eq!(from, SocketAddr::from(([127, 0, 0, 3], sockets.address.port())));
     }
 }

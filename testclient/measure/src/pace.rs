@@ -341,6 +341,7 @@ fn number_of(nonce: u64, id: MessageId) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use violet_cli_support::signals::uninterrupted;
     use violet_client::Response;
     use violet_client::wire::{Accept, decode_request, encode_response};
 
@@ -368,7 +369,7 @@ mod tests {
             let running = scope.spawn(|| run(&pace, &watch).expect("sockets"));
             let (mut buffer, mut gets) = ([0; 2_000], 0);
             for number in 0..300 {
-                let (bytes, client) = server.recv_from(&mut buffer).expect("a request");
+                let (bytes, client) = uninterrupted(|| server.recv_from(&mut buffer)).expect("a request");
                 let request = decode_request(&buffer[..bytes], Accept::Auto).expect("a request");
                 gets += usize::from(matches!(request.operation, Operation::Get { .. }));
                 // Of the window's 200, every fourth is refused and every fourth gets no answer.

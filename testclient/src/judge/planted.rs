@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::thread::{self, JoinHandle};
+use violet_cli_support::signals::uninterrupted;
 
 use violet_client::wire::{Accept, DATAGRAM_BYTES_MAX, decode_request, encode_response};
 use violet_client::{Key, Operation, Response, Status, Value};
@@ -57,7 +58,7 @@ fn serve(socket: &UdpSocket, defect: Defect) {
         count % one_in == 0
     };
     loop {
-        let (bytes, client) = socket.recv_from(&mut buffer).unwrap();
+        let (bytes, client) = uninterrupted(|| socket.recv_from(&mut buffer)).unwrap();
         if bytes == 0 {
             return;
         }

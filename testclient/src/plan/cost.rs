@@ -109,6 +109,7 @@ mod tests {
     use super::*;
     use std::net::UdpSocket;
     use std::thread;
+    use violet_cli_support::signals::uninterrupted;
     use violet_client::Response;
     use violet_client::wire::{Accept, decode_request, encode_response};
 
@@ -135,7 +136,7 @@ mod tests {
         let address = socket.local_addr().unwrap();
         thread::spawn(move || {
             let mut buffer = [0; 2_000];
-            while let Ok((bytes, client)) = socket.recv_from(&mut buffer) {
+            while let Ok((bytes, client)) = uninterrupted(|| socket.recv_from(&mut buffer)) {
                 let request = decode_request(&buffer[..bytes], Accept::Auto).unwrap();
                 let mut response = Response::of_status(request.id, Status::UnknownCommand);
                 if let Some(text) = account.filter(|_| request.operation == Operation::GetStats) {

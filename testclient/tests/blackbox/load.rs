@@ -6,6 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{fs, thread};
+use violet_cli_support::signals::uninterrupted;
 
 use serde_json::Value;
 
@@ -436,7 +437,7 @@ impl Drop for LossyNode {
 fn carry(way: &UdpSocket, node: SocketAddr) {
     let mut clients: HashMap<SocketAddr, UdpSocket> = HashMap::new();
     let mut buffer = vec![0; 1 << 16];
-    while let Ok((bytes, client)) = way.recv_from(&mut buffer) {
+    while let Ok((bytes, client)) = uninterrupted(|| way.recv_from(&mut buffer)) {
         let socket = clients.entry(client).or_insert_with(|| {
             let (socket, back) = (UdpSocket::bind("127.0.0.1:0").unwrap(), way.try_clone().unwrap());
             // What comes late to whoever had this port before is no reply of the node.
@@ -445,7 +446,7 @@ fn carry(way: &UdpSocket, node: SocketAddr) {
             thread::spawn(move || {
                 let mut buffer = vec![0; 1 << 16];
                 for number in 1.. {
-                    let Ok(bytes) = replies.recv(&mut buffer) else { return };
+                    let Ok(bytes) = uninterrupted(|| replies.recv(&mut buffer)) else { return };
                     if number % 4 != 0 {
                         drop(back.send_to(&buffer[..bytes], client));
                     }

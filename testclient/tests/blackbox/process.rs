@@ -10,6 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
+use violet_cli_support::signals::uninterrupted;
 
 use violet_client::wire::{Accept, DATAGRAM_BYTES_MAX, decode_request, encode_request, encode_response};
 use violet_client::{Format, MessageId, Operation, Request, Response, Status};
@@ -195,7 +196,7 @@ impl FrontEnd {
             Operation::GetMembershipCount => {
                 self.hub.send(&[self.index, 0]).unwrap();
                 let mut count = [0];
-                self.hub.recv(&mut count).ok()?;
+                uninterrupted(|| self.hub.recv(&mut count)).ok()?;
                 response.membership_count = Some(i32::from(count[0]));
             }
             Operation::Shutdown if self.fault == Fault::Immortal => {}
@@ -220,7 +221,7 @@ impl FrontEnd {
         self.store.send(datagram).ok()?;
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
-            let bytes = self.store.recv(&mut buffer).ok()?;
+            let bytes = uninterrupted(|| self.store.recv(&mut buffer)).ok()?;
             if buffer[..bytes].windows(id.0.len()).any(|window| window == id.0) {
                 return Some(buffer[..bytes].to_vec());
             }

@@ -105,6 +105,7 @@ fn echo_batch(
 mod tests {
     use super::*;
     use crate::sockets::Packing;
+    use violet_cli_support::signals::uninterrupted;
 
     #[test]
     fn datagrams_return_to_their_senders_with_their_boundaries() {
@@ -131,7 +132,7 @@ mod tests {
                     echoed += echo_batch(&server, &mut memory, &mut outbox, offload).unwrap();
                 }
                 for (byte, client) in clients.iter().cycle().take(6) {
-                    let length = client.recv(&mut memory).unwrap();
+                    let length = uninterrupted(|| client.recv(&mut memory)).unwrap();
                     assert_eq!(memory[..length], vec![*byte; bytes]);
                 }
             }

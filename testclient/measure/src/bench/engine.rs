@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+use violet_cli_support::signals::uninterrupted;
 
 use clap::Args;
 use violet_client::Format;
@@ -206,7 +207,7 @@ fn await_store(codec: &Codec, server: SocketAddr) -> Result<(), String> {
         let mut datagram = Vec::new();
         codec.write(super::codec::Kind::Get, 0, random.next(), 0, &mut datagram);
         let asked = socket.send_to(&datagram, server);
-        if asked.is_ok() && socket.recv(&mut [0; 2_048]).is_ok() {
+        if asked.is_ok() && uninterrupted(|| socket.recv(&mut [0; 2_048])).is_ok() {
             return Ok(());
         }
         thread::sleep(Duration::from_millis(10));

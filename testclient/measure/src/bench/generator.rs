@@ -470,6 +470,7 @@ fn wire_number(port: usize, number: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use violet_cli_support::signals::uninterrupted;
 
     #[test]
     fn due_times_follow_from_the_number_alone() {
@@ -536,7 +537,7 @@ mod tests {
                 scope.spawn(|| {
                     let mut buffer = [0; 1_024];
                     for _ in 0..500 {
-                        let (bytes, from) = server.recv_from(&mut buffer).unwrap();
+                        let (bytes, from) = uninterrupted(|| server.recv_from(&mut buffer)).unwrap();
                         server.send_to(&buffer[..bytes], from).unwrap();
                     }
                 });

@@ -7,6 +7,7 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
+use violet_cli_support::signals::uninterrupted;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -128,7 +129,7 @@ impl Speaker for Datagrams {
 
     fn hear(&mut self, client: usize, request: Request) -> io::Result<Option<Answer>> {
         let mut buffer = [0; READ_BYTES];
-        let bytes = match self.sockets[client].recv(&mut buffer) {
+        let bytes = match uninterrupted(|| self.sockets[client].recv(&mut buffer)) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
             Err(error) => return Err(error),

@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use violet_cli_support::signals::uninterrupted;
 
 use serde::Serialize;
 
@@ -281,7 +282,7 @@ impl Running {
         codec.write(Kind::Get, 0, 1, 0, &mut request);
         socket.send(&request)?;
         let mut reply = [0; 1_500];
-        let bytes = socket.recv(&mut reply)?;
+        let bytes = uninterrupted(|| socket.recv(&mut reply))?;
         Ok(codec.number(&reply[..bytes]).is_some())
     }
 

@@ -524,6 +524,7 @@ mod tests {
     use crate::load::{Call, Verdict};
     use std::net::{SocketAddr, UdpSocket as StdSocket};
     use std::thread;
+    use violet_cli_support::signals::uninterrupted;
     use violet_client::Key;
     use violet_client::wire::{Accept, decode_request, encode_response};
     use violet_results::result::Arrivals;
@@ -559,7 +560,7 @@ mod tests {
             let mut buffer = vec![0; 2_000];
             let mut before = Vec::new();
             for number in 0.. {
-                let (bytes, client) = server.recv_from(&mut buffer).unwrap();
+                let (bytes, client) = uninterrupted(|| server.recv_from(&mut buffer)).unwrap();
                 if bytes == 0 {
                     return;
                 }
@@ -728,7 +729,7 @@ mod tests {
             let conduct = Conduct { waits, ..one_request_to(asked.local_addr().unwrap()) };
             let serving = thread::spawn(move || {
                 let mut buffer = vec![0; 2_000];
-                let (bytes, client) = asked.recv_from(&mut buffer).unwrap();
+                let (bytes, client) = uninterrupted(|| asked.recv_from(&mut buffer)).unwrap();
                 other.send_to(&[0x81; 17], client).unwrap();
                 other.send_to(&[0x81], client).unwrap();
                 let reply = no_such_key(&buffer[..bytes]);
@@ -753,7 +754,7 @@ mod tests {
         let serving = thread::spawn(move || {
             let mut buffer = vec![0; 2_000];
             for _ in 0..2 {
-                let (bytes, client) = asked.recv_from(&mut buffer).unwrap();
+                let (bytes, client) = uninterrupted(|| asked.recv_from(&mut buffer)).unwrap();
                 let reply = no_such_key(&buffer[..bytes]);
                 answering.send_to(&reply, client).unwrap();
             }

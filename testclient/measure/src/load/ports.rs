@@ -356,6 +356,7 @@ mod plain {
 mod tests {
     use super::*;
     use std::net::UdpSocket;
+    use violet_cli_support::signals::uninterrupted;
 
     /// Sends datagrams of several lengths to two servers and has them sent back, all in one batch.
     macro_rules! sends_and_receives {
@@ -374,7 +375,7 @@ mod tests {
             for (number, server) in servers.iter().enumerate() {
                 let mut buffer = [0; 2_000];
                 for _ in 0..BATCH / 2 {
-                    let (bytes, from) = server.recv_from(&mut buffer).unwrap();
+                    let (bytes, from) = uninterrupted(|| server.recv_from(&mut buffer)).unwrap();
                     let index = usize::from(buffer[0]);
                     assert_eq!((&buffer[..bytes], number), (contents[index].0.as_slice(), contents[index].1));
                     server.send_to(&buffer[..bytes], from).unwrap();

@@ -107,6 +107,7 @@ mod tests {
     use std::net::UdpSocket;
     use std::thread;
     use std::time::Duration;
+    use violet_cli_support::signals::uninterrupted;
     use violet_client::wire::{Accept, decode_request, encode_response};
     use violet_client::wire::{VALUE_BYTES_MAX, batch};
     use violet_client::{Format, Key, Operation, Response, Status, Value};
@@ -155,7 +156,7 @@ mod tests {
         let serving = thread::spawn(move || {
             let (mut buffer, mut requests) = (vec![0; 1 << 16], BTreeSet::new());
             loop {
-                let (bytes, client) = server.recv_from(&mut buffer).unwrap();
+                let (bytes, client) = uninterrupted(|| server.recv_from(&mut buffer)).unwrap();
                 let datagram = &buffer[..bytes];
                 if bytes == 0 {
                     break;
