@@ -1,6 +1,7 @@
 //! A master's table of the segments before its head: who holds each, which need another copy, and whom to audit.
 //!
-//! Invariant: a copy is given up only when the segment is freed, the copy is known to be bad, or enough others are fsynced.
+//! Invariant: a copy is given up only when the segment is freed, the copy is known to be bad, its node restarted before
+//! the fsync, or enough others are fsynced.
 
 use super::message::{Ack, Append, COPIES_PER_PAGE};
 use super::scatter::Candidate;

@@ -117,6 +117,11 @@ impl Copy {
 }
 
 impl Store {
+    /// The bytes that are not yet in the files.
+    pub fn write_buffers(&self) -> impl Iterator<Item = &[u8]> {
+        self.copies.values().flat_map(|copy| [&copy.writing[..], &copy.buffer])
+    }
+
     /// An empty store that buffers this many bytes, and fsyncs them after this time.
     #[must_use]
     pub fn new(buffered_bytes_max: usize, flush_after: Duration) -> Self {

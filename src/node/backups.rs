@@ -30,6 +30,11 @@ impl Node {
         self.ramcloud().map_or(Ok(()), |cloud| cloud.store.lock().load(name, bytes, read))
     }
 
+    /// Whether `test` holds for a write buffer of a segment.
+    pub fn any_backup_buffer(&self, test: impl FnMut(&[u8]) -> bool) -> bool {
+        self.ramcloud().is_some_and(|cloud| cloud.store.lock().write_buffers().any(test))
+    }
+
     /// The next task of a lane. Report it to [`Node::on_backup_task`] before asking again.
     #[must_use]
     pub fn next_backup_task(&self, now: Instant, lane: Lane) -> Option<Task> {

@@ -2,7 +2,7 @@
 //! detected.
 
 use super::Bugs;
-use super::profile::FaultProfile::{Churn, Disks, Guests, Rough, Split};
+use super::profile::FaultProfile::{Churn, Disks, FarCrashes, Guests, Rough, Split};
 use super::report::story_of;
 use super::script::play;
 use super::strict_tests::{check_shows, options};
@@ -16,6 +16,14 @@ fn fault_profiles_are_linearizable() {
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
     }
+}
+
+#[test]
+fn a_master_may_be_deposed_while_its_reply_is_in_flight() {
+    let trouble = crate::time::Duration::from_secs(10);
+    let options = Options { backups: 2, trouble, ..options(87, FarCrashes) };
+    let run = swarm::run(&options);
+    assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
 }
 
 #[test]

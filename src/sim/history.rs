@@ -427,7 +427,12 @@ impl History {
         let given = if op.is_mutation() { op.given.iter().copied().max() } else { None };
         // A REMOVE that found nothing need not write. It is as durable as the newest record.
         let version = if is_miss { newest(hosts, key) } else { given.or(seen) };
-        let Some(version) = version else { return (None, Vec::new()) };
+        let Some(version) = version else {
+            // A deposed master drops its memory, possibly while its reply is in flight. Then only its backups have the write.
+            let backs_up =
+                |node: &usize| op.is_mutation() && wanted.is_some_and(|it| hosts[*node].backs_up(it));
+            return (None, (0..hosts.len()).filter(backs_up).collect());
+        };
         let holds = |node: &usize| hosts[*node].version_of(key).is_some_and(|held| version <= held);
         let holders = (0..hosts.len()).filter(holds);
         (Some(version), holders.collect())

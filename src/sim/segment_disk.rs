@@ -51,6 +51,11 @@ impl SegmentDisk {
         self.files.iter().map(|(name, file)| (*name, file.bytes.len()))
     }
 
+    /// The contents of the files.
+    pub fn contents(&self) -> impl Iterator<Item = &[u8]> {
+        self.files.values().map(|file| &file.bytes[..])
+    }
+
     /// Reads from an offset of a file.
     ///
     /// # Errors

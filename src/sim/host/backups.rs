@@ -36,6 +36,14 @@ impl Host {
         &mut self.disk.segments
     }
 
+    /// Whether a segment that it backs up contains these bytes.
+    #[must_use]
+    pub fn backs_up(&self, value: &[u8]) -> bool {
+        let contains = |bytes: &[u8]| !value.is_empty() && bytes.windows(value.len()).any(|it| it == value);
+        self.disk.segments.contents().any(contains)
+            || self.process.as_ref().is_some_and(|process| process.node.any_backup_buffer(contains))
+    }
+
     /// Whether a handler has asked for a write.
     pub fn take_backup_wakeup(&mut self) -> bool {
         self.process.as_mut().is_some_and(|process| process.outbox.take_backup_request())
