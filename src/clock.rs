@@ -10,7 +10,7 @@
 use crate::ids::Version;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Changes of the offset that are remembered. Dropping one makes [`HybridClock::time_at`] earlier, which only delays GC.
 const STEPS_MAX: usize = 64;
@@ -29,6 +29,9 @@ pub struct HybridClock {
     ceiling: AtomicI64,
     /// The offset of the median member clock.
     median: AtomicI64,
+    /// The same with the faster of two middle clocks, and whether most members' clocks are known.
+    upper_median: AtomicI64,
+    is_median_known: AtomicBool,
     offset_max: i64,
     /// Local times and the offset from then on, oldest first. A leaf lock.
     steps: Mutex<Vec<(Instant, i64)>>,
@@ -119,12 +122,13 @@ impl HybridClock {
         offsets.push(0);
         offsets.sort_unstable();
         // Of two clocks the slower one wins: cluster time can be advanced later, but never set back.
-        let median = offsets[(offsets.len() - 1) / 2];
+        let (median, upper_median) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
         let reached = if has_joined { &self.offset } else { &self.floor };
         let reference = median.max(reached.load(Ordering::Relaxed));
         let ceiling = median.saturating_add(self.offset_max);
         let offset = offsets.into_iter().filter(|offset| *offset <= ceiling).fold(reference, i64::max);
         self.median.store(median, Ordering::Relaxed);
+        self.upper_median.store(upper_median, Ordering::Relaxed);
         self.ceiling.store(ceiling, Ordering::Relaxed);
         let mut steps = self.steps.lock();
         if !has_joined {
@@ -138,6 +142,25 @@ impl HybridClock {
             }
             steps.push((now, offset));
         }
+    }
+
+    /// Says whether the last [`HybridClock::synchronize`] had the clocks of most members.
+    pub fn set_median_known(&self, is_known: bool) {
+        self.is_median_known.store(is_known, Ordering::Relaxed);
+    }
+
+    /// The time from which a TTL counts: the median member clock. Cluster time may be far ahead of it.
+    #[must_use]
+    pub fn time_for_ttl(&self, now: Instant) -> Instant {
+        shifted(now, self.upper_median.load(Ordering::Relaxed))
+    }
+
+    /// The time against which expiry is checked, which is no later than that; `None` while too few clocks are known.
+    #[must_use]
+    pub fn time_for_expiry(&self, now: Instant) -> Option<Instant> {
+        self.is_median_known
+            .load(Ordering::Relaxed)
+            .then(|| shifted(now, self.median.load(Ordering::Relaxed)))
     }
 
     /// How far a clock with this offset is from the median, in milliseconds, if that exceeds `max-clock-offset-ms`.

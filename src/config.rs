@@ -5,6 +5,7 @@
 //! and the allowed range; nothing is clamped.
 
 mod choices;
+mod items;
 mod load;
 mod networks;
 mod setting;
@@ -16,8 +17,9 @@ mod value;
 pub use choices::{
     AdminCommands, AfterLeave, BatchExecution, Consistency, CutFrames, Durability, FanOut, ForwardingSockets,
     GossipPreset, Lanes, LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch,
-    Values, WriteRule,
+    Values, WhenFull, WriteRule,
 };
+pub use items::ItemConflict;
 pub use load::ConfigError;
 pub use networks::Networks;
 pub use setting::{Setting, UnknownSetting};
@@ -109,6 +111,16 @@ settings! {
          cookie. Prevents UDP amplification; course clients cannot return cookies.";
     protocol "protocol": Protocol, "layout", "auto", ANY,
         "Client wire formats to accept: raw (2015 and 2016), protobuf (since 2017) or auto (both).";
+    memcached "memcached": Option<SocketAddr>, "address", "", ANY,
+        "TCP address for memcached clients (text, binary and meta protocols); empty disables it. It has no authentication, \
+         so it conflicts with client-key-file. Implies format=2. The nodes of violet cluster take consecutive ports.";
+    memcached_connections "memcached-connections": usize, "connections", "1024", range(1, 65_536),
+        "Maximum memcached connections; further ones are closed. Each reserves 4 KiB of memory-mib.";
+    memcached_flush "memcached-flush": Switch, "switch", "off", ANY,
+        "Allow flush_all, which erases all keys of the cluster, even with when-full=refuse. It always needs admin-commands=open.";
+    format "format": u8, "number", "1", range(1, 2),
+        "With 2, the node activates record format 2 (long keys, expiry, conditions, counters) for the cluster as soon as all \
+         members support it. That ends rollback to release 5895255. Strict mode always has format 2.";
     replicas "replicas": usize, "members", "3", range(1, 7),
         "Replication factor. Must match either the cluster's initial or its current replica count.";
     partitions_log2 "partitions-log2": u8, "log2", "11", range(6, 14),
@@ -152,8 +164,10 @@ settings! {
          restarts. It then serves without them, possibly with stale data. Also the time for which a \
          minority does not answer 'no such key' for data that only the lost majority had.";
     memory_mib "memory-mib": u64, "MiB", "160", range(MEMORY_MIB_MIN, 1_048_576),
-        "Process memory limit, including values, caches and queues. At the limit, PUT returns 'out of \
-         space'.";
+        "Process memory limit, including values, caches and queues. At the limit, when-full applies.";
+    when_full "when-full": WhenFull, "action", "refuse", ANY,
+        "What a write does at the memory limit: refuse (it returns 'out of space') or evict (the cluster drops its least \
+         recently used keys). evict implies format=2. Must match on all members.";
     hint_after_ms "hint-after-ms": u64, "ms", "50", range(1, 60_000),
         "Replica write timeout, in addition to the RTT. The write then goes to a fallback replica for \
          hinted handoff.";
@@ -261,6 +275,7 @@ impl Config {
         // Left out at its default, so that the frame key stays that of earlier releases.
         shared
             .extend((self.consistency == Consistency::Strict).then(|| ("consistency", "strict".to_owned())));
+        shared.extend((self.when_full == WhenFull::Evict).then(|| ("when-full", "evict".to_owned())));
         if 0 < self.backups {
             // A backup vouches for its copies after a crash only if their master has waited for its fsyncs.
             let durability = if self.durability == Durability::Sync { "sync" } else { "buffered" };

@@ -2,6 +2,8 @@
 //! machine.
 
 use std::fmt;
+use violet_client::Value;
+use violet_client::members::item;
 pub use violet_client::members::{Generation, MemberId, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -93,6 +95,45 @@ impl RequestKey {
 impl fmt::Debug for RequestKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
+    }
+}
+
+/// How the bytes of a value are to be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Form {
+    /// They are what the client stored. A tombstone has this form too.
+    #[default]
+    Plain,
+    /// An encoded set of siblings, which is merged with other records.
+    Set,
+    /// An encoded [`Item`](violet_client::members::item::Item).
+    Item,
+}
+
+impl Form {
+    /// The form of a value from a frame or a bulk transfer, which only say whether it is structured.
+    #[must_use]
+    #[inline]
+    pub fn of(is_structured: bool, value: Option<Value<'_>>) -> Self {
+        match value {
+            _ if !is_structured => Self::Plain,
+            Some(value) if item::Item::decode(value.bytes).is_some() => Self::Item,
+            Some(_) | None => Self::Set,
+        }
+    }
+
+    /// Whether it is a set or an item.
+    #[must_use]
+    #[inline]
+    pub fn is_structured(self) -> bool {
+        self != Self::Plain
+    }
+
+    /// Whether it is a set.
+    #[must_use]
+    #[inline]
+    pub fn is_set(self) -> bool {
+        self == Self::Set
     }
 }
 

@@ -313,4 +313,28 @@ pub struct Bugs {
     pub completions_are_not_recovered: bool,
     /// Backups: a replay ignores that a partition had moved away.
     pub replays_keep_dropped_partitions: bool,
+    /// Items: an expired item is dropped without a tombstone.
+    pub expiry_leaves_no_tombstone: bool,
+    /// Items: a node expires items by its own clock.
+    pub expiry_uses_the_own_clock: bool,
+    /// Items: in strict mode a member answers "no such key" for an expired item without asking the head.
+    pub members_expire_alone: bool,
+    /// Items: the result of a counter command is not kept for retries.
+    pub numbers_are_not_kept: bool,
+    /// Items: the retransmission of a counter's write carries the key's newest value.
+    pub counters_resend_newer_values: bool,
+    /// Items: a coordinator that may not serve reads evaluates conditions.
+    pub conditions_use_stale_copies: bool,
+    /// Items: a failed condition is reported before the record that it saw is replicated.
+    pub failed_conditions_do_not_wait: bool,
+    /// Items: record format 2 is activated although a member runs an older release.
+    pub old_members_are_activated: bool,
+    /// Eviction: a write at or below the floor stays in memory.
+    pub evicted_writes_are_stored: bool,
+    /// Eviction: the floor is not logged.
+    pub floors_are_not_logged: bool,
+    /// Eviction: comparisons do not carry the floor.
+    pub syncs_ignore_the_floor: bool,
+    /// Eviction: a flush ignores versions that are ahead of its front end's clock.
+    pub flushes_use_the_own_clock: bool,
 }

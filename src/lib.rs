@@ -17,6 +17,7 @@ pub mod ids;
 pub mod limits;
 pub mod local_cluster;
 pub mod log;
+pub mod memcached;
 pub mod metrics;
 pub mod node;
 pub mod outbox;

@@ -146,6 +146,7 @@ fn format(plan: &Plan) -> Result<Format, ClusterError> {
     let environment = |name: &str| std::env::var(name).ok().filter(|_| name != "VIOLET_LISTEN");
     let config = Config::load(None, environment, set)?;
     config.check_consistency(plan.keeps_data)?;
+    config.check_items()?;
     if (1..=config.backups).contains(&plan.nodes) {
         return Err(StrictConflict::TooFewNodes(config.backups).into());
     }
@@ -268,6 +269,10 @@ impl Files {
             command.arg(format!("--await-members-s={AWAIT_SECONDS}"));
         }
         for (name, value) in &plan.settings {
+            let value = match value.parse::<SocketAddr>() {
+                Ok(first) if name == "memcached" => nth_address(first.ip(), first.port(), index)?.to_string(),
+                _ => value.clone(),
+            };
             command.arg(format!("--{name}={value}"));
         }
         // Ctrl-C reaches the whole process group of a terminal. The nodes must outlive the command and

@@ -68,6 +68,7 @@ metrics! {
     Entered {
         ClientDatagrams "client_datagrams" "datagrams" "Datagrams received, excluding peer frames."
         BatchedRequests "batched_requests" "requests" "Requests received in batches."
+        InternalRequests "internal_requests" "requests" "Requests of memcached connections, with their retries, and refreshes."
         ForwardsReceived "forwards_received" "requests" "Requests received from another member's front end."
     }
     Settled {
@@ -175,6 +176,15 @@ metrics! {
         Ejected "stood_aside" "times" "Times this node took itself out of service because peers reported it as slow."
         ProbesSent "probes_sent" "frames" "Probes sent to slow members."
         PeerSuspicions "peer_suspicions" "times" "Times an unresponsive member was bypassed before gossip declared it down."
+        ItemsExpired "items_expired" "items" "Expired items that the background sweep has deleted."
+        RecordsEvicted "records_evicted" "records" "Records dropped by when-full=evict or flush_all."
+        ItemsRefreshed "items_refreshed" "items" "Old records that a hit has written again, so that they are evicted later."
+        FramesStreamed "frames_streamed" "frames" "Frames with a large value that were sent over TCP."
+        MemcachedAccepted "memcached_accepted" "connections" "Connections accepted on the memcached port."
+        MemcachedRefused "memcached_refused" "connections" "Memcached connections refused by allow-clients or memcached-connections."
+        MemcachedStalled "memcached_stalled" "connections" "Memcached connections closed because they held buffers without progress while others needed them."
+        MemcachedInvalid "memcached_invalid" "commands" "Memcached commands that were unknown, malformed or too large."
+        MemcachedTimeouts "memcached_timeouts" "commands" "Memcached commands that the cluster did not answer in time."
         Panics "panics" "jobs" "Jobs that panicked, which indicates a bug."
         BatchesInline "batches_inline" "batches" "Receive batches processed by the listener itself."
         BatchesQueued "batches_queued" "batches" "Receive batches handed to the workers."

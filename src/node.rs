@@ -16,6 +16,7 @@ mod frames;
 pub mod health;
 pub mod identity;
 mod import;
+mod items;
 pub mod memory;
 mod mode;
 pub mod operations;
@@ -35,7 +36,7 @@ use crate::clock::HybridClock;
 use crate::cluster::layout::Layout;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Peer, Turn};
-use crate::config::{Config, Consistency};
+use crate::config::{Config, Consistency, WhenFull};
 use crate::events::Recent;
 use crate::ids::{Generation, MemberId, Site};
 use crate::log::Log;
@@ -46,7 +47,10 @@ use crate::peer::greeting::Accord;
 use crate::peer::{FrameKey, Message, frames};
 use crate::replica::Replica;
 use crate::replica::anti_entropy::AntiEntropy;
+use crate::replica::eviction::Eviction;
+use crate::replica::expiry::Expiry;
 use crate::replica::hint::Hints;
+use crate::replica::numbers::Numbers;
 use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
@@ -195,6 +199,8 @@ pub struct Node {
     received_layouts: Mutex<Vec<ReceivedLayouts>>,
     /// A leaf lock.
     reassembly: Mutex<Reassembly>,
+    /// Only the tick locks it.
+    upkeep: Mutex<items::Upkeep>,
 }
 
 /// The layouts that a member uses, the current one first.
@@ -234,14 +240,20 @@ impl Node {
             None => Box::new(engine),
         };
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
-        let replica = Arc::new(Replica::new(engine, hints, witnesses, log).with_local_log(boot.log.clone()));
+        let window = Duration::from_millis(config.reply_window_ms);
+        let replica =
+            Replica::new(engine, hints, witnesses, log).with_local_log(boot.log.clone()).with_items(
+                Expiry::new(view.partitions(), config.consistency == Consistency::Available),
+                Eviction::new(view.partitions(), config.when_full == WhenFull::Evict),
+                Numbers::new(Arc::clone(&budget), window),
+            );
+        let replica = Arc::new(replica);
         let states = Arc::new(ReplicaStates::new(
             view.partitions(),
             Duration::from_millis(config.fence_after_ms),
             boot.now,
         ));
         let link = Link::new(me, boot.generation(), FrameKey::peer(&boot.accord), config.cut_frames);
-        let window = Duration::from_millis(config.reply_window_ms);
         let stale_after = Duration::from_millis(config.stale_after_ms);
         let hint_keep = Duration::from_secs(config.hint_keep_s);
         let clock = Arc::new(HybridClock::new(boot.seed, Duration::from_millis(config.max_clock_offset_ms)));
@@ -328,6 +340,7 @@ impl Node {
             replicas: AtomicU64::new(0),
             received_layouts: Mutex::default(),
             reassembly: Mutex::default(),
+            upkeep: Mutex::default(),
         }
     }
 
@@ -474,6 +487,12 @@ impl Node {
             }
         }
         self.sweep(&mut turn);
+        match self.replica.commit_queue() {
+            None => self.review_items(&mut turn),
+            Some(queue) => queue.around(turn.outbox, |outbox| {
+                self.review_items(&mut Turn { now, view: &view, suspect_after: turn.suspect_after, outbox });
+            }),
+        }
         self.review_cold_reads(&mut turn);
     }
 

@@ -18,6 +18,9 @@ use violet_client::Key;
 /// A source that may be forged gets at most this many bytes for each that it sent (RFC 9000, 8.1).
 pub const AMPLIFICATION_MAX: usize = 3;
 
+/// A lent buffer that a large value has grown beyond this is not kept.
+const SCRATCH_BYTES_MAX: usize = 128 * 1024;
+
 /// One received datagram.
 #[derive(Clone, Copy, Debug)]
 pub struct Datagram<'a> {
@@ -63,6 +66,15 @@ pub struct Send {
     /// It is a frame that depends on [`Outbox::required`], as every client reply does.
     is_dependent: bool,
     range: Range<usize>,
+}
+
+impl Send {
+    /// Its length.
+    #[must_use]
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.range.end - self.range.start
+    }
 }
 
 /// A request to a member by the bulk transport. It gets exactly one outcome, later:
@@ -229,7 +241,9 @@ impl Outbox {
     /// Takes back what was lent.
     pub fn give_back(&mut self, mut scratch: Vec<u8>) {
         scratch.clear();
-        self.scratch = scratch;
+        if scratch.capacity() <= SCRATCH_BYTES_MAX {
+            self.scratch = scratch;
+        }
     }
 
     /// Asks a member by the bulk transport. Only the control plane does so: in the outbox of another thread the request
@@ -358,12 +372,22 @@ impl Outbox {
     }
 
     /// Removes the replies and marked frames from index `first` on, and hands them to `take`.
-    pub fn extract_dependent(&mut self, first: usize, mut take: impl FnMut(&Send, &[u8])) {
+    pub fn extract_dependent(&mut self, first: usize, take: impl FnMut(&Send, &[u8])) {
+        self.extract(first, |send| send.is_dependent || send.lane == Lane::Client, take);
+    }
+
+    /// Removes the datagrams from index `first` on that `is_wanted` accepts, and hands them to `take`.
+    pub fn extract(
+        &mut self,
+        first: usize,
+        is_wanted: impl Fn(&Send) -> bool,
+        mut take: impl FnMut(&Send, &[u8]),
+    ) {
         let Some(mut end) = self.sends.get(first).map(|send| send.range.start) else { return };
         let mut kept = first;
         for index in first..self.sends.len() {
             let send = self.sends[index].clone();
-            if send.is_dependent || send.lane == Lane::Client {
+            if is_wanted(&send) {
                 take(&send, &self.buffer[send.range.clone()]);
             } else {
                 self.buffer.copy_within(send.range.clone(), end);

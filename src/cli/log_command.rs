@@ -80,7 +80,11 @@ impl History {
                     == u64::from(partition);
                 is_in.then(|| (self.latest, "partition dropped".into()))
             }
-            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => None,
+            Entry::Done { .. }
+            | Entry::Cluster { .. }
+            | Entry::Strict { .. }
+            | Entry::Floor { .. }
+            | Entry::Number { .. } => None,
         };
         // Compaction appends unchanged records again; skip these duplicates.
         self.lines.extend(change.filter(|line| self.lines.last() != Some(line)));
@@ -152,6 +156,8 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Entry::Done { .. } => "no-op requests",
             Entry::Cluster { .. } => "cluster state changes",
             Entry::Strict { .. } => "layout register changes",
+            Entry::Floor { .. } => "eviction floors",
+            Entry::Number { .. } => "counter results",
         };
         *counts.entry(kind).or_insert(0_u64) += 1;
         wanted.iter().for_each(|key| history.note(key, entry));

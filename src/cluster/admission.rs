@@ -100,8 +100,10 @@ impl Applicants {
 
     /// Refuses processes that do not support this frame version, from now on.
     pub fn require_frames(&mut self, oldest: u8) {
-        let versions = FrameVersions { oldest, ..self.accord.frame_versions() };
-        self.accord = self.accord.clone().speaking(versions);
+        if self.accord.frame_versions().oldest < oldest {
+            let versions = FrameVersions { oldest, ..self.accord.frame_versions() };
+            self.accord = self.accord.clone().speaking(versions);
+        }
     }
 
     /// Handles a frame that claims generation `start` and failed authentication. Returns a greeting, if one is due.

@@ -10,7 +10,8 @@ use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
 use crate::peer::message::answered::push_answered;
 use crate::peer::{
-    ENVELOPE_BYTES, Envelope, FrameKey, JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX, MemberStatus, Message,
+    DATAGRAM_FRAME_BYTES_MAX, ENVELOPE_BYTES, Envelope, FrameKey, JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX,
+    MemberStatus, Message,
 };
 use crate::time::Instant;
 use std::sync::Arc;
@@ -122,7 +123,10 @@ impl Link {
             let start = out.len();
             push_answered(out, answered.iter().copied());
             message.encode(out);
-            if FRAGMENT_BYTES_MAX < out.len() - start && self.cuts(member) {
+            if FRAGMENT_BYTES_MAX < out.len() - start
+                && ENVELOPE_BYTES + out.len() - start <= DATAGRAM_FRAME_BYTES_MAX
+                && self.cuts(member)
+            {
                 more_fragments = fragment_bodies(&member.peer, &out[start..]);
                 out.splice(start.., more_fragments.remove(0));
             }

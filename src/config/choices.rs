@@ -29,6 +29,13 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
+    /// What a write does that finds no memory.
+    WhenFull {
+        /// It fails.
+        Refuse "refuse"
+        /// The least recently used records are dropped.
+        Evict "evict"
+    }
     /// What a cluster gives up in a network partition.
     Consistency {
         /// Every side keeps serving, and the last writer wins.

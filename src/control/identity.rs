@@ -8,8 +8,8 @@ use crate::cluster::membership::{Known, Name, Standing};
 use crate::events::Level;
 use crate::node::identity::StoredIdentity;
 use crate::outbox::Outbox;
-use crate::peer::OWN_IDS_SINCE;
 use crate::peer::greeting::IdMode;
+use crate::peer::{ITEMS_SINCE, OWN_IDS_SINCE};
 use crate::time::Instant;
 use std::cmp::Reverse;
 
@@ -33,6 +33,9 @@ impl Control {
             } else if versions.clone().all(|newest| newest != 0) {
                 self.identity.mode = IdMode::Available;
             }
+        }
+        if self.node.replica().eviction.floor() != 0 {
+            self.applicants.require_frames(ITEMS_SINCE);
         }
         if self.identity.mode == IdMode::InUse && self.node.states().condition().has_joined() {
             // A seed address does not tell whose it is, and gossip names all members by now.

@@ -22,11 +22,19 @@ impl Control {
         }
         let newest_version = std::mem::replace(&mut self.timekeeping.newest_version, clock.last());
         clock.advance_to(Instant::from_nanos(newest_version), now);
-        if !has_joined || SYNCHRONIZE_EVERY <= now.since(self.timekeeping.synchronized_at) {
+        if !has_joined
+            || clock.time_for_expiry(now).is_none()
+            || SYNCHRONIZE_EVERY <= now.since(self.timekeeping.synchronized_at)
+        {
             self.timekeeping.synchronized_at = now;
             // Members that are down still count: a wrong clock must not become the median by outliving the others.
-            let offsets = self.peers.values().filter_map(|peer| peer.clock_offset());
-            clock.synchronize(now, offsets.collect(), has_joined);
+            let offsets: Vec<i64> = self.peers.values().filter_map(|peer| peer.clock_offset()).collect();
+            let view = self.node.view();
+            let placed = view.members().iter().filter(|member| view.is_placed(member.id)).count();
+            let is_median_known = placed < 2 * (offsets.len() + 1);
+            clock.synchronize(now, offsets, has_joined);
+            clock.set_median_known(is_median_known);
         }
+        self.node.update_expiry_time(now);
     }
 }

@@ -1,7 +1,7 @@
 //! The errors of `violet cluster`. Each is printed as one line.
 
 use super::{JOIN_TIME_MAX, NODES_MAX};
-use crate::config::{ConfigError, StrictConflict, UnknownSetting};
+use crate::config::{ConfigError, ItemConflict, StrictConflict, UnknownSetting};
 use rand::rngs::SysError;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,6 +16,8 @@ pub enum ClusterError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     Strict(#[from] StrictConflict),
+    #[error(transparent)]
+    Items(#[from] ItemConflict),
     #[error("--set {name}: the cluster sets this for each node{}", if .name == "data" { "; use --data" } else { "" })]
     ReservedSetting { name: String },
     #[error("--set {name}: {source}")]

@@ -83,7 +83,11 @@ impl Buffer {
         let (time, changes_data) = match entry {
             Entry::Record { version, .. } => (version.time, true),
             Entry::Gone { .. } | Entry::Forgotten { .. } => (0, true),
-            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => (0, false),
+            Entry::Done { .. }
+            | Entry::Cluster { .. }
+            | Entry::Strict { .. }
+            | Entry::Floor { .. }
+            | Entry::Number { .. } => (0, false),
         };
         let mut stripe = self.stripes[stripe % STRIPES].lock();
         let start = stripe.bytes.len();

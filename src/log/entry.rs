@@ -3,7 +3,8 @@
 //! Invariant: an entry records a result, not an operation. Siblings are logged after merging, so a release with
 //! different merge rules still restores the same state.
 
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
+use violet_client::members::item::Item;
 use violet_client::{Key, Value};
 
 /// Entries begin at multiples of this.
@@ -19,9 +20,17 @@ const CLUSTER: u8 = 5;
 /// The same fields, in an entry that release `5895255` must not skip.
 const CLUSTER_WITH_OWN_IDS: u8 = 6;
 const STRICT: u8 = 7;
+/// The kinds of record format 2. An item has the fields of a record.
+const ITEM: u8 = 8;
+const FLOOR: u8 = 9;
+const NUMBER: u8 = 10;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
+/// The flags of an item hold five more bits of its value's length here.
+const LENGTH_SHIFT: u32 = 2;
+/// The length field of an item that is too long for it. The length then follows from the other fields.
+const LONG: u16 = 1;
 /// A cluster entry ends with an extension. Release `5895255` ignores both the flag and the bytes.
 const EXTENDED: u8 = 1;
 /// A program that does not know the entry's kind may pass it over.
@@ -38,8 +47,8 @@ pub enum Entry<'a> {
         version: Version,
         /// The value; `None` is a tombstone.
         value: Option<Value<'a>>,
-        /// The value's bytes are those of a set of siblings.
-        is_set: bool,
+        /// How the value's bytes are to be read.
+        form: Form,
         /// The client's request; 0 = none, or one that is too old to be repeated.
         request: RequestKey,
     },
@@ -92,6 +101,22 @@ pub enum Entry<'a> {
         /// Encoded by the node.
         state: &'a [u8],
     },
+    /// Record format 2 is activated, and records up to this version time are evicted. An older release must refuse the log.
+    Floor {
+        /// In nanoseconds since the epoch.
+        time: u64,
+    },
+    /// The result of an increment or decrement whose record is not in this log.
+    Number {
+        /// The partition of its key.
+        partition: u16,
+        /// Which request.
+        request: RequestKey,
+        /// When, in nanoseconds since the epoch.
+        time: u64,
+        /// The result.
+        number: u64,
+    },
 }
 
 /// Why an entry with a valid checksum cannot be decoded.
@@ -121,8 +146,15 @@ impl<'a> Entry<'a> {
 
     /// The length of the entry that these bytes begin with.
     #[must_use]
+    #[inline]
     pub fn encoded_bytes(bytes: &[u8]) -> Option<usize> {
-        Some(usize::from(u16::from_le_bytes(*bytes.first_chunk()?)) * UNIT_BYTES)
+        let [low, high, kind, flags] = *bytes.first_chunk()?;
+        let units = u16::from_le_bytes([low, high]);
+        if (units, kind) != (LONG, ITEM) {
+            return Some(usize::from(units) * UNIT_BYTES);
+        }
+        let [low, high, key_bytes] = *bytes.get(..Self::value_offset(0))?.last_chunk()?;
+        Some(Self::record_bytes(key_bytes.into(), item_bytes(flags, [low, high])))
     }
 
     /// Appends the entry.
@@ -130,7 +162,7 @@ impl<'a> Entry<'a> {
         let start = out.len();
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         let (kind, flags) = match *self {
-            Self::Record { key, version, value, is_set, request } => {
+            Self::Record { key, version, value, form, request } => {
                 let Value { bytes, version: client_version } = value.unwrap_or_default();
                 out.extend_from_slice(&client_version.to_le_bytes());
                 out.extend_from_slice(&version.time.to_le_bytes());
@@ -140,7 +172,11 @@ impl<'a> Entry<'a> {
                 push_key(&key, out);
                 out.extend_from_slice(bytes);
                 let removed = if value.is_none() { REMOVED } else { 0 };
-                (RECORD, removed | if is_set { SET } else { 0 })
+                match form {
+                    Form::Plain => (RECORD, removed),
+                    Form::Set => (RECORD, removed | SET),
+                    Form::Item => (ITEM, ((bytes.len() >> u16::BITS) as u8) << LENGTH_SHIFT),
+                }
             }
             Self::Gone { key } => {
                 push_key(&key, out);
@@ -156,6 +192,17 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&time.to_le_bytes());
                 out.extend_from_slice(&status.to_le_bytes());
                 (DONE, OPTIONAL)
+            }
+            Self::Floor { time } => {
+                out.extend_from_slice(&time.to_le_bytes());
+                (FLOOR, 0)
+            }
+            Self::Number { partition, request, time, number } => {
+                out.extend_from_slice(&partition.to_le_bytes());
+                out.extend_from_slice(&request.0.to_le_bytes());
+                out.extend_from_slice(&time.to_le_bytes());
+                out.extend_from_slice(&number.to_le_bytes());
+                (NUMBER, OPTIONAL)
             }
             Self::Strict { state } => {
                 out.extend_from_slice(&(state.len() as u32).to_le_bytes());
@@ -187,7 +234,7 @@ impl<'a> Entry<'a> {
         };
         let units = (out.len() - start).div_ceil(UNIT_BYTES);
         out.resize(start + units * UNIT_BYTES, 0);
-        out[start..start + 2].copy_from_slice(&(units as u16).to_le_bytes());
+        out[start..start + 2].copy_from_slice(&u16::try_from(units).unwrap_or(LONG).to_le_bytes());
         (out[start + 2], out[start + 3]) = (kind, flags);
     }
 
@@ -197,14 +244,15 @@ impl<'a> Entry<'a> {
     /// [`Unreadable`]; what follows cannot be read either.
     #[inline]
     pub fn decode(bytes: &mut &'a [u8]) -> Result<Option<Self>, Unreadable> {
-        let units = u16::from_le_bytes(*bytes.first_chunk().ok_or(Unreadable::Malformed)?);
-        let length = usize::from(units) * UNIT_BYTES;
+        let length = Self::encoded_bytes(bytes).ok_or(Unreadable::Malformed)?;
         let (entry, rest) = bytes.split_at_checked(length).ok_or(Unreadable::Malformed)?;
         let (prefix, mut fields) = entry.split_at_checked(PREFIX_BYTES).ok_or(Unreadable::Malformed)?;
         *bytes = rest;
         let (kind, flags) = (prefix[2], prefix[3]);
         let entry = match kind {
-            RECORD => Self::decode_record(flags, &mut fields),
+            RECORD | ITEM => Self::decode_record(kind, flags, &mut fields),
+            FLOOR => take_u64(&mut fields).map(|time| Self::Floor { time }),
+            NUMBER => Self::decode_number(&mut fields),
             GONE => take_key(&mut fields).map(|key| Self::Gone { key }),
             FORGOTTEN => Self::decode_forgotten(&mut fields),
             DONE => Self::decode_done(&mut fields),
@@ -217,15 +265,27 @@ impl<'a> Entry<'a> {
     }
 
     #[inline]
-    fn decode_record(flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
+    fn decode_record(kind: u8, flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
         let client_version = i32::from_le_bytes(take(fields)?);
         let version = Version { time: take_u64(fields)?, writer: take_u64(fields)? };
         let request = RequestKey(u128::from_le_bytes(take(fields)?));
-        let value_bytes = u16::from_le_bytes(take(fields)?);
-        let key = take_key(fields)?;
-        let bytes = fields.get(..usize::from(value_bytes))?;
+        let (value_bytes, key) = (take(fields)?, take_key(fields)?);
+        if kind == ITEM {
+            let bytes =
+                fields.get(..item_bytes(flags, value_bytes)).filter(|bytes| Item::decode(bytes).is_some())?;
+            let value = Some(Value { bytes, version: client_version });
+            return Some(Self::Record { key, version, value, form: Form::Item, request });
+        }
+        let bytes = fields.get(..u16::from_le_bytes(value_bytes).into())?;
         let value = (flags & REMOVED == 0).then_some(Value { bytes, version: client_version });
-        Some(Self::Record { key, version, value, is_set: flags & SET != 0, request })
+        let form = if flags & SET == 0 { Form::Plain } else { Form::Set };
+        Some(Self::Record { key, version, value, form, request })
+    }
+
+    fn decode_number(fields: &mut &'a [u8]) -> Option<Self> {
+        let (partition, request) =
+            (u16::from_le_bytes(take(fields)?), RequestKey(u128::from_le_bytes(take(fields)?)));
+        Some(Self::Number { partition, request, time: take_u64(fields)?, number: take_u64(fields)? })
     }
 
     fn decode_forgotten(fields: &mut &'a [u8]) -> Option<Self> {
@@ -260,6 +320,11 @@ impl<'a> Entry<'a> {
             has_own_ids,
         })
     }
+}
+
+/// The length of an item's value.
+fn item_bytes(flags: u8, low: [u8; 2]) -> usize {
+    usize::from((flags & !OPTIONAL) >> LENGTH_SHIFT) << u16::BITS | usize::from(u16::from_le_bytes(low))
 }
 
 fn push_key(key: &Key, out: &mut Vec<u8>) {
@@ -304,13 +369,22 @@ mod tests {
     fn entries_are_read_as_they_were_written() {
         let version = Version { time: 7, writer: u64::MAX };
         let long = vec![9; 60_000];
+        let items = [0, 100_000, 1 << 20].map(|bytes| {
+            let mut item = Vec::new();
+            Item { token: 1, value: &vec![8; bytes], ..Item::default() }.encode(&mut item);
+            item
+        });
         let value = |bytes| Some(Value { bytes, version: -3 });
-        let record =
-            |key, value, is_set| Entry::Record { key, version, value, is_set, request: RequestKey(5) };
+        let record = |key, value, form| Entry::Record { key, version, value, form, request: RequestKey(5) };
         let entries = [
-            record(key(&[1; 32]), value(&long), true),
-            record(key(b"k"), value(b""), false),
-            record(key(b"k"), None, false),
+            record(key(&[1; 32]), value(&long), Form::Set),
+            record(key(b"k"), value(&items[0]), Form::Item),
+            record(key(b"k"), value(&items[1]), Form::Item),
+            record(key(&[1; 32]), value(&items[2]), Form::Item),
+            Entry::Floor { time: 3 },
+            Entry::Number { partition: 1, request: RequestKey(2), time: 3, number: 4 },
+            record(key(b"k"), value(b""), Form::Plain),
+            record(key(b"k"), None, Form::Plain),
             Entry::Gone { key: key(b"gone") },
             Entry::Forgotten { partitions_log2: 11, partition: 2_047 },
             Entry::Done { request: RequestKey(u128::MAX), time: 1, status: 2 },

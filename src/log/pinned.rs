@@ -12,7 +12,7 @@ use violet_client::members::snapshot::{Change, Locator, Newest};
 
 /// A locator is the number of a batch's first page in the log, then this many bits for the entry's offset in the batch.
 /// That admits batches of 1 MiB and a log that has written 64 PiB.
-const OFFSET_BITS: u32 = 20;
+const OFFSET_BITS: u32 = 21;
 
 /// Fills a buffer from this byte of a slot on.
 pub type ReadSlot<'a> = &'a mut dyn FnMut(u32, usize, &mut [u8]) -> io::Result<()>;
@@ -137,7 +137,11 @@ impl Entry<'_> {
             Self::Forgotten { partitions_log2, partition } => {
                 Some(Change::Dropped { partitions_log2, partition })
             }
-            Self::Done { .. } | Self::Cluster { .. } | Self::Strict { .. } => None,
+            Self::Done { .. }
+            | Self::Cluster { .. }
+            | Self::Strict { .. }
+            | Self::Floor { .. }
+            | Self::Number { .. } => None,
         }
     }
 }

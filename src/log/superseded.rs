@@ -36,7 +36,11 @@ impl Superseded {
                         let range = (first, 0)..=(first | u64::MAX >> partitions_log2, u64::MAX);
                         found.extend(last.extract_if(range, |_, _| true).map(|(_, number)| number));
                     }
-                    Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+                    Entry::Done { .. }
+                    | Entry::Cluster { .. }
+                    | Entry::Strict { .. }
+                    | Entry::Floor { .. }
+                    | Entry::Number { .. } => {}
                 }
             }
             if last.len() <= memory_bytes / KEY_BYTES { Ok(()) } else { Err(ReplayError::MemoryLimit) }

@@ -32,7 +32,11 @@ impl SyncState {
         let offset = match entry {
             Entry::Record { key, .. } | Entry::Gone { key } => self.slot(key),
             Entry::Forgotten { .. } => &self.all_keys,
-            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => return,
+            Entry::Done { .. }
+            | Entry::Cluster { .. }
+            | Entry::Strict { .. }
+            | Entry::Floor { .. }
+            | Entry::Number { .. } => return,
         };
         offset.fetch_max(end, Ordering::Release);
     }

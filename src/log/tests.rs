@@ -2,7 +2,7 @@
 //! nothing that was safe is missing.
 
 use super::*;
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::inject::Bugs;
 use crate::sim::disk::Disk;
 use crate::time::{Duration, Instant};
@@ -45,7 +45,11 @@ fn apply(contents: &mut Contents, entry: &Entry<'_>, epoch: u64) {
             contents.remove(&u32::from_le_bytes(*key.as_bytes().first_chunk().expect("as written")));
         }
         Entry::Forgotten { .. } => contents.clear(),
-        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+        Entry::Done { .. }
+        | Entry::Cluster { .. }
+        | Entry::Strict { .. }
+        | Entry::Floor { .. }
+        | Entry::Number { .. } => {}
     }
 }
 
@@ -94,7 +98,8 @@ impl Node {
         let (bytes, version) =
             (vec![7; value_bytes.unwrap_or_default()], Version { time: self.time, writer: 1 });
         let value = value_bytes.map(|_| Value { bytes: &bytes, version: 0 });
-        let entry = Entry::Record { key: key(number), version, value, is_set: false, request: RequestKey(0) };
+        let entry =
+            Entry::Record { key: key(number), version, value, form: Form::Plain, request: RequestKey(0) };
         self.append(&entry);
     }
 
@@ -139,7 +144,7 @@ impl Node {
             let (bytes, version) = (vec![7; value.unwrap_or_default()], Version { time, writer: 1 });
             let value = value.map(|_| Value { bytes: &bytes, version: 0 });
             let entry =
-                Entry::Record { key: key(number), version, value, is_set: false, request: RequestKey(0) };
+                Entry::Record { key: key(number), version, value, form: Form::Plain, request: RequestKey(0) };
             let epoch = self.log.append(&entry);
             apply(&mut self.contents, &entry, epoch);
         }

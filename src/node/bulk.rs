@@ -7,7 +7,7 @@ use crate::peer::transfer::{REPLICAS, WATCH};
 use crate::replica::listing;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
-use violet_client::members::operations::{CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
+use violet_client::members::operations::{ACTIVATE, CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
 use violet_client::members::recovery::{self, Plan, Response};
 
 impl Node {
@@ -28,6 +28,7 @@ impl Node {
             [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),
             [CHANGE_REPLICAS, replicas] => Some(self.change_replicas(replicas)),
             [CANCEL_LEAVE] => Some(self.cancel_leave()),
+            [ACTIVATE] => Some(self.activate()),
             _ => None,
         };
         if let Some(result) = operation {

@@ -43,6 +43,9 @@ impl Node {
     /// Checks the layout of the reachable members, less one if given, with this replica count. Members of a release that
     /// reports no capacity are assumed to have enough.
     pub(super) fn shortfall(&self, without: Option<MemberId>, replicas: usize) -> Option<Shortfall> {
+        if self.replica.eviction.is_on() {
+            return None;
+        }
         let view = self.view.load();
         let reports = self.reports(&view);
         let stays = |id: MemberId| {

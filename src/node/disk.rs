@@ -8,11 +8,14 @@ mod cleaner;
 use super::Node;
 use super::persisted_state::PersistedState;
 use crate::config::{Config, Durability, Values};
+use crate::ids::{Form, RequestKey};
 use crate::log::{
     Damage, Entry, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress,
     SEGMENT_BYTES, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
 };
 use crate::outbox::Outbox;
+use crate::peer::Write;
+use crate::replica::numbers;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
@@ -22,6 +25,7 @@ use crate::time::{Duration, Instant};
 use cleaner::{Cleaner, Parts, Step};
 use std::ops::Range;
 use std::sync::Arc;
+use violet_client::members::item::Item;
 use violet_client::{Format, Status};
 
 /// What an entry of the log takes beside key and value.
@@ -87,6 +91,8 @@ pub fn new_log(config: &Config, buffer_bytes: usize) -> Log {
 
 /// Everything that is rebuilt from the log.
 struct Recovery<'a> {
+    node: &'a Node,
+    numbers_aged_at: Instant,
     requests: ReplayedRequests,
     persisted: PersistedState,
     /// The last state of strict mode.
@@ -98,12 +104,44 @@ struct Recovery<'a> {
     on_progress: &'a mut dyn FnMut(ReplayProgress),
 }
 
+impl Recovery<'_> {
+    #[inline(never)]
+    fn add_item(&mut self, write: &Write<'_>) {
+        let partition = self.node.view.load().partition_of(write.key.as_bytes());
+        let item = write.value.and_then(|value| Item::decode(value.bytes)).unwrap_or_default();
+        self.node.replica.expiry.note(partition, item.expires_at);
+        if let Some(number) = numbers::number_in(write) {
+            self.add_number((partition, write.request), write.version.time, number);
+        }
+    }
+
+    /// Restores the result of a counter command. The times of the entries age the earlier ones.
+    fn add_number(&mut self, (partition, request): (u16, RequestKey), time: u64, number: u64) {
+        if numbers::AGE_EVERY <= Instant::from_nanos(time).since(self.numbers_aged_at) {
+            self.numbers_aged_at = Instant::from_nanos(time);
+            self.node.replica.numbers.age();
+        }
+        self.node.replica.numbers.insert(partition, request.short(), number);
+    }
+}
+
 impl Replay for Recovery<'_> {
     #[inline]
     fn add(&mut self, entry: &Entry<'_>, bytes: Range<usize>) -> bool {
         match *entry {
-            Entry::Record { version, request, .. } => {
+            Entry::Record { key, version, value, form, request } => {
                 self.requests.push(Instant::from_nanos(version.time), request, Progress::Replicated);
+                if form == Form::Item {
+                    self.add_item(&Write { key, version, value, form, request });
+                }
+            }
+            Entry::Number { partition, request, time, number } => {
+                self.requests.push(Instant::from_nanos(time), request, Progress::Replicated);
+                self.add_number((partition, request), time, number);
+            }
+            Entry::Floor { time } => {
+                self.node.replica.eviction.restore(time);
+                self.node.clock().observe(time);
             }
             Entry::Done { request, time, status } => {
                 let progress = Progress::Done(Status::from_code(status, Format::Protobuf));
@@ -140,6 +178,8 @@ impl DiskPlane {
         let view = node.view();
         let restorer = Restorer::new(&node.replica, &view, &log, executor);
         let mut recovery = Recovery {
+            node: &node,
+            numbers_aged_at: Instant::ZERO,
             requests,
             persisted: PersistedState::default(),
             strict: None,
@@ -354,11 +394,11 @@ mod tests {
 
     use super::*;
     use crate::control::Control;
-    use crate::ids::{RequestKey, Version};
+    use crate::ids::Version;
     use crate::metrics::Metrics;
     use crate::node::Boot;
+    use crate::peer::WriteOutcome;
     use crate::peer::greeting::Accord;
-    use crate::peer::{Write, WriteOutcome};
     use crate::sim::disk::Disk;
     use violet_client::{Key, Value};
 
@@ -414,7 +454,7 @@ mod tests {
         let key = Key::parse(&number.to_le_bytes()).expect("a key");
         let partition = node.view().partition_of(key.as_bytes());
         let (version, value) = (Version { time, writer: 1 }, bytes.map(|bytes| Value { bytes, version: 0 }));
-        let write = Write { key, version, value, is_set: false, request: RequestKey(0) };
+        let write = Write { key, version, value, form: Form::Plain, request: RequestKey(0) };
         !wanted(partition) || node.replica.apply(partition, &write, true, false).0 == WriteOutcome::Applied
     }
 

@@ -4,15 +4,16 @@
 
 use super::Node;
 use crate::cluster::{ClusterView, FrameLane, Turn};
-use crate::ids::{Generation, MemberId, Version};
+use crate::ids::{Form, Generation, MemberId, Version};
 use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{Message, NOTICES_SINCE, OWN_IDS_SINCE, Write};
+use crate::peer::{ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, Write};
 use crate::replica::anti_entropy::Since;
 use crate::requests::Roles;
+use crate::requests::shared::items::Hit;
 use crate::requests::shared::reply_cache::RequestId;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
@@ -83,7 +84,8 @@ impl Node {
 
     /// Whether a process with this newest frame version may be a member.
     pub(crate) fn admits_release(&self, newest: u8) -> bool {
-        OWN_IDS_SINCE <= newest || !self.needs_own_ids()
+        (OWN_IDS_SINCE <= newest || !self.needs_own_ids())
+            && (ITEMS_SINCE <= newest || self.replica.eviction.floor() == 0)
     }
 
     /// Whether a datagram comes from its sender's advertised address.
@@ -146,7 +148,8 @@ impl Node {
             Message::Write { ref write, .. }
             | Message::Chained { ref write, .. }
             | Message::Hint { ref write }
-                if write.is_set && shared.parks_merge(turn, (from, delay.late_by), message, write) => {}
+                if write.form.is_set() && shared.parks_merge(turn, (from, delay.late_by), message, write) => {
+            }
             Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } => {
                 // Excess network delay counts as queueing delay.
                 let received_at = turn.now - delay.late_by;
@@ -166,7 +169,7 @@ impl Node {
                 coordinator.on_stored(turn, from, token, outcome, existed);
             }
             Message::Undo { token, key, version, request, tombstone } => {
-                let write = Write { key, version, value: None, is_set: false, request };
+                let write = Write { key, version, value: None, form: Form::Plain, request };
                 holder.on_undo(turn, from, token, &write, tombstone);
             }
             Message::Writes { token, entries } => holder.on_writes(turn, from, token, entries),
@@ -179,8 +182,8 @@ impl Node {
             Message::ReadMiss { token, unknown, removed } => {
                 front_end.on_read_miss(turn, from, token, unknown, removed);
             }
-            Message::ReadValue { token, version, value } => {
-                front_end.on_read_value(turn, from, token, version, value);
+            Message::ReadValue { token, version, value, item } => {
+                front_end.on_read_value(turn, from, token, &Hit { value, version, item });
             }
             Message::ReadRecord { .. } => front_end.on_record(turn, from, message),
             Message::Hint { write } => holder.on_hint(turn, from, &write),
@@ -200,7 +203,8 @@ impl Node {
                 let since = Since { wiped_at, tombstones_from, serves: false, origin: None };
                 self.anti_entropy.on_compare(turn, from, asked_at, since, roots);
             }
-            Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
+            Message::Compared { floor, origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
+                shared.raise_floor(floor);
                 // Copies of a release that tracks no origin count as old as the cluster.
                 let origin = origin.or(serves.then_some(0)).filter(|origin| *origin != u64::MAX);
                 let since = Since { wiped_at, tombstones_from, serves, origin };
@@ -211,9 +215,11 @@ impl Node {
             Message::AskCompletion { token, request: key, session, room } => {
                 holder.on_ask_completion(turn, from, token, RequestId { key, session }, room.as_ref());
             }
-            Message::Completion { token, known } => coordinator.on_completion(turn, from, token, known),
-            Message::Finished { request: key, session, existed } => {
-                holder.on_finished(turn, RequestId { key, session }, existed)
+            Message::Completion { token, known, number } => {
+                coordinator.on_completion(turn, from, token, (known, number))
+            }
+            Message::Finished { request: key, session, status } => {
+                holder.on_finished(turn, RequestId { key, session }, status)
             }
             Message::Probe { stamp, late } => {
                 let peer = &turn.view.member(from).peer;
@@ -268,6 +274,11 @@ impl Node {
             Some(Notice::SuspectAfterMs(timeout)) => {
                 sender.peer.set_suspect_after_ms(timeout);
                 self.update_fence_timeout(turn.view);
+            }
+            Some(Notice::Floor(floor)) => self.roles.shared.raise_floor(floor),
+            Some(Notice::Flush(token, floor)) => self.roles.front_end.on_flush(turn, from, token, floor),
+            Some(Notice::Flushed(token, floor, newest)) => {
+                self.roles.front_end.on_flushed(turn, from, token, floor, newest)
             }
             Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),
             None => turn.outbox.count(Metric::PeerMalformed),

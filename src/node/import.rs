@@ -31,7 +31,7 @@ impl Node {
         }
         if request == STATUS {
             let (log_end, log_written) = self.replica.log_offsets();
-            let (wiped_at, is_empty) = (self.replica.wiped_at(), self.replica.partitions_held().is_empty());
+            let (wiped_at, is_empty) = (self.replica.emptied_at(), self.replica.partitions_held().is_empty());
             let log_durable = self.replica.local_log().map_or(0, Log::durable_offset);
             NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
             response.extend(self.roles.strict.as_ref().map(|_| strict::STATUS_MARK));
@@ -109,7 +109,7 @@ impl Node {
             let version = if time_max < record.version.time {
                 self.roles.shared.clock.next(now)
             } else {
-                import::after_wipeout(record.version, self.replica.wiped_at())
+                import::after_wipeout(record.version, self.replica.emptied_at())
             };
             let kept = match self.import_record(read, &Copied { version, ..*record }) {
                 Outcome::Stored | Outcome::Unchanged => Kept::Stored,

@@ -27,6 +27,8 @@ const JOB_BATCHES_COVERED: usize = 8;
 const READERS: usize = 4;
 /// Their stacks and outboxes, the operations that wait for them, and the buffers of compaction.
 const READERS_BYTES: usize = 2 * MIB;
+/// The buffers that a memcached connection may always have.
+pub const CONNECTION_BYTES: usize = 4 * 1024;
 /// The default worker count reserves at most this fraction (1/n) of the memory.
 const DEFAULT_WORKERS_SHARE: usize = 16;
 /// The least memory that the reservation must leave for records: two chunks.
@@ -62,6 +64,12 @@ pub fn reserved_bytes(config: &Config) -> usize {
         + config.batch_datagrams.saturating_sub(BATCH_DATAGRAMS_COVERED) * SLOT_PAIR_BYTES
 }
 
+/// The memory for the buffers of memcached connections beyond [`CONNECTION_BYTES`]: enough for two large values.
+#[must_use]
+pub fn memcached_buffer_bytes(config: &Config) -> usize {
+    (config.memory_mib as usize * MIB / 32).clamp(5 * MIB / 2, 256 * MIB)
+}
+
 /// The number of reader threads.
 #[must_use]
 pub fn readers(config: &Config) -> usize {
@@ -70,7 +78,13 @@ pub fn readers(config: &Config) -> usize {
 
 /// The memory of the process and its threads, which data cannot use.
 pub(super) fn overhead_bytes(config: &Config) -> usize {
-    PROCESS_BYTES + reserved_bytes(config) + if config.values == Values::Disk { READERS_BYTES } else { 0 }
+    let connections = config
+        .memcached
+        .map_or(0, |_| config.memcached_connections * CONNECTION_BYTES + memcached_buffer_bytes(config));
+    PROCESS_BYTES
+        + reserved_bytes(config)
+        + connections
+        + if config.values == Values::Disk { READERS_BYTES } else { 0 }
 }
 
 /// The default worker count: one less than the cores, because the listener needs one, and no more than the memory affords.

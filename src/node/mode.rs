@@ -153,6 +153,7 @@ impl Node {
     /// Appends all state that is not a record, before compaction frees its entries.
     pub(super) fn persist_all(&self) {
         self.persist(&self.persisted.lock());
+        self.replica.persist_floor();
         self.roles.strict.iter().for_each(|strict| strict.persist());
     }
 

@@ -109,7 +109,7 @@ impl Node {
             if answer.is_full() || SNAPSHOT_READ_BYTES_MAX <= reader.read_bytes() {
                 break;
             }
-            let Entry::Record { key, version, value, is_set, .. } = reader.entry(locator)?.0? else {
+            let Entry::Record { key, version, value, form, .. } = reader.entry(locator)?.0? else {
                 return None;
             };
             answer.copy(&Copied {
@@ -117,7 +117,7 @@ impl Node {
                 key,
                 version,
                 value,
-                is_set,
+                is_set: form.is_structured(),
             });
             answer.cover();
         }

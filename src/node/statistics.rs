@@ -125,7 +125,8 @@ impl Node {
         });
         stats["strict"] = self.strict_status().as_ref().map(strict_json).into();
         stats["id"] = self.me.to_string().into();
-        stats["rollback_possible"] = (!self.needs_own_ids()).into();
+        stats["rollback_possible"] = (!self.needs_own_ids() && !self.has_items()).into();
+        stats["record_format"] = (1 + u8::from(self.has_items())).into();
         stats["version"] = env!("CARGO_PKG_VERSION").into();
         stats["latency_log2_ns"] = latency_buckets(metrics).into();
         // Truncated JSON is invalid, so the lists get only the remaining space.

@@ -1,7 +1,7 @@
 //! What only frames between nodes have, beside the fields of all that members say ([`violet_client::members::fields`]).
 
 use super::message::Write;
-use crate::ids::RequestKey;
+use crate::ids::{Form, RequestKey};
 pub(super) use violet_client::members::fields::{
     Reader, push_address, push_content, push_key, push_members, push_u64, push_value, push_version,
 };
@@ -11,7 +11,7 @@ pub(super) fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
     push_version(out, write.version);
     push_request(out, &write.request);
     push_key(out, &write.key);
-    push_content(out, write.value, write.is_set);
+    push_content(out, write.value, write.form.is_structured());
 }
 
 pub(super) fn push_request(out: &mut Vec<u8>, request: &RequestKey) {
@@ -41,8 +41,9 @@ impl<'a> ReadWrite<'a> for Reader<'a> {
         let version = self.version()?;
         let request = self.request()?;
         let key = self.key()?;
-        let (value, is_set) = self.content()?;
-        Some(Write { key, version, value, is_set, request })
+        let (value, is_structured) = self.content()?;
+        let form = Form::of(is_structured, value);
+        Some(Write { key, version, value, form, request })
     }
 
     fn request(&mut self) -> Option<RequestKey> {

@@ -54,6 +54,8 @@ pub const SESSIONS_SINCE: u8 = 3;
 pub const OWN_IDS_SINCE: u8 = 4;
 /// Since this version the heartbeats of a member that replays its log defer its eviction.
 pub const HEARTBEATS_SINCE: u8 = 4;
+/// Since this version members support record format 2: items, the eviction floor and streamed frames.
+pub const ITEMS_SINCE: u8 = 5;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +68,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 4 };
+    pub const OWN: Self = Self { oldest: 1, newest: 5 };
     /// Those of earlier releases, for simulated upgrades.
     pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 
@@ -107,6 +109,8 @@ const SEALED_FROM: usize = TAG_FROM + TAG_BYTES;
 pub const JOINED_BYTES_MAX: usize = 1_232;
 /// The same for write groups on loopback, where no MTU applies.
 pub const LOOPBACK_BYTES_MAX: usize = 32 * 1024;
+/// A longer frame goes over the bulk transport. Only one with a large item is.
+pub const DATAGRAM_FRAME_BYTES_MAX: usize = 65_000;
 /// Bytes before the body.
 pub const ENVELOPE_BYTES: usize = SEALED_FROM + 5 * 8;
 
@@ -308,7 +312,7 @@ impl FrameKey {
             out.extend_from_slice(&number.to_le_bytes());
         }
         body(out);
-        // A frame too long for a datagram gets length 0, which fails verification.
+        // A frame too long for this field travels alone, over TCP.
         let length = u16::try_from(out.len() - start).unwrap_or(0);
         let tag = self.keys[self.founding.get()].0.tag(receiver, version, &out[start + SEALED_FROM..]);
         let frame = &mut out[start..];
@@ -320,7 +324,8 @@ impl FrameKey {
     /// sealed for another receiver.
     #[must_use]
     pub fn open<'a>(&self, receiver: MemberId, bytes: &'a [u8]) -> Option<(Envelope, &'a [u8])> {
-        let is_whole = ENVELOPE_BYTES <= bytes.len() && length_of(bytes) == Some(bytes.len());
+        let is_whole = ENVELOPE_BYTES <= bytes.len()
+            && length_of(bytes) == Some(u16::try_from(bytes.len()).unwrap_or(0).into());
         if !is_whole || !self.claims(bytes) || !self.versions.has(bytes[VERSION_AT]) {
             return None;
         }

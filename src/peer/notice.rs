@@ -42,6 +42,12 @@ pub enum Notice {
     Fenced(u64),
     /// The sender's suspicion timeout.
     SuspectAfterMs(u64),
+    /// Since version 5: the sender's eviction floor. It also says that record format 2 is activated.
+    Floor(u64),
+    /// A round of the flush with this token: raise the floor to this.
+    Flush(u64, u64),
+    /// The answer, with that token and floor, and the sender's newest version.
+    Flushed(u64, u64, u64),
 }
 
 /// A node's fill level and the state of its copies.

@@ -5,7 +5,7 @@
 //! newer one completes a hint, and a hint is dropped (and counted) before it outlives the tombstones that could
 //! supersede it.
 
-use crate::ids::{MemberId, RequestKey, Version};
+use crate::ids::{Form, MemberId, RequestKey, Version};
 use crate::peer::Write;
 use crate::storage::siblings::{self, Joined};
 use crate::storage::{Budget, Record};
@@ -27,7 +27,7 @@ pub struct Hint {
     request: RequestKey,
     /// The value and the client's number; `None` is a removal.
     value: Option<(Bytes, i32)>,
-    is_set: bool,
+    form: Form,
     sent_at: Instant,
 }
 
@@ -36,7 +36,7 @@ impl Hint {
     #[must_use]
     pub fn write(&self, key: Key) -> Write<'_> {
         let value = self.value.as_ref().map(|(bytes, version)| Value { bytes, version: *version });
-        Write { key, version: self.version, value, is_set: self.is_set, request: self.request }
+        Write { key, version: self.version, value, form: self.form, request: self.request }
     }
 
     fn of(write: &Write<'_>) -> Self {
@@ -44,21 +44,20 @@ impl Hint {
             version: write.version,
             request: write.request,
             value: write.value.map(|value| (Bytes::copy_from_slice(value.bytes), value.version)),
-            is_set: write.is_set,
+            form: write.form,
             sent_at: Instant::ZERO,
         }
     }
 
     /// This hint with a write that came later: `None` when it has all of that.
     fn joined(&self, write: &Write<'_>) -> Option<Self> {
-        if !self.is_set && !write.is_set {
+        if !self.form.is_set() && !write.form.is_set() {
             return (self.version < write.version).then(|| Self::of(write));
         }
         let mine = self.write(write.key);
-        let mine =
-            Record { version: mine.version, value: mine.value, is_set: mine.is_set, ..Record::default() };
+        let mine = Record { version: mine.version, value: mine.value, form: mine.form, ..Record::default() };
         let theirs =
-            Record { version: write.version, value: write.value, is_set: write.is_set, ..Record::default() };
+            Record { version: write.version, value: write.value, form: write.form, ..Record::default() };
         match siblings::join(&mine, &theirs) {
             Joined::Old => None,
             Joined::New => Some(Self::of(write)),
@@ -66,7 +65,7 @@ impl Hint {
                 let mut set = Vec::new();
                 siblings.encode(&mut set);
                 let value = Some((set.into(), 0));
-                Some(Self { version, value, is_set: true, ..Self::of(&Write { value: None, ..*write }) })
+                Some(Self { version, value, form: Form::Set, ..Self::of(&Write { value: None, ..*write }) })
             }
         }
     }
@@ -274,7 +273,7 @@ mod tests {
             key: Key::parse(key).expect("short enough"),
             version: Version { time, writer: 0 },
             value: Some(Value { bytes, version: 0 }),
-            is_set: false,
+            form: Form::Plain,
             request: RequestKey(0),
         };
         hints.keep(OWNER, &write)
@@ -312,19 +311,21 @@ mod tests {
             updated.expect("a possible context").siblings.encode(&mut set);
             let version = Version { time, writer };
             let value = Some(Value { bytes: &set, version: 0 });
-            assert!(hints.keep(OWNER, &Write { key, version, value, is_set: true, request: RequestKey(0) }));
+            assert!(
+                hints.keep(OWNER, &Write { key, version, value, form: Form::Set, request: RequestKey(0) })
+            );
         };
         keep_set(2, 20);
         keep_set(1, 10);
         assert_eq!(hints.usage().0, 1);
         let (_, hint) = hints.take_due(OWNER, Instant::FAR, Duration::ZERO, 9).remove(0);
         let write = hint.write(key);
-        assert_eq!((write.version, write.is_set), (Version { time: 20, writer: 2 }, true));
+        assert_eq!((write.version, write.form.is_set()), (Version { time: 20, writer: 2 }, true));
         let set = siblings::Siblings::decode(write.value.expect("a value").bytes).expect("a set");
         assert_eq!(set.len(), 2);
         assert!(keep(&hints, b"k", 30, b"plain"), "a newer value takes the set's place");
         let (_, hint) = hints.take_due(OWNER, Instant::FAR, Duration::ZERO, 9).remove(0);
-        assert!(!hint.write(key).is_set);
+        assert!(!hint.write(key).form.is_set());
     }
 
     #[test]

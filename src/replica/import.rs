@@ -1,19 +1,27 @@
 //! Applies one record that `violet-client load` sends, and reports what really happened to it.
 
 use super::Replica;
-use crate::ids::RequestKey;
+use crate::ids::{Form, RequestKey};
 use crate::log::ReadSlot;
 use crate::peer::transfer::Copied;
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::siblings::Siblings;
 use violet_client::Value;
 use violet_client::members::import::Outcome;
+use violet_client::members::item::Item;
 use violet_client::members::sibling_set::SiblingSet;
 use violet_client::wire::VALUE_BYTES_MAX;
 
 /// Stores a record unless the replica holds a newer one.
 pub fn apply(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
     match record.value {
+        Some(value)
+            if record.is_set
+                && let Some(item) = Item::decode(value.bytes) =>
+        {
+            let is_valid = replica.eviction.floor() != 0 && item.belongs_to(&record.key);
+            if is_valid { store(replica, read, record) } else { Outcome::Invalid }
+        }
         Some(value) if record.is_set => {
             let Some(set) = SiblingSet::decode(value.bytes).filter(|set| !set.is_empty()) else {
                 return Outcome::Invalid;
@@ -33,12 +41,16 @@ pub fn apply(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outc
 
 fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
     let Copied { partition, key, version, value, is_set } = *record;
+    let form = Form::of(is_set, value);
+    if version.time <= replica.eviction.floor() {
+        return Outcome::Wiped;
+    }
     let before = replica.meta(partition, &key);
     if let Some(held) = before.filter(|held| version <= held.version) {
-        if held.version.time == version.time && !is_set {
+        if held.version.time == version.time && !form.is_set() {
             let is_equal = replica
                 .read_through(partition, &key, read, &mut Vec::new())
-                .is_ok_and(|held| held.is_some_and(|held| !held.is_set && held.value == value));
+                .is_ok_and(|held| held.is_some_and(|held| held.form == form && held.value == value));
             return if is_equal { Outcome::Unchanged } else { Outcome::Tie };
         }
         // Sets of equal version are merged.
@@ -46,13 +58,15 @@ fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome 
             return Outcome::Newer;
         }
     }
-    if is_set {
+    if form.is_set() {
         // A set is merged with the old value.
         replica.load(partition, &key, read);
     }
-    let write = Write { key, version, value, is_set, request: RequestKey(0) };
+    let write = Write { key, version, value, form, request: RequestKey(0) };
     match replica.apply(partition, &write, false, false).0 {
-        WriteOutcome::Applied if is_set && replica.meta(partition, &key) == before => Outcome::Unchanged,
+        WriteOutcome::Applied if form.is_set() && replica.meta(partition, &key) == before => {
+            Outcome::Unchanged
+        }
         WriteOutcome::Applied => Outcome::Stored,
         WriteOutcome::NoSpace => Outcome::NoSpace,
         WriteOutcome::BelowWipe(_) => Outcome::Wiped,

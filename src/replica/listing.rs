@@ -5,7 +5,7 @@
 use super::Replica;
 use super::cold::IsUnreadable;
 use crate::log::ReadSlot;
-use crate::peer::bulk::FRAME_BYTES_MAX;
+use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 use crate::peer::transfer::{self, ANSWER_BYTES, Answer, Copied, Listed, Request};
 use crate::storage::{Cursor, Meta, Record, Scan};
 use violet_client::Key;
@@ -72,6 +72,7 @@ fn page(
         let next =
             replica.scan_page(partition, Scan { leaves, cursor, with_values }, &mut |key, meta, bytes| {
                 match bytes {
+                    _ if replica.is_evicted(meta) => {}
                     _ if !with_values => answer.list(&listed(partition, key, meta)),
                     Ok(bytes) => answer.copy(&copied(partition, key, Record::of(meta, bytes))),
                     Err(cold) => {
@@ -82,12 +83,15 @@ fn page(
                 entries_left -= 1;
                 0 < entries_left && answer.bytes() + cold_bytes < ANSWER_BYTES
             });
+        // Only a page with a large item is longer than what older readers accept.
+        let frame_bytes_max =
+            if FRAME_BYTES_MAX < answer.bytes() { LARGE_FRAME_BYTES_MAX } else { FRAME_BYTES_MAX };
         let mut bytes = Vec::new();
         for key in cold_keys {
             let record = replica.read_through(partition, &key, read, &mut bytes)?;
             record.into_iter().for_each(|record| answer.copy(&copied(partition, &key, record)));
             // An overwrite may have made it longer. The asker repeats the page.
-            if FRAME_BYTES_MAX < answer.bytes() + PAGE_TRAILER_BYTES {
+            if frame_bytes_max < answer.bytes() + PAGE_TRAILER_BYTES {
                 return Err(IsUnreadable);
             }
         }
@@ -145,8 +149,8 @@ fn records(
     Ok(())
 }
 
-fn copied<'a>(partition: u16, key: &Key, Record { version, value, is_set, .. }: Record<'a>) -> Copied<'a> {
-    Copied { partition, key: *key, version, value, is_set }
+fn copied<'a>(partition: u16, key: &Key, Record { version, value, form, .. }: Record<'a>) -> Copied<'a> {
+    Copied { partition, key: *key, version, value, is_set: form.is_structured() }
 }
 
 fn listed(partition: u16, key: &Key, meta: &Meta) -> Listed {

@@ -7,34 +7,42 @@ pub mod claims;
 pub mod cold;
 pub mod commit_queue;
 pub mod completeness;
+pub mod eviction;
+pub mod expiry;
 pub mod hint;
 pub mod import;
 pub mod listing;
+pub mod numbers;
 mod removals;
 pub mod restore;
 pub mod state;
 pub mod transfer;
+mod visible;
 pub mod witness;
 
-use crate::ids::{MemberId, RequestKey, Version};
+use crate::ids::{Form, MemberId, RequestKey, Version};
 use crate::inject::Bugs;
 use crate::limits::Limits;
 use crate::log::{Entry, Log, LogState};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::ram::Tiered;
-use crate::storage::siblings::Siblings;
 use crate::storage::{
-    Change, ColdValue, Cursor, Engine, Meta, PartitionSize, Record, Scan, Usage, Visitor, Written,
+    Budget, Change, ColdValue, Cursor, Engine, Existing, Meta, PartitionSize, Record, Scan, Usage, Visitor,
+    Written,
 };
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use claims::{Claim, Claims};
 use commit_queue::CommitQueue;
 use completeness::Completeness;
+use eviction::Eviction;
+use expiry::Expiry;
 use hint::Hints;
+use numbers::Numbers;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Key;
+use violet_client::members::item::Item;
 use witness::Witnesses;
 
 /// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
@@ -53,6 +61,12 @@ pub struct Replica {
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
     pub completeness: Completeness,
+    /// When its items expire.
+    pub expiry: Expiry,
+    /// The eviction floor.
+    pub eviction: Eviction,
+    /// The results of recent counter commands.
+    pub numbers: Numbers,
     claims: Claims,
     commit_queue: Option<CommitQueue>,
     removals: removals::Removals,
@@ -83,6 +97,9 @@ impl Replica {
             hints,
             witnesses,
             completeness: Completeness::default(),
+            expiry: Expiry::new(0, true),
+            eviction: Eviction::default(),
+            numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO),
             limits: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
@@ -96,6 +113,12 @@ impl Replica {
     #[must_use]
     pub fn with_local_log(self, local_log: Option<Arc<Log>>) -> Self {
         Self { local_log, ..self }
+    }
+
+    /// The same replica with the state that record format 2 needs.
+    #[must_use]
+    pub fn with_items(self, expiry: Expiry, eviction: Eviction, numbers: Numbers) -> Self {
+        Self { expiry, eviction, numbers, ..self }
     }
 
     /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
@@ -114,16 +137,22 @@ impl Replica {
                 if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
             return (outcome, false);
         }
-        let Write { version, value, is_set, request, .. } = *write;
-        let record = Record { version, value, is_set, request };
-        let written = if only_if_present {
-            let mut has_value = |meta: Option<Meta>| (!meta?.removed).then_some(version);
+        let Write { version, value, form, request, .. } = *write;
+        let record = Record { version, value, form, request };
+        let mut written = if only_if_present {
+            let mut has_value = |meta: Option<Meta>| (!self.visible(meta)?.removed).then_some(version);
             self.engine
                 .write_if(partition, &write.key, record, &mut has_value)
                 .unwrap_or(Written::Older { existed: false })
         } else {
             self.engine.write(partition, &write.key, &record, may_use_reserve)
         };
+        if form == Form::Item || self.eviction.floor() != 0 {
+            while written == Written::NoSpace && self.evict() {
+                written = self.engine.write(partition, &write.key, &record, may_use_reserve);
+            }
+            self.after_write(partition, write, written);
+        }
         match written {
             Written::Stored { existed } | Written::Older { existed } if value.is_some() => {
                 (WriteOutcome::Applied, existed)
@@ -143,22 +172,52 @@ impl Replica {
         write: &Write<'_>,
         mut precondition: impl FnMut(Option<Meta>) -> Option<Version>,
     ) -> Option<WriteOutcome> {
-        let Write { version, value, is_set, request, .. } = *write;
-        let mut above_wipe = |meta| precondition(meta).filter(|version| !self.has_wiped(*version));
-        let written = self.engine.write_if(
-            partition,
-            &write.key,
-            Record { version, value, is_set, request },
-            &mut above_wipe,
-        )?;
+        let Write { version, value, form, request, .. } = *write;
+        let mut assigned = version;
+        let mut above_wipe = |meta| {
+            assigned = precondition(self.visible(meta)).filter(|version| !self.has_wiped(*version))?;
+            Some(assigned)
+        };
+        let record = Record { version, value, form, request };
+        let written = loop {
+            let written = self.engine.write_if(partition, &write.key, record, &mut above_wipe)?;
+            if written != Written::NoSpace || !self.evict() {
+                break written;
+            }
+        };
+        if form == Form::Item || self.eviction.floor() != 0 {
+            self.after_write(partition, &Write { version: assigned, ..*write }, written);
+        }
         Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
+    }
+
+    /// The bookkeeping of record format 2.
+    fn after_write(&self, partition: u16, write: &Write<'_>, written: Written) {
+        // Checked after the write, because the sweep may have passed since any earlier check.
+        if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {
+            self.engine.undo(partition, &write.key, write.version);
+        }
+        let item =
+            write.value.filter(|_| write.form == Form::Item).and_then(|value| Item::decode(value.bytes));
+        self.expiry.note(partition, item.map_or(0, |item| item.expires_at));
+        match (numbers::number_in(write), written) {
+            (Some(_), _) if inject!(self, numbers_are_not_kept) => {}
+            (Some(number), Written::Stored { .. }) => {
+                self.numbers.insert(partition, write.request.short(), number)
+            }
+            (Some(number), Written::Older { .. }) => {
+                self.note_number(partition, write.request, write.version.time, number)
+            }
+            (None, _) | (_, Written::NoSpace) => {}
+        }
     }
 
     /// Applies a write that other replicas have too. If it does not fit, drops the old record so that it is not read stale.
     pub fn replace(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
         let (outcome, _) = self.apply(partition, write, true, false);
         // A set may hold siblings that no other replica has.
-        let is_merge = || write.is_set && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
+        let is_merge =
+            || write.form.is_set() && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
         if outcome == WriteOutcome::NoSpace && !is_merge() {
             self.forget_record(partition, &write.key, write.version);
         }
@@ -168,13 +227,13 @@ impl Replica {
     /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].
     #[must_use]
     pub fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
-        self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
+        self.eviction.is_on() || self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
     }
 
     /// Whether memory is running out.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.engine.is_short()
+        self.engine.is_short() && !self.eviction.is_on()
     }
 
     /// Atomically updates a key's sibling set; see [`Engine::rewrite`]. The version must come from the local clock, so that
@@ -190,48 +249,25 @@ impl Replica {
         change: Change<'_>,
         set: &mut Vec<u8>,
     ) -> Result<Written, ColdValue> {
-        self.engine.rewrite(partition, (key, request), may_use_reserve, change, set)
-    }
-
-    /// Looks a key up and appends its value, or its newest sibling, to `value`.
-    ///
-    /// # Errors
-    /// The value is only on disk.
-    #[inline]
-    pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
-        let start = value.len();
-        let mut read = self.engine.read(partition, key, value);
-        if let Ok(Some(meta)) = &mut read
-            && meta.is_set()
-        {
-            keep_newest_sibling(meta, value, start);
+        let mut change = |existing: Existing| match existing.meta {
+            Some(meta) if self.is_evicted(&meta) => {
+                change(Existing { meta: None, siblings: <_>::default(), ..existing })
+            }
+            _ => change(existing),
+        };
+        loop {
+            let written =
+                self.engine.rewrite(partition, (key, request), may_use_reserve, &mut change, set)?;
+            if written != Written::NoSpace || !self.evict() {
+                return Ok(written);
+            }
+            set.clear();
         }
-        read
-    }
-
-    /// Reads a record for replication: a sibling set stays encoded.
-    ///
-    /// # Errors
-    /// The value is only on disk.
-    pub fn read_record<'a>(
-        &self,
-        partition: u16,
-        key: &Key,
-        bytes: &'a mut Vec<u8>,
-    ) -> Result<Option<Record<'a>>, ColdValue> {
-        bytes.clear();
-        Ok(self.engine.read(partition, key, bytes)?.map(|meta| Record::of(&meta, bytes)))
     }
 
     /// See [`Engine::prefetch`].
     pub fn prefetch(&self, keys: &[(u16, &Key)]) {
         self.engine.prefetch(keys);
-    }
-
-    /// Looks a key up without its bytes.
-    #[must_use]
-    pub fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {
-        self.engine.meta(partition, key)
     }
 
     /// Rolls back a write and its hints, and restores the tombstone that it replaced: without that, repair could bring
@@ -311,6 +347,11 @@ impl Replica {
     #[must_use]
     pub fn purged_until(&self) -> u64 {
         self.engine.purged_until()
+    }
+
+    /// Whether the log has room for the entries of a background sweep.
+    fn admits_gc(&self) -> bool {
+        self.log.as_ref().is_none_or(|log| log.admits_gc())
     }
 
     /// Whether the log cannot grow.
@@ -531,16 +572,6 @@ impl Replica {
     pub fn usage(&self) -> Usage {
         self.engine.usage()
     }
-}
-
-/// Replaces the encoded set from `start` on with its newest value.
-#[cold]
-fn keep_newest_sibling(meta: &mut Meta, value: &mut Vec<u8>, start: usize) {
-    let set = value.split_off(start);
-    let siblings = Siblings::decode(&set).unwrap_or_default();
-    let newest = siblings.newest();
-    value.extend_from_slice(newest.unwrap_or_default().bytes);
-    (meta.removed, meta.client_version) = (newest.is_none(), newest.unwrap_or_default().version);
 }
 
 /// Support for bug injection.

@@ -175,7 +175,11 @@ impl Replay for Restorer<'_> {
                 self.forgotten = Some((partitions_log2, partition));
                 return true;
             }
-            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => return false,
+            Entry::Done { .. }
+            | Entry::Cluster { .. }
+            | Entry::Strict { .. }
+            | Entry::Floor { .. }
+            | Entry::Number { .. } => return false,
         };
         self.window.push(Logged {
             at: bytes.start as u32,

@@ -7,7 +7,7 @@
 //! Invariant: a partition ends as [`Outcome::Complete`] only if its listing reached the end and no record was refused.
 
 use super::Replica;
-use crate::ids::RequestKey;
+use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
 use crate::peer::transfer::{self, Copied, Listed, Request};
 use crate::peer::{Write, WriteOutcome};
@@ -244,13 +244,14 @@ impl Pull {
     fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
         transfer::records(bytes, |record| {
             let Copied { partition, key, version, value, is_set } = *record;
-            if let Some(cold) = is_set.then(|| replica.cold(partition, &key)).flatten()
+            let form = Form::of(is_set, value);
+            if let Some(cold) = form.is_set().then(|| replica.cold(partition, &key)).flatten()
                 && !replica.is_unreadable(&cold)
             {
                 self.to_load.push(ColdRead { waiter: None, key, value: cold });
                 return self.wanted.push_back((partition, key));
             }
-            match replica.replace(partition, &Write { key, version, value, is_set, request: RequestKey(0) }) {
+            match replica.replace(partition, &Write { key, version, value, form, request: RequestKey(0) }) {
                 WriteOutcome::Applied => self.copied += 1,
                 WriteOutcome::NoSpace => {
                     self.is_full = true;
@@ -269,7 +270,7 @@ fn advance<T>(queue: &mut VecDeque<T>, finished: usize, cursor: u64) -> Option<(
 }
 
 fn lacks(replica: &Replica, listed: &Listed) -> bool {
-    if listed.version.time <= replica.wiped_at() {
+    if listed.version.time <= replica.wiped_at().max(replica.eviction.floor()) {
         return false;
     }
     // Old tombstones are copied, too: the source collects them only after all replicas have them.

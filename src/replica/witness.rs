@@ -4,7 +4,7 @@
 //! Such a write may already be acknowledged. Invariant: this node serves no read of the key while the coordinator's
 //! message is in flight. [`crate::requests::front_end::fast_path`] resolves witnessed writes.
 
-use crate::ids::{Generation, MemberId, RequestKey, Version};
+use crate::ids::{Form, Generation, MemberId, RequestKey, Version};
 use crate::peer::Write;
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
@@ -50,7 +50,7 @@ impl Witnessed {
         due: Instant,
         arrives_by: Instant,
     ) -> Option<Self> {
-        let Write { key, version, value, is_set: false, request } = *write else { return None };
+        let Write { key, version, value, form: Form::Plain, request } = *write else { return None };
         let value = value?;
         let client_version = value.version;
         let value = value.bytes.into();
@@ -61,7 +61,7 @@ impl Witnessed {
     #[must_use]
     pub fn write(&self) -> Write<'_> {
         let value = Some(Value { bytes: &self.value, version: self.client_version });
-        Write { key: self.key, version: self.version, value, is_set: false, request: self.request }
+        Write { key: self.key, version: self.version, value, form: Form::Plain, request: self.request }
     }
 
     fn bytes(&self) -> usize {
@@ -202,7 +202,7 @@ mod tests {
         let (key, value) = (Key::parse(b"k").unwrap(), Some(Value::default()));
         let keep = |number: usize| {
             let request = RequestKey(number as u128);
-            let write = Write { key, version: Version::default(), value, is_set: false, request };
+            let write = Write { key, version: Version::default(), value, form: Form::Plain, request };
             witnesses.keep(Witnessed::new(&write, (MemberId(1), 1), Instant::FAR, Instant::FAR).unwrap())
         };
         assert!((1..FREE_SHARE).all(keep) && !keep(FREE_SHARE));

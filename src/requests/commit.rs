@@ -3,7 +3,7 @@
 //! Three roles acknowledge writes: the coordinator, the tail of a chain, and the front end of a witnessed write. Each
 //! presents its [`Evidence`] to [`Shared::commit`] and gets a [`Committed`] token, which no other code can construct.
 //!
-//! Invariant: "success" and "no such key" reach the client of a mutation only through [`Shared::acknowledge`] or
+//! Invariant: "success", "no such key" and "conflict" reach the client of a mutation only through [`Shared::acknowledge`] or
 //! [`Batch::acknowledge`], which consume a token. All other reply functions assert this.
 
 use super::coordinator::group::GroupTarget;
@@ -14,6 +14,7 @@ use crate::config::WriteRule;
 use crate::ids::{MemberId, OwnAddress};
 use crate::metrics::Metric;
 use crate::peer::{Message, WriteOutcome};
+use violet_client::wire::item::CONFLICT;
 use violet_client::{Format, MessageId, Response, Status, Value, wire};
 
 /// Permission to acknowledge one mutation, or those of one write group.
@@ -46,9 +47,9 @@ pub(super) enum Evidence<'a> {
     Wiped,
 }
 
-/// Whether this status tells the client of a mutation that it took effect.
+/// Whether this status tells the client of a mutation that it took effect, or what it found.
 fn is_acknowledgement(status: Status) -> bool {
-    matches!(status, Status::Success | Status::NoSuchKey)
+    matches!(status, Status::Success | Status::NoSuchKey | CONFLICT)
 }
 
 impl Shared {

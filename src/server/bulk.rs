@@ -18,6 +18,7 @@ mod answering;
 mod asking;
 mod node_plane;
 mod pipe;
+mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -41,13 +42,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
+pub(super) use streams::Streams;
 
 /// Requests on their way from the controller.
 const ASKS_PASSED_ON_MAX: usize = 64;
 /// Outcomes on their way to the controller; each may be as large as a frame.
 const OUTCOMES_PASSED_ON_MAX: usize = 16;
 /// Connections that the kernel keeps until they are accepted.
-const BACKLOG: i32 = 128;
+pub(super) const BACKLOG: i32 = 128;
 /// Connections accepted before others get their turn.
 const ACCEPTS_A_ROUND_MAX: usize = 64;
 /// How long nothing is accepted after the system had no file descriptor or memory for it.
@@ -64,6 +66,10 @@ const CONNECTIONS_FROM: usize = 2;
 pub(super) trait BulkPlane: Send + Sync + 'static {
     /// Whether this is another member of the cluster, or whoever else may ask.
     fn is_member(&self, id: MemberId) -> bool;
+    /// The member at this address.
+    fn member_at(&self, _address: SocketAddr) -> Option<MemberId> {
+        None
+    }
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
     /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.
@@ -168,6 +174,7 @@ impl Bulk {
 /// What the thread is made of.
 pub(super) struct Parts<P> {
     pub(super) listener: TcpListener,
+    pub(super) frames: Option<streams::Frames>,
     pub(super) plane: Arc<P>,
     pub(super) identity: Identity,
     pub(super) clock: Clock,
@@ -177,7 +184,7 @@ pub(super) struct Parts<P> {
 }
 
 /// Takes the TCP port of this address.
-pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
     if address.is_ipv6() {
@@ -187,15 +194,16 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     #[cfg(unix)]
     socket.set_reuse_address(true)?;
     socket.bind(&SockAddr::from(address))?;
-    socket.listen(BACKLOG)?;
+    socket.listen(backlog)?;
     Ok(TcpListener::from_std(socket.into()))
 }
 
 /// Starts the thread.
 pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine)> {
-    let Parts { mut listener, plane, identity, clock, sheet, times, controller } = parts;
+    let Parts { mut listener, frames, plane, identity, clock, sheet, times, controller } = parts;
     let poll = Poll::new()?;
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+    frames.iter().for_each(|frames| frames.wake_with(&waker));
     poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
     let (asks, asks_end) = flume::bounded(ASKS_PASSED_ON_MAX);
     let (outcomes, outcomes_end) = flume::bounded(OUTCOMES_PASSED_ON_MAX);
@@ -216,7 +224,9 @@ pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine
         listener,
         accept_at: Instant::ZERO,
         asks: asks_end,
-        answering: Answering::new(plane),
+        frames,
+        answering: Answering::new(Arc::clone(&plane)),
+        plane,
         asking: Asking::new(outcomes, controller),
         tools,
     };
@@ -320,6 +330,8 @@ struct BulkThread<P> {
     /// When to accept again; far when the poll will tell.
     accept_at: Instant,
     asks: flume::Receiver<BulkAsk>,
+    frames: Option<streams::Frames>,
+    plane: Arc<P>,
     answering: Answering<P>,
     asking: Asking,
     tools: Tools,
@@ -337,6 +349,7 @@ impl<P: BulkPlane> BulkThread<P> {
             }
             self.asking.deliver(&mut self.tools);
             self.take_asks();
+            self.take_frames();
             self.answering.release_durable(&mut self.tools);
             self.drive_ready();
             self.answering.expire(&mut self.tools);
@@ -390,6 +403,14 @@ impl<P: BulkPlane> BulkThread<P> {
                 self.asking.conclude(ask.ticket, self.answering.answer_own(&ask), &self.tools);
             } else {
                 self.asking.ask(ask, &mut self.tools);
+            }
+        }
+    }
+
+    fn take_frames(&mut self) {
+        for (to, request) in self.frames.iter().flat_map(streams::Frames::take) {
+            if let Some(member) = self.plane.member_at(to) {
+                self.asking.ask(BulkAsk { to, member, ticket: streams::TICKET, request }, &mut self.tools);
             }
         }
     }

@@ -4,20 +4,27 @@
 //! every job or round of the listener, or earlier when it is large.
 
 use super::batch::{Batch, BatchPool, PooledBatch};
+use super::bulk::Streams;
 use super::clock::Clock;
+use super::connections::{Connections, Entry, Scratch};
 use super::logging::{log_format, request_log, stderr};
 use super::readers::ReadQueue;
 use super::transport::Sender;
 use crate::events::Event;
+use crate::ids::OwnAddress;
+use crate::memcached::connection_of;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::node::memory::BUFFERS_PER_JOB_MAX;
 use crate::outbox::{Datagram, Outbox};
+use crate::outbox::{Lane, Send};
+use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::time::{Duration, Instant};
 use crossbeam_channel::Sender as JobSender;
 use crossbeam_utils::sync::Unparker;
 use mio::Waker;
 use smallvec::SmallVec;
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
@@ -34,7 +41,7 @@ const DEADLINE_SLACK: Duration = Duration::from_millis(1);
 const LAST_WRITES_MAX: Duration = Duration::from_secs(1);
 
 /// What listener and workers drive: the node, or a stand-in that a test has planned.
-pub(super) trait DataPlane: Send + Sync + 'static {
+pub(super) trait DataPlane: std::marker::Send + Sync + 'static {
     /// Handles one datagram to completion.
     fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox);
     /// Works off what is due.
@@ -75,8 +82,13 @@ impl DataPlane for Node {
 }
 
 /// One message of the job channel.
-pub(super) struct Job {
-    pub(super) buffers: SmallVec<[PooledBatch; 1]>,
+pub(super) enum Job {
+    /// Received datagrams.
+    Datagrams(SmallVec<[PooledBatch; 1]>),
+    /// Memcached connections that have work.
+    Connections(Vec<Arc<Entry>>),
+    /// A member's frame that has come over TCP: that member's address, when, and the frame.
+    Frame(Box<(SocketAddr, Instant, Vec<u8>)>),
 }
 
 /// The way to the workers. They end when all of these are gone.
@@ -90,22 +102,23 @@ pub(super) struct JobInlet {
 impl JobInlet {
     /// Moves the first datagrams of a batch, usually all, into a job. Returns `false` if the channel or the pool has no room.
     pub(super) fn enqueue(&self, batch: &mut Batch) -> bool {
-        let (mut job, mut packed) = (Job { buffers: SmallVec::new() }, 0);
-        while packed < batch.len() && job.buffers.len() < BUFFERS_PER_JOB_MAX {
+        let (mut buffers, mut packed) = (SmallVec::new(), 0);
+        while packed < batch.len() && buffers.len() < BUFFERS_PER_JOB_MAX {
             let Some(mut buffer) = self.pool.take() else { break };
             packed += buffer.pack(batch, packed);
-            job.buffers.push(buffer);
+            buffers.push(buffer);
         }
-        if packed == 0 {
-            return false;
-        }
-        self.shared.job_opened();
-        if self.jobs.try_send(job).is_err() {
-            self.shared.job_closed();
+        if packed == 0 || self.submit(Job::Datagrams(buffers)).is_err() {
             return false;
         }
         batch.discard(packed);
         true
+    }
+
+    /// Queues a job, or returns it if the channel is full.
+    pub(super) fn submit(&self, job: Job) -> Result<(), Job> {
+        self.shared.job_opened();
+        self.jobs.try_send(job).map_err(|error| error.into_inner()).inspect_err(|_| self.shared.job_closed())
     }
 
     /// Counts and queues the datagrams of a batch, and sheds those that find no room.
@@ -215,12 +228,70 @@ pub(super) struct Runner {
     pub(super) backups: Unparker,
     /// Set with `values=disk`.
     pub(super) readers: Option<ReadQueue>,
+    /// Takes the frames that are too long for a datagram.
+    pub(super) streams: Option<Streams>,
+    /// Set with `memcached`.
+    pub(super) connections: Option<Arc<Connections>>,
+    pub(super) scratch: Scratch,
 }
 
 impl Runner {
     /// Handles every datagram of a job, and returns each buffer to the pool as soon as it is done. The caller flushes.
     pub(super) fn run_job(&mut self, plane: &impl DataPlane, job: Job) {
-        job.buffers.into_iter().for_each(|buffer| self.run_batch(plane, &buffer));
+        match job {
+            Job::Datagrams(buffers) => buffers.into_iter().for_each(|buffer| self.run_batch(plane, &buffer)),
+            Job::Connections(entries) => self.run_connections(plane, entries.into_iter()),
+            Job::Frame(frame) => {
+                let (from, received_at, ref bytes) = *frame;
+                self.run_one(plane, &Datagram { from, to: OwnAddress::default(), received_at, bytes });
+            }
+        }
+    }
+
+    /// Gives each connection one turn. The caller flushes.
+    pub(super) fn run_connections(
+        &mut self,
+        plane: &impl DataPlane,
+        entries: impl Iterator<Item = Arc<Entry>>,
+    ) {
+        let Some(connections) = self.connections.clone() else { return };
+        for entry in entries {
+            let Self { outbox, scratch, .. } = self;
+            if catch_unwind(AssertUnwindSafe(|| connections.serve(&entry, outbox, scratch))).is_err() {
+                self.outbox.count(Metric::Panics);
+                connections.close(&entry);
+            }
+            let sends = self.outbox.sends();
+            if OUTBOX_SENDS_MAX <= sends.len() || self.outbox_bytes_max <= sends.iter().map(Send::bytes).sum()
+            {
+                self.flush();
+            }
+        }
+        if self.outbox.has_news() {
+            self.log_events(plane);
+        }
+    }
+
+    /// Takes what leaves over TCP out of the outbox: replies to memcached connections, and long frames.
+    #[inline(never)]
+    fn divert(&mut self, first: usize) {
+        let (now, mut answered, mut streamed) = (self.clock.now(), Vec::<Arc<Entry>>::new(), 0);
+        let Self { outbox, connections, streams, .. } = self;
+        outbox.extract(first, is_for_tcp, |send, bytes| match (connection_of(send.to), &*connections) {
+            (Some(id), Some(connections)) => {
+                let entry = connections.on_reply(id, now, bytes);
+                answered
+                    .extend(entry.filter(|entry| !answered.iter().any(|known| Arc::ptr_eq(known, entry))));
+            }
+            (Some(_), None) => {}
+            (None, _) => {
+                streamed += u64::from(streams.as_ref().is_some_and(|streams| streams.send(send.to, bytes)))
+            }
+        });
+        outbox.count_many(Metric::FramesStreamed, streamed);
+        connections
+            .iter()
+            .for_each(|connections| answered.iter().for_each(|entry| connections.send(entry, now)));
     }
 
     /// Handles every datagram of a batch. The caller flushes.
@@ -229,10 +300,7 @@ impl Runner {
         self.outbox.set_serves_flooders(batch.is_of_flooders);
         for datagram in batch.datagrams() {
             self.run_one(plane, &datagram);
-            bytes += self.outbox.sends()[sends_seen..]
-                .iter()
-                .map(|send| send_bytes(&self.outbox, send))
-                .sum::<usize>();
+            bytes += self.outbox.sends()[sends_seen..].iter().map(Send::bytes).sum::<usize>();
             sends_seen = self.outbox.sends().len();
             if OUTBOX_SENDS_MAX <= sends_seen || self.outbox_bytes_max <= bytes {
                 self.flush();
@@ -293,6 +361,9 @@ impl Runner {
         if request_log::is_on() {
             request_log::note_sends(&self.outbox);
         }
+        if let Some(first) = self.outbox.sends().iter().position(is_for_tcp) {
+            self.divert(first);
+        }
         self.sender.flush(&mut self.outbox);
         if self.outbox.has_requests() {
             self.outbox.end_requests(self.clock.now());
@@ -316,6 +387,11 @@ impl Runner {
     }
 }
 
-fn send_bytes(outbox: &Outbox, send: &crate::outbox::Send) -> usize {
-    outbox.bytes(send).len()
+#[inline]
+fn is_for_tcp(send: &Send) -> bool {
+    if send.lane == Lane::Client {
+        connection_of(send.to).is_some()
+    } else {
+        DATAGRAM_FRAME_BYTES_MAX < send.bytes()
+    }
 }

@@ -27,6 +27,7 @@ use super::controller::GossipInlet;
 use super::floods::Floods;
 use super::is_gossip;
 use super::job::{self, DataPlane, Job, JobInlet, Runner, Shared};
+use super::memcached_port::{FIRST_TOKEN, MemcachedPort};
 use super::sockets::FLOODERS_SHARE;
 use super::{job_size, transport};
 use crate::metrics::Metric;
@@ -40,6 +41,9 @@ use std::sync::Arc;
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Shortest time between two ticks, so that a deadline that stays due cannot turn into a busy loop.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// The most events of one poll, and the most connections in one job.
+const EVENTS_MAX: usize = 256;
+const CONNECTIONS_PER_JOB_MAX: usize = 32;
 /// The token of the waker; lanes have their index.
 pub(super) const WAKER: Token = Token(usize::MAX);
 
@@ -104,6 +108,7 @@ pub(super) struct Listener<P> {
     /// Something has come since the lanes were last taken for ready. Were they so with nothing in any of them, each would
     /// keep the others ready for ever.
     pub(super) has_received: bool,
+    pub(super) memcached: Option<MemcachedPort>,
 }
 
 impl<P: DataPlane> Listener<P> {
@@ -115,10 +120,16 @@ impl<P: DataPlane> Listener<P> {
         for (index, lane) in self.lanes.iter_mut().enumerate() {
             self.poll.registry().register(lane.receiver.socket_mut(), Token(index), Interest::READABLE)?;
         }
-        let mut events = Events::with_capacity(16);
+        self.memcached.iter_mut().try_for_each(|port| port.register(self.poll.registry()))?;
+        let mut events = Events::with_capacity(EVENTS_MAX);
         while !self.shared.is_stopping() {
             self.sleep(&mut events)?;
+            self.serve_connections();
             while self.serve_lanes() && !self.shared.is_stopping() {
+                if self.memcached.is_some() {
+                    self.wait(&mut events, Some(Duration::ZERO))?;
+                    self.serve_connections();
+                }
                 if !std::mem::take(&mut self.has_received) {
                     continue;
                 }
@@ -135,9 +146,21 @@ impl<P: DataPlane> Listener<P> {
 
     fn sleep(&mut self, events: &mut Events) -> io::Result<()> {
         let now = self.now;
-        let until = self.tick_moment().min(now + SLEEP_MAX);
-        let until = self.shared.announce_sleep(until, || self.tick_moment());
-        let timeout = self.alarm.set(now, until);
+        let deadline = || self.tick_moment().min(self.port_deadline());
+        let until = self.shared.announce_sleep(deadline().min(now + SLEEP_MAX), deadline);
+        let timeout = if until <= now { Some(Duration::ZERO) } else { self.alarm.set(now, until) };
+        self.wait(events, timeout)
+    }
+
+    fn port_deadline(&self) -> Instant {
+        // Connections stay in the list only while the job channel is full.
+        let deadline = |port: &MemcachedPort| {
+            if port.due.is_empty() { port.deadline() } else { self.now + TICK_INTERVAL_MIN }
+        };
+        self.memcached.as_ref().map_or(Instant::FAR, deadline)
+    }
+
+    fn wait(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
         let result = self.poll.poll(events, timeout);
         self.shared.listener_is_awake();
         match result {
@@ -148,10 +171,30 @@ impl<P: DataPlane> Listener<P> {
             match event.token() {
                 WAKER => {}
                 ALARM => self.alarm.rang(),
+                Token(FIRST_TOKEN..) => self.memcached.iter_mut().for_each(|port| port.on_event(event)),
                 Token(lane) => self.lanes[lane].is_ready = true,
             }
         }
         Ok(())
+    }
+
+    /// Serves the memcached connections that have work, or queues them for the workers by the same rule as datagrams.
+    fn serve_connections(&mut self) {
+        let Some(port) = &mut self.memcached else { return };
+        port.collect(self.runner.clock.now(), self.poll.registry(), &self.runner.outbox);
+        while self.inline_batch < port.due.len() {
+            let count = port.due.len().div_ceil(2).min(CONNECTIONS_PER_JOB_MAX);
+            if let Err(Job::Connections(entries)) =
+                self.inlet.submit(Job::Connections(port.due.drain(..count).collect()))
+            {
+                port.due.splice(..0, entries);
+                break;
+            }
+        }
+        if 0 < self.inline_batch && !port.due.is_empty() {
+            self.runner.run_connections(&*self.plane, port.due.drain(..));
+            self.runner.flush();
+        }
     }
 
     fn tick_moment(&self) -> Instant {

@@ -20,6 +20,7 @@ mod bulk;
 mod cgroup;
 mod claim;
 mod clock;
+mod connections;
 mod controller;
 pub mod data;
 mod disk;
@@ -31,6 +32,7 @@ mod job_size;
 mod listener;
 mod loading;
 pub mod logging;
+mod memcached_port;
 mod moved;
 mod names;
 mod own_addresses;
@@ -64,6 +66,7 @@ use alarm::Alarm;
 use backups::{BackupThreads, SegmentFiles};
 use batch::{Batch, BatchPool, SLOT_BYTES};
 use bulk::{Bulk, Identity, Times};
+use connections::Connections;
 use controller::{Command, Controller, GossipInlet};
 use crossbeam_utils::sync::{Parker, Unparker};
 use disk::Disk;
@@ -73,6 +76,7 @@ use job::{DataPlane, Job, JobInlet, Runner, Shared};
 use listener::{Intended, Listener, ReceiveLane};
 use loading::{Loaded, load_to_fit};
 use logging::stderr;
+use memcached_port::MemcachedPort;
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
@@ -121,6 +125,8 @@ pub enum StartError {
     BulkInUse(SocketAddr),
     #[error("cannot listen on {0} (TCP): {1}")]
     Bulk(SocketAddr, #[source] io::Error),
+    #[error("memcached: cannot listen on {0}: {1}")]
+    Memcached(SocketAddr, #[source] io::Error),
     #[error("data: {0}")]
     Data(#[from] data::DataError),
     #[error(transparent)]
@@ -174,6 +180,14 @@ impl Server {
         let heartbeat = RefCell::new(HeartbeatSender::new(config, &boot, clock));
         claim::run(config, &mut boot, clock, &heartbeat)?;
         let (sockets, bulk_listener) = open(plan(config, workers))?;
+        let bind = |address| {
+            bulk::bind(address, memcached_port::BACKLOG)
+                .map_err(|error| StartError::Memcached(address, error))
+        };
+        let memcached_listener = config.memcached.map(bind).transpose()?;
+        if memcached_listener.is_some() {
+            resources::allow_connections(config.memcached_connections).iter().for_each(|text| warn(text));
+        }
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
         // With port 0 the system has chosen one, and the node must know itself by it.
@@ -205,7 +219,17 @@ impl Server {
         let disk_waker = disk.as_ref().map_or_else(|| Parker::new().unparker().clone(), Disk::waker);
         let reads = (!reader_senders.is_empty()).then(readers::queue);
         let (backup_parker, readers) = (Parker::new(), reads.as_ref().map(|(queue, _)| queue.clone()));
-        let storage = Storage { disk: disk_waker, backups: backup_parker.unparker().clone(), readers };
+        let connections =
+            config.memcached.map(|_| Arc::new(Connections::new(Arc::clone(&node), config, clock)));
+        let (streams, frames) = bulk::Streams::new();
+        let storage = Storage {
+            disk: disk_waker,
+            backups: backup_parker.unparker().clone(),
+            readers,
+            streams: Some(streams),
+            connections,
+        };
+        let memcached = memcached_listener.zip(storage.connections.clone());
         let open_slots = disk.as_ref().map(|disk| Arc::clone(&disk.open_slots));
         let mut disk_runners =
             disk_senders.drain(..).map(|senders| runner(config, clock, &metrics, (senders, &storage)));
@@ -216,6 +240,8 @@ impl Server {
         disk.iter().zip(disk_runners).for_each(|(disk, runner)| disk.send_with(runner));
         let parts = Parts {
             storage: storage.clone(),
+            memcached: memcached
+                .map(|(listener, connections)| MemcachedPort::new(listener, connections, config, boot.seed)),
             lanes,
             gossip: gossip_inlet,
             senders,
@@ -234,6 +260,7 @@ impl Server {
         let readers = reads.zip(open_slots.as_ref()).map(start_readers).transpose()?;
         let (bulk, bulk_line) = bulk::start(bulk::Parts {
             listener: bulk_listener,
+            frames: Some(frames),
             plane: Arc::new(bulk::NodePlane {
                 node: Arc::clone(&node),
                 directory: config.data.clone(),
@@ -241,6 +268,8 @@ impl Server {
                 disk: storage.disk.clone(),
                 segments: files.map(|files| (files, storage.backups.clone())),
                 round: Default::default(),
+                inlet: inlet.clone(),
+                clock,
                 data_plane: Arc::clone(&data_threads.shared),
             }),
             identity: identity(config, &boot),
@@ -364,18 +393,21 @@ fn warn(text: &str) {
     stderr::finish();
 }
 
-/// How a thread that runs the core reaches the threads that do its disk I/O.
+/// How a thread that runs the core reaches those that do its disk I/O, and the TCP sockets.
 #[derive(Clone)]
 struct Storage {
     disk: Unparker,
     backups: Unparker,
     readers: Option<ReadQueue>,
+    streams: Option<bulk::Streams>,
+    connections: Option<Arc<Connections>>,
 }
 
 /// What the data plane's threads are made of.
 struct Parts<'a> {
     lanes: Vec<ReceiveLane>,
     gossip: GossipInlet,
+    memcached: Option<MemcachedPort>,
     storage: Storage,
     /// One set for each worker, and one for the listener.
     senders: Vec<SendSockets>,
@@ -405,7 +437,7 @@ fn open(plan: Plan) -> Result<(Sockets, TcpListener), StartError> {
     loop {
         let sockets = Sockets::open(plan)?;
         draws -= 1;
-        match bulk::bind(sockets.address) {
+        match bulk::bind(sockets.address, bulk::BACKLOG) {
             Ok(listener) => return Ok((sockets, listener)),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 if draws == 0 {
@@ -436,6 +468,7 @@ fn start_data_plane<P: DataPlane>(
     let (clock, metrics) = (parts.clock, parts.metrics);
     let poll = Poll::new()?;
     let shared = Arc::new(Shared::new(Waker::new(poll.registry(), listener::WAKER)?));
+    parts.storage.connections.iter().for_each(|it| _ = it.shared.set(Arc::clone(&shared)));
     let buffers = memory::job_buffers(config);
     // Every job takes at least one buffer.
     let (jobs, jobs_end) = crossbeam_channel::bounded::<Job>(config.job_batches.min(buffers));
@@ -462,6 +495,7 @@ fn start_data_plane<P: DataPlane>(
         receive_bytes: config.receive_buffer_kib * 1024,
         flooders_were_served: false,
         has_received: false,
+        memcached: parts.memcached,
     };
     let mut threads = vec![spawn("v-listener".into(), move || listener.run())?];
     let outbox_bytes_max =
@@ -492,6 +526,9 @@ fn runner(
         disk: storage.disk.clone(),
         backups: storage.backups.clone(),
         readers: storage.readers.clone(),
+        streams: storage.streams.clone(),
+        connections: storage.connections.clone(),
+        scratch: Default::default(),
         clock,
         outbox: Outbox::new(metrics.sheet()),
         sender: Sender::new(senders, send_means(config)),

@@ -3,7 +3,7 @@
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
 use super::data;
-use crate::config::{AdminCommands, Config, Durability, StrictConflict, Switch, Values};
+use crate::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
 use crate::ids::Site;
 use crate::log::Space;
 use crate::node::Boot;
@@ -52,6 +52,8 @@ pub enum BootError {
     SyncWithoutData,
     #[error(transparent)]
     Strict(#[from] StrictConflict),
+    #[error(transparent)]
+    Items(#[from] ItemConflict),
     #[error("values: disk needs a data directory; set data")]
     DiskValuesWithoutData,
     #[error("disk-mib: applies only to values=disk")]
@@ -146,6 +148,7 @@ fn may_start_alone(config: &Config) -> bool {
 /// Refuses storage settings that do not fit together.
 fn check_storage(config: &Config) -> Result<(), BootError> {
     config.check_consistency(config.data.is_some())?;
+    config.check_items()?;
     let disk_mib_min = Space::bytes_min(log_bytes(config)).div_ceil(1 << 20);
     match (config.values, config.disk_mib) {
         _ if config.durability == Durability::Sync && config.data.is_none() => {

@@ -99,7 +99,14 @@ impl Bench {
         let clock = Clock::start();
         let disk = Parker::new().unparker().clone();
         let parts = Parts {
-            storage: super::Storage { backups: disk.clone(), disk, readers: None },
+            storage: super::Storage {
+                backups: disk.clone(),
+                disk,
+                readers: None,
+                streams: None,
+                connections: None,
+            },
+            memcached: None,
             lanes,
             gossip: inlet,
             senders,

@@ -11,7 +11,7 @@ use super::host::Plan;
 use super::network::quiet;
 use super::world::World;
 use crate::config::Config;
-use crate::ids::{OwnAddress, RequestKey, Version};
+use crate::ids::{Form, OwnAddress, RequestKey, Version};
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
@@ -241,7 +241,7 @@ fn excess_read_repairs_are_left_to_anti_entropy() {
     for (numbers, expected) in [(0..30, (20, 10)), (30..60, (30, 30))] {
         for number in numbers {
             let (key, version) = (key(number), Version { time: cluster.0.now.as_nanos(), writer: 1 });
-            let write = Write { key, version, value: Some(VALUE), is_set: false, request: RequestKey(0) };
+            let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request: RequestKey(0) };
             assert_eq!(
                 node.replica().replace(node.view().partition_of(key.as_bytes()), &write),
                 WriteOutcome::Applied

@@ -6,7 +6,7 @@ use super::host::Plan;
 use super::network::quiet;
 use super::world::World;
 use crate::config::Config;
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::peer::Write;
 use crate::storage::siblings::Siblings;
 use crate::time::Duration;
@@ -300,7 +300,7 @@ fn sets_of_one_version_are_made_equal() {
         let mut set = Vec::new();
         of_writer(node as u64, text).encode(&mut set);
         let write =
-            Write { key: key(), version, value: Some(value(&set)), is_set: true, request: RequestKey(0) };
+            Write { key: key(), version, value: Some(value(&set)), form: Form::Set, request: RequestKey(0) };
         let node = &cluster.world.hosts[node].process.as_ref().expect("it runs").node;
         let partition = node.view().partition_of(key().as_bytes());
         node.replica().apply(partition, &write, false, false);

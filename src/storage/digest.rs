@@ -154,7 +154,7 @@ mod tests {
     }
 
     fn meta(time: u64, removed: bool) -> Meta {
-        Meta { version: Version { time, writer: 9 }, removed, client_version: 0, contents: 0 }
+        Meta { removed, ..Meta::of_tombstone(Version { time, writer: 9 }) }
     }
 
     fn digest_of(records: &[(u32, u64, bool)]) -> Digest {
@@ -182,15 +182,7 @@ mod tests {
         assert_ne!(digest, digest_of(&[(1, 6, false)]));
         assert_ne!(digest, digest_of(&[(1, 5, true)]));
         let mut other = Digest::default();
-        other.add(
-            &key(1),
-            &Meta {
-                version: Version { time: 5, writer: 10 },
-                removed: false,
-                client_version: 0,
-                contents: 0,
-            },
-        );
+        other.add(&key(1), &Meta { version: Version { time: 5, writer: 10 }, ..meta(5, false) });
         assert_ne!(digest, other);
     }
 
@@ -229,10 +221,7 @@ mod tests {
     fn sums_never_change() {
         let abc = Key::parse(b"abc").expect("a key");
         let mut digest = Digest::default();
-        digest.add(
-            &abc,
-            &Meta { version: Version { time: 1, writer: 2 }, removed: true, client_version: 3, contents: 0 },
-        );
+        digest.add(&abc, &Meta { client_version: 3, ..Meta::of_tombstone(Version { time: 1, writer: 2 }) });
         assert_eq!(leaf_of(&abc), 0x10);
         assert_eq!(digest.leaves()[0x10], 10_465_074_153_839_769_745);
         assert_eq!(digest.root(), 7_676_069_551_249_958_847);

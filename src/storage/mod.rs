@@ -10,7 +10,7 @@ pub mod siblings;
 
 pub use cold::ColdValue;
 
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::log::SegmentBytes;
 use digest::Digest;
 use siblings::Siblings;
@@ -20,15 +20,15 @@ use violet_client::{Key, Value};
 /// Keys that one call of [`Engine::prefetch`] covers. More would not fit the L1 cache.
 pub const PREFETCH_KEYS_MAX: usize = 64;
 
-/// A value, a tombstone or a sibling set. The default, a tombstone older than any write, represents an absent key.
+/// A value, a tombstone, a sibling set or an item. The default, a tombstone older than any write, represents an absent key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
     /// The write's version; for a set, the newest one.
     pub version: Version,
     /// The value; `None` is a tombstone.
     pub value: Option<Value<'a>>,
-    /// The value's bytes are those of an encoded set ([`siblings`]).
-    pub is_set: bool,
+    /// How the value's bytes are to be read.
+    pub form: Form,
     /// The client request on writes; 0 on reads.
     pub request: RequestKey,
 }
@@ -38,7 +38,7 @@ impl<'a> Record<'a> {
     #[must_use]
     pub fn of(meta: &Meta, bytes: &'a [u8]) -> Self {
         let value = (!meta.removed).then_some(Value { bytes, version: meta.client_version });
-        Self { version: meta.version, value, is_set: meta.is_set(), ..Self::default() }
+        Self { version: meta.version, value, form: meta.form, ..Self::default() }
     }
 }
 
@@ -51,15 +51,26 @@ pub struct Meta {
     pub removed: bool,
     /// The client-supplied version. For a set, that of the newest value if the set was decoded, otherwise 0.
     pub client_version: i32,
-    /// A hash of a set's contents, because sets with equal versions may differ. 0 for other records.
+    /// A hash of a set's contents, because sets with equal versions may differ. For an item that was decoded, its token.
+    /// Otherwise 0.
     pub contents: u64,
+    /// How its value is stored.
+    pub form: Form,
+    /// When an item expires, as a Unix time in milliseconds; otherwise 0.
+    pub expires_at: u64,
 }
 
 impl Meta {
+    /// That of a tombstone.
+    #[must_use]
+    pub fn of_tombstone(version: Version) -> Self {
+        Self { version, removed: true, client_version: 0, contents: 0, form: Form::Plain, expires_at: 0 }
+    }
+
     /// Whether it is a set of siblings.
     #[must_use]
     pub fn is_set(&self) -> bool {
-        self.contents != 0
+        self.form.is_set()
     }
 }
 

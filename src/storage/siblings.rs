@@ -39,6 +39,7 @@
 mod encoding;
 
 use super::Record;
+use crate::ids::Form;
 use crate::ids::Version;
 use std::collections::{BTreeMap, BTreeSet};
 use violet_client::wire::siblings::{CONTEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
@@ -251,7 +252,7 @@ pub fn join(old: &Record<'_>, new: &Record<'_>) -> Joined {
     let new_is_newer = old.version < new.version;
     let (newer, older) = if new_is_newer { (new, old) } else { (old, new) };
     let as_is = if new_is_newer { Joined::New } else { Joined::Old };
-    if !newer.is_set {
+    if !newer.form.is_set() {
         return as_is;
     }
     let Some(of_newer) = Siblings::of_record(newer) else {
@@ -272,9 +273,13 @@ impl Siblings {
     /// As [`Self::from_plain`].
     #[must_use]
     pub fn of_record(record: &Record<'_>) -> Option<Self> {
-        let Record { version, value, is_set, .. } = *record;
+        let Record { version, value, form, .. } = *record;
         Some(match value {
-            Some(value) if is_set => Self::decode(value.bytes)?,
+            Some(value) if form.is_set() => Self::decode(value.bytes)?,
+            // A set cannot expire, so it replaces an item.
+            Some(_) if form == Form::Item => {
+                Self { gone_before: version.time.saturating_add(1), ..Self::default() }
+            }
             Some(value) if VALUE_BYTES_MAX < value.bytes.len() => return None,
             Some(value) => Self { gone_before: version.time, ..Self::from_plain(version, value) },
             None => Self { gone_before: version.time.saturating_add(1), ..Self::default() },

@@ -36,13 +36,15 @@ pub const NONCE_BYTES: usize = 16;
 pub const HELLO_BYTES: usize = BULK_MAGIC.len() + 1 + KEY_NAME_BYTES + 3 * 8 + NONCE_BYTES;
 /// The length of a frame header.
 pub const FRAME_HEAD_BYTES: usize = LENGTH_BYTES + TAG_BYTES;
-/// The maximum length of a frame body: 256 KiB of entries plus 1 KiB of metadata.
+/// The longest frame body that every release accepts: 256 KiB of entries plus 1 KiB of metadata.
 pub const FRAME_BYTES_MAX: usize = 257 * 1024;
+/// The longest frame body. Only one with a large [item](super::item) exceeds [`FRAME_BYTES_MAX`].
+pub const LARGE_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
 
 const LENGTH_BYTES: usize = 4;
 const KEY_NAME_BYTES: usize = 4;
 const _: () = assert!(FRAME_HEAD_BYTES <= HELLO_BYTES, "hellos and heads are gathered in one place");
-const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);
+const _: () = assert!(LARGE_FRAME_BYTES_MAX <= u32::MAX as usize);
 
 /// The keys from which session keys are derived.
 #[derive(Clone)]
@@ -186,7 +188,7 @@ pub enum Heard {
 pub enum Fault {
     /// Authentication failed: wrong key, wrong recipient or corrupted data.
     Forged,
-    /// A frame body exceeds [`FRAME_BYTES_MAX`].
+    /// A frame body exceeds [`LARGE_FRAME_BYTES_MAX`].
     TooLarge,
 }
 
@@ -289,7 +291,7 @@ impl Conversation {
     /// # Errors
     /// [`Fault::TooLarge`]; `out` is unchanged.
     pub fn seal(&mut self, body: &[u8], out: &mut Vec<u8>) -> Result<(), Fault> {
-        if FRAME_BYTES_MAX < body.len() {
+        if LARGE_FRAME_BYTES_MAX < body.len() {
             return Err(Fault::TooLarge);
         }
         self.append_frame(body, out);
@@ -378,7 +380,7 @@ impl Conversation {
     fn checked_length(&self) -> Result<usize, Fault> {
         let length: [u8; LENGTH_BYTES] = *self.head.first_chunk().expect("a head has a length");
         let length = u32::from_le_bytes(length) as usize;
-        if FRAME_BYTES_MAX < length {
+        if LARGE_FRAME_BYTES_MAX < length {
             return Err(Fault::TooLarge);
         }
         // A sender that is not proven cannot make this side keep anything.
@@ -589,20 +591,20 @@ mod tests {
     #[test]
     fn an_announcement_takes_no_memory() {
         let mut b = answerer();
-        let sent = session(&mut asker(), &mut b, &[&vec![7; FRAME_BYTES_MAX]]);
+        let sent = session(&mut asker(), &mut b, &[&vec![7; LARGE_FRAME_BYTES_MAX]]);
         let request = HELLO_BYTES + FRAME_HEAD_BYTES;
         hear(&mut b, &sent[HELLO_BYTES..request + FRAME_HEAD_BYTES], 99).expect("authentic");
-        assert_eq!((b.wanted(), b.body.capacity()), (FRAME_BYTES_MAX, 0));
+        assert_eq!((b.wanted(), b.body.capacity()), (LARGE_FRAME_BYTES_MAX, 0));
         for end in (request + FRAME_HEAD_BYTES..sent.len()).step_by(1_000) {
             let more = &sent[sent.len() - b.wanted()..end];
             assert_eq!(b.feed(more), Ok(Heard::Part));
-            assert!(b.body.capacity() <= (2 * b.body.len()).min(FRAME_BYTES_MAX));
+            assert!(b.body.capacity() <= (2 * b.body.len()).min(LARGE_FRAME_BYTES_MAX));
         }
         let rest = &sent[sent.len() - b.wanted()..];
         assert_eq!(b.feed(rest), Ok(Heard::Frame));
-        assert_eq!(b.take_frame(), vec![7; FRAME_BYTES_MAX]);
+        assert_eq!(b.take_frame(), vec![7; LARGE_FRAME_BYTES_MAX]);
         assert_eq!(b.body.capacity(), 0, "nothing is kept for the next one");
-        for length in [FRAME_BYTES_MAX as u32 + 1, u32::MAX] {
+        for length in [LARGE_FRAME_BYTES_MAX as u32 + 1, u32::MAX] {
             let mut b = answerer();
             let mut sent = session(&mut asker(), &mut b, &[]);
             sent.extend_from_slice(&length.to_le_bytes());
@@ -614,7 +616,7 @@ mod tests {
     #[test]
     fn a_stranger_may_announce_nothing() {
         for (length, fault) in
-            [(1, Fault::Forged), (FRAME_BYTES_MAX as u32, Fault::Forged), (u32::MAX, Fault::TooLarge)]
+            [(1, Fault::Forged), (LARGE_FRAME_BYTES_MAX as u32, Fault::Forged), (u32::MAX, Fault::TooLarge)]
         {
             let mut sent = asker().hello().to_vec();
             sent.extend_from_slice(&length.to_le_bytes());
@@ -630,7 +632,7 @@ mod tests {
         let mut a = asker();
         session(&mut a, &mut answerer(), &[]);
         let mut out = Vec::new();
-        assert_eq!(a.seal(&vec![0; FRAME_BYTES_MAX + 1], &mut out), Err(Fault::TooLarge));
+        assert_eq!(a.seal(&vec![0; LARGE_FRAME_BYTES_MAX + 1], &mut out), Err(Fault::TooLarge));
         assert!(out.is_empty());
     }
 }

@@ -8,6 +8,7 @@ pub mod conversation;
 pub mod dump_writer;
 pub mod fields;
 pub mod import;
+pub mod item;
 pub mod key;
 pub mod line;
 pub mod operations;

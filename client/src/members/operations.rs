@@ -5,6 +5,9 @@
 pub const CHANGE_REPLICAS: u8 = 10;
 /// Cancels the node's planned leave.
 pub const CANCEL_LEAVE: u8 = 11;
+/// Activates record format 2 on the node, which tells the other members. This ends rollback, and is idempotent.
+pub const ACTIVATE: u8 = 22;
+
 /// Removes a dead member for good. The rest of the request names it in UTF-8: an `IP:PORT`, or whatever
 /// [`MemberId::named`](super::MemberId::named) takes. The response is never empty: one of [`forget`]'s codes, then a
 /// sentence for the user.

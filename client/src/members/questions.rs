@@ -5,15 +5,14 @@
 //! [`store`] and [`TIME`]. Integers are little-endian. Truncated requests and trailing bytes are invalid.
 
 use super::Version;
-use super::conversation::FRAME_BYTES_MAX;
+use super::conversation::LARGE_FRAME_BYTES_MAX;
 use super::fields::{Reader, push_content, push_key, push_u64, push_version};
-use crate::wire::siblings::SIBLINGS_BYTES_MAX;
 use crate::wire::{Key, Value};
 
 /// The size at which a response stops accepting entries.
 pub const ANSWER_BYTES: usize = 160 * 1024;
 const _: () = assert!(
-    ANSWER_BYTES + SIBLINGS_BYTES_MAX + 1_024 <= FRAME_BYTES_MAX,
+    ANSWER_BYTES + super::item::BYTES_MAX + 1_024 <= LARGE_FRAME_BYTES_MAX,
     "the largest record still fits when one byte more would have been too much"
 );
 /// The number of leaf checksums in a partition digest.

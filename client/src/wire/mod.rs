@@ -11,6 +11,7 @@
 
 pub mod access;
 pub mod batch;
+pub mod item;
 pub mod placement;
 pub mod protobuf;
 pub mod raw;
@@ -399,6 +400,8 @@ impl fmt::Display for Status {
             Self::InvalidKey => "invalid key length",
             Self::InvalidValue => "invalid value length",
             Self::Malformed => "malformed request",
+            &item::CONFLICT => "conflict with the stored item",
+            &item::NOT_ACTIVATED => "record format 2 is not activated; run 'violet-client activate'",
             Self::Other(code) => {
                 return match access::Refusal::from_code(*code) {
                     Some(refusal) => refusal.fmt(f),
@@ -474,7 +477,10 @@ pub fn decode_request(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Re
     if datagram.len() <= REQUEST_BYTES_MAX {
         return decode_of_any_length(datagram, accept);
     }
-    let Request { format, id, .. } = decode_of_any_length(datagram, accept)?;
+    let request @ Request { format, id, .. } = decode_of_any_length(datagram, accept)?;
+    if format == Format::Raw && item::is_large(datagram) {
+        return Ok(request);
+    }
     Err(Rejected::Answer { format, id, status: Status::Malformed })
 }
 

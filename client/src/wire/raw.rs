@@ -13,7 +13,7 @@
 use super::{
     DropReason, Format, GET_PLACEMENT_COMMAND, GET_SIBLINGS_COMMAND, KEY_BYTES_MAX, Key, LOCATE_COMMAND,
     MESSAGE_ID_BYTES, MessageId, Operation, PUT_WITH_CONTEXT_COMMAND, RAW_VALUE_BYTES_MAX, Rejected, Request,
-    Response, ResponseError, Status, Value, placement,
+    Response, ResponseError, Status, Value, item, placement,
     siblings::{self, PUT_WITH_CONTEXT_BYTES_MAX},
 };
 
@@ -127,7 +127,7 @@ pub(super) fn encode_with_value(
     value: impl FnOnce(&mut Vec<u8>),
 ) {
     encode_request(request, out);
-    push_length(bytes, out);
+    push_long_length(bytes, out);
     value(out);
 }
 
@@ -139,9 +139,6 @@ pub(super) fn value_behind_key(datagram: &[u8]) -> Option<&[u8]> {
 
 /// Appends a raw response. Only a success has a payload: the value, process ID or member count, whichever is
 /// present first. A status code above 255 is encoded as 255.
-///
-/// # Panics
-/// If the value exceeds 65,535 bytes.
 #[inline]
 pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&response.id.0);
@@ -150,7 +147,8 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
         return;
     }
     if let Some(value) = response.value {
-        push_value(value.bytes, out);
+        push_long_length(value.bytes.len(), out);
+        out.extend_from_slice(value.bytes);
     } else if let Some(number) = response.pid.or(response.membership_count) {
         push_value(&number.to_le_bytes(), out);
     }
@@ -166,6 +164,19 @@ fn push_value(bytes: &[u8], out: &mut Vec<u8>) {
 fn push_length(length: usize, out: &mut Vec<u8>) {
     let length = u16::try_from(length).expect("a value fits a datagram, so its length fits 16 bits");
     out.extend_from_slice(&length.to_le_bytes());
+}
+
+/// Appends a length, or 65,535 for a value that takes the rest of a message. No datagram is that long.
+#[inline]
+fn push_long_length(length: usize, out: &mut Vec<u8>) {
+    push_length(length.min(u16::MAX.into()), out);
+}
+
+/// The value after a [`push_long_length`].
+pub(super) fn long_value(field: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = field.split_first_chunk()?;
+    let length = u16::from_le_bytes(*length);
+    rest.get(..length.into()).map(|value| if length == u16::MAX { rest } else { value })
 }
 
 /// Decodes the raw response to `command`. Bytes after the status code are treated as padding unless the
@@ -193,6 +204,10 @@ pub fn decode_response(command: u32, datagram: &[u8]) -> Result<Response<'_>, Re
             response.membership_count = Some(number().ok_or(ResponseError::Malformed)?);
         }
         Some(Operation::Shutdown | Operation::Wipeout | Operation::IsAlive | Operation::Leave) => {}
+        _ if command == item::COMMAND => {
+            response.value =
+                Some(Value { bytes: long_value(rest).ok_or(ResponseError::Malformed)?, version: 0 });
+        }
         None if !VALUED_COMMANDS.contains(&command) => {}
         _ => {
             let bytes = bytes().ok_or(ResponseError::Malformed)?;

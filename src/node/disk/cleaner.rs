@@ -123,8 +123,8 @@ impl Cleaner {
 
 impl Parts<'_> {
     fn record_of<'a>(&self, entry: &Entry<'a>) -> Option<(u16, Key, Record<'a>)> {
-        let Entry::Record { key, version, value, is_set, request } = *entry else { return None };
-        Some((self.view.partition_of(key.as_bytes()), key, Record { version, value, is_set, request }))
+        let Entry::Record { key, version, value, form, request } = *entry else { return None };
+        Some((self.view.partition_of(key.as_bytes()), key, Record { version, value, form, request }))
     }
 
     fn copy_live(&self, segment: &PinnedLog, mut at: Locator, read: ReadSlot<'_>) -> Stage {
@@ -140,7 +140,7 @@ impl Parts<'_> {
                         key,
                         version: record.version,
                         value: record.value,
-                        is_set: record.is_set,
+                        form: record.form,
                         request: record.request,
                     });
                 }

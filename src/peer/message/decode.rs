@@ -6,7 +6,9 @@ use super::{
     ClientAddress, CompletionRecord, FastPath, GroupOutcome, MemberLists, Message, ReadRole, Room, Roots,
     WriteOutcome,
 };
-use crate::ids::{MemberId, OwnAddress};
+use crate::ids::{Form, MemberId, OwnAddress};
+use violet_client::Status;
+use violet_client::wire::item::CONFLICT;
 use violet_client::wire::{Format, MessageId};
 
 impl<'a> Message<'a> {
@@ -122,9 +124,12 @@ impl<'a> Message<'a> {
             },
             8 => Self::ReadHit { token: reader.u64()?, version: reader.version()? },
             9 => Self::ReadMiss { token: reader.u64()?, unknown: reader.flag()?, removed: reader.version()? },
-            10 => {
-                Self::ReadValue { token: reader.u64()?, version: reader.version()?, value: reader.value()? }
-            }
+            kind @ (10 | 57) => Self::ReadValue {
+                item: if kind == 57 { Some((reader.u64()?, reader.u64()?)) } else { None },
+                token: reader.u64()?,
+                version: reader.version()?,
+                value: reader.value()?,
+            },
             11 => Self::Hint { write: reader.write()? },
             12 => Self::HintStored { version: reader.version()?, key: reader.key()? },
             13 => Self::CatchUp { round: reader.u64()? },
@@ -165,7 +170,8 @@ impl<'a> Message<'a> {
                 };
                 Self::AskCompletion { token, request, session, room }
             }
-            18 => {
+            kind @ (18 | 56) => {
+                let number = if kind == 56 { Some(reader.u64()?) } else { None };
                 let (token, code, status) = (reader.u64()?, reader.u8()?, reader.u32()?);
                 let known = match code {
                     0 => CompletionRecord::Nothing,
@@ -175,28 +181,30 @@ impl<'a> Message<'a> {
                     4 => CompletionRecord::NoRoom,
                     _ => return None,
                 };
-                Self::Completion { token, known }
+                Self::Completion { token, known, number }
             }
             kind @ (19 | 51) => Self::Finished {
                 session: reader.session_if(kind == 51)?,
                 request: reader.request()?,
-                existed: reader.flag()?,
+                status: *[Status::NoSuchKey, Status::Success, CONFLICT].get(usize::from(reader.u8()?))?,
             },
             20 => {
                 let (asked_at, wiped_at, tombstones_from) = (reader.u64()?, reader.u64()?, reader.u64()?);
                 Self::Compare { asked_at, wiped_at, tombstones_from, roots: Roots::over(reader.rest()) }
             }
-            kind @ (21 | 45) => {
-                let origin = if kind == 45 { Some(reader.u64()?) } else { None };
+            kind @ (21 | 45 | 55) => {
+                let floor = if kind == 55 { reader.u64().filter(|floor| *floor != 0)? } else { 0 };
+                let origin = if kind != 21 { Some(reader.u64()?) } else { None };
                 let (asked_at, wiped_at, tombstones_from) = (reader.u64()?, reader.u64()?, reader.u64()?);
                 let (serves, roots) = (reader.flag()?, Roots::over(reader.rest()));
-                Self::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots }
+                Self::Compared { floor, origin, asked_at, wiped_at, tombstones_from, serves, roots }
             }
             22 => Self::Covered { roots: Roots::over(reader.rest()) },
             24 => {
                 let (token, unknown, version) = (reader.u64()?, reader.flag()?, reader.version()?);
-                let (value, is_set) = reader.content()?;
-                Self::ReadRecord { token, unknown, version, value, is_set }
+                let (value, is_structured) = reader.content()?;
+                let form = Form::of(is_structured, value);
+                Self::ReadRecord { token, unknown, version, value, form }
             }
             23 => Self::ReadRepair { to: MemberId(reader.u64()?), key: reader.key()? },
             _ => return None,

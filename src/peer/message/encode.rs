@@ -7,6 +7,7 @@ use super::super::fields::{
 };
 use super::super::fragments::Fragment;
 use super::{CompletionRecord, FastPath, Message, ReadRole, Room, WriteOutcome};
+use violet_client::Status;
 use violet_client::wire::Format;
 use violet_client::wire::session::SessionId;
 
@@ -128,8 +129,11 @@ impl Message<'_> {
                 out.push(u8::from(*unknown));
                 push_version(out, *removed);
             }
-            Self::ReadValue { token, version, value } => {
-                out.push(10);
+            Self::ReadValue { token, version, value, item } => {
+                out.push(if item.is_some() { 57 } else { 10 });
+                item.iter()
+                    .flat_map(|(token, expires_at)| [*token, *expires_at])
+                    .for_each(|number| push_u64(out, number));
                 push_u64(out, *token);
                 push_version(out, *version);
                 push_value(out, *value);
@@ -180,8 +184,9 @@ impl Message<'_> {
                     push_key(out, key);
                 }
             }
-            Self::Completion { token, known } => {
-                out.push(18);
+            Self::Completion { token, known, number } => {
+                out.push(if number.is_some() { 56 } else { 18 });
+                number.iter().for_each(|number| push_u64(out, *number));
                 push_u64(out, *token);
                 let (code, status) = match known {
                     CompletionRecord::Nothing => (0, 0),
@@ -193,10 +198,14 @@ impl Message<'_> {
                 out.push(code);
                 out.extend_from_slice(&status.to_le_bytes());
             }
-            Self::Finished { request, existed, session } => {
+            Self::Finished { request, status, session } => {
                 push_kind(out, [19, 51], *session);
                 push_request(out, request);
-                out.push(u8::from(*existed));
+                out.push(match *status {
+                    Status::NoSuchKey => 0,
+                    Status::Success => 1,
+                    _ => 2,
+                });
             }
             Self::Compare { asked_at, wiped_at, tombstones_from, roots } => {
                 out.push(20);
@@ -205,8 +214,11 @@ impl Message<'_> {
                 push_u64(out, *tombstones_from);
                 out.extend_from_slice(roots.0);
             }
-            Self::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
-                out.push(if origin.is_some() { 45 } else { 21 });
+            Self::Compared { floor, origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
+                match (floor, origin) {
+                    (0, _) | (_, None) => out.push(if origin.is_some() { 45 } else { 21 }),
+                    _ => out.extend([55].into_iter().chain(floor.to_le_bytes())),
+                }
                 origin.iter().for_each(|origin| push_u64(out, *origin));
                 push_u64(out, *asked_at);
                 push_u64(out, *wiped_at);
@@ -223,12 +235,12 @@ impl Message<'_> {
                 push_u64(out, to.0);
                 push_key(out, key);
             }
-            Self::ReadRecord { token, unknown, version, value, is_set } => {
+            Self::ReadRecord { token, unknown, version, value, form } => {
                 out.push(24);
                 push_u64(out, *token);
                 out.push(u8::from(*unknown));
                 push_version(out, *version);
-                push_content(out, *value, *is_set);
+                push_content(out, *value, form.is_structured());
             }
             Self::Probe { stamp, late } => {
                 out.push(40);

@@ -11,13 +11,13 @@ mod group;
 pub mod lists;
 
 use super::fragments::Fragment;
-use crate::ids::{MemberId, OwnAddress, RequestKey, Token, Version};
+use crate::ids::{Form, MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
 pub use group::{GroupEntry, GroupOutcome};
 pub use lists::{MemberLists, Roots};
 use std::net::SocketAddr;
 use violet_client::wire::session::SessionId;
-use violet_client::wire::{Format, Key, MessageId, Value};
+use violet_client::wire::{Format, Key, MessageId, Status, Value};
 
 /// A client as members tell each other about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +52,8 @@ pub struct Write<'a> {
     pub version: Version,
     /// The value, or `None` for a removal.
     pub value: Option<Value<'a>>,
-    /// The value's bytes are those of a set of siblings, to be merged with what is there.
-    pub is_set: bool,
+    /// How the value's bytes are to be read.
+    pub form: Form,
     /// The client's request, so that the next coordinator knows that it is done.
     pub request: RequestKey,
 }
@@ -268,6 +268,8 @@ pub enum Message<'a> {
         version: Version,
         /// The value.
         value: Value<'a>,
+        /// Since version 5: the token and the expiry, if it is an item.
+        item: Option<(u64, u64)>,
     },
     /// What is kept under a key, in answer to [`ReadRole::Record`].
     ReadRecord {
@@ -279,8 +281,8 @@ pub enum Message<'a> {
         version: Version,
         /// The value; `None` for a removal, or nothing at all.
         value: Option<Value<'a>>,
-        /// The value's bytes are those of a set of siblings.
-        is_set: bool,
+        /// How the value's bytes are to be read.
+        form: Form,
     },
     /// Deliver a write that was kept for the receiver.
     Hint {
@@ -336,6 +338,8 @@ pub enum Message<'a> {
         token: Token,
         /// What the sender knows.
         known: CompletionRecord,
+        /// Since version 5: the result, if the request is an increment or decrement.
+        number: Option<u64>,
     },
     /// A request ended like this without leaving a write at the receiver: remember it.
     Finished {
@@ -343,8 +347,8 @@ pub enum Message<'a> {
         request: RequestKey,
         /// The request's client session. Since frame version 3.
         session: Option<SessionId>,
-        /// The key had a value (and was removed).
-        existed: bool,
+        /// "No such key", success, or since version 5 a conflict.
+        status: Status,
     },
     /// This is what the sender holds of these partitions; what does the receiver?
     Compare {
@@ -359,6 +363,8 @@ pub enum Message<'a> {
     },
     /// Answer to [`Message::Compare`].
     Compared {
+        /// Since version 5: the sender's eviction floor, or 0.
+        floor: u64,
         /// Since version 3: the latest origin of the sender's copies ([`crate::replica::completeness`]).
         origin: Option<u64>,
         /// From the question.

@@ -1,6 +1,7 @@
 //! What is written is read again, and nothing that was cut off.
 
 use super::*;
+use crate::ids::Form;
 use crate::peer::notice::{GcHistory, Notice, Report};
 
 fn samples() -> Vec<Message<'static>> {
@@ -8,7 +9,7 @@ fn samples() -> Vec<Message<'static>> {
     let version = Version { time: 7, writer: 9 };
     let request = RequestKey(5);
     let value = Value { bytes: b"value", version: -2 };
-    let write = Write { key, version, value: Some(value), is_set: false, request };
+    let write = Write { key, version, value: Some(value), form: Form::Plain, request };
     let client: SocketAddr = "[::1]:9".parse().expect("an address");
     let v4: SocketAddr = "127.0.0.1:9".parse().expect("an address");
     vec![
@@ -63,11 +64,11 @@ fn samples() -> Vec<Message<'static>> {
         },
         Message::ReadHit { token: 5, version },
         Message::ReadMiss { token: 6, unknown: true, removed: version },
-        Message::ReadValue { token: 7, version, value },
-        Message::ReadRecord { token: 8, unknown: true, version, value: None, is_set: false },
-        Message::ReadRecord { token: 9, unknown: false, version, value: Some(value), is_set: true },
+        Message::ReadValue { token: 7, version, value, item: None },
+        Message::ReadRecord { token: 8, unknown: true, version, value: None, form: Form::Plain },
+        Message::ReadRecord { token: 9, unknown: false, version, value: Some(value), form: Form::Set },
         Message::Hint { write },
-        Message::Hint { write: Write { is_set: true, ..write } },
+        Message::Hint { write: Write { form: Form::Set, ..write } },
         Message::HintStored { key, version },
         Message::CatchUp { round: 1 },
         Message::HintsLeft {
@@ -82,6 +83,7 @@ fn samples() -> Vec<Message<'static>> {
         },
         Message::Compare { asked_at: 1, wiped_at: 2, tombstones_from: 3, roots: Roots(b"ABCDEFGHIJ") },
         Message::Compared {
+            floor: 0,
             origin: None,
             asked_at: 1,
             wiped_at: 2,
@@ -98,10 +100,10 @@ fn samples() -> Vec<Message<'static>> {
             request,
             room: Some(Room { key, value_bytes: 10_000 }),
         },
-        Message::Completion { token: 8, known: CompletionRecord::NoRoom },
-        Message::Completion { token: 8, known: CompletionRecord::Nothing },
-        Message::Completion { token: 8, known: CompletionRecord::Done(1) },
-        Message::Finished { session: None, request, existed: true },
+        Message::Completion { token: 8, known: CompletionRecord::NoRoom, number: None },
+        Message::Completion { token: 8, known: CompletionRecord::Nothing, number: None },
+        Message::Completion { token: 8, known: CompletionRecord::Done(1), number: None },
+        Message::Finished { session: None, request, status: violet_client::Status::Success },
         Message::Probe { stamp: 9, late: true },
         Message::Echo { queued_us: None, stamp: 9 },
         Message::Fragment(Fragment { whole: 7, whole_bytes: 3_000, index: 2, bytes: b"part" }),
@@ -115,7 +117,7 @@ fn samples_2() -> Vec<Message<'static>> {
     let key = Key::parse(b"a key").expect("short enough");
     let version = Version { time: 7, writer: 9 };
     let value = Some(Value { bytes: b"value", version: -2 });
-    let write = Write { key, version, value, is_set: false, request: RequestKey(5) };
+    let write = Write { key, version, value, form: Form::Plain, request: RequestKey(5) };
     let chained = |next, replaces, format| Message::Chained {
         token: 1,
         coordinator: MemberId(8),
@@ -160,7 +162,8 @@ fn samples_3() -> Vec<Message<'static>> {
     ];
     let session = Some(SessionId { session: 1 << 55, sequence: 6, lag: 2 });
     let (key, request) = (Key::parse(b"a key").expect("short enough"), RequestKey(5));
-    let write = Write { key, version: Version { time: 7, writer: 9 }, value: None, is_set: false, request };
+    let write =
+        Write { key, version: Version { time: 7, writer: 9 }, value: None, form: Form::Plain, request };
     let group = [
         GroupEntry { place: 63, replaces: true, session, write },
         GroupEntry { place: 0, replaces: false, session: None, write },
@@ -173,7 +176,7 @@ fn samples_3() -> Vec<Message<'static>> {
         Message::Write { token: 1, write, session, hint_for: None, replaces: true, only_if_present: false },
         Message::Witness { token: 1, coordinator: MemberId(8), write, session },
         Message::AskCompletion { token: 1, request, session, room: None },
-        Message::Finished { request, session, existed: true },
+        Message::Finished { request, session, status: violet_client::Status::Success },
         Message::Echo { stamp: 4, queued_us: Some(5) },
         Message::Writes { token: 1, entries: entries.leak() },
         Message::WritesStored { token: 1, outcome: GroupOutcome { applied: 3, existed: 2, failed: 4 } },
@@ -195,6 +198,7 @@ fn samples_3() -> Vec<Message<'static>> {
             layouts: MemberLists(b""),
         },
         Message::Compared {
+            floor: 0,
             origin: Some(4),
             asked_at: 1,
             wiped_at: 2,

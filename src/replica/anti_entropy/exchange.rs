@@ -149,6 +149,9 @@ impl Local {
         let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
         let (completeness, has_origins) =
             (&self.replica.completeness, self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));
+        // A member that has missed a flush must learn of it before its sync ends.
+        let floor =
+            if inject!(self.replica, syncs_ignore_the_floor) { 0 } else { self.replica.eviction.floor() };
         // The returning replicas of an orphaned partition keep their own origin.
         let origin_of = |partition| {
             completeness.origin(partition).filter(|_| has_origins && !completeness.is_orphaned(partition))
@@ -164,7 +167,7 @@ impl Local {
             self.send(
                 turn,
                 to,
-                &Message::Compared { origin, asked_at, wiped_at, tombstones_from, serves, roots },
+                &Message::Compared { floor, origin, asked_at, wiped_at, tombstones_from, serves, roots },
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Transfers between two replicas, above the size of a response and of the receiver's memory.
 
 use super::*;
-use crate::ids::Version;
+use crate::ids::{Form, Version};
 use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::peer::transfer::Answer;
 use crate::replica::{hint::Hints, listing, witness::Witnesses};
@@ -20,7 +20,7 @@ fn replica(memory_mib: usize, keys: usize) -> Replica {
     let all = (0..).map(|number| Key::parse(format!("{number:032}").as_bytes()).unwrap());
     for key in all.filter(|key| leaf_of(key) == 0).take(keys) {
         let (version, value) = (Version { time: 1, writer: 1 }, Some(Value { bytes: &[7; 30], version: 0 }));
-        replica.replace(0, &Write { key, version, value, is_set: false, request: RequestKey(0) });
+        replica.replace(0, &Write { key, version, value, form: Form::Plain, request: RequestKey(0) });
     }
     replica
 }
@@ -107,7 +107,8 @@ fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
     let (source, target, key) = (replica(8, 0), replica(4, 0), Key::parse(b"set").unwrap());
     let write = |replica: &Replica, key, time, bytes: &[u8], is_set| {
         let (version, value) = (Version { time, writer: 1 }, Some(Value { bytes, version: 0 }));
-        replica.replace(0, &Write { key, version, value, is_set, request: RequestKey(0) })
+        replica
+            .replace(0, &Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) })
     };
     let add_sibling = |replica: &Replica, time| {
         let (context, mut bytes) = (CausalContext::decode(b"").unwrap(), Vec::new());

@@ -120,7 +120,13 @@ impl Coordinator {
     }
 
     /// Handles the answer to a completion check or to a witness's query.
-    pub fn on_completion(&self, turn: &mut Turn<'_>, from: u16, token: Token, known: CompletionRecord) {
+    pub fn on_completion(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        token: Token,
+        (known, number): (CompletionRecord, Option<u64>),
+    ) {
         let member = turn.view.member(from).id;
         let changed = self.completion_checks.update(token, |op| {
             op.waiting.retain(|waiting| *waiting != member);
@@ -131,7 +137,12 @@ impl Coordinator {
             (if over { Next::Remove } else { Next::Keep }, ())
         });
         match changed {
-            Some(((), Some(op))) => self.act_on(turn, &op, from, known),
+            Some(((), Some(op))) => {
+                number
+                    .into_iter()
+                    .for_each(|it| self.shared.replica.numbers.insert(op.partition, op.request.short(), it));
+                self.act_on(turn, &op, from, known);
+            }
             Some(((), None)) => {}
             None if self.holder.on_witnessed_completion(member, token, known) => {}
             None => turn.outbox.count(Metric::PeerUnexpected),
@@ -220,7 +231,8 @@ impl Coordinator {
             return self.refuse_space(turn, op.partition, &op.client, op.request);
         }
         let Ok(request) = wire::decode_request(&op.datagram, Accept::Auto) else { return };
-        let Some((key, change)) = Change::of(&request.operation) else { return };
+        let mut slot = None;
+        let Some((key, change)) = Change::decode(&request, &op.datagram, &mut slot) else { return };
         let arrival = Self::arrival_of(op);
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
         let token = self.writes.token();

@@ -151,6 +151,7 @@ impl WriteGroup {
                 mutates: true,
                 needs_proxy: true,
                 fast_path: 0,
+                wants_item: false,
             },
             key: write.key,
             partition: write.partition,
@@ -165,6 +166,8 @@ impl WriteGroup {
             waits_for: None,
             replaced_tombstone: write.replaced_tombstone,
             payload: None,
+            counted: None,
+            transfer_ms: 0,
             targets: targets.collect(),
         }
     }

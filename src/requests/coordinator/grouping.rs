@@ -6,7 +6,7 @@
 use super::group::{GroupTarget, GroupedWrite, WriteGroup};
 use super::write_op::Kind;
 use crate::config::WriteRule;
-use crate::ids::{RequestKey, Token, Version};
+use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::{GroupEntry, SESSIONS_SINCE, Write, WriteOutcome};
@@ -99,7 +99,7 @@ impl<'a> Grouping<'a> {
             return false;
         }
         let mut write =
-            Write { key, version: Version::default(), value, is_set: false, request: identity.key };
+            Write { key, version: Version::default(), value, form: Form::Plain, request: identity.key };
         let Some(replaced) = store(shared, turn.now, partition, &mut write) else {
             shared.reply_cache.forget(identity.key);
             return false;

@@ -10,6 +10,7 @@ pub mod completion;
 mod fast_path;
 pub mod group;
 pub mod grouping;
+pub mod items;
 pub mod put;
 pub mod replicate;
 pub mod room;
@@ -32,8 +33,8 @@ use crate::time::{Duration, Instant, UsualDuration};
 use completion::CompletionCheck;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use violet_client::wire::{self, Accept};
-use violet_client::{Format, Key, Status};
+use violet_client::wire::{self, Accept, item};
+use violet_client::{Format, Key, Operation, Status};
 use write_op::WriteOp;
 
 /// Orders writes.
@@ -98,6 +99,7 @@ impl Coordinator {
                 id: request.id,
                 front_end: Some(front_end),
                 mutates: true,
+                wants_item: matches!(request.operation, Operation::Unknown(item::COMMAND)),
                 needs_proxy: client.needs_proxy,
                 fast_path: fast_path.map_or(0, |fast_path| fast_path.token),
             },
@@ -107,7 +109,8 @@ impl Coordinator {
             hops,
             fast_path,
         };
-        let Some((key, change)) = Change::of(&request.operation) else {
+        let mut slot = None;
+        let Some((key, change)) = Change::decode(&request, datagram.bytes, &mut slot) else {
             return turn.outbox.count(Metric::PeerUnexpected);
         };
         if !siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {

@@ -13,7 +13,7 @@ use super::siblings;
 use super::write_op::{Ack, Found, Kind, Phase, Route, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
 use crate::config::WriteRule;
-use crate::ids::{RequestKey, Token, Version};
+use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
 use crate::requests::commit::Committed;
@@ -24,8 +24,8 @@ use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use violet_client::{Format, Key, Response, Status};
 
-/// A tombstone of this age has reached every serving replica, even under load.
-const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
+/// A record of this age has reached every serving replica, even under load.
+pub(super) const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
 /// A replica that had no memory is not offered new keys for this long.
 pub(super) const SPACE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -128,14 +128,20 @@ impl Coordinator {
             // If no record is left, a wipeout has erased the write and all earlier ones.
             let wiped = Version { time: self.shared.replica.wiped_at(), writer: 0 };
             op.version = self.shared.replica.meta(partition, &key).map_or(wiped, |meta| meta.version);
-            op.found = Found::Everywhere;
+            (op.found, op.payload) = (Found::Everywhere, self.shared.retry_payload(turn, arrival.datagram));
             return self.replicate(turn, token, op, holders).unwrap_or_else(|cold| {
                 self.shared.record(turn, arrival.request, Progress::Replicated);
                 self.restart_later(turn, arrival, &key, cold);
             });
         }
+        if let Change::Item(command) = change {
+            return self.run_item_write(turn, token, op, (mutation, command)).unwrap_or_else(|cold| {
+                self.shared.reply_cache.forget(arrival.request);
+                self.restart_later(turn, arrival, &key, cold);
+            });
+        }
         let mut write =
-            Write { key, version: op.version, value: change.value(), is_set: false, request: op.request };
+            Write { key, version: op.version, value: change.value(), form: Form::Plain, request: op.request };
         if change.is_removal() && self.shared.replica.meta(partition, &key).is_none_or(|meta| meta.removed) {
             // After a restart, a request in the log counts as a success. `finish` logs the actual outcome.
             write.request = RequestKey(0);
@@ -219,6 +225,8 @@ impl Coordinator {
             waits_for: None,
             replaced_tombstone: None,
             payload: siblings::default_payload(&mutation.change),
+            counted: None,
+            transfer_ms: 0,
             targets: InlineVec::new(),
         }
     }
@@ -270,6 +278,7 @@ impl Coordinator {
             _ if !op.replaces() && self.lacks_space(turn, holders) => return Plan::Refuse,
             Change::Put(_) if !meta.is_some_and(|meta| meta.is_set()) => Plan::Store,
             Change::Put(_) | Change::PutWithContext(..) => return Plan::UpdateSet,
+            Change::Item(_) => unreachable!("`run_item_write` takes it"),
             Change::Remove if !op.existed() && holders.iter().any(|holder| holder.primary) => {
                 op.kind = Kind::RemoveIfPresent;
                 Plan::AskHolders
@@ -293,7 +302,7 @@ impl Coordinator {
     }
 
     /// Whether a holder recently refused a write for lack of memory.
-    fn lacks_space(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
+    pub(super) fn lacks_space(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
         let refused = |holder: &HolderInfo| {
             turn.view.member(holder.member).peer.refused_space_within(turn.now, SPACE_PAUSE)
         };
@@ -328,7 +337,11 @@ impl Coordinator {
         if client.fast_path != 0 {
             // Release the witnesses. They would block reads of the key until their timeout, and replay the write if
             // this node failed first.
-            let message = Message::Completion { token: request.short(), known: CompletionRecord::Nothing };
+            let message = Message::Completion {
+                token: request.short(),
+                known: CompletionRecord::Nothing,
+                number: None,
+            };
             for &owner in turn.view.replicas_of(partition) {
                 if owner != turn.view.me() {
                     self.shared.send(turn, owner, &message);
@@ -346,15 +359,13 @@ impl Coordinator {
         let status = committed.status();
         self.shared.record(turn, op.request, Progress::Done(status));
         self.trace_reply(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
-        if status == Status::NoSuchKey || op.kind.polls_holders() {
+        if status != Status::Success || op.kind.polls_holders() {
             // No logged write carries this request, so log its outcome separately.
             self.shared.replica.note_done(
                 self.shared.clock.latest(turn.now),
                 op.request,
                 status.code(Format::Protobuf),
             );
-        }
-        if op.kind.polls_holders() || status == Status::NoSuchKey {
             self.send_outcome(turn, op);
         }
         turn.outbox.count(Metric::Answered);
@@ -368,14 +379,14 @@ impl Coordinator {
         }
     }
 
-    /// A REMOVE of a key that was absent here leaves no outcome at the other holders. They need it, because one may
+    /// A failed condition, or a REMOVE of a key that was absent here, leaves no outcome at the other holders. They need it, because one may
     /// coordinate a retry after the key has been written again.
     fn send_outcome(&self, turn: &mut Turn<'_>, op: &WriteOp) {
-        let (request, existed) = (op.request, op.status() == Status::Success);
+        let (request, status) = (op.request, op.status());
         for target in &op.targets {
             if let Some(to) = turn.view.index_of(target.member) {
                 let session = self.shared.session_for(turn, to, &op.client);
-                self.shared.send(turn, to, &Message::Finished { request, session, existed });
+                self.shared.send(turn, to, &Message::Finished { request, session, status });
             }
         }
     }

@@ -11,7 +11,7 @@
 
 use super::write_op::{Ack, Found, Kind, Phase, Route, Target, TargetState, WriteOp};
 use crate::cluster::HolderInfo;
-use crate::ids::{MemberId, Token, Version};
+use crate::ids::{Form, MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::ColdRead;
 use crate::peer::{Message, Write, WriteOutcome};
@@ -22,7 +22,7 @@ use crate::requests::shared::pending::Next;
 use crate::requests::{Coordinator, Turn};
 use crate::storage::{ColdValue, Meta, Record};
 use crate::time::Duration;
-use violet_client::Key;
+use violet_client::{Key, Value};
 
 /// Limit on restarts of a write whose version predates a replica's wipeout.
 const RESTARTS_MAX: u8 = 4;
@@ -82,9 +82,17 @@ impl Coordinator {
         if op.kind.polls_holders() {
             return Ok(removal);
         }
+        if let Some((item, version)) = op.counted.as_deref().filter(|_| !self.holds_nothing(op)) {
+            bytes.clone_from(item);
+            return Ok(Write {
+                value: Some(Value { bytes, version: *version }),
+                form: Form::Item,
+                ..removal
+            });
+        }
         Ok(match self.shared.replica.read_record(op.partition, &op.key, bytes)? {
-            Some(Record { version, value, is_set, .. }) => Write { version, value, is_set, ..removal },
-            None if op.kind != Kind::Put => removal,
+            Some(Record { version, value, form, .. }) => Write { version, value, form, ..removal },
+            None if op.kind != Kind::Put && !op.kind.has_failed() => removal,
             None if inject!(self.shared.replica, wiped_writes_are_done) => {
                 Write { version: Version::default(), ..removal }
             }
@@ -148,7 +156,7 @@ impl Coordinator {
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) {
-        if op.kind == Kind::RemoveIfPresent {
+        if op.kind == Kind::RemoveIfPresent || op.kind.has_failed() {
             return;
         }
         for &primary in turn.view.replicas_of(op.partition) {
@@ -202,13 +210,19 @@ impl Coordinator {
     fn insert_write(&self, turn: &Turn<'_>, token: Token, op: WriteOp) {
         let open = op.targets.iter().filter(|target| target.state.is_open());
         let farthest = open.map(|target| count_write(turn, target.member, 1)).max().unwrap_or_default();
-        self.writes.insert(token, turn.now + self.ack_timeout() + farthest, op);
+        self.writes.insert(
+            token,
+            turn.now + self.ack_timeout() + farthest + Duration::from_millis(op.transfer_ms.into()),
+            op,
+        );
     }
 
     /// One timeout for all open targets, since the client waits for the farthest anyway.
     pub(super) fn targets_timeout(&self, turn: &Turn<'_>, op: &WriteOp) -> Duration {
         let open = op.targets.iter().filter(|target| target.state.is_open());
-        self.ack_timeout() + turn.farthest(open.map(|target| target.member))
+        self.ack_timeout()
+            + turn.farthest(open.map(|target| target.member))
+            + Duration::from_millis(op.transfer_ms.into())
     }
 
     /// Changes an operation and keeps the per-member in-flight counts consistent with it.
@@ -316,6 +330,7 @@ impl Coordinator {
         let is_superseded =
             self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);
         is_superseded
+            || op.kind.has_failed()
             || self.holds_nothing(op)
             || (op.ack != Ack::Pending
                 && !is_witness

@@ -10,6 +10,8 @@ use crate::cluster::HolderInfo;
 use crate::peer::Room;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::{Coordinator, Shared, Turn};
+use violet_client::members::item;
+use violet_client::wire::item::Verb;
 
 /// The maximum overhead of one value in a sibling set.
 const SIBLING_OVERHEAD_BYTES: usize = 128;
@@ -23,11 +25,15 @@ impl Coordinator {
         let mut bytes = Vec::new();
         let (held_bytes, is_set) =
             match self.shared.replica.read_record(mutation.partition, &mutation.key, &mut bytes) {
-                Ok(held) => (held?.value?.bytes.len(), held?.is_set),
+                Ok(held) => (held?.value?.bytes.len(), held?.form.is_set()),
                 Err(cold) => (cold.bytes(), false),
             };
         let value_bytes = match mutation.change {
             Change::Remove => return None,
+            Change::Item(command) => {
+                let kept = if matches!(command.verb, Verb::Append | Verb::Prepend) { held_bytes } else { 0 };
+                kept + item::HEAD_BYTES + command.name.len() + command.value.bytes.len()
+            }
             Change::Put(value) if !is_set => value.bytes.len(),
             Change::Put(value) | Change::PutWithContext(_, value) => {
                 held_bytes + value.bytes.len() + SIBLING_OVERHEAD_BYTES

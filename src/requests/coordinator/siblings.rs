@@ -10,14 +10,13 @@
 
 use super::write_op::{Found, WriteOp};
 use crate::cluster::HolderInfo;
-use crate::ids::{Token, Version};
+use crate::ids::{Form, Token, Version};
 use crate::peer::Write;
 use crate::requests::shared::mutation::Change;
 use crate::requests::{Coordinator, Turn};
 use crate::storage::siblings::{CausalContext, Dot};
 use crate::storage::{ColdValue, Existing, Written};
 use crate::time::Instant;
-use violet_client::wire::{self, Accept};
 use violet_client::{Status, Value};
 
 /// Whether this cluster could have issued the mutation's context, if it has one. `now` is the latest time on any clock.
@@ -30,13 +29,6 @@ pub(crate) fn is_acceptable(change: &Change<'_>, now: Instant) -> bool {
 /// The default payload of a success: an empty context for PutWithContext.
 pub(crate) fn default_payload(change: &Change<'_>) -> Option<Box<[u8]>> {
     matches!(change, Change::PutWithContext(..)).then(|| reply_of(&CausalContext::default()))
-}
-
-/// The payload for a retry that is answered from the reply cache.
-pub(crate) fn retry_payload(datagram: &[u8]) -> Option<Box<[u8]>> {
-    let request = wire::decode_request(datagram, Accept::Auto).ok()?;
-    let (_, change) = Change::of(&request.operation)?;
-    default_payload(&change)
 }
 
 fn reply_of(context: &CausalContext) -> Box<[u8]> {
@@ -58,7 +50,7 @@ impl Coordinator {
         let (context, value) = match *change {
             Change::PutWithContext(context, value) => (CausalContext::decode(context.as_bytes()), value),
             Change::Put(value) => (None, value),
-            Change::Remove => return Ok(()),
+            Change::Remove | Change::Item(_) => return Ok(()),
         };
         let mut set = Vec::new();
         let mut made = None;
@@ -101,7 +93,7 @@ impl Coordinator {
             op.payload = Some(reply_of(&context.after(dot)));
         }
         let value = Some(Value { bytes: &set, version: 0 });
-        let write = Write { key: op.key, version, value, is_set: true, request: op.request };
+        let write = Write { key: op.key, version, value, form: Form::Set, request: op.request };
         self.send_writes(turn, token, &mut op, &write, holders);
         self.wait_or_finish(turn, token, op);
         Ok(())

@@ -5,7 +5,7 @@
 
 use super::replicate::After;
 use super::write_op::{Phase, TargetState, WriteOp};
-use crate::ids::{RequestKey, Token, Version};
+use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Write};
 use crate::requests::shared::pending::Next;
@@ -68,7 +68,7 @@ impl Coordinator {
     /// undo may still have the value, and repair would spread it.
     pub(super) fn supersede_refused(&self, turn: &mut Turn<'_>, op: &WriteOp) {
         let version = Version { writer: u64::MAX, ..op.version };
-        let write = Write { key: op.key, version, value: None, is_set: false, request: RequestKey(0) };
+        let write = Write { key: op.key, version, value: None, form: Form::Plain, request: RequestKey(0) };
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
         for target in op.targets.iter().filter(|target| target.state.is_open()) {
             self.holder.keep_hint(turn, target.member, &write);

@@ -4,7 +4,7 @@
 
 use crate::cluster::HOLDERS_MAX;
 use crate::config::WriteRule;
-use crate::ids::{MemberId, RequestKey, Version};
+use crate::ids::{Form, MemberId, RequestKey, Version};
 use crate::peer::Write;
 use crate::replica::state::Skip;
 use crate::requests::{Client, InlineVec};
@@ -38,6 +38,10 @@ pub(crate) struct WriteOp {
     pub(super) replaced_tombstone: Option<Version>,
     /// The value of a success reply.
     pub(super) payload: Option<Box<[u8]>>,
+    /// The item and client version that a counter command has stored. Its replicas need the result even if it is overwritten.
+    pub(super) counted: Option<Box<(Vec<u8>, i32)>>,
+    /// What a large value adds to the timeouts, in milliseconds.
+    pub(super) transfer_ms: u8,
     pub(crate) targets: InlineVec<Target>,
 }
 
@@ -53,6 +57,9 @@ pub(crate) enum Kind {
     RemoveIfPresent,
     /// The coordinator has a tombstone that may still be in flight, so a value at another holder was already removed.
     RemoveAgain,
+    /// Store the coordinator's record, because of which an item command has failed with "no such key" or "conflict".
+    Absent,
+    Conflict,
 }
 
 /// Where the key had a value before the write.
@@ -125,6 +132,11 @@ impl TargetState {
 }
 
 impl Kind {
+    /// Whether it is an item command that has changed nothing.
+    pub(crate) fn has_failed(self) -> bool {
+        matches!(self, Self::Absent | Self::Conflict)
+    }
+
     /// Whether the status depends on what the other holders find.
     pub(crate) fn polls_holders(self) -> bool {
         matches!(self, Self::RemoveAbsent | Self::RemoveIfPresent)
@@ -151,8 +163,9 @@ impl WriteOp {
     pub(crate) fn status(&self) -> Status {
         match self.kind {
             Kind::Put => Status::Success,
+            Kind::Conflict => violet_client::wire::item::CONFLICT,
             Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent if self.existed() => Status::Success,
-            Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent | Kind::RemoveAgain => {
+            Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent | Kind::RemoveAgain | Kind::Absent => {
                 Status::NoSuchKey
             }
         }
@@ -182,7 +195,11 @@ impl WriteOp {
     /// The request that holders record with the write. A retry of a recorded request succeeds after a failover, so a
     /// REMOVE that found nothing leaves its record only when it is finished.
     pub(super) fn recorded_request(&self) -> RequestKey {
-        if matches!(self.kind, Kind::RemoveAbsent | Kind::RemoveAgain) { RequestKey(0) } else { self.request }
+        if matches!(self.kind, Kind::RemoveAbsent | Kind::RemoveAgain) || self.kind.has_failed() {
+            RequestKey(0)
+        } else {
+            self.request
+        }
     }
 
     /// A tombstone with this write's version.
@@ -191,7 +208,7 @@ impl WriteOp {
             key: self.key,
             version: self.version,
             value: None,
-            is_set: false,
+            form: Form::Plain,
             request: self.recorded_request(),
         }
     }

@@ -83,7 +83,7 @@ impl Coordinator {
                     }
                     let Some(to) = turn.view.index_of(target.member) else { continue };
                     let (key, version) = (op.key.as_bytes().to_vec(), (op.version.time, op.version.writer));
-                    let fence = Notice::Fence { token, key, version, is_set: held.is_set };
+                    let fence = Notice::Fence { token, key, version, is_set: held.form.is_set() };
                     let peer = &turn.view.member(to).peer;
                     peer.note_asked(turn.now);
                     // A crashed replica is about to count as silent, and the failover should not wait another timeout.

@@ -58,6 +58,19 @@ pub(crate) fn place_of(address: SocketAddr) -> Option<(Token, usize)> {
     Some((token, usize::from(address.port()).wrapping_sub(1)))
 }
 
+/// The synthetic address of the memcached connection with this ID. Replies to it stay in the outbox, for the driver.
+#[must_use]
+pub fn connection_address(id: u64) -> SocketAddr {
+    address_of(id, REQUESTS_MAX)
+}
+
+/// The inverse of [`connection_address`].
+#[must_use]
+#[inline]
+pub fn connection_of(address: SocketAddr) -> Option<u64> {
+    place_of(address).filter(|(_, place)| *place == REQUESTS_MAX).map(|(id, _)| id)
+}
+
 /// The set bits of a mask, in ascending order.
 pub(crate) fn places_in(mut mask: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
@@ -185,6 +198,7 @@ impl Shared {
                 turn.outbox.reply(asked, client, write);
                 self.access.limit_last_reply(turn.now, turn.outbox);
             }
+            Some((_, REQUESTS_MAX)) => turn.outbox.reply(asked, client, write),
             Some((token, place)) => self.gather(turn, token, |batch| _ = batch.take(place, write)),
         }
     }
@@ -219,6 +233,7 @@ mod tests {
             mutates: false,
             needs_proxy: false,
             fast_path: 0,
+            wants_item: false,
         };
         let waiting = u64::MAX >> (64 - count);
         Batch { client, waiting, required: 0, replies: Vec::new() }

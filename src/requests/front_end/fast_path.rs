@@ -11,7 +11,7 @@
 //! Invariant: the front end acknowledges only after the coordinator has accepted the version and all witnesses confirm.
 
 use crate::config::WriteRule;
-use crate::ids::{MemberId, Token};
+use crate::ids::{Form, MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::{FastPath, Message, Write};
 use crate::requests::commit::Evidence;
@@ -49,7 +49,7 @@ impl FrontEnd {
             return None;
         }
         let version = self.shared.clock.next(turn.now);
-        let write = Write { key, version, value: Some(value), is_set: false, request: arrival.request };
+        let write = Write { key, version, value: Some(value), form: Form::Plain, request: arrival.request };
         let coordinator = turn.view.member(leader).id;
         let (others, mine): (InlineVec<_>, InlineVec<_>) =
             holders.iter().partition(|holder| holder.member != turn.view.me());

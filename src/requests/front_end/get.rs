@@ -15,12 +15,13 @@ use crate::metrics::Metric;
 use crate::peer::{Answered, Message, ReadRole};
 use crate::replica::state::Reader;
 use crate::requests::shared::cold::{NotParked, Waiter};
+use crate::requests::shared::items::Hit;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Shared, Turn};
 use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
-use violet_client::{Key, Response, Status, Value};
+use violet_client::{Key, Response, Status};
 
 /// The timeout after which a read is dropped. The client retries it.
 pub(super) const READ_MAX: Duration = Duration::from_secs(1);
@@ -141,7 +142,7 @@ impl FrontEnd {
             client: arrival.client,
             key,
             request: arrival.request,
-            role: if needs_proxy { ReadRole::Return } else { ReadRole::Answer },
+            role: if needs_proxy || arrival.client.wants_item { ReadRole::Return } else { ReadRole::Answer },
             quorum: self.shared.settings.read_rule == ReadRule::Quorum,
             started: turn.now,
             majority: most_of(turn.view.replicas_of(partition).len()),
@@ -337,9 +338,8 @@ impl FrontEnd {
                 self.trace_reply(turn, key, turn.now, turn.view.me());
             }
             self.shared.reveal(turn, key);
-            let value = Some(Value { bytes: &bytes, version: meta.client_version });
-            let response = Response { value, ..Response::of_status(client.id, Status::Success) };
-            self.shared.answer(turn, client, &response);
+            self.shared.answer_hit(turn, client, &Hit::of(&meta, &bytes));
+            self.note_hit(turn, key, meta.version);
         }
         turn.outbox.give_back(bytes);
         read.map(|_| is_answered)
@@ -361,26 +361,21 @@ impl FrontEnd {
             turn.outbox.count(Metric::Delegated);
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
             self.shared.clients.note_direct_read(turn.now, op.request, op.client.address);
+            self.note_hit(turn, &op.key, version);
         }
     }
 
     /// Relays a holder's value to the client.
-    pub fn on_read_value(
-        &self,
-        turn: &mut Turn<'_>,
-        from: u16,
-        token: Token,
-        version: Version,
-        value: Value<'_>,
-    ) {
+    pub(crate) fn on_read_value(&self, turn: &mut Turn<'_>, from: u16, token: Token, hit: &Hit<'_>) {
+        let version = hit.version;
         if let Some(op) = self.end_read(turn, token) {
             self.note_answer(turn, from, &op, Duration::ZERO);
             if self.shared.watch.is_on(turn.now) {
                 self.trace_reply(turn, &op.key, op.started, from);
             }
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
-            let response = Response::of_status(op.client.id, Status::Success);
-            self.shared.answer(turn, &op.client, &Response { value: Some(value), ..response });
+            self.shared.answer_hit(turn, &op.client, hit);
+            self.note_hit(turn, &op.key, version);
         }
     }
 

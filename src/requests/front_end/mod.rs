@@ -7,8 +7,10 @@
 
 pub mod batch;
 pub mod fast_path;
+mod flush;
 pub mod get;
 pub mod hedge;
+mod items;
 pub mod placement_queries;
 pub mod read_op;
 pub mod read_repair;
@@ -34,7 +36,7 @@ use siblings::SiblingsRead;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use violet_client::wire::{self, DropReason, Rejected};
+use violet_client::wire::{self, DropReason, Rejected, item};
 use violet_client::{Key, Operation, Request, Response, Status};
 
 /// Limit on requests deferred during isolation: 10 MB at 10 KB each.
@@ -72,6 +74,7 @@ pub struct FrontEnd {
     pub(super) reads: Pending<ReadOp>,
     pub(super) siblings_reads: Pending<SiblingsRead>,
     deferred: Pending<Deferred>,
+    flushes: Pending<flush::Flush>,
     /// When a read last went out to replicas, in nanoseconds.
     pub(super) last_read_at: AtomicU64,
     /// Reads that may still be hedged, in hundredths.
@@ -100,6 +103,7 @@ impl FrontEnd {
             reads: Pending::new(pending_max, seed),
             siblings_reads: Pending::new(siblings::READS_MAX.min(pending_max), seed),
             deferred: Pending::new(DEFERRED_MAX.min(pending_max), seed),
+            flushes: Pending::new(flush::FLUSHES_MAX, seed),
             last_read_at: AtomicU64::new(0),
             hedge_credit: AtomicU64::new(hedge::HEDGE_CREDIT_MAX),
             repaired_until: AtomicU64::new(0),
@@ -184,6 +188,7 @@ impl FrontEnd {
             ),
             needs_proxy,
             fast_path: 0,
+            wants_item: false,
         };
         let is_mistaken = is_batched && inject!(self.shared.replica, batches_are_one_request);
         let own_batch = batch::place_of(datagram.from).filter(|_| is_mistaken);
@@ -196,6 +201,10 @@ impl FrontEnd {
             hops: 0,
             fast_path: None,
         };
+        if matches!(request.operation, Operation::Unknown(item::COMMAND)) && !is_batched {
+            self.take_item(turn, &arrival, datagram.received_at);
+            return None;
+        }
         turn.outbox.take_up(datagram.received_at).count(match request.operation {
             Operation::Put { .. } => Metric::RequestsPut,
             Operation::Get { .. } => Metric::RequestsGet,
@@ -229,23 +238,27 @@ impl FrontEnd {
         if self.strict.as_ref().is_some_and(|strict| strict.take(turn, &arrival, &request.operation)) {
             return None;
         }
-        if request.operation.key().is_some() && !self.shared.states.condition().has_joined() {
+        if request.operation.key().is_none() || self.may_route(turn, &arrival, datagram.received_at) {
+            self.dispatch(turn, &arrival, &request);
+        }
+        None
+    }
+
+    /// Whether a request for a key may be routed now. Otherwise it is refused, dropped or deferred.
+    #[inline(always)]
+    fn may_route(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, received_at: Instant) -> bool {
+        if !self.shared.states.condition().has_joined() {
             if matches!(self.shared.states.condition().join, Join::Refused | Join::AwaitingMembers) {
                 // No backoff is suggested: the wait depends on an operator or another machine.
-                self.shared.answer_status(turn, &client, Status::Overload);
-                return None;
+                self.shared.answer_status(turn, &arrival.client, Status::Overload);
+            } else {
+                turn.outbox.count(Metric::DroppedFenced);
             }
-            turn.outbox.count(Metric::DroppedFenced);
-            return None;
+            return false;
         }
-        if let Some(time) =
-            self.shared.states.holds_requests_for().filter(|_| request.operation.key().is_some())
-        {
-            self.defer(turn, &arrival, datagram.received_at, time);
-            return None;
-        }
-        self.dispatch(turn, &arrival, &request);
-        None
+        let Some(time) = self.shared.states.holds_requests_for() else { return true };
+        self.defer(turn, arrival, received_at, time);
+        false
     }
 
     /// Defers a request for `time` while this node checks whether it is still isolated.
@@ -289,7 +302,7 @@ impl FrontEnd {
             }
             None => return,
         };
-        let request = wire::decode_request(&deferred.datagram, self.shared.settings.accept);
+        let request = wire::decode_request(&deferred.datagram, wire::Accept::Auto);
         let request = request.expect("it was decoded before it was held");
         let arrival = Arrival {
             client: deferred.client,
@@ -346,6 +359,11 @@ impl FrontEnd {
                 self.shared.answer_text(turn, &arrival.client, &text);
             }
             Operation::GetPlacement { offset } => self.answer_placement(turn, arrival, offset),
+            Operation::Unknown(item::COMMAND) => {
+                let (key, command) = item::Command::decode(request.format, arrival.datagram)
+                    .expect("it was decoded before it waited");
+                self.dispatch_item(turn, arrival, key, &command);
+            }
             // Only `Unknown` gets here. Mutations were routed above, and the node handles GetStats and Leave.
             Operation::Put { .. }
             | Operation::PutWithContext { .. }
@@ -368,7 +386,8 @@ impl FrontEnd {
         let holders = self.shared.holders(turn, partition);
         let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
         let my_place = mutation.place_of(turn.view.me());
-        let leader = mutation.leading_place(turn, is_repeat);
+        // A second coordinator would break the atomicity of item commands, so they wait until the first is unavailable.
+        let leader = mutation.leading_place(turn, is_repeat && !arrival.client.wants_item);
         let is_mine = my_place == Some(leader);
         if is_mine && self.coordinator.accepts(turn, arrival, partition) {
             return self.coordinator.start_write(turn, arrival, &mutation);
@@ -397,6 +416,7 @@ impl FrontEnd {
         self.reads.each_due(now, |token| self.on_read_timeout(turn, token));
         self.siblings_reads.each_due(now, |token| self.on_siblings_timeout(turn, token));
         self.shared.batches.each_due(now, |token| self.on_batch_timeout(turn, token));
+        self.flushes.each_due(now, |token| self.on_flush_timeout(turn, token));
         self.fast_path.each_due(now, |token| {
             self.fast_path.update(token, |_| (Next::Remove, ()));
         });
@@ -410,7 +430,7 @@ impl FrontEnd {
     pub(super) fn next_deadline(&self) -> Instant {
         let reads = self.reads.earliest().min(self.siblings_reads.earliest());
         let gathered = self.fast_path.earliest().min(self.shared.batches.earliest());
-        reads.min(self.deferred.earliest()).min(gathered)
+        reads.min(self.deferred.earliest()).min(gathered).min(self.flushes.earliest())
     }
 
     /// Requests that wait for other members or the disk.
@@ -418,6 +438,7 @@ impl FrontEnd {
         self.reads.len()
             + self.siblings_reads.len()
             + self.deferred.len()
+            + self.flushes.len()
             + self.shared.batches.len()
             + self.shared.parked_requests()
     }
@@ -444,8 +465,17 @@ impl FrontEnd {
             Rejected::Answer { format, id, status } => {
                 let (address, asked) = (datagram.from, datagram.to);
                 let (front_end, needs_proxy, fast_path) = (None, false, 0);
-                let client =
-                    Client { address, asked, format, id, front_end, mutates: false, needs_proxy, fast_path };
+                let client = Client {
+                    address,
+                    asked,
+                    format,
+                    id,
+                    front_end,
+                    mutates: false,
+                    wants_item: false,
+                    needs_proxy,
+                    fast_path,
+                };
                 self.shared.answer_status(turn, &client, status);
             }
         }

@@ -262,6 +262,7 @@ mod tests {
             mutates: false,
             needs_proxy: false,
             fast_path: 0,
+            wants_item: false,
         };
         let asked = (1..).zip(states).map(|(id, state)| Asked {
             member: MemberId(id << 48),

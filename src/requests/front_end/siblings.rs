@@ -4,7 +4,7 @@
 
 use super::get::READ_MAX;
 use super::read_op::{AskedState, ReadOp};
-use crate::ids::{MemberId, Token, Version};
+use crate::ids::{Form, MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, ReadRole};
 use crate::replica::state::Reader;
@@ -14,6 +14,8 @@ use crate::requests::{Arrival, Client, FrontEnd, Shared, Turn};
 use crate::storage::Record;
 use crate::storage::siblings::Siblings;
 use crate::time::{Duration, Instant};
+use violet_client::members::item::Item;
+use violet_client::wire::VALUE_BYTES_MAX;
 use violet_client::{Key, Response, Status, Value};
 
 /// Limit on GetSiblings in progress. Each may hold 60 KB.
@@ -24,6 +26,7 @@ pub(super) const READS_MAX: usize = 64;
 pub struct SiblingsRead {
     read: ReadOp,
     merged: Siblings,
+    is_too_long: bool,
 }
 
 /// How a read of siblings ends.
@@ -37,6 +40,14 @@ enum End {
 
 impl SiblingsRead {
     fn take(&mut self, member: MemberId, unknown: bool, record: &Record<'_>) {
+        // An item counts as one value, unless that is too long for a set.
+        let item = record
+            .value
+            .filter(|_| record.form == Form::Item)
+            .and_then(|it| Some(Value { bytes: Item::decode(it.bytes)?.value, ..it }));
+        let record =
+            &item.map_or(*record, |value| Record { value: Some(value), form: Form::Plain, ..*record });
+        self.is_too_long |= !unknown && item.is_some_and(|value| VALUE_BYTES_MAX < value.bytes.len());
         // A syncing holder may have values that were since removed.
         let siblings = Siblings::of_record(record).filter(|_| !unknown);
         if let Some(siblings) = &siblings {
@@ -70,7 +81,7 @@ impl SiblingsRead {
         if self.read.asked.iter().any(|asked| waits(asked.state)) {
             return None;
         }
-        if !self.merged.is_empty() {
+        if !self.merged.is_empty() || self.is_too_long {
             return (!self.may_be_old()).then_some(End::Values);
         }
         // A hit that another holder's tombstone supersedes is a miss.
@@ -98,7 +109,7 @@ impl FrontEnd {
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let me = turn.view.member(turn.view.me()).id;
         let read = self.read_op(turn, arrival, key, partition, holders.as_slice(), AskedState::Unknown);
-        let mut siblings_read = SiblingsRead { read, merged: Siblings::default() };
+        let mut siblings_read = SiblingsRead { read, merged: Siblings::default(), is_too_long: false };
         if siblings_read.read.asked.iter().any(|asked| asked.member == me) {
             let mut bytes = Vec::new();
             let record = self.shared.replica.read_record(partition, &key, &mut bytes);
@@ -149,10 +160,10 @@ impl FrontEnd {
 
     /// Merges a holder's record into the read.
     pub fn on_record(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
-        let Message::ReadRecord { token, unknown, version, value, is_set } = *message else { return };
+        let Message::ReadRecord { token, unknown, version, value, form } = *message else { return };
         let member = turn.view.member(from).id;
         let changed = self.siblings_reads.update(token, |siblings_read| {
-            siblings_read.take(member, unknown, &Record { version, value, is_set, ..Record::default() });
+            siblings_read.take(member, unknown, &Record { version, value, form, ..Record::default() });
             let end = siblings_read.end();
             (if end.is_some() { Next::Remove } else { Next::Keep }, end)
         });
@@ -188,6 +199,9 @@ impl FrontEnd {
         let client = &siblings_read.read.client;
         self.shared.reveal(turn, &siblings_read.read.key);
         match end {
+            End::Values if siblings_read.merged.is_empty() => {
+                self.shared.answer_status(turn, client, Status::InvalidValue)
+            }
             End::Values => {
                 let mut bytes = Vec::new();
                 siblings_read.merged.encode_reply(&mut bytes);

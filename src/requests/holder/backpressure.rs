@@ -23,7 +23,7 @@ impl Holder {
         let partition = Shared::partition_of(turn, &write.key);
         let held = replica.meta(partition, &write.key);
         let changes_nothing =
-            !write.is_set && held.is_some_and(|held| !held.is_set() && write.version <= held.version);
+            !write.form.is_set() && held.is_some_and(|held| !held.is_set() && write.version <= held.version);
         if changes_nothing || inject!(replica, replicas_ignore_backpressure) {
             return false;
         }

@@ -37,6 +37,7 @@ impl Holder {
                 id,
                 front_end,
                 mutates: true,
+                wants_item: false,
                 needs_proxy,
                 fast_path,
             };

@@ -30,16 +30,17 @@ impl Holder {
             Some(Progress::Replicated) => CompletionRecord::Replicated,
             Some(Progress::Done(status)) => CompletionRecord::Done(status.code(Format::Protobuf)),
         };
-        self.shared.send(turn, from, &Message::Completion { token, known });
+        let has_succeeded = matches!(known, CompletionRecord::Replicated | CompletionRecord::Done(0));
+        let number = has_succeeded.then(|| self.shared.replica.numbers.get(request.key.short())).flatten();
+        self.shared.send(turn, from, &Message::Completion { token, known, number });
     }
 
-    /// Records the outcome of a REMOVE whose write did not carry it. A local execution or outcome takes precedence.
-    pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestId, existed: bool) {
+    /// Records the outcome of a request whose write did not carry it. A local execution or outcome takes precedence.
+    pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestId, status: Status) {
         let known = self.shared.reply_cache.look_up(turn.now, request);
         if known.is_some_and(|known| !matches!(known, Progress::Replicated | Progress::Asking)) {
             return;
         }
-        let status = if existed { Status::Success } else { Status::NoSuchKey };
         self.shared.record(turn, request, Progress::Done(status));
         // Log it: a retry may arrive after this node restarts, while the coordinator is down.
         self.shared.replica.note_done(

@@ -3,16 +3,17 @@
 //! A holder that replies to the client directly owes the front end an acknowledgement, which is piggybacked on the next
 //! frame. Invariant: no value or miss leaves this node unless [`may_read`](crate::replica::state::Rules::may_read) holds.
 
-use crate::ids::{MemberId, RequestKey, Token, Version};
+use crate::ids::{Form, MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::Lane;
 use crate::peer::{Message, ReadRole, Write};
 use crate::replica::state::Reader;
+use crate::requests::shared::items::Hit;
 use crate::requests::{Holder, Shared, Turn};
 use crate::storage::{ColdValue, Record};
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
-use violet_client::{Key, Response, Status, Value, wire};
+use violet_client::{Key, Response, Status, wire};
 
 impl Holder {
     /// Serves another front end's read, which was delayed by `late_by`.
@@ -59,17 +60,20 @@ impl Holder {
             return self.shared.send(turn, from, &miss(removed));
         };
         let version = meta.version;
-        let value = Value { bytes: &bytes, version: meta.client_version };
+        let Hit { value, item, .. } = Hit::of(&meta, &bytes);
         match role {
             ReadRole::Answer => {
-                let response = Response { value: Some(value), ..Response::of_status(id, Status::Success) };
+                let response = match value.bytes.len() <= wire::VALUE_BYTES_MAX {
+                    true => Response { value: Some(value), ..Response::of_status(id, Status::Success) },
+                    false => Response::of_status(id, Status::InvalidValue),
+                };
                 turn.outbox.send(Lane::Client, client, |out| {
                     wire::encode_response(format, &response, out);
                 });
                 self.queue_read_ack(turn, from, token, version);
             }
             ReadRole::Return => {
-                let message = Message::ReadValue { token, version, value };
+                let message = Message::ReadValue { token, version, value, item };
                 self.shared.send(turn, from, &message);
             }
             ReadRole::Confirm | ReadRole::Record => {
@@ -94,7 +98,7 @@ impl Holder {
             let (unknown, version) = (true, Version::default());
             let refusal = match role {
                 ReadRole::Record => {
-                    Message::ReadRecord { token, unknown, version, value: None, is_set: false }
+                    Message::ReadRecord { token, unknown, version, value: None, form: Form::Plain }
                 }
                 _ => Message::ReadMiss { token, unknown, removed: version },
             };
@@ -115,8 +119,8 @@ impl Holder {
         let mut bytes = Vec::new();
         let record = if serves { self.shared.replica.read_record(partition, key, &mut bytes)? } else { None };
         self.shared.reveal(turn, key);
-        let Record { version, value, is_set, .. } = record.unwrap_or_default();
-        let message = Message::ReadRecord { token, unknown, version, value, is_set };
+        let Record { version, value, form, .. } = record.unwrap_or_default();
+        let message = Message::ReadRecord { token, unknown, version, value, form };
         self.shared.send(turn, to, &message);
         Ok(())
     }
@@ -143,8 +147,8 @@ impl Holder {
                 return;
             }
         };
-        let Record { version, value, is_set, .. } = record;
-        let write = Write { key, version, value, is_set, request: RequestKey(0) };
+        let Record { version, value, form, .. } = record;
+        let write = Write { key, version, value, form, request: RequestKey(0) };
         turn.outbox.count(Metric::ReadRepairs);
         self.shared.send(turn, to, &Message::Hint { write });
     }

@@ -2,6 +2,8 @@
 //!
 //! Invariant: each call counts its request in the loss ledger exactly once.
 
+use super::mutation::Change;
+use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::requests::commit::Evidence;
 use crate::requests::coordinator::siblings;
@@ -77,6 +79,21 @@ impl Shared {
             return self.answer_status(turn, client, status);
         };
         turn.outbox.count(Metric::Answered);
-        self.acknowledge(turn, client, committed, siblings::retry_payload(datagram).as_deref());
+        let payload = self.retry_payload(turn, datagram);
+        self.acknowledge(turn, client, committed, payload.as_deref());
+    }
+
+    /// The value of the reply to a mutation that has succeeded earlier.
+    pub(crate) fn retry_payload(&self, turn: &Turn<'_>, datagram: &[u8]) -> Option<Box<[u8]>> {
+        let request = wire::decode_request(datagram, wire::Accept::Auto).ok()?;
+        match Change::decode(&request, datagram, &mut None)? {
+            (key, Change::Item(command)) => self.reply_to_retry(
+                turn.now,
+                (Self::partition_of(turn, &key), &key),
+                command.verb,
+                RequestKey::of(datagram).short(),
+            ),
+            (_, change) => siblings::default_payload(&change),
+        }
     }
 }

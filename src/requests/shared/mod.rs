@@ -5,6 +5,7 @@
 pub mod answer;
 pub mod clients;
 pub mod cold;
+pub mod items;
 pub mod mutation;
 pub mod pending;
 pub mod reply_cache;
@@ -60,6 +61,11 @@ pub struct Settings {
     pub(super) reply_window: Duration,
     /// Limit on operations that wait for one member.
     pub(super) peer_pending_max: i64,
+    pub(super) is_strict: bool,
+    /// The node activates record format 2 as soon as all members support it.
+    pub(super) activates: bool,
+    /// The longest value of an item.
+    pub(super) item_bytes_max: usize,
 }
 
 impl Settings {
@@ -89,6 +95,9 @@ impl Settings {
             patience: Duration::from_millis(config.patience_ms),
             reply_window: Duration::from_millis(config.reply_window_ms),
             peer_pending_max: i64::try_from(config.pending_max / PEER_SHARE).unwrap_or(i64::MAX),
+            is_strict: config.consistency == Consistency::Strict,
+            activates: config.wants_format_2(),
+            item_bytes_max: config.item_bytes_max(),
         }
     }
 
@@ -111,6 +120,8 @@ pub struct Client {
     pub(super) front_end: Option<MemberId>,
     /// The request is a mutation, so its acknowledgement needs a commit token.
     pub(super) mutates: bool,
+    /// The request is an item command.
+    pub(super) wants_item: bool,
     /// It receives replies only from its front end.
     pub(super) needs_proxy: bool,
     /// The front end's token for a [witnessed write](crate::requests::front_end::fast_path), or 0.

@@ -2,10 +2,12 @@
 //!
 //! Invariant: front ends and coordinators select by the same rule, `Mutation::leading_place`.
 
+use super::items::is_conditional;
 use crate::cluster::HolderInfo;
 use crate::requests::Turn;
 use violet_client::wire::Context;
-use violet_client::{Key, Operation, Value};
+use violet_client::wire::item::{self, Command, Verb};
+use violet_client::{Key, Operation, Request, Value};
 
 /// A change to a key, with the key's current holders.
 #[derive(Clone, Copy, Debug)]
@@ -49,10 +51,36 @@ pub(crate) enum Change<'a> {
     /// Replaces the values that its causal context covers.
     PutWithContext(Context<'a>, Value<'a>),
     Remove,
+    /// Stores what the command evaluates to.
+    Item(&'a Command<'a>),
 }
 
 impl<'a> Change<'a> {
-    /// The key and change of an operation, if it is a mutation.
+    /// The key and change of a request, if it is a mutation. An item command is decoded into `slot`.
+    #[inline]
+    pub(crate) fn decode<'d: 'a>(
+        request: &Request<'d>,
+        datagram: &'d [u8],
+        slot: &'a mut Option<Command<'d>>,
+    ) -> Option<(Key, Self)> {
+        if !matches!(request.operation, Operation::Unknown(item::COMMAND)) {
+            return Self::of(&request.operation);
+        }
+        let (key, command) =
+            Command::decode(request.format, datagram).ok().filter(|(_, it)| it.verb != Verb::Get)?;
+        Some((key, Self::of_item(slot.insert(command))))
+    }
+
+    /// The change of an item mutation.
+    pub(crate) fn of_item(command: &'a Command<'a>) -> Self {
+        if command.verb == Verb::Remove && !is_conditional(command) {
+            Self::Remove
+        } else {
+            Self::Item(command)
+        }
+    }
+
+    /// The key and change of an operation, if it is a mutation other than an item command.
     pub(crate) fn of(operation: &Operation<'a>) -> Option<(Key, Self)> {
         match *operation {
             Operation::Put { key, value } => Some((key, Self::Put(value))),
@@ -67,7 +95,7 @@ impl<'a> Change<'a> {
     pub(crate) fn value(&self) -> Option<Value<'a>> {
         match *self {
             Self::Put(value) | Self::PutWithContext(_, value) => Some(value),
-            Self::Remove => None,
+            Self::Remove | Self::Item(_) => None,
         }
     }
 

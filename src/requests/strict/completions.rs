@@ -5,6 +5,7 @@
 
 use hashbrown::HashTable;
 use violet_client::Status;
+use violet_client::wire::item::CONFLICT;
 
 /// A record survives this many sweeps, which must be at least this fraction of the reply window apart.
 pub const SWEEPS_PER_WINDOW: u32 = 4;
@@ -13,7 +14,7 @@ pub const SWEEPS_PER_WINDOW: u32 = 4;
 const HASH_SHIFT: u32 = 6;
 const STATUS_BITS: u32 = 2;
 const STAMP_MASK: u64 = 0xf;
-const STATUSES: [Status; 3] = [Status::Success, Status::NoSuchKey, Status::OutOfSpace];
+const STATUSES: [Status; 4] = [Status::Success, Status::NoSuchKey, Status::OutOfSpace, CONFLICT];
 
 /// The outcomes of recent requests.
 #[derive(Debug, Default)]

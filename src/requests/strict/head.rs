@@ -11,6 +11,7 @@ use super::slots::Slot;
 use super::target::Targets;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
+use crate::replica::numbers;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
@@ -50,8 +51,9 @@ pub(super) enum Freeze {
     Drained { id: FreezeId, applied: Sequence, root: u64 },
 }
 
-/// The records of the first partitions of a request, and whether those of the last one are complete.
-pub(super) type RecordPage = (Vec<Vec<u64>>, bool);
+/// The records of the first partitions of a request, each with the result of its counter command, and whether those of the
+/// last partition are complete.
+pub(super) type RecordPage = (Vec<Vec<(u64, Option<u64>)>>, bool);
 
 impl Strict {
     /// Appends the answer to a bulk request of strict mode. Returns `false` for any other or an invalid request.
@@ -105,6 +107,7 @@ impl Strict {
         mut skip: usize,
     ) -> Option<RecordPage> {
         let (mut room, mut page) = (2 * self.shared.replica.limits().entries_per_page, (Vec::new(), true));
+        let numbers = self.shared.replica.numbers.of_partitions(|partition| partitions.contains(&partition));
         for &partition in partitions {
             let mut slot = self.slots.get(partition)?;
             if slot.frozen_for.0 == newcomer {
@@ -112,7 +115,13 @@ impl Strict {
             }
             if 0 < room {
                 let mut records = slot.completions.records().skip(std::mem::take(&mut skip));
-                page.0.push(records.by_ref().take(room).collect::<Vec<_>>());
+                page.0.push(
+                    records
+                        .by_ref()
+                        .take(room)
+                        .map(|it| (it, numbers.get(&numbers::key_of(partition, it)).copied()))
+                        .collect::<Vec<_>>(),
+                );
                 page.1 = records.next().is_none();
                 room -= page.0.last().map_or(0, Vec::len);
             }

@@ -11,12 +11,14 @@ use super::detector::Pressure;
 use super::message::{Effect, Write};
 use super::slots::Slot;
 use super::writes::WINDOW_MAX;
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::peer::transfer::Copied;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::Status;
+use violet_client::Value;
 use violet_client::members::import::Outcome;
+use violet_client::members::item::Item;
 use violet_client::members::strict::{Link, Receipt};
 use violet_client::wire::VALUE_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -56,7 +58,12 @@ impl Strict {
     ) -> Receipt {
         let Copied { partition, key, value, is_set, .. } = *record;
         let refused = |outcome| Receipt { outcome, position: None };
-        if is_set || value.is_some_and(|value| VALUE_BYTES_MAX < value.bytes.len()) {
+        let form = Form::of(is_set, value);
+        let is_valid = |value: Value<'_>| match Item::decode(value.bytes).filter(|_| is_set) {
+            Some(item) => item.belongs_to(&key) && item.value.len() <= self.shared.settings.item_bytes_max,
+            None => value.bytes.len() <= VALUE_BYTES_MAX,
+        };
+        if form.is_set() || !value.is_none_or(is_valid) {
             return refused(Outcome::Invalid);
         }
         if self.shared.replica.has_wiped(record.version) {
@@ -66,7 +73,7 @@ impl Strict {
         if let Some(outcome) = self.import_obstacle(slot) {
             return refused(outcome);
         }
-        let effect = Effect { key, version: version_of(record), value };
+        let effect = Effect { key, version: version_of(record), value, form };
         let outcome = self
             .reason_to_keep(partition, &effect, equal, keeps_values)
             .unwrap_or_else(|| self.store_import(now, partition, slot, &effect));
@@ -81,7 +88,7 @@ impl Strict {
     }
 
     /// Why the client must send a record again later, or elsewhere.
-    fn import_obstacle(&self, slot: &Slot) -> Option<Outcome> {
+    pub(super) fn import_obstacle(&self, slot: &Slot) -> Option<Outcome> {
         let (link, replica) = (&slot.link, &self.shared.replica);
         if !link.may_order() || self.is_closed.load(Ordering::Relaxed) {
             return Some(Outcome::NotReplica);

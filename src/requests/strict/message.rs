@@ -9,7 +9,7 @@ use super::logs::Anchor;
 use super::paxos::{Ask, Vote};
 use crate::backup::LogId;
 use crate::backup::message::{Ack, Append};
-use crate::ids::{MemberId, OwnAddress, Version};
+use crate::ids::{Form, MemberId, OwnAddress, Version};
 use crate::requests::Client;
 use serde::{Deserialize, Serialize};
 use violet_client::members::fields::{
@@ -70,6 +70,10 @@ pub enum Command<'a> {
     Get { epoch: Epoch, vouched: u8 },
     /// A PUT or, without a value, a REMOVE, with the hash of its datagram.
     Mutate(u64, Option<Value<'a>>),
+    /// An item mutation: the hash of its datagram, and that datagram.
+    Item(u64, &'a [u8]),
+    /// A GET that has found this version expired. The head deletes it, or restarts the GET if the key has changed.
+    Expire(Version),
 }
 
 /// A mutation as the head has executed it.
@@ -90,6 +94,7 @@ pub struct Effect<'a> {
     pub key: Key,
     pub version: Version,
     pub value: Option<Value<'a>>,
+    pub form: Form,
 }
 
 /// The messages outside the request path.
@@ -142,6 +147,15 @@ impl<'a> Body<'a> {
                         push_u64(out, request);
                         push_content(out, value, false);
                     }
+                    Command::Item(request, datagram) => {
+                        out.push(2);
+                        push_u64(out, request);
+                        out.extend_from_slice(datagram);
+                    }
+                    Command::Expire(version) => {
+                        out.push(3);
+                        push_version(out, version);
+                    }
                 }
             }
             Self::Write { partition, epoch, sequence, write } => {
@@ -184,11 +198,14 @@ impl<'a> Body<'a> {
             REQUEST => {
                 let (hops, waited_ms, register) = (reader.u8()?, reader.u16()?, reader.u64()?);
                 let (mut client, key) = (read_client(&mut reader)?, reader.key()?);
-                client.mutates = reader.flag()?;
-                let command = match client.mutates {
-                    false => Command::Get { vouched: reader.u8()?, epoch: reader.u64()? },
-                    true => Command::Mutate(reader.u64()?, reader.content()?.0),
+                let command = match reader.u8()? {
+                    0 => Command::Get { vouched: reader.u8()?, epoch: reader.u64()? },
+                    1 => Command::Mutate(reader.u64()?, reader.content()?.0),
+                    2 => Command::Item(reader.u64()?, reader.rest()),
+                    3 => Command::Expire(reader.version()?),
+                    _ => return None,
                 };
+                client.mutates = !matches!(command, Command::Get { .. });
                 Self::Request(Request { register, client, hops, waited_ms, key, command })
             }
             WRITE => Self::Write {
@@ -218,10 +235,10 @@ impl<'a> Write<'a> {
             push_u64(out, *request);
             push_client(out, client);
         }
-        if let Some(Effect { key, version, value }) = &self.effect {
+        if let Some(Effect { key, version, value, form }) = &self.effect {
             push_key(out, key);
             push_version(out, *version);
-            push_content(out, *value, false);
+            push_content(out, *value, form.is_structured());
         }
     }
 
@@ -234,7 +251,9 @@ impl<'a> Write<'a> {
         let request = if has_request { Some((reader.u64()?, read_client(&mut reader)?)) } else { None };
         let effect = match has_effect {
             true => {
-                Some(Effect { key: reader.key()?, version: reader.version()?, value: reader.content()?.0 })
+                let (key, version, (value, is_structured)) =
+                    (reader.key()?, reader.version()?, reader.content()?);
+                Some(Effect { key, version, value, form: Form::of(is_structured, value) })
             }
             false => None,
         };
@@ -247,6 +266,7 @@ fn push_client(out: &mut Vec<u8>, client: &Client) {
     out.push(
         client.asked.0 << 2 | u8::from(client.format == Format::Protobuf) << 1 | u8::from(client.needs_proxy),
     );
+    out.push(client.wants_item.into());
     out.extend_from_slice(&client.id.0);
     push_u64(out, client.front_end.unwrap_or_default().0);
 }
@@ -258,6 +278,7 @@ fn read_client(reader: &mut Reader<'_>) -> Option<Client> {
         address,
         asked: OwnAddress(flags >> 2),
         format: if flags & 2 == 0 { Format::Raw } else { Format::Protobuf },
+        wants_item: reader.flag()?,
         id: MessageId(*reader.take()?),
         front_end: Some(MemberId(reader.u64()?)),
         mutates: true,

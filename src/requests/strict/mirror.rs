@@ -7,7 +7,7 @@
 
 use super::Strict;
 use super::chains::Epoch;
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::peer::transfer::{self, Copied, Request};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::digest::Digest;
@@ -153,7 +153,8 @@ impl Mirror {
                 if replica.meta(partition, &key).is_some_and(|local| version < local.version) {
                     replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX });
                 }
-                let write = Write { key, version, value, is_set, request: RequestKey(0) };
+                let write =
+                    Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) };
                 fits = fits && replica.apply(partition, &write, false, false).0 == WriteOutcome::Applied;
                 copied += 1;
             });

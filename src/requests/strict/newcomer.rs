@@ -13,6 +13,7 @@ use super::head::{Freeze, Question, RecordPage};
 use super::link::{FreezeId, Offer, Phase, Sequence};
 use super::message::Control;
 use super::mirror::{Failure, Mirror};
+use super::stored::request_key;
 use super::target::Targets;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
@@ -20,6 +21,7 @@ use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
+use violet_client::Status;
 
 /// The interval of ticks while a partition is frozen or a batch waits.
 const BUSY_TICK: Duration = Duration::from_millis(4);
@@ -351,9 +353,20 @@ impl Strict {
                 if *skip == 0 {
                     self.reset_completions(now, partition, &mut slot.completions);
                 }
-                for (hash, status) in records.iter().copied().filter_map(unpack) {
+                for ((hash, status), number) in
+                    records.iter().filter_map(|(it, number)| Some((unpack(*it)?, *number)))
+                {
                     self.space.change(&mut slot.completions, |completions| completions.insert(hash, status));
                     self.log_completion(now, partition, hash, status);
+                    if let Some(number) = number.filter(|_| status == Status::Success) {
+                        let time = self.shared.clock.latest(now).as_nanos();
+                        self.shared.replica.note_number(
+                            partition,
+                            request_key(partition, hash),
+                            time,
+                            number,
+                        );
+                    }
                 }
             }
             *skip += records.len();

@@ -13,7 +13,8 @@ use crate::ids::{MemberId, RequestKey, Version};
 use crate::metrics::Metric;
 use crate::peer::{self, Message};
 use crate::requests::Shared;
-use crate::storage::ColdValue;
+use crate::requests::shared::items::Hit;
+use crate::storage::{ColdValue, Meta};
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value};
@@ -59,18 +60,24 @@ impl Strict {
         self.shared.reveal(turn, &request.key);
         let cloud = self.ramcloud.as_ref().map(|cloud| (cloud, slot));
         match read {
+            Ok(Some(meta))
+                if self.shared.replica.expiry.has_expired(&meta) && !inject!(self, members_expire_alone) =>
+            {
+                turn.outbox.give_back(bytes);
+                return Routed::As(Command::Expire(meta.version));
+            }
             Ok(meta) => {
-                let value = meta
-                    .filter(|meta| !meta.removed)
-                    .map(|meta| Value { bytes: &bytes, version: meta.client_version });
-                let status = if value.is_some() { Status::Success } else { Status::NoSuchKey };
-                let (client, response) =
-                    (self.local(request.client), Response::of_status(request.client.id, status));
-                if let Some((cloud, _slot)) = cloud {
-                    turn.outbox.count(Metric::Answered);
-                    cloud.queue_reply(turn, client, status, value);
-                } else {
-                    self.shared.answer(turn, &client, &Response { value, ..response });
+                let (client, now) = (self.local(request.client), turn.now);
+                let mut send = |response: &Response<'_>| match &cloud {
+                    Some((cloud, _slot)) => {
+                        turn.outbox.count(Metric::Answered);
+                        cloud.queue_reply(turn, client, response.status, response.value);
+                    }
+                    None => self.shared.answer(turn, &client, response),
+                };
+                match meta.filter(|meta| !meta.removed && !self.shared.replica.expiry.has_expired(meta)) {
+                    Some(meta) => self.shared.respond_with(now, &client, &Hit::of(&meta, &bytes), send),
+                    None => send(&Response::of_status(client.id, Status::NoSuchKey)),
                 }
             }
             Err(cold) => self.park_read(turn, request, cold, &mut bytes),
@@ -100,14 +107,21 @@ impl Strict {
         }
     }
 
-    /// Repeats the last step of a read when the value is in memory.
+    /// Repeats the last step of a request when the value is in memory.
     #[cold]
-    fn park_read(&self, turn: &mut Turn<'_>, request: &Request<'_>, cold: ColdValue, scratch: &mut Vec<u8>) {
+    pub(super) fn park_read(
+        &self,
+        turn: &mut Turn<'_>,
+        request: &Request<'_>,
+        cold: ColdValue,
+        scratch: &mut Vec<u8>,
+    ) {
         scratch.clear();
         Body::Request(*request).encode(scratch);
         let sender = (turn.view.me(), Duration::ZERO);
         match self.shared.park_frame(turn, sender, &Message::Strict(scratch), &request.key, cold) {
             Ok(()) => turn.outbox.count(Metric::Forwarded),
+            Err(_) if request.client.mutates => turn.outbox.count(Metric::ShedColdReads),
             Err(_) => self.shared.shed_cold_read(turn, &self.local(request.client)),
         }
     }
@@ -146,11 +160,10 @@ impl Strict {
     pub(super) fn on_fetched(&self, turn: &Turn<'_>, key: Key, version: Version, value: Value<'_>) {
         let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &key));
         let _slot = self.slots.lock(partition);
-        if replica.meta(partition, &key).is_some_and(|meta| meta.version == version)
+        if let Some(Meta { form, .. }) = replica.meta(partition, &key).filter(|meta| meta.version == version)
             && !replica.is_saturated()
         {
-            let write =
-                peer::Write { key, version, value: Some(value), is_set: false, request: RequestKey(0) };
+            let write = peer::Write { key, version, value: Some(value), form, request: RequestKey(0) };
             replica.apply(partition, &write, true, false);
         }
     }

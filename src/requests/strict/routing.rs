@@ -14,7 +14,9 @@ use crate::requests::{Arrival, Client, Shared};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use violet_client::{Operation, Refusal, Status};
+use violet_client::wire::item::Verb;
+use violet_client::{Key, Operation, Refusal, Status};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Twice through the longest chain, since a read restarts when the epoch changes.
 pub const HOPS_MAX: u8 = 2 * super::chains::CHAIN_MAX as u8 + 2;
@@ -40,6 +42,8 @@ pub(super) enum Routed {
     Done,
     /// It goes on to this member.
     To(super::chains::Id),
+    /// It continues as this command.
+    As(Command<'static>),
     /// It must wait.
     Hold,
 }
@@ -62,6 +66,21 @@ impl Strict {
             }
             _ => return false,
         };
+        self.start(turn, arrival, key, command);
+        true
+    }
+
+    /// Takes a client's item command.
+    pub(crate) fn take_item(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key, verb: Verb) {
+        let command = match verb {
+            Verb::Get => Command::Get { epoch: 0, vouched: 0 },
+            _ => Command::Item(arrival.request.short(), arrival.datagram),
+        };
+        self.start(turn, arrival, key, command);
+    }
+
+    #[inline(always)]
+    fn start(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key, command: Command<'_>) {
         let (clients, from) = (&self.shared.clients, arrival.client.address);
         let mut client = Client { front_end: Some(MemberId(self.me)), ..arrival.client };
         if clients.is_forwarded(turn.now, arrival.request, from)
@@ -78,7 +97,6 @@ impl Strict {
             Request { register: 0, client, hops: 0, waited_ms: 0, key, command },
             arrival.waited,
         );
-        true
     }
 
     pub(super) fn on_request(&self, turn: &mut Turn<'_>, request: Request<'_>, late_by: Duration) {
@@ -103,9 +121,23 @@ impl Strict {
         let routed = match request.command {
             _ if register == 0 || register != request.register => Routed::Hold,
             Command::Get { epoch, vouched } => self.read(turn, partition, &mut request, (epoch, vouched)),
-            Command::Mutate(hash, value) => self.order(turn, partition, &request, hash, value),
+            Command::Mutate(hash, _) | Command::Item(hash, _) => self.order(turn, partition, &request, hash),
+            Command::Expire(version) => self.order(
+                turn,
+                partition,
+                &request,
+                xxh3_64_with_seed(&request.client.id.0, version.time ^ version.writer),
+            ),
         };
         match routed {
+            Routed::As(command) => {
+                let client = Client { mutates: matches!(command, Command::Expire(_)), ..request.client };
+                self.route(
+                    turn,
+                    Request { client, command, hops: request.hops.max(1), ..request },
+                    Duration::ZERO,
+                );
+            }
             Routed::Done => self.ramcloud.iter().for_each(|cloud| self.pump_replies(turn, cloud)),
             Routed::To(_) if HOPS_MAX <= request.hops => turn.outbox.count(Metric::DroppedHops),
             Routed::To(next) => {

@@ -220,12 +220,13 @@ fn encodings_are_stable() {
         mutates: true,
         needs_proxy: true,
         fast_path: 0,
+        wants_item: false,
     };
     let mut write = Vec::new();
     Write {
         request: Some((8, client)),
         status: Status::Success,
-        effect: Some(Effect { key, version, value: Some(value) }),
+        effect: Some(Effect { key, version, value: Some(value), form: crate::ids::Form::Plain }),
     }
     .encode(&mut write);
     let request =

@@ -8,16 +8,18 @@ use super::chains::{Epoch, Id};
 use super::confirmations::RESEND_AFTER;
 use super::detector::Pressure;
 use super::link::{Arrival, Phase, Sequence};
-use super::message::{Body, Effect, Request, Write};
+use super::message::{Body, Command, Effect, Request, Write};
 use super::routing::Routed;
 use super::slots::{Slot, Unconfirmed};
 use super::stored::request_key;
 use crate::cluster::Turn;
-use crate::ids::RequestKey;
+use crate::ids::{Form, RequestKey};
 use crate::metrics::Metric;
 use crate::peer::{self, WriteOutcome};
 use crate::requests::commit::Evidence;
+use crate::requests::shared::items::encoded;
 use crate::time::Instant;
+use violet_client::wire::item;
 use violet_client::{Key, Status, Value};
 
 /// The most unconfirmed writes of one partition.
@@ -31,7 +33,6 @@ impl Strict {
         partition: u16,
         request: &Request<'_>,
         hash: u64,
-        value: Option<Value<'_>>,
     ) -> Routed {
         let (slot, replica) = (&mut *self.slots.lock(partition), &self.shared.replica);
         let link = &slot.link;
@@ -46,14 +47,17 @@ impl Strict {
         if !link.may_order() && !is_unchecked {
             return Routed::Hold;
         }
+        let datagram = if let Command::Item(_, datagram) = request.command { datagram } else { &[] };
         if let Some(status) = slot.completions.get(hash).filter(|_| !inject!(self, no_dedup)) {
             if link.unconfirmed().iter().any(|write| write.request == hash) {
                 turn.outbox.count(Metric::DroppedDuplicate);
             } else if let Some(cloud) = &self.ramcloud {
                 [Metric::RepliesRepeated, Metric::Answered].into_iter().for_each(|it| turn.outbox.count(it));
-                cloud.queue_reply(turn, self.local(request.client), status, None);
+                let payload = self.shared.retry_payload(turn, datagram);
+                let value = payload.as_deref().map(|bytes| Value { bytes, version: 0 });
+                cloud.queue_reply(turn, self.local(request.client), status, value);
             } else {
-                self.shared.answer_again(turn, &self.local(request.client), &[], status);
+                self.shared.answer_again(turn, &self.local(request.client), datagram, status);
             }
             return Routed::Done;
         }
@@ -63,16 +67,48 @@ impl Strict {
             return Routed::Done;
         }
         let link = &slot.link;
-        let may_fill_up = is_short && !is_full && value.is_some();
+        let may_fill_up =
+            is_short && !is_full && !matches!(request.command, Command::Mutate(_, None) | Command::Expire(_));
         if WINDOW_MAX <= link.unconfirmed().len() || !self.space.may_order(link.is_drained(), may_fill_up) {
             return Routed::Hold;
         }
-        let write = self.execute(turn.now, partition, (request.key, value), hash, is_full);
+        let (key, mut item) = (request.key, Vec::new());
+        let write = match request.command {
+            Command::Mutate(_, value) => {
+                self.execute(turn.now, partition, (key, value, Form::Plain), hash, is_full)
+            }
+            Command::Expire(version)
+                if replica.meta(partition, &key).is_some_and(|meta| meta.version == version) =>
+            {
+                self.execute(turn.now, partition, (key, None, Form::Plain), 0, is_full)
+            }
+            Command::Expire(_) | Command::Get { .. } => {
+                return Routed::As(Command::Get { epoch: 0, vouched: 0 });
+            }
+            Command::Item(..) => {
+                let command = item::Command::decode(request.client.format, datagram).ok();
+                let Some((_, command)) =
+                    command.filter(|(_, it)| !it.verb.counts() || !replica.numbers.is_full(hash))
+                else {
+                    turn.outbox.count(Metric::ShedPending);
+                    return Routed::Done;
+                };
+                match self.execute_item(turn.now, (partition, key), (&command, hash), is_full, &mut item) {
+                    Ok(write) => write,
+                    Err(cold) => {
+                        self.park_read(turn, request, cold, &mut Vec::new());
+                        return Routed::Done;
+                    }
+                }
+            }
+        };
         let write = Write { request: Some((hash, request.client)), ..write };
         turn.outbox.count(Metric::WritesCoordinated);
         turn.outbox.count_many(Metric::RefusedSpace, u64::from(write.status == Status::OutOfSpace));
         turn.outbox.count(if link.is_tail() { Metric::Answered } else { Metric::Forwarded });
-        let mut bytes = Vec::with_capacity(128 + value.map_or(0, |value| value.bytes.len()));
+        let mut bytes = Vec::with_capacity(
+            128 + write.effect.and_then(|it| it.value).map_or(0, |value| value.bytes.len()),
+        );
         write.encode(&mut bytes);
         self.pass_on(turn, partition, slot, &write, &bytes);
         Routed::Done
@@ -87,12 +123,13 @@ impl Strict {
         self.shared.replica.is_read_only()
     }
 
-    /// Decides the outcome of a mutation and applies it here.
-    fn execute<'a>(
+    /// Decides the outcome of a mutation and applies it here. Deleting an expired item reports "no such key", and a `hash` of
+    /// 0 says that it was found expired earlier.
+    pub(super) fn execute<'a>(
         &self,
         now: Instant,
         partition: u16,
-        (key, value): (Key, Option<Value<'a>>),
+        (key, value, form): (Key, Option<Value<'a>>, Form),
         hash: u64,
         is_full: bool,
     ) -> Write<'a> {
@@ -108,9 +145,16 @@ impl Strict {
             return unchanged(Status::OutOfSpace);
         }
         clock.observe(meta.map_or(0, |meta| meta.version.time));
-        let effect = Effect { key, version: clock.next(now), value };
-        if self.store(partition, &effect, request_key(partition, hash), false) {
-            Write { effect: Some(effect), ..unchanged(Status::Success) }
+        let effect = Effect { key, version: clock.next(now), value, form };
+        let has_expired =
+            value.is_none() && (hash == 0 || meta.is_some_and(|meta| replica.expiry.has_expired(&meta)));
+        let (status, request) = if has_expired {
+            (Status::NoSuchKey, RequestKey(0))
+        } else {
+            (Status::Success, request_key(partition, hash))
+        };
+        if self.store(partition, &effect, request, false) {
+            Write { effect: Some(effect), ..unchanged(status) }
         } else {
             self.note_full(now);
             unchanged(Status::OutOfSpace)
@@ -120,7 +164,7 @@ impl Strict {
     #[cold]
     pub(super) fn grows(&self, partition: u16, key: &Key, value: Value<'_>) -> bool {
         let mut bytes = Vec::new();
-        match self.shared.replica.read(partition, key, &mut bytes) {
+        match self.shared.replica.read_stored(partition, key, &mut bytes) {
             Ok(meta) => meta.is_none() || bytes.len() < value.bytes.len(),
             Err(cold) => cold.bytes() < value.bytes.len(),
         }
@@ -135,8 +179,8 @@ impl Strict {
         request: RequestKey,
         may_use_reserve: bool,
     ) -> bool {
-        let (replica, Effect { key, version, value }) = (&self.shared.replica, *effect);
-        let write = peer::Write { key, version, value, is_set: false, request };
+        let (replica, Effect { key, version, value, form }) = (&self.shared.replica, *effect);
+        let write = peer::Write { key, version, value, form, request };
         let is_stored = replica.apply(partition, &write, may_use_reserve, false).0 == WriteOutcome::Applied;
         if is_stored && value.is_none() {
             replica.forget_record(partition, &key, version);
@@ -194,7 +238,10 @@ impl Strict {
         }
         if let Some(effect) = &write.effect {
             self.shared.clock.observe(effect.version.time);
-            let request = write.request.map_or(RequestKey(0), |(hash, _)| request_key(partition, hash));
+            let request = write
+                .request
+                .filter(|_| write.status == Status::Success)
+                .map_or(RequestKey(0), |(hash, _)| request_key(partition, hash));
             if !self.store(partition, effect, request, false) {
                 self.note_full(turn.now);
                 if !self.store(partition, effect, request, true) {
@@ -221,10 +268,17 @@ impl Strict {
     }
 
     /// Records a write that was applied here, and forwards or acknowledges it.
-    fn pass_on(&self, turn: &mut Turn<'_>, partition: u16, slot: &mut Slot, write: &Write<'_>, bytes: &[u8]) {
+    pub(super) fn pass_on(
+        &self,
+        turn: &mut Turn<'_>,
+        partition: u16,
+        slot: &mut Slot,
+        write: &Write<'_>,
+        bytes: &[u8],
+    ) {
         if let Some((hash, _)) = write.request {
             self.space.change(&mut slot.completions, |completions| completions.insert(hash, write.status));
-            if write.effect.is_none() && !self.shared.replica.is_read_only() {
+            if write.status != Status::Success && !self.shared.replica.is_read_only() {
                 self.log_completion(turn.now, partition, hash, write.status);
             }
         }
@@ -281,11 +335,18 @@ impl Strict {
 
     pub(super) fn acknowledge(&self, turn: &mut Turn<'_>, write: &Write<'_>) {
         let Some(client) = write.request.map(|(_, client)| self.local(client)) else { return };
+        let stored = write.effect.filter(|effect| effect.form == Form::Item).and_then(|effect| effect.value);
+        let payload = self.shared.reply_to_write(turn.now, stored).as_ref().map(encoded);
         if let Some(cloud) = &self.ramcloud {
-            return cloud.queue_reply(turn, client, write.status, None);
+            return cloud.queue_reply(
+                turn,
+                client,
+                write.status,
+                payload.as_deref().map(|bytes| Value { bytes, version: 0 }),
+            );
         }
         match self.shared.commit(turn, Evidence::AtTail(write.status)) {
-            Some(committed) => self.shared.acknowledge(turn, &client, committed, None),
+            Some(committed) => self.shared.acknowledge(turn, &client, committed, payload.as_deref()),
             None => {
                 self.shared.require_log(turn);
                 self.shared.reply(

@@ -7,11 +7,12 @@
 //! replaced in silence. When all [`OUTBOUND_MAX`] connections are busy, further members wait in line.
 
 use super::pipe::Pipe;
+use super::streams::{STREAMED_BYTES_MAX, TICKET};
 use super::{End, Outcome, Tools, Turn, new_nonce};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::BulkAsk;
-use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard, Hello};
+use crate::peer::bulk::{Conversation, Heard, Hello, LARGE_FRAME_BYTES_MAX};
 use crate::time::Instant;
 use mio::net::TcpStream;
 use mio::{Token, Waker};
@@ -80,8 +81,10 @@ struct Outcomes {
 impl Outcomes {
     fn conclude(&mut self, ticket: u64, response: Option<Vec<u8>>, tools: &Tools) {
         tools.count(Metric::BulkFailed, usize::from(response.is_none()));
-        self.unsent.push_back(Outcome { ticket, response });
-        self.deliver();
+        if ticket != TICKET {
+            self.unsent.push_back(Outcome { ticket, response });
+            self.deliver();
+        }
     }
 
     fn hold(&mut self, token: Token) {
@@ -120,9 +123,11 @@ impl Asking {
     /// Takes a request in, or fails it at once.
     pub(super) fn ask(&mut self, ask: BulkAsk, tools: &mut Tools) {
         tools.count(Metric::BulkAsked, 1);
-        let is_too_much = FRAME_BYTES_MAX < ask.request.len()
-            || ASKED_BYTES_MAX < self.queued_bytes + ask.request.len()
-            || self.members.get(&ask.member).is_some_and(Asked::is_full);
+        let bytes_max =
+            if ask.ticket == TICKET { STREAMED_BYTES_MAX } else { ASKED_BYTES_MAX + self.streamed_bytes() };
+        let is_too_much = LARGE_FRAME_BYTES_MAX < ask.request.len()
+            || bytes_max < self.queued_bytes + ask.request.len()
+            || self.members.get(&ask.member).is_some_and(|asked| asked.is_full(&ask));
         if is_too_much {
             return self.outcomes.conclude(ask.ticket, None, tools);
         }
@@ -136,6 +141,11 @@ impl Asking {
         if let Some(connection) = &asked.connection {
             tools.ready.push_back(connection.token);
         }
+    }
+
+    fn streamed_bytes(&self) -> usize {
+        let queued = self.members.values().flat_map(|asked| &asked.queue);
+        queued.filter(|ask| ask.ticket == TICKET).map(|ask| ask.request.len()).sum()
     }
 
     /// Passes on the outcome of a request that needed no connection.
@@ -250,10 +260,13 @@ impl Asking {
 }
 
 impl Asked {
-    fn is_full(&self) -> bool {
+    /// Only bytes limit streamed frames, and those take no place from the controller's requests.
+    fn is_full(&self, next: &BulkAsk) -> bool {
         let is_asking = self.connection.as_ref().is_some_and(|connection| connection.ticket.is_some());
         // The first one does not wait behind any other.
-        ASKS_PER_MEMBER_MAX + usize::from(!is_asking) <= self.queue.len()
+        next.ticket != TICKET
+            && ASKS_PER_MEMBER_MAX + usize::from(!is_asking)
+                <= self.queue.iter().filter(|ask| ask.ticket != TICKET).count()
     }
 }
 

@@ -5,13 +5,16 @@ use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
 use crate::node::room::Filesystem;
+use crate::peer::PEER_MAGIC;
+use crate::server::Clock;
 use crate::server::backups::SegmentFiles;
-use crate::server::job::Shared;
+use crate::server::job::{Job, JobInlet, Shared};
 use crate::server::readers::OpenSlots;
 use crossbeam_utils::sync::Unparker;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,6 +37,9 @@ pub(in crate::server) struct NodePlane {
     pub(in crate::server) round: Mutex<Option<u64>>,
     /// Wakes the listener, which begins that round.
     pub(in crate::server) data_plane: Arc<Shared>,
+    /// Takes streamed frames to the workers.
+    pub(in crate::server) inlet: JobInlet,
+    pub(in crate::server) clock: Clock,
 }
 
 impl NodePlane {
@@ -51,7 +57,22 @@ impl BulkPlane for NodePlane {
         self.node.accepts_bulk_from(id)
     }
 
+    fn member_at(&self, address: SocketAddr) -> Option<MemberId> {
+        let view = self.node.view();
+        let members = view.members().iter().filter(|member| member.address == address);
+        members.max_by_key(|member| member.peer.heard_at()).map(|member| member.id)
+    }
+
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
+        if request.starts_with(&PEER_MAGIC) {
+            let view = self.node.view();
+            let Some(sender) = view.index_of(from).map(|index| view.member(index).address) else {
+                return false;
+            };
+            // A frame that finds the channel full is lost like a datagram, and its sender retransmits.
+            let _ = self.inlet.submit(Job::Frame(Box::new((sender, self.clock.now(), request.to_vec()))));
+            return true;
+        }
         if let Some(demand) = Demand::decode(request) {
             self.node.room_for(&demand, self.filesystem()).encode(response);
             return true;

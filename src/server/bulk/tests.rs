@@ -11,7 +11,7 @@ use super::answering::{INBOUND_MAX, INBOUND_PER_MEMBER_MAX};
 use super::asking::{ASKS_PER_MEMBER_MAX, OUTBOUND_MAX};
 use super::*;
 use crate::metrics::Metrics;
-use crate::peer::bulk::FRAME_BYTES_MAX;
+use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 use crate::server::tests::{PATIENCE, wait_until};
 use foe::Foe;
 use parking_lot::Mutex;
@@ -87,7 +87,7 @@ impl Host {
     }
 
     fn start_at(address: SocketAddr, key: [u8; 32], times: Times) -> Self {
-        let listener = bind(address).expect("a free port");
+        let listener = bind(address, BACKLOG).expect("a free port");
         let address = listener.local_addr().expect("bound");
         let me = MemberId::of(address);
         let (plane, metrics) = (Arc::<Stand>::default(), Arc::<Metrics>::default());
@@ -95,6 +95,7 @@ impl Host {
         let waker = Waker::new(controller.registry(), WAKER).expect("a waker");
         let parts = Parts {
             listener,
+            frames: None,
             plane: Arc::clone(&plane),
             identity: Identity { me, alias: me, generation: 1, key: Box::new(move || BulkKey::new(1, &key)) },
             clock: Clock::start(),
@@ -207,15 +208,19 @@ fn a_thousand_requests_of_all_sizes_each_way_are_answered() {
 #[test]
 fn the_largest_frames_pass_and_larger_ones_fail() {
     let (a, b) = pair();
-    let largest = vec![7; FRAME_BYTES_MAX];
+    let largest = vec![7; LARGE_FRAME_BYTES_MAX];
     assert_eq!(a.exchange(&b, &largest), Some(largest));
     assert_eq!(a.exchange(&b, b""), Some(vec![]));
-    assert_eq!(a.exchange(&b, &vec![7; FRAME_BYTES_MAX + 1]), None, "a request that is too large");
+    assert_eq!(a.exchange(&b, &vec![7; LARGE_FRAME_BYTES_MAX + 1]), None, "a request that is too large");
     assert_eq!(
-        a.exchange(&b, format!("size {FRAME_BYTES_MAX}").as_bytes()),
-        Some(vec![b'r'; FRAME_BYTES_MAX])
+        a.exchange(&b, format!("size {LARGE_FRAME_BYTES_MAX}").as_bytes()),
+        Some(vec![b'r'; LARGE_FRAME_BYTES_MAX])
     );
-    assert_eq!(a.exchange(&b, format!("size {}", FRAME_BYTES_MAX + 1).as_bytes()), None, "such a response");
+    assert_eq!(
+        a.exchange(&b, format!("size {}", LARGE_FRAME_BYTES_MAX + 1).as_bytes()),
+        None,
+        "such a response"
+    );
     assert_eq!(b.counts(), "bulk_accepted 1, bulk_too_large 1, bulk_served 3");
     assert_eq!(a.exchange(&b, b"again"), Some(b"niaga".to_vec()));
     assert_eq!(a.counts(), "bulk_asked 6, bulk_failed 2");

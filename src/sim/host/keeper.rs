@@ -132,7 +132,11 @@ pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage
         Entry::Forgotten { partitions_log2, partition } => contents.retain(|key, _| {
             key_hash(key.as_bytes()) >> (64 - u32::from(partitions_log2)) != u64::from(partition)
         }),
-        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+        Entry::Done { .. }
+        | Entry::Cluster { .. }
+        | Entry::Strict { .. }
+        | Entry::Floor { .. }
+        | Entry::Number { .. } => {}
     };
     load(disk, &Log::new(LOG_BYTES, 0), &mut |entries| {
         entries.iter().for_each(&mut apply);

@@ -1,6 +1,7 @@
 //! Batches, sessions and pacing at their limits, and where a write group meets a fault.
 
 use super::*;
+use crate::ids::Form;
 use crate::peer::JOINED_BYTES_MAX;
 use violet_client::wire::batch::{self, split_reply_id};
 use violet_client::wire::session::SessionId;
@@ -190,7 +191,7 @@ fn a_replica_reports_a_dropped_record_and_checks_later_writes_with_its_peers() {
         key,
         version: Version { time: 1, writer: 1 },
         value: None,
-        is_set: false,
+        form: Form::Plain,
         request: RequestKey(0),
     };
     // All records fall in one shard, which holds 7/8 of 8,192.

@@ -2,7 +2,7 @@
 
 use super::{Output, Script};
 use crate::backup::Name;
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::sim::client::key_of;
 use crate::sim::resources::Rates;
@@ -148,7 +148,7 @@ fn fill(world: &mut World, master: usize, bytes: usize) -> Result<usize, String>
             key,
             version,
             value: Some(Value { bytes: &VALUE, version: 0 }),
-            is_set: false,
+            form: Form::Plain,
             request: RequestKey(0),
         };
         let until = world.now + RECOVERY_MAX;

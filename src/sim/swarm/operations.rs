@@ -1,7 +1,7 @@
 //! Runs in which an operator acts, one step at a time: on nearly full nodes, with old backups, and with wrong clocks.
 
 use super::{REST_WITHIN, Stage};
-use crate::ids::{RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::sim::checker::Violation;
 use crate::sim::client::key_of;
@@ -161,7 +161,7 @@ impl Stage {
 
     fn write_directly(&self, node: usize, key: Key, version: Version, value: Option<Value<'_>>) {
         let node = &self.world.hosts[node].process.as_ref().expect("it holds the key").node;
-        let write = Write { key, version, value, is_set: false, request: RequestKey(0) };
+        let write = Write { key, version, value, form: Form::Plain, request: RequestKey(0) };
         assert_eq!(
             node.replica().replace(node.view().partition_of(key.as_bytes()), &write),
             WriteOutcome::Applied

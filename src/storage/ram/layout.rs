@@ -6,15 +6,16 @@
 //! ```
 //!
 //! A record of up to [`HEAD_BYTES_MAX`] is only a head. A longer one adds pieces whose sizes are powers of two.
-//! Header flags select the optional fields, so a record pays only for those it has. Today there is one, for sibling
-//! sets; the top two bits of the key length are free.
+//! Header flags select the optional fields, so a record pays only for those it has: the hash of a sibling set, or the
+//! expiry of an item. The head of a [large](super::large) value holds only that value's number.
 
 use super::pool::PAGE_BYTES;
-use crate::ids::Version;
+use crate::ids::{Form, Version};
 use crate::log::EPOCHS_MAX;
 use crate::storage::siblings::SET_BYTES_MAX;
 use crate::storage::{Meta, Record};
 use violet_client::Key;
+use violet_client::members::item::{self, Item};
 use violet_client::wire::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -30,16 +31,23 @@ const PIECES_MAX: usize = 14;
 const HEADER_BYTES: usize = 26;
 /// The upper half of [`Meta::contents`]. The lower half replaces the client version.
 const SET_FIELD_BYTES: usize = 4;
-const PREFIX_BYTES_MAX: usize = HEADER_BYTES + KEY_BYTES_MAX + SET_FIELD_BYTES;
+const ITEM_FIELD_BYTES: usize = 6;
+const PREFIX_BYTES_MAX: usize = HEADER_BYTES + KEY_BYTES_MAX + ITEM_FIELD_BYTES;
+/// The header has the length of a large value in units of this, rounded up.
+const LARGE_UNIT_BYTES: usize = 32;
 const LENGTH_MAX: usize = u16::MAX as usize;
 const UNITS_MAX: usize = (PREFIX_BYTES_MAX + LENGTH_MAX).div_ceil(UNIT_BYTES);
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
+/// These two share a byte with the key's length.
+const ITEM: u8 = 64;
+const LARGE: u8 = 128;
 /// The bits above the flags hold the epoch of the record's last log entry.
 const EPOCH_SHIFT: u32 = 2;
 
 const _: () = assert!(VALUE_BYTES_MAX <= LENGTH_MAX && SET_BYTES_MAX <= LENGTH_MAX);
+const _: () = assert!(item::BYTES_MAX <= LENGTH_MAX * LARGE_UNIT_BYTES);
 const _: () = assert!(EPOCHS_MAX == 1 << (u8::BITS - EPOCH_SHIFT), "an epoch fits beside the flags");
 
 /// Quota by record length in units, including the head's share of its page's unused end. It is a running maximum, so
@@ -65,11 +73,13 @@ static COSTS: [u32; UNITS_MAX + 1] = {
 #[derive(Clone, Copy)]
 pub(super) struct Header {
     pub(super) version: Version,
-    /// [`Meta::contents`] for a set, else the client version.
+    /// [`Meta::contents`] for a set, else the client version. An item has the low half of its expiry above that.
     detail: u64,
+    expiry_high: u16,
     /// The partition's slot in its shard, which leads to the index entry when the record moves.
     slot: u16,
     value_bytes: u16,
+    /// With [`ITEM`] and [`LARGE`].
     key_bytes: u8,
     flags: u8,
 }
@@ -78,14 +88,31 @@ impl Header {
     #[inline(always)]
     pub(super) fn of(slot: usize, key: &Key, record: &Record<'_>) -> Self {
         let value = record.value.unwrap_or_default();
-        Self {
+        let header = Self {
             version: record.version,
-            detail: if record.is_set { xxh3_64(value.bytes).max(1) } else { u64::from(value.version as u32) },
+            detail: u64::from(value.version as u32),
+            expiry_high: 0,
             slot: slot as u16,
             value_bytes: value.bytes.len() as u16,
             key_bytes: key.as_bytes().len() as u8,
-            flags: if record.value.is_none() { REMOVED } else { 0 } | if record.is_set { SET } else { 0 },
+            flags: if record.value.is_none() { REMOVED } else { 0 },
+        };
+        match record.form {
+            Form::Plain => header,
+            Form::Set => Self { detail: xxh3_64(value.bytes).max(1), flags: header.flags | SET, ..header },
+            Form::Item => header.of_item(value.bytes),
         }
+    }
+
+    fn of_item(mut self, bytes: &[u8]) -> Self {
+        let expires_at = Item::decode(bytes).map_or(0, |item| item.expires_at);
+        (self.detail, self.expiry_high) = (self.detail | expires_at << 32, (expires_at >> 32) as u16);
+        self.key_bytes |= ITEM;
+        if LENGTH_MAX < bytes.len() {
+            self.key_bytes |= LARGE;
+            self.value_bytes = bytes.len().div_ceil(LARGE_UNIT_BYTES) as u16;
+        }
+        self
     }
 
     /// Sets the epoch of the record's last log entry.
@@ -112,8 +139,12 @@ impl Header {
         head[8..16].copy_from_slice(&self.version.time.to_le_bytes());
         head[16..24].copy_from_slice(&self.version.writer.to_le_bytes());
         head[24..26].copy_from_slice(&self.slot.to_le_bytes());
-        if self.is_set() {
-            head[self.key_end()..][..SET_FIELD_BYTES].copy_from_slice(&self.detail.to_le_bytes()[4..]);
+        if self.is_set() || self.is_item() {
+            let field = &mut head[self.key_end()..];
+            field[..SET_FIELD_BYTES].copy_from_slice(&self.detail.to_le_bytes()[4..]);
+            if self.is_item() {
+                field[SET_FIELD_BYTES..ITEM_FIELD_BYTES].copy_from_slice(&self.expiry_high.to_le_bytes());
+            }
         }
     }
 
@@ -124,19 +155,31 @@ impl Header {
         let mut header = Self {
             version: Version { time, writer },
             detail: u32::from_le_bytes(field(head, 4)).into(),
+            expiry_high: 0,
             slot: u16::from_le_bytes(field(head, 24)),
             value_bytes: u16::from_le_bytes(field(head, 2)),
             key_bytes: head[0],
             flags: head[1],
         };
-        if header.is_set() {
+        if header.is_set() || header.is_item() {
             header.detail |= u64::from(u32::from_le_bytes(field(head, header.key_end()))) << 32;
+            if header.is_item() {
+                header.expiry_high = u16::from_le_bytes(field(head, header.key_end() + SET_FIELD_BYTES));
+            }
         }
         header
     }
 
     pub(super) fn is_set(&self) -> bool {
         self.flags & SET != 0
+    }
+
+    fn is_item(&self) -> bool {
+        self.key_bytes & ITEM != 0
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.key_bytes & LARGE != 0
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -147,44 +190,51 @@ impl Header {
         self.slot.into()
     }
 
+    /// Rounded up for a large value.
     pub(super) fn value_bytes(&self) -> usize {
-        self.value_bytes.into()
+        usize::from(self.value_bytes) * if self.is_large() { LARGE_UNIT_BYTES } else { 1 }
     }
 
     pub(super) fn payload_bytes(&self) -> usize {
-        usize::from(self.key_bytes) + self.value_bytes()
+        self.key_bytes() + self.value_bytes()
     }
 
     pub(super) fn key_bytes(&self) -> usize {
-        self.key_bytes.into()
+        (self.key_bytes % ITEM).into()
     }
 
-    /// The same header for a value of another length.
+    /// The same header for a value of another length. A large value keeps its own.
     pub(super) fn with_value_bytes(self, value_bytes: usize) -> Self {
-        Self { value_bytes: value_bytes as u16, ..self }
+        if self.is_large() { self } else { Self { value_bytes: value_bytes as u16, ..self } }
     }
 
     fn key_end(&self) -> usize {
-        HEADER_BYTES + usize::from(self.key_bytes)
+        HEADER_BYTES + self.key_bytes()
     }
 
     /// The length of the header, the key and the optional fields.
     pub(super) fn prefix_bytes(&self) -> usize {
-        self.key_end() + if self.is_set() { SET_FIELD_BYTES } else { 0 }
+        self.key_end()
+            + usize::from(self.is_set()) * SET_FIELD_BYTES
+            + usize::from(self.is_item()) * ITEM_FIELD_BYTES
     }
 
     fn units(&self) -> usize {
-        (self.prefix_bytes() + self.value_bytes()).max(HEAD_BYTES_MIN).div_ceil(UNIT_BYTES)
+        let value_bytes = if self.is_large() { ADDRESS_BYTES } else { self.value_bytes.into() };
+        (self.prefix_bytes() + value_bytes).max(HEAD_BYTES_MIN).div_ceil(UNIT_BYTES)
     }
 
+    /// Whether some of the value is outside the head.
     pub(super) fn has_pieces(&self) -> bool {
-        HEAD_BYTES_MAX < self.prefix_bytes() + self.value_bytes()
+        HEAD_BYTES_MAX < self.prefix_bytes() + usize::from(self.value_bytes)
     }
 
     /// Whether this record can overwrite `old` in place.
     #[inline]
     pub(super) fn has_layout_of(&self, old: &Self) -> bool {
-        self.units() == old.units() && self.prefix_bytes() == old.prefix_bytes()
+        self.units() == old.units()
+            && self.prefix_bytes() == old.prefix_bytes()
+            && (self.key_bytes | old.key_bytes) & LARGE == 0
     }
 
     #[inline]
@@ -195,14 +245,27 @@ impl Header {
     /// The quota that the record takes, in bytes.
     #[inline]
     pub(super) fn cost(&self) -> usize {
-        COSTS[self.units()] as usize
+        if self.is_large() { cost_of_large(self.value_bytes()) } else { COSTS[self.units()] as usize }
     }
 
     #[inline]
     pub(super) fn meta(&self) -> Meta {
-        let (client_version, contents) =
-            if self.is_set() { (0, self.detail) } else { (self.detail as i32, 0) };
-        Meta { version: self.version, removed: self.is_removed(), client_version, contents }
+        let plain = Meta {
+            removed: self.is_removed(),
+            client_version: self.detail as i32,
+            ..Meta::of_tombstone(self.version)
+        };
+        if self.is_set() {
+            Meta { form: Form::Set, client_version: 0, contents: self.detail, ..plain }
+        } else if self.is_item() {
+            Meta {
+                form: Form::Item,
+                expires_at: u64::from(self.expiry_high) << 32 | self.detail >> 32,
+                ..plain
+            }
+        } else {
+            plain
+        }
     }
 }
 
@@ -239,20 +302,32 @@ impl Shape {
     }
 }
 
-/// The most quota that a value or sibling set of up to this length takes.
+/// The quota of a large value: its pages, and the longest head. That exceeds the quota of any shorter value.
+#[cold]
+fn cost_of_large(value_bytes: usize) -> usize {
+    value_bytes.next_multiple_of(PAGE_BYTES).max(COSTS[UNITS_MAX] as usize) + HEAD_BYTES_MAX
+}
+
+/// The most quota that a stored value of up to this length takes, whatever its form.
 pub(super) fn cost_max(key: &Key, value_bytes: usize) -> usize {
-    let bytes = HEADER_BYTES + key.as_bytes().len() + SET_FIELD_BYTES + value_bytes.min(LENGTH_MAX);
+    if LENGTH_MAX < value_bytes {
+        return cost_of_large(value_bytes);
+    }
+    let bytes = HEADER_BYTES + key.as_bytes().len() + ITEM_FIELD_BYTES + value_bytes;
     COSTS[bytes.div_ceil(UNIT_BYTES)] as usize
 }
 
 /// The quota of a plain value with this length of key plus value.
 pub(super) fn cost_of_value(payload_bytes: usize) -> usize {
+    if KEY_BYTES_MAX + LENGTH_MAX < payload_bytes {
+        return cost_of_large(payload_bytes);
+    }
     COSTS[(HEADER_BYTES + payload_bytes).max(HEAD_BYTES_MIN).div_ceil(UNIT_BYTES).min(UNITS_MAX)] as usize
 }
 
 #[inline]
 pub(super) fn key_of(head: &[u8]) -> &[u8] {
-    &head[HEADER_BYTES..][..usize::from(head[0])]
+    &head[HEADER_BYTES..][..usize::from(head[0] % ITEM)]
 }
 
 #[inline]

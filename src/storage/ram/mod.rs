@@ -10,6 +10,7 @@
 //! At the limit, new keys are refused. Only [`Tiered`] evicts.
 
 mod index;
+mod large;
 mod layout;
 mod partition;
 mod pool;

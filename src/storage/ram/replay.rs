@@ -79,8 +79,8 @@ fn apply(
     store: impl Fn(&mut Shard, &Key, &Record<'_>) -> Written,
 ) -> bool {
     match *entry {
-        Entry::Record { ref key, version, value, is_set, request } => {
-            let record = Record { version, value, is_set, request };
+        Entry::Record { ref key, version, value, form, request } => {
+            let record = Record { version, value, form, request };
             return store(shard, key, &record) != Written::NoSpace;
         }
         Entry::Gone { ref key } => shard.undo(place, key, Version { time: u64::MAX, writer: u64::MAX }),
@@ -88,7 +88,11 @@ fn apply(
             shard.forget(place.slot, partition);
             while shard.free_doomed(FREED_MAX) {}
         }
-        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+        Entry::Done { .. }
+        | Entry::Cluster { .. }
+        | Entry::Strict { .. }
+        | Entry::Floor { .. }
+        | Entry::Number { .. } => {}
     }
     true
 }

@@ -360,6 +360,6 @@ impl Shard {
 }
 
 fn entry_of<'a>(key: &Key, record: &Record<'a>) -> Entry<'a> {
-    let Record { version, value, is_set, request } = *record;
-    Entry::Record { key: *key, version, value, is_set, request }
+    let Record { version, value, form, request } = *record;
+    Entry::Record { key: *key, version, value, form, request }
 }

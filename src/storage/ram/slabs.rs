@@ -4,6 +4,7 @@
 //! only the last page of a class is partly filled, and an empty page can serve any class or shard. Freeing a record
 //! copies at most its own size.
 
+use super::large::LargeValues;
 use super::layout::{
     self, ADDRESS_BYTES, HEAD_BYTES_MAX, HEAD_BYTES_MIN, Header, PIECE_BYTES_MIN, UNIT_BYTES,
 };
@@ -26,6 +27,7 @@ pub(super) const SHARD_BYTES_MAX: u64 = ((UNIT_BYTES as u64) << u32::BITS) - SLA
 pub(super) struct Slabs {
     table: PageTable,
     classes: [Slab; CLASSES],
+    large: LargeValues,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +63,11 @@ impl Class {
 
 impl Slabs {
     pub(super) fn new(pool: Arc<Pool>) -> Self {
-        Self { table: PageTable::new(pool), classes: std::array::from_fn(|_| Slab::default()) }
+        Self {
+            table: PageTable::new(pool),
+            classes: std::array::from_fn(|_| Slab::default()),
+            large: LargeValues::default(),
+        }
     }
 
     #[inline(always)]
@@ -101,6 +107,9 @@ impl Slabs {
 
     fn read_pieces(&self, head: u32, value: &mut Vec<u8>) {
         let header = self.header(head);
+        if header.is_large() {
+            return self.large.read(&self.table, self.link(head, link_at(&header, 0)), value);
+        }
         let (shape, end) = (header.shape(), value.len() + header.value_bytes());
         value.reserve(header.value_bytes());
         value.extend_from_slice(&self.cell(head)[link_at(&header, shape.pieces().len())..shape.head_bytes]);
@@ -136,12 +145,17 @@ impl Slabs {
     }
 
     fn write_pieces(&mut self, head: u32, mut value: &[u8]) {
+        let header = self.header(head);
+        if header.is_large() {
+            // Only a new record gets here, because a large one is never overwritten in place.
+            let number = self.large.insert(&mut self.table, value);
+            return self.set_link(head, link_at(&header, 0), number);
+        }
         let mut fill = |room: &mut [u8]| {
             let (part, rest) = value.split_at(room.len().min(value.len()));
             room[..part.len()].copy_from_slice(part);
             value = rest;
         };
-        let header = self.header(head);
         let shape = header.shape();
         fill(&mut self.cell_mut(head)[link_at(&header, shape.pieces().len())..shape.head_bytes]);
         for (index, &bytes) in shape.pieces().iter().enumerate() {
@@ -155,6 +169,10 @@ impl Slabs {
     pub(super) fn free(&mut self, head: u32) -> Option<u32> {
         let header = self.header(head);
         let shape = header.shape();
+        if header.is_large() {
+            let number = self.link(head, link_at(&header, 0));
+            self.large.free(&mut self.table, number);
+        }
         // Backwards: if a piece of this record moves, the search below must find its link before any stale one.
         for (index, &bytes) in shape.pieces().iter().enumerate().rev() {
             let hole = self.link(head, link_at(&header, index));
@@ -171,15 +189,26 @@ impl Slabs {
         Some(moved)
     }
 
-    /// The first bytes of a value. The head always has six of them, unless the record is a set.
+    /// The first bytes of a value.
     pub(super) fn value_start<const BYTES: usize>(&self, head: u32, header: &Header) -> [u8; BYTES] {
-        layout::field(self.cell(head), link_at(header, header.shape().pieces().len()))
+        let mut bytes = [0; BYTES];
+        let (at, in_head) = start_in_head(header, BYTES);
+        bytes[..in_head].copy_from_slice(&self.cell(head)[at..][..in_head]);
+        if in_head < BYTES {
+            let piece = self.cell(self.link(head, link_at(header, 0)));
+            bytes[in_head..].copy_from_slice(&piece[ADDRESS_BYTES..][..BYTES - in_head]);
+        }
+        bytes
     }
 
     /// Overwrites [`value_start`](Self::value_start).
     pub(super) fn set_value_start(&mut self, head: u32, header: &Header, bytes: &[u8]) {
-        let at = link_at(header, header.shape().pieces().len());
-        self.cell_mut(head)[at..][..bytes.len()].copy_from_slice(bytes);
+        let (at, in_head) = start_in_head(header, bytes.len());
+        self.cell_mut(head)[at..][..in_head].copy_from_slice(&bytes[..in_head]);
+        if let rest @ [_, ..] = &bytes[in_head..] {
+            self.cell_mut(self.link(head, link_at(header, 0)))[ADDRESS_BYTES..][..rest.len()]
+                .copy_from_slice(rest);
+        }
     }
 
     /// Moves the hand by one cell and returns the record there. One revolution returns each record that is longer than
@@ -276,6 +305,13 @@ impl Slab {
 
 fn split(address: u32) -> (u32, usize) {
     (address / PAGE_UNITS, (address % PAGE_UNITS) as usize * UNIT_BYTES)
+}
+
+/// Where a value starts in its head, and how many of its first `bytes` are there. The rest is in the first piece.
+fn start_in_head(header: &Header, bytes: usize) -> (usize, usize) {
+    let shape = header.shape();
+    let at = link_at(header, shape.pieces().len());
+    (at, bytes.min(shape.head_bytes - at))
 }
 
 fn link_at(header: &Header, piece: usize) -> usize {

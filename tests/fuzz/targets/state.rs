@@ -1,7 +1,7 @@
 //! Stored encodings: log entries, the persisted cluster state, sibling sets and causal contexts.
 
 use super::{VALUE, VERSION, encoded, key, tagged};
-use violet::ids::{MemberId, RequestKey};
+use violet::ids::{Form, MemberId, RequestKey};
 use violet::log::Entry;
 use violet::node::persisted_state::{Extension, PersistedState};
 use violet::peer::MemberLists;
@@ -88,8 +88,8 @@ pub fn sample_entries(visit: impl FnMut(&Entry<'_>)) {
     let lists = encoded(|out| MemberLists::push(out, &members[..2], [&members[1..]].into_iter()));
     let extension = extension_bytes(&Some(Extension::default()));
     let entries = [
-        Entry::Record { key, version: VERSION, value: Some(VALUE), is_set: false, request },
-        Entry::Record { key, version: VERSION, value: None, is_set: false, request },
+        Entry::Record { key, version: VERSION, value: Some(VALUE), form: Form::Plain, request },
+        Entry::Record { key, version: VERSION, value: None, form: Form::Plain, request },
         Entry::Gone { key },
         Entry::Forgotten { partitions_log2: 11, partition: 3 },
         Entry::Done { request, time: 1, status: 1 },

@@ -51,7 +51,7 @@ fn replay_sequentially(disk: &mut Disk) -> BTreeMap<Vec<u8>, Expected> {
         Entry::Record { key, version, value, .. } => {
             let mut encoded = Vec::new();
             entry.encode(&mut encoded);
-            let meta = Meta { version, removed: value.is_none(), client_version: 0, contents: 0 };
+            let meta = Meta { removed: value.is_none(), ..Meta::of_tombstone(version) };
             let (value, entry_bytes) = (value.unwrap_or_default().bytes.to_vec(), encoded.len() as u64);
             records.insert(
                 key.as_bytes().to_vec(),
@@ -62,7 +62,11 @@ fn replay_sequentially(disk: &mut Disk) -> BTreeMap<Vec<u8>, Expected> {
         Entry::Forgotten { partitions_log2, partition } => {
             records.retain(|key, _| key_hash(key) >> (64 - partitions_log2) != u64::from(partition));
         }
-        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+        Entry::Done { .. }
+        | Entry::Cluster { .. }
+        | Entry::Strict { .. }
+        | Entry::Floor { .. }
+        | Entry::Number { .. } => {}
     };
     let loaded = load(disk, &log, &mut |entries| {
         entries.iter().for_each(&mut apply);

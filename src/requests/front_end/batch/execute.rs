@@ -117,7 +117,7 @@ impl FrontEnd {
     #[inline]
     fn try_read(
         &self,
-        turn: &Turn<'_>,
+        turn: &mut Turn<'_>,
         request: &BatchedRequest<'_>,
         bytes: &mut Vec<u8>,
         batch: &mut Batch,
@@ -136,6 +136,7 @@ impl FrontEnd {
         bytes.clear();
         let Ok(meta) = shared.replica.read(partition, &request.key, bytes) else { return false };
         let response = match meta.filter(|meta| !meta.removed) {
+            Some(_) if wire::VALUE_BYTES_MAX < bytes.len() => return false,
             Some(meta) => Response {
                 value: Some(Value { bytes, version: meta.client_version }),
                 ..Response::of_status(request.id, Status::Success)
@@ -146,6 +147,9 @@ impl FrontEnd {
         shared.reveal(turn, &request.key);
         turn.outbox.count(Metric::Answered);
         batch.take(request.place.into(), |out| wire::encode_response(request.format, &response, out));
+        meta.iter()
+            .filter(|meta| !meta.removed)
+            .for_each(|meta| self.note_hit(turn, &request.key, meta.version));
         true
     }
 }

@@ -9,6 +9,7 @@
 
 use super::Progress;
 use violet_client::Status;
+use violet_client::wire::item::CONFLICT;
 
 /// A record lives for this many whole epochs after the one in which it was created.
 pub(super) const EPOCHS_PER_WINDOW: u64 = 16;
@@ -153,6 +154,7 @@ pub(super) fn encode(progress: Progress) -> u64 {
         Progress::Done(Status::Success) => 4,
         Progress::Done(Status::NoSuchKey) => 5,
         Progress::Done(Status::OutOfSpace) => 6,
+        Progress::Done(CONFLICT) => 0,
         // No mutation ends with another status. If a peer reports one, retries are dropped.
         Progress::Done(_) | Progress::Retired => 7,
     }
@@ -160,6 +162,7 @@ pub(super) fn encode(progress: Progress) -> u64 {
 
 pub(super) fn decode(record: u64) -> Progress {
     match record & STATE_MASK {
+        0 => Progress::Done(CONFLICT),
         1 => Progress::Running,
         2 => Progress::Asking,
         3 => Progress::Replicated,

@@ -156,6 +156,7 @@ fn partition_of(view: &ClusterView, entry: &Entry<'_>) -> Option<u16> {
         Entry::Record { key, .. } | Entry::Gone { key } => Some(view.partition_of(key.as_bytes())),
         Entry::Forgotten { partition, .. } => Some(*partition),
         Entry::Done { request, .. } => partition_of_request(*request),
-        Entry::Cluster { .. } | Entry::Strict { .. } => None,
+        Entry::Number { partition, .. } => Some(*partition),
+        Entry::Cluster { .. } | Entry::Strict { .. } | Entry::Floor { .. } => None,
     }
 }

@@ -226,14 +226,14 @@ impl Strict {
     ) -> bool {
         let replica = &self.shared.replica;
         match *entry {
-            Entry::Record { key, version, value, request, .. } => {
+            Entry::Record { key, version, value, form, request } => {
                 let request = if is_recent { request } else { RequestKey(0) };
                 self.shared.clock.observe(version.time);
                 if request != RequestKey(0) {
                     self.space
                         .change(&mut slot.completions, |it| it.insert(request.short(), Status::Success));
                 }
-                return self.store(partition, &Effect { key, version, value }, request, false);
+                return self.store(partition, &Effect { key, version, value, form }, request, false);
             }
             Entry::Gone { key } => {
                 replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX })
@@ -248,7 +248,14 @@ impl Strict {
                 self.space.change(&mut slot.completions, |it| it.insert(request.short(), status));
                 self.log_completion(now, partition, request.short(), status);
             }
-            Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+            Entry::Number { request, time, number, .. } if is_recent => {
+                replica.note_number(partition, request, time, number)
+            }
+            Entry::Done { .. }
+            | Entry::Cluster { .. }
+            | Entry::Strict { .. }
+            | Entry::Floor { .. }
+            | Entry::Number { .. } => {}
         }
         true
     }

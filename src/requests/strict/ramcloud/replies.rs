@@ -118,7 +118,9 @@ impl Strict {
     pub(super) fn send_replies(&self, turn: &mut Turn<'_>, Batch { replies, values }: Batch) {
         for Reply { client, status, value } in replies {
             match client.mutates.then(|| self.shared.commit(turn, Evidence::AtTail(status))).flatten() {
-                Some(committed) => self.shared.acknowledge(turn, &client, committed, None),
+                Some(committed) => {
+                    self.shared.acknowledge(turn, &client, committed, value.map(|(place, _)| &values[place]))
+                }
                 None => {
                     let value = value.map(|(place, version)| Value { bytes: &values[place], version });
                     self.shared.reply(

@@ -32,11 +32,11 @@ impl Shard {
                 (self.cold(old), old.is_none_or(|old| old.header.version < record.version));
             // Another replica sends the same record again to replace an unreadable copy.
             let is_repair = old.zip(cold).zip(record.value).is_some_and(|((old, cold), value)| {
-                old.header.version == record.version && !record.is_set && cold.matches(value.bytes)
+                old.header.version == record.version && !record.form.is_set() && cold.matches(value.bytes)
             });
             let written = match old {
-                Some(_) if cold.is_some() && is_newer && record.is_set => return Written::NoSpace,
-                Some(old) if cold.is_none() && (record.is_set || old.header.is_set()) => {
+                Some(_) if cold.is_some() && is_newer && record.form.is_set() => return Written::NoSpace,
+                Some(old) if cold.is_none() && (record.form.is_set() || old.header.is_set()) => {
                     self.join(place, key, old, record, limit)
                 }
                 Some(old) if !is_newer && !is_repair => return Written::Older { existed: old.is_value() },

@@ -4,7 +4,7 @@
 //!
 //! | State | Value field |
 //! |---|---|
-//! | `Resident` | The value. Tombstones, sibling sets and short values never leave memory |
+//! | `Resident` | The value. Tombstones, sibling sets, short and large values never leave memory |
 //! | `Unwritten`, `Hot` | The [`Location`] of the log entry, then the value |
 //! | `Cold` | A [`ColdValue`] |
 //!
@@ -19,7 +19,7 @@ use crate::storage::ram::slabs::Hand;
 use crate::storage::{ColdValue, Usage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use violet_client::wire::VALUE_BYTES_MAX;
+use violet_client::wire::REQUEST_BYTES_MAX;
 
 /// The length of the longest cold record. Eviction cannot shrink a record that is no longer.
 pub(super) const COLD_RECORD_BYTES: usize = 72;
@@ -74,7 +74,7 @@ impl State {
 /// Whether the value of a record, as `values=memory` would store it, may leave memory.
 pub(super) fn is_evictable(plain: &Header) -> bool {
     let is_long = COLD_RECORD_BYTES < plain.prefix_bytes() + plain.value_bytes();
-    is_long && !plain.is_set() && plain.value_bytes() <= VALUE_BYTES_MAX
+    is_long && !plain.is_set() && plain.value_bytes() <= REQUEST_BYTES_MAX
 }
 
 /// What records add to the figures of a shard.

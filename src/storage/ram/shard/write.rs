@@ -1,7 +1,7 @@
 //! The write path: version check, sibling merge, memory admission, logging and the store itself.
 
 use super::{Found, Shard, entry_of};
-use crate::ids::RequestKey;
+use crate::ids::{Form, RequestKey};
 use crate::storage::ram::layout::{Header, cost_max};
 use crate::storage::ram::pool::Limit;
 use crate::storage::ram::slabs::SHARD_BYTES_MAX;
@@ -25,7 +25,7 @@ impl Shard {
     ) -> Written {
         loop {
             let written = match old {
-                Some(old) if record.is_set || old.header.is_set() => {
+                Some(old) if record.form.is_set() || old.header.is_set() => {
                     self.join(place, key, old, record, limit)
                 }
                 Some(old) if record.version <= old.header.version => {
@@ -63,7 +63,7 @@ impl Shard {
         };
         siblings.encode(set);
         let value = Some(Value { bytes: set, version: 0 });
-        let record = Record { version, value, is_set: true, request };
+        let record = Record { version, value, form: Form::Set, request };
         loop {
             let written = self.replace(place, key, &record, limit);
             if written != Written::NoSpace
@@ -132,7 +132,7 @@ impl Shard {
             Joined::Both { version, siblings } => {
                 siblings.encode(&mut set);
                 let value = Some(Value { bytes: &set, version: 0 });
-                Record { version, value, is_set: true, request: record.request }
+                Record { version, value, form: Form::Set, request: record.request }
             }
         };
         self.replace(place, key, &record, limit)
@@ -164,7 +164,7 @@ impl Shard {
             Some(old) => self.overwrite(place, key, old, new, value),
             None => self.insert(place, key, new, value),
         }
-        self.has_held_sets |= record.is_set;
+        self.has_held_sets |= record.form.is_set();
         self.count_in(&new);
         self.pool.give(held.saturating_sub(cost));
         if new.is_removed() && self.backlog_before != 0 {

@@ -18,9 +18,9 @@ pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer)
     let log = Arc::new(Log::new(1 << 20, 6));
     let engine = engine_with(&log);
     let apply = |entry: &Entry<'_>| match *entry {
-        Entry::Record { key, version, value, is_set, request } => {
+        Entry::Record { key, version, value, form, request } => {
             let number = u32::from_le_bytes(*key.as_bytes().first_chunk().expect("as written"));
-            let record = Record { version, value, is_set, request };
+            let record = Record { version, value, form, request };
             assert!(engine.replay(partition_of(number), &key, &record));
         }
         Entry::Gone { key } => {
@@ -28,7 +28,11 @@ pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer)
             engine.undo(partition_of(number), &key, at(u64::MAX));
         }
         Entry::Forgotten { partition, .. } => engine.forget_partition(partition),
-        Entry::Done { .. } | Entry::Cluster { .. } | Entry::Strict { .. } => {}
+        Entry::Done { .. }
+        | Entry::Cluster { .. }
+        | Entry::Strict { .. }
+        | Entry::Floor { .. }
+        | Entry::Number { .. } => {}
     };
     let loaded = load(disk, &log, &mut |entries| {
         entries.iter().for_each(apply);

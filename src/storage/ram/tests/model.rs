@@ -78,7 +78,7 @@ impl Model {
     fn digest(&self, partition: u16) -> Digest {
         let mut digest = Digest::default();
         for (bytes, (time, removed)) in self.of(partition, ALL_LEAVES) {
-            let meta = Meta { version: at(time), removed, client_version: 0, contents: 0 };
+            let meta = Meta { removed, ..Meta::of_tombstone(at(time)) };
             digest.add(&Key::parse(&bytes).expect("a key"), &meta);
         }
         digest

@@ -1,7 +1,7 @@
 //! Sets of siblings: merged by the engine, and never written to under an id that was lost.
 
 use super::*;
-use crate::ids::RequestKey;
+use crate::ids::{Form, RequestKey};
 
 fn set_of(context: &[u8], bytes: &[u8], writer: u64, time: u64, over: &Siblings) -> Siblings {
     let context = CausalContext::decode(context).expect("a context");
@@ -13,7 +13,7 @@ fn write_set(engine: &Ram, number: u32, time: u64, set: &Siblings) -> Written {
     let mut bytes = Vec::new();
     set.encode(&mut bytes);
     let value = Some(Value { bytes: &bytes, version: 0 });
-    let record = Record { version: at(time), value, is_set: true, ..Record::default() };
+    let record = Record { version: at(time), value, form: Form::Set, ..Record::default() };
     engine.write(partition_of(number), &key(number), &record, false)
 }
 
@@ -24,7 +24,7 @@ fn held(engine: &Ram, number: u32) -> Vec<String> {
         return Vec::new();
     };
     let value = (!meta.removed).then_some(Value { bytes: &bytes, version: meta.client_version });
-    let record = Record { version: meta.version, value, is_set: meta.is_set(), ..Record::default() };
+    let record = Record { version: meta.version, value, form: meta.form, ..Record::default() };
     let set = Siblings::of_record(&record).expect("a record");
     set.values().iter().map(|value| value.bytes.escape_ascii().to_string()).collect()
 }
@@ -154,7 +154,7 @@ proptest! {
         }
         let write = |engine: &Ram, (time, bytes, is_set): &(u64, Option<Vec<u8>>, bool)| {
             let value = bytes.as_ref().map(|bytes| Value { bytes, version: 7 * i32::from(!*is_set) });
-            engine.write(0, &key(0), &Record { version: at(*time), value, is_set: *is_set, ..Record::default() }, false);
+            engine.write(0, &key(0), &Record { version: at(*time), value, form: Form::of(*is_set, value), ..Record::default() }, false);
         };
         for order in orders {
             let number = order.index(sent.len() * 2);

@@ -1,0 +1,59 @@
+//! The settings that depend on record format 2, and their conflicts.
+
+use super::{AdminCommands, Config, Consistency, Switch, Values, WhenFull};
+use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+
+/// An unsupported combination of settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum ItemConflict {
+    #[error(
+        "memcached: its clients cannot authenticate, so the port would bypass client-key-file; remove one of the two"
+    )]
+    ClientKey,
+    #[error("when-full: evict drops keys without agreement, which consistency=strict does not allow")]
+    StrictEviction,
+    #[error("when-full: evict applies to memory only; use values=memory")]
+    EvictionFromDisk,
+    #[error(
+        "memcached-flush: flush_all drops keys without agreement, which consistency=strict does not allow"
+    )]
+    StrictFlush,
+}
+
+impl Config {
+    /// Checks the settings of eviction and of the memcached port.
+    ///
+    /// # Errors
+    /// The first conflict.
+    pub fn check_items(&self) -> Result<(), ItemConflict> {
+        let (evicts, is_strict) =
+            (self.when_full == WhenFull::Evict, self.consistency == Consistency::Strict);
+        let conflicts = [
+            (self.memcached.is_some() && self.client_key_file.is_some(), ItemConflict::ClientKey),
+            (evicts && is_strict, ItemConflict::StrictEviction),
+            (evicts && self.values == Values::Disk, ItemConflict::EvictionFromDisk),
+            (self.memcached_flush == Switch::On && is_strict, ItemConflict::StrictFlush),
+        ];
+        conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, conflict)| Err(conflict))
+    }
+
+    /// Whether the node activates record format 2 by itself.
+    #[must_use]
+    pub fn wants_format_2(&self) -> bool {
+        self.format == 2 || self.memcached.is_some() || self.when_full == WhenFull::Evict
+    }
+
+    /// Whether memcached clients may erase all keys.
+    #[must_use]
+    pub fn allows_flush(&self) -> bool {
+        self.admin_commands == AdminCommands::Open
+            && (self.memcached_flush == Switch::On || self.when_full == WhenFull::Evict)
+    }
+
+    /// The longest value of an item. With `backups` a log entry must fit one datagram.
+    #[must_use]
+    pub fn item_bytes_max(&self) -> usize {
+        if 0 < self.backups { VALUE_BYTES_MAX } else { LARGE_VALUE_BYTES_MAX }
+    }
+}

@@ -1,0 +1,158 @@
+//! Memcached's text, meta and binary protocols, without I/O.
+//!
+//! A [`Connection`] parses its client's bytes into item commands, runs them through the node's front end, and formats the
+//! results in order. The three dialects share [`Action`] and [`Style`]. See docs/internals/items.md.
+//!
+//! Invariant: a command that the cluster has not answered is reported as a server error, never as a miss.
+
+mod binary;
+mod connection;
+mod meta;
+mod pipeline;
+mod statistics;
+mod text;
+
+pub use crate::requests::front_end::batch::connection_of;
+pub use connection::{Connection, Context};
+
+use crate::config::Config;
+use crate::time::{Duration, Instant};
+use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Reply};
+use violet_client::{Refusal, Status};
+
+/// Clients enable features by this.
+const VERSION: &str = "1.6.0-violet";
+/// A larger expiry is a Unix time.
+const RELATIVE_SECONDS_MAX: i64 = 30 * 24 * 3_600;
+/// The longest wait for the cluster, which covers a failover in every mode.
+const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+
+/// The settings of all connections.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    allows_flush: bool,
+    value_bytes_max: usize,
+    timeout: Duration,
+    started: Instant,
+}
+
+impl Options {
+    /// Those of a node that has started at this time.
+    #[must_use]
+    pub fn new(config: &Config, started: Instant) -> Self {
+        // A retry must arrive within the reply window.
+        let timeout = TIMEOUT_MAX.min(Duration::from_millis(config.reply_window_ms) / 2);
+        Self {
+            allows_flush: config.allows_flush(),
+            value_bytes_max: config.item_bytes_max(),
+            timeout,
+            started,
+        }
+    }
+}
+
+/// What a parser expects next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    /// A command.
+    #[default]
+    Command,
+    /// The same command again, whose first of two actions has started.
+    Second,
+    /// The next key of a `get` or `gat` line. Such a line is never buffered whole.
+    Keys(text::Keys),
+    /// So many bytes, or the rest of a line, to be discarded.
+    Skip(usize),
+    SkipLine,
+    /// Nothing: the connection closes after its last reply.
+    Closed,
+}
+
+/// How a result is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Style {
+    /// Not at all.
+    NoReply,
+    /// Only a failure, and by the reply that ends the command.
+    Part,
+    Text(text::Style),
+    Meta(meta::Style),
+    Binary(binary::Style),
+}
+
+/// What a client asks for.
+#[derive(Clone, Copy, Debug)]
+enum Action<'a> {
+    Item(Command<'a>),
+    Flush,
+    Statistics,
+    /// A reply that needs no data.
+    Answer(Status),
+}
+
+/// One action, and the input that it uses up.
+#[derive(Clone, Copy, Debug)]
+struct Step<'a> {
+    action: Action<'a>,
+    style: Style,
+    /// The part of the request that the reply needs.
+    echo: &'a [u8],
+    consumed: usize,
+    next: State,
+}
+
+/// A step, or the length that the input needs for one.
+type Parsed<'a> = Result<Step<'a>, usize>;
+
+/// The result of an action.
+#[derive(Clone, Copy, Debug)]
+struct Outcome<'a> {
+    status: Status,
+    reply: Reply<'a>,
+}
+
+impl<'a> Step<'a> {
+    fn new(action: Action<'a>, style: Style, consumed: usize) -> Self {
+        Self { action, style, echo: &[], consumed, next: State::Command }
+    }
+
+    fn skip(consumed: usize, next: State) -> Self {
+        Self { next, ..Self::new(Action::Answer(Status::Success), Style::NoReply, consumed) }
+    }
+
+    /// This step, or before it one that runs `first` on the same input.
+    fn after(self, first: Option<Command<'a>>, state: State) -> Self {
+        match first.filter(|_| state == State::Command) {
+            Some(command) => Self { next: State::Second, ..Self::new(Action::Item(command), Style::Part, 0) },
+            None => self,
+        }
+    }
+}
+
+/// The status of a `flush_all` that the settings forbid.
+fn flush_refusal() -> Status {
+    Refusal::CommandDisabled.status()
+}
+
+fn expiry_of(seconds: i64) -> Expiry {
+    match seconds {
+        ..0 => Expiry::AtMs(1),
+        0 => Expiry::Never,
+        1..=RELATIVE_SECONDS_MAX => Expiry::AfterMs(seconds as u64 * 1_000),
+        _ => Expiry::AtMs((seconds as u64).saturating_mul(1_000)),
+    }
+}
+
+/// Describes a status that is no regular result of a command.
+fn server_error(status: Status) -> &'static str {
+    match status {
+        Status::OutOfSpace => "out of memory storing object",
+        Status::InvalidValue => "object too large for cache",
+        Status::Overload => "timeout; the command may or may not have been executed",
+        NOT_ACTIVATED => "record format 2 is not activated, because a member runs an older release",
+        _ => "the command may have been executed, but its result is unknown",
+    }
+}
+
+#[cfg(test)]
+mod tests;

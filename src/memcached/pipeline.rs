@@ -1,0 +1,247 @@
+//! The commands of one connection that wait for the cluster or for an earlier reply, and its output.
+//!
+//! TCP clients do not retransmit, so this retries each request with identical bytes, as a native client does. The request
+//! IDs form a [session](violet_client::wire::session), which frees completion records early.
+//!
+//! Invariant: replies leave in the order of their commands, and only the first may hold a large value.
+
+use super::{Outcome, Style, binary, meta, text};
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::requests::FrontEnd;
+use crate::requests::coordinator::items::transfer_time;
+use crate::requests::front_end::batch::connection_address;
+use crate::time::{Duration, Instant};
+use std::collections::VecDeque;
+use violet_client::wire::item::{self, CONFLICT, Command, NOT_ACTIVATED, Reply, Verb};
+use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
+use violet_client::{Format, Key, MessageId, Status, wire};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The most commands in progress.
+pub(super) const WINDOW_MAX: usize = 32;
+/// No command starts while this much output is unsent. A longer reply is large.
+pub(super) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
+/// The interval of the first retries, which doubles every four. A failover takes about 400 ms.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// The pipeline of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    connection: u64,
+    /// The requests so far.
+    sequence: u64,
+    slots: VecDeque<Slot>,
+    /// Why a part of the current command has failed.
+    failure: Option<Status>,
+    output: Vec<u8>,
+    sent: usize,
+}
+
+#[derive(Debug)]
+struct Slot {
+    style: Style,
+    echo: Box<[u8]>,
+    state: Result<(Status, Box<[u8]>), Waiting>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    id: MessageId,
+    sequence: u64,
+    /// What it does to which key, and its datagram; `None` for a flush.
+    request: Option<(Key, Verb, Vec<u8>)>,
+    tries: u32,
+    retry_at: Instant,
+    /// `None` until the next try, if this connection could not take the reply.
+    started: Option<Instant>,
+    /// What a timeout is reported as.
+    refusal: Status,
+}
+
+impl Pipeline {
+    pub(super) fn new(connection: u64) -> Self {
+        Self { connection, ..Self::default() }
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = &Waiting> {
+        self.slots.iter().filter_map(|slot| slot.state.as_ref().err())
+    }
+
+    /// Whether there is room for another command.
+    pub(super) fn has_room(&self, is_tight: bool) -> bool {
+        let (window, output_bytes) = if is_tight { (1, 1) } else { (WINDOW_MAX, OUTPUT_BYTES_MAX) };
+        self.slots.len() < window && self.output().len() < output_bytes
+    }
+
+    /// Whether a command for a key, or a flush (`None`), must wait for an earlier one.
+    pub(super) fn conflicts(&self, next: Option<(&Key, Verb)>) -> bool {
+        self.waiting().any(|earlier| match (&earlier.request, next) {
+            (Some((key, verb, _)), Some(next)) => key == next.0 && (*verb, next.1) != (Verb::Get, Verb::Get),
+            _ => true,
+        })
+    }
+
+    /// Whether the reply with a value of this length may be kept in the slot with this index, or in a new one.
+    pub(super) fn may_hold(&self, index: Option<usize>, bytes: usize, is_tight: bool) -> bool {
+        bytes <= OUTPUT_BYTES_MAX
+            || (index.unwrap_or(self.slots.len()) == 0 && !is_tight && self.output().len() < OUTPUT_BYTES_MAX)
+    }
+
+    /// A number that is unique to the next request.
+    pub(super) fn next_hash(&mut self) -> u64 {
+        self.sequence += 1;
+        xxh3_64_with_seed(&self.sequence.to_le_bytes(), self.connection)
+    }
+
+    /// Adds a command that has its result.
+    #[inline]
+    pub(super) fn push_done(&mut self, style: Style, echo: &[u8], outcome: &Outcome<'_>) {
+        if self.slots.is_empty() {
+            return self.emit(style, echo, outcome);
+        }
+        let mut reply = Vec::new();
+        outcome.reply.encode(&mut reply);
+        self.slots.push_back(Slot { style, echo: echo.into(), state: Ok((outcome.status, reply.into())) });
+    }
+
+    /// Adds a command, or a flush, that [`Pipeline::send_due`] passes to the cluster.
+    pub(super) fn push_request(&mut self, style: Style, echo: &[u8], command: Option<(Key, &Command<'_>)>) {
+        self.sequence += 1;
+        let sequence = self.sequence;
+        let id = SessionId {
+            session: xxh3_64_with_seed(&(sequence >> u32::BITS).to_le_bytes(), !self.connection)
+                | NOT_PROTOBUF,
+            sequence: sequence as u32,
+            lag: self
+                .waiting()
+                .next()
+                .map_or(0, |oldest| (sequence - oldest.sequence).min(u16::MAX.into()) as u16),
+        }
+        .encode();
+        let request = command.map(|(key, command)| {
+            let mut datagram = Vec::with_capacity(128 + command.name.len() + command.value.bytes.len());
+            command.encode(Format::Raw, id, &mut datagram);
+            (key, command.verb, datagram)
+        });
+        let waiting = Waiting {
+            id,
+            sequence,
+            request,
+            tries: 0,
+            retry_at: Instant::ZERO,
+            started: None,
+            refusal: Status::Overload,
+        };
+        self.slots.push_back(Slot { style, echo: echo.into(), state: Err(waiting) });
+    }
+
+    /// Sends the requests that are new or overdue, and fails those that have waited for `timeout`.
+    pub(super) fn send_due(&mut self, front_end: &FrontEnd, turn: &mut Turn<'_>, timeout: Duration) {
+        let address = connection_address(self.connection);
+        for slot in &mut self.slots {
+            let Some(waiting) = slot.state.as_mut().err().filter(|it| it.retry_at <= turn.now) else {
+                continue;
+            };
+            if timeout <= turn.now.since(*waiting.started.get_or_insert(turn.now)) {
+                turn.outbox.count(Metric::MemcachedTimeouts);
+                slot.state = Ok((waiting.refusal, Box::default()));
+                continue;
+            }
+            let transfer =
+                transfer_time(waiting.request.as_ref().map_or(0, |(.., datagram)| 2 * datagram.len()));
+            waiting.retry_at = turn.now + RETRY_AFTER * (1 << (waiting.tries / 4).min(2)) + transfer;
+            waiting.tries += 1;
+            match &waiting.request {
+                Some((.., datagram)) => front_end.submit(turn, address, waiting.id, datagram),
+                None => front_end.flush(turn, address, waiting.id),
+            }
+        }
+        self.emit_done();
+    }
+
+    /// Takes the reply to a request. Returns whether that has ended.
+    pub(super) fn on_reply(&mut self, datagram: &[u8], is_tight: bool) -> bool {
+        let Ok(response) = wire::decode_response(Format::Raw, item::COMMAND, datagram) else { return false };
+        let is_it = |slot: &Slot| slot.state.as_ref().is_err_and(|waiting| waiting.id == response.id);
+        let Some(index) = self.slots.iter().position(is_it) else { return false };
+        let reply = response.value.unwrap_or_default().bytes;
+        let may_hold = self.may_hold(Some(index), reply.len(), is_tight);
+        let state = &mut self.slots[index].state;
+        let Err(waiting) = state else { return false };
+        let is_lost = reply.is_empty() && waiting.request.as_ref().is_some_and(|(_, verb, _)| verb.counts());
+        match response.status {
+            Status::Overload | NOT_ACTIVATED => waiting.refusal = response.status,
+            // Only a read has a large reply, so it can be repeated.
+            _ if !may_hold => (waiting.started, waiting.tries) = (None, 0),
+            Status::Success if is_lost => *state = Ok((Status::InternalFailure, Box::default())),
+            status => *state = Ok((status, reply.into())),
+        }
+        let has_ended = state.is_ok();
+        self.emit_done();
+        has_ended
+    }
+
+    fn emit_done(&mut self) {
+        while let Some(Slot { style, echo, state: Ok((status, reply)) }) =
+            self.slots.pop_front_if(|slot| slot.state.is_ok())
+        {
+            self.emit(style, &echo, &Outcome { status, reply: Reply::decode(&reply).unwrap_or_default() });
+        }
+        if self.slots.is_empty() {
+            self.slots.shrink_to(1);
+        }
+    }
+
+    #[inline]
+    fn emit(&mut self, style: Style, echo: &[u8], outcome: &Outcome<'_>) {
+        let is_part = matches!(style, Style::Part | Style::Text(text::Style::Value { .. }));
+        if is_part && !matches!(outcome.status, Status::Success | Status::NoSuchKey | CONFLICT) {
+            self.failure.get_or_insert(outcome.status);
+        }
+        let failure = if is_part || style == Style::NoReply { self.failure } else { self.failure.take() };
+        let failed = failure.map(|status| Outcome { status, reply: Reply::default() });
+        let outcome = failed.as_ref().unwrap_or(outcome);
+        match style {
+            Style::NoReply | Style::Part => {}
+            _ if is_part && failure.is_some() => {}
+            Style::Text(style) => text::format(style, echo, outcome, &mut self.output),
+            Style::Meta(style) => meta::format(style, echo, outcome, &mut self.output),
+            Style::Binary(style) => binary::format(style, echo, outcome, &mut self.output),
+        }
+    }
+
+    /// The bytes to send.
+    pub(super) fn output(&self) -> &[u8] {
+        &self.output[self.sent..]
+    }
+
+    pub(super) fn on_sent(&mut self, bytes: usize) {
+        self.sent += bytes;
+        if self.sent == self.output.len() {
+            (self.output, self.sent) = (Vec::new(), 0);
+        } else if self.output().len() < OUTPUT_BYTES_MAX {
+            // More may be appended now, and the buffer must not grow by what was sent.
+            (self.output, self.sent) = (self.output().to_vec(), 0);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty() && self.output().is_empty()
+    }
+
+    /// When [`Pipeline::send_due`] has work.
+    pub(super) fn deadline(&self) -> Instant {
+        self.waiting().map(|waiting| waiting.retry_at).min().unwrap_or(Instant::FAR)
+    }
+
+    /// The memory of its buffers.
+    pub(super) fn held_bytes(&self) -> usize {
+        let bytes = |slot: &Slot| match &slot.state {
+            Ok((_, reply)) => reply.len(),
+            Err(waiting) => waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.capacity()),
+        };
+        self.output.capacity()
+            + self.slots.iter().map(|slot| size_of::<Slot>() + slot.echo.len() + bytes(slot)).sum::<usize>()
+    }
+}

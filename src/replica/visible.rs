@@ -1,0 +1,99 @@
+//! What a stored record means to a reader: evicted and expired records are gone, and sets and items are unwrapped.
+
+use super::Replica;
+use super::expiry::tombstone_of;
+use crate::ids::Form;
+use crate::storage::siblings::Siblings;
+use crate::storage::{ColdValue, Meta, Record};
+use violet_client::Key;
+use violet_client::members::item::Item;
+
+impl Replica {
+    /// Looks a key up and appends its value to `value`: the newest sibling of a set, or the value in an item.
+    ///
+    /// # Errors
+    /// The value is only on disk.
+    #[inline]
+    pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
+        let start = value.len();
+        let mut read = self.engine.read(partition, key, value);
+        if let Ok(found @ Some(_)) = &mut read
+            && found.is_some_and(|meta| meta.form != Form::Plain || self.is_evicted(&meta))
+        {
+            self.unwrap(found, value, start);
+        }
+        read
+    }
+
+    /// Reads a record for replication: a set or an item stays encoded.
+    ///
+    /// # Errors
+    /// The value is only on disk.
+    pub fn read_record<'a>(
+        &self,
+        partition: u16,
+        key: &Key,
+        bytes: &'a mut Vec<u8>,
+    ) -> Result<Option<Record<'a>>, ColdValue> {
+        bytes.clear();
+        Ok(self.read_stored(partition, key, bytes)?.map(|meta| Record::of(&meta, bytes)))
+    }
+
+    /// Looks a key up and appends its stored bytes, which mean nothing if the result is no value.
+    ///
+    /// # Errors
+    /// The value is only on disk.
+    pub fn read_stored(
+        &self,
+        partition: u16,
+        key: &Key,
+        bytes: &mut Vec<u8>,
+    ) -> Result<Option<Meta>, ColdValue> {
+        Ok(self.visible(self.engine.read(partition, key, bytes)?))
+    }
+
+    /// Looks a key up without its bytes.
+    #[must_use]
+    pub fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {
+        self.visible(self.engine.meta(partition, key))
+    }
+
+    /// Whether a record is at or below the eviction floor.
+    #[must_use]
+    #[inline]
+    pub fn is_evicted(&self, meta: &Meta) -> bool {
+        meta.version.time <= self.eviction.floor()
+    }
+
+    /// A record as it will be after the sweeps.
+    #[inline]
+    pub(super) fn visible(&self, meta: Option<Meta>) -> Option<Meta> {
+        match meta {
+            Some(meta) if self.is_evicted(&meta) => None,
+            Some(meta) if self.expiry.has_expired(&meta) && self.expiry.hides => {
+                Some(Meta::of_tombstone(tombstone_of(meta.version)))
+            }
+            meta => meta,
+        }
+    }
+
+    /// Replaces the stored bytes from `start` on with the value that a client gets.
+    #[inline(never)]
+    fn unwrap(&self, found: &mut Option<Meta>, value: &mut Vec<u8>, start: usize) {
+        *found = self.visible(*found);
+        match found {
+            Some(meta) if meta.form == Form::Set => {
+                let siblings = Siblings::decode(&value.split_off(start)).unwrap_or_default();
+                let newest = siblings.newest();
+                value.extend_from_slice(newest.unwrap_or_default().bytes);
+                (meta.removed, meta.client_version) = (newest.is_none(), newest.unwrap_or_default().version);
+            }
+            Some(meta) if meta.form == Form::Item => {
+                let item = Item::decode(&value[start..]).unwrap_or_default();
+                meta.contents = item.token;
+                value.drain(start..value.len() - item.value.len());
+            }
+            Some(_) | None => value.truncate(start),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! `flush_all`: raises the [eviction floor](crate::replica::eviction) of all members past every acknowledged write.
+//!
+//! The first round collects the members' newest versions, and the second distributes the greatest. A member that is
+//! unavailable gets the floor with the comparisons that end its sync.
+//!
+//! Invariant: the client is answered only when every usable member has the final floor.
+
+use crate::ids::{MemberId, Token};
+use crate::metrics::Metric;
+use crate::peer::Message;
+use crate::peer::notice::Notice;
+use crate::requests::shared::pending::Next;
+use crate::requests::{Client, FrontEnd, Turn};
+use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
+use violet_client::wire::item::NOT_ACTIVATED;
+use violet_client::{MessageId, Status};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Limit on flushes in progress.
+pub(super) const FLUSHES_MAX: usize = 64;
+/// A flush is dropped after this long.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// A flush that waits for members.
+#[derive(Clone, Debug)]
+pub(in super::super) struct Flush {
+    client: Client,
+    started: Instant,
+    /// The floor of this round, and in the first round the newest version reported so far.
+    floor: u64,
+    newest: Option<u64>,
+    waiting: Vec<MemberId>,
+}
+
+impl FrontEnd {
+    /// Starts a flush for a client inside this node, unless it is running already.
+    pub fn flush(&self, turn: &mut Turn<'_>, address: SocketAddr, id: MessageId) {
+        turn.outbox.count(Metric::InternalRequests);
+        let (client, token) = (Client::internal(address, id), xxh3_64(&id.0));
+        if self.flushes.contains(token) {
+            turn.outbox.count(Metric::DroppedDuplicate);
+        } else if self.flushes.is_full() || !self.shared.states.condition().has_joined() {
+            turn.outbox.count(Metric::ShedPending);
+        } else if !self.is_activated(turn) {
+            self.shared.answer_status(turn, &client, NOT_ACTIVATED);
+        } else {
+            let floor = self.shared.clock.next(turn.now).time;
+            self.begin_round(
+                turn,
+                token,
+                Flush { client, started: turn.now, floor, newest: Some(floor), waiting: Vec::new() },
+            );
+        }
+    }
+
+    fn begin_round(&self, turn: &mut Turn<'_>, token: Token, mut flush: Flush) {
+        self.shared.raise_floor(flush.floor);
+        let others = (0..).zip(turn.view.members()).filter(|(index, _)| *index != turn.view.me());
+        flush.waiting = others.map(|(_, member)| member.id).collect();
+        self.advance_flush(turn, token, flush);
+    }
+
+    /// Asks the usable members that have not answered, or ends the round.
+    fn advance_flush(&self, turn: &mut Turn<'_>, token: Token, mut flush: Flush) {
+        flush.waiting.retain(|id| turn.view.index_of(*id).is_some_and(|index| turn.is_usable(index)));
+        if flush.waiting.is_empty() {
+            return match flush.newest.take().filter(|newest| {
+                flush.floor < *newest && !inject!(self.shared.replica, flushes_use_the_own_clock)
+            }) {
+                Some(floor) => self.begin_round(turn, token, Flush { floor, ..flush }),
+                None => {
+                    self.shared.require_log(turn);
+                    self.shared.answer_status(turn, &flush.client, Status::Success);
+                }
+            };
+        }
+        for to in flush.waiting.iter().filter_map(|id| turn.view.index_of(*id)) {
+            turn.view.member(to).peer.note_asked(turn.now);
+            self.shared.send(turn, to, &Message::Notice(&Notice::Flush(token, flush.floor).encode()));
+        }
+        let timeout = self.shared.settings.hint_after + turn.farthest(flush.waiting.iter().copied());
+        self.flushes.insert(token, turn.now + timeout, flush);
+    }
+
+    /// Handles another front end's round.
+    pub fn on_flush(&self, turn: &mut Turn<'_>, from: u16, token: Token, floor: u64) {
+        self.shared.raise_floor(floor);
+        let first = turn.outbox.sends().len();
+        self.shared.send(
+            turn,
+            from,
+            &Message::Notice(&Notice::Flushed(token, floor, self.shared.clock.last()).encode()),
+        );
+        self.shared.require_log(turn);
+        turn.outbox.mark_dependent(first);
+    }
+
+    /// Handles a member's answer to the round with this floor.
+    pub fn on_flushed(&self, turn: &mut Turn<'_>, from: u16, token: Token, floor: u64, newest: u64) {
+        let member = turn.view.member(from).id;
+        let ended = self.flushes.update(token, |flush| {
+            flush.waiting.retain(|id| *id != member || floor != flush.floor);
+            flush.newest = flush.newest.map(|known| known.max(newest));
+            (if flush.waiting.is_empty() { Next::Remove } else { Next::Keep }, ())
+        });
+        if let Some(((), Some(flush))) = ended {
+            self.advance_flush(turn, token, flush);
+        }
+    }
+
+    pub(super) fn on_flush_timeout(&self, turn: &mut Turn<'_>, token: Token) {
+        match self.flushes.update(token, |_| (Next::Remove, ())).and_then(|((), flush)| flush) {
+            Some(flush) if turn.now.since(flush.started) < FLUSH_MAX => {
+                self.advance_flush(turn, token, flush)
+            }
+            Some(_) => turn.outbox.count(Metric::DroppedUnavailable),
+            None => {}
+        }
+    }
+}

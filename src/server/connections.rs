@@ -1,0 +1,265 @@
+//! The sockets of memcached clients. Any thread may serve one: the listener or a worker for its input, and whichever has the
+//! node's reply for its output.
+//!
+//! Invariant: no call blocks, and a connection with work left is in the ready list or has a deadline.
+
+use super::Clock;
+use super::job::Shared;
+use crate::config::Config;
+use crate::memcached::{Connection, Context, Options};
+use crate::node::Node;
+use crate::node::memory::{self, CONNECTION_BYTES};
+use crate::outbox::Outbox;
+use crate::time::{Duration, Instant};
+use mio::net::TcpStream;
+use parking_lot::{Mutex, RwLock};
+use std::io::{ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+use violet_cli_support::signals::uninterrupted;
+
+/// The most bytes of one read.
+const READ_BYTES_MAX: usize = 64 * 1024;
+/// While the buffers are over their limit, a connection that holds some without progress for this long is closed.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+const STALL_CHECK_EVERY: Duration = Duration::from_millis(20);
+/// The low bits of a connection's ID are its index in the table.
+pub(super) const INDEX_BITS: u32 = 16;
+
+/// All connections of a node.
+pub(super) struct Connections {
+    node: Arc<Node>,
+    options: Options,
+    clock: Clock,
+    /// Wakes the listener. It is set when that starts.
+    pub(super) shared: OnceLock<Arc<Shared>>,
+    /// Lock order: a connection, then this or `ready`.
+    pub(super) table: RwLock<Vec<Option<Arc<Entry>>>>,
+    pub(super) count: AtomicUsize,
+    /// The connections that can proceed without an event of their socket.
+    ready: Mutex<Vec<Arc<Entry>>>,
+    /// The earliest deadline of any connection, or zero if one is ready.
+    deadline: AtomicU64,
+    /// The buffers beyond [`CONNECTION_BYTES`] each, and their limit.
+    held_bytes: AtomicUsize,
+    held_bytes_max: usize,
+}
+
+/// One connection.
+pub(super) struct Entry {
+    id: u64,
+    /// The poll reports input only once, so this stays set until a read comes short. After a hangup, until it returns nothing.
+    pub(super) is_readable: AtomicBool,
+    pub(super) has_hung_up: AtomicBool,
+    /// It is in a list of connections to serve.
+    pub(super) is_queued: AtomicBool,
+    deadline: AtomicU64,
+    held_bytes: AtomicUsize,
+    /// `None` when it is closed.
+    socket: Mutex<Option<(TcpStream, Connection)>>,
+}
+
+/// One thread's buffers for serving connections.
+#[derive(Default)]
+pub(super) struct Scratch {
+    input: Vec<u8>,
+    value: Vec<u8>,
+}
+
+impl Entry {
+    pub(super) fn new(id: u64, stream: TcpStream, now: Instant) -> Self {
+        Self {
+            id,
+            is_readable: false.into(),
+            has_hung_up: false.into(),
+            is_queued: false.into(),
+            deadline: u64::MAX.into(),
+            held_bytes: 0.into(),
+            socket: Mutex::new(Some((stream, Connection::new(id, now)))),
+        }
+    }
+}
+
+impl Connections {
+    pub(super) fn new(node: Arc<Node>, config: &Config, clock: Clock) -> Self {
+        Self {
+            node,
+            options: Options::new(config, clock.now()),
+            clock,
+            shared: OnceLock::new(),
+            table: RwLock::default(),
+            count: 0.into(),
+            ready: Mutex::default(),
+            deadline: u64::MAX.into(),
+            held_bytes: 0.into(),
+            held_bytes_max: memory::memcached_buffer_bytes(config),
+        }
+    }
+
+    fn is_tight(&self) -> bool {
+        self.held_bytes_max < self.held_bytes.load(Relaxed)
+    }
+
+    /// Reads once, runs the commands and writes their replies. The caller flushes the outbox.
+    pub(super) fn serve(&self, entry: &Arc<Entry>, outbox: &mut Outbox, scratch: &mut Scratch) {
+        entry.is_queued.store(false, SeqCst);
+        let socket = &mut *entry.socket.lock();
+        let Some((stream, connection)) = socket else { return };
+        let (now, is_tight) = (self.clock.now(), self.is_tight());
+        write(stream, connection, now);
+        let wanted = connection.wanted_bytes(is_tight).min(READ_BYTES_MAX);
+        if 0 < wanted && entry.is_readable.swap(false, SeqCst) {
+            scratch.input.resize(wanted.max(scratch.input.len()), 0);
+            match uninterrupted(|| stream.read(&mut scratch.input[..wanted])) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => connection.end_input(),
+                Ok(bytes) => {
+                    connection.receive(now, &scratch.input[..bytes]);
+                    entry.is_readable.fetch_or(bytes == wanted || entry.has_hung_up.load(SeqCst), SeqCst);
+                }
+            }
+        }
+        let context = Context {
+            node: &self.node,
+            options: &self.options,
+            connections: self.count.load(Relaxed),
+            is_tight,
+        };
+        connection.advance(&context, now, outbox, &mut scratch.value);
+        if READ_BYTES_MAX < scratch.value.capacity() {
+            scratch.value = Vec::new();
+        }
+        self.settle(entry, socket, now);
+    }
+
+    /// Passes the node's reply to the connection with this ID. The caller must [send](Self::send) its output.
+    pub(super) fn on_reply(&self, id: u64, now: Instant, datagram: &[u8]) -> Option<Arc<Entry>> {
+        let entry =
+            self.table.read().get(id as usize % (1 << INDEX_BITS))?.clone().filter(|entry| entry.id == id)?;
+        let mut socket = entry.socket.lock();
+        let (_, connection) = socket.as_mut()?;
+        connection.on_reply(now, datagram, self.is_tight());
+        self.account(&entry, connection.held_bytes());
+        drop(socket);
+        Some(entry)
+    }
+
+    /// Writes a connection's output.
+    pub(super) fn send(&self, entry: &Arc<Entry>, now: Instant) {
+        self.settle(entry, &mut entry.socket.lock(), now);
+    }
+
+    /// Writes the output, then closes the connection or schedules its next turn.
+    fn settle(&self, entry: &Arc<Entry>, socket: &mut Option<(TcpStream, Connection)>, now: Instant) {
+        let Some((stream, connection)) = socket else { return };
+        write(stream, connection, now);
+        if connection.is_finished() {
+            return self.close_locked(entry, socket);
+        }
+        self.account(entry, connection.held_bytes());
+        let (is_tight, is_readable) = (self.is_tight(), entry.is_readable.load(SeqCst));
+        let mut deadline = connection.deadline();
+        if connection.may_advance() || (is_readable && 0 < connection.wanted_bytes(is_tight)) {
+            if !entry.is_queued.swap(true, SeqCst) {
+                self.ready.lock().push(Arc::clone(entry));
+                self.wake_at(Instant::ZERO);
+            }
+        } else if is_readable && 0 < connection.wanted_bytes(false) {
+            deadline = deadline.min(now + STALL_CHECK_EVERY);
+        }
+        entry.deadline.store(deadline.as_nanos(), SeqCst);
+        self.wake_at(if is_tight { deadline.min(now + STALL_CHECK_EVERY) } else { deadline });
+    }
+
+    fn account(&self, entry: &Entry, held_bytes: usize) {
+        let bytes = held_bytes.saturating_sub(CONNECTION_BYTES);
+        let before = entry.held_bytes.swap(bytes, Relaxed);
+        if before != bytes {
+            self.held_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    fn wake_at(&self, deadline: Instant) {
+        if deadline.as_nanos() < self.deadline.load(SeqCst) {
+            self.deadline.fetch_min(deadline.as_nanos(), SeqCst);
+            self.shared.get().into_iter().for_each(|shared| shared.wake_for(|| deadline));
+        }
+    }
+
+    /// Closes a connection, whatever it has in progress.
+    pub(super) fn close(&self, entry: &Entry) {
+        self.close_locked(entry, &mut entry.socket.lock());
+    }
+
+    fn close_locked(&self, entry: &Entry, socket: &mut Option<(TcpStream, Connection)>) {
+        let Some((stream, _)) = socket.take() else { return };
+        // The client may be gone already.
+        let _ = stream.shutdown(Shutdown::Write);
+        self.account(entry, 0);
+        self.table.write()[entry.id as usize % (1 << INDEX_BITS)] = None;
+        self.count.fetch_sub(1, Relaxed);
+    }
+
+    /// When [`Connections::take_due`] should be called.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::from_nanos(self.deadline.load(SeqCst))
+    }
+
+    /// Appends the connections that are ready or overdue. Returns how many stalled ones it has closed.
+    pub(super) fn take_due(&self, now: Instant, (scan_at, due): (&mut Instant, &mut Vec<Arc<Entry>>)) -> u64 {
+        if now < self.deadline() {
+            return 0;
+        }
+        self.deadline.store(u64::MAX, SeqCst);
+        due.append(&mut self.ready.lock());
+        // Ready connections reset the deadline often, so the table is scanned at most once a millisecond.
+        if now < *scan_at {
+            self.wake_at(*scan_at);
+            return 0;
+        }
+        *scan_at = now + Duration::from_millis(1);
+        let (is_tight, mut holders) = (self.is_tight(), Vec::new());
+        let mut earliest = if is_tight { now + STALL_CHECK_EVERY } else { Instant::FAR };
+        for entry in self.table.read().iter().flatten() {
+            let deadline = Instant::from_nanos(entry.deadline.load(SeqCst));
+            if now < deadline {
+                earliest = earliest.min(deadline);
+            } else if !entry.is_queued.swap(true, SeqCst) {
+                due.push(Arc::clone(entry));
+            }
+            holders.extend((is_tight && 0 < entry.held_bytes.load(Relaxed)).then(|| Arc::clone(entry)));
+        }
+        self.wake_at(earliest);
+        self.close_stalled(now, holders)
+    }
+
+    /// Closes stalled connections, those with the largest buffers first, until the buffers are within their limit.
+    fn close_stalled(&self, now: Instant, mut holders: Vec<Arc<Entry>>) -> u64 {
+        holders.sort_by_cached_key(|entry| std::cmp::Reverse(entry.held_bytes.load(Relaxed)));
+        let mut closed = 0;
+        for entry in holders.iter().take_while(|_| self.is_tight()) {
+            let socket = &mut *entry.socket.lock();
+            if socket
+                .as_ref()
+                .is_some_and(|(_, connection)| STALLED_AFTER <= now.since(connection.progress_at()))
+            {
+                self.close_locked(entry, socket);
+                closed += 1;
+            }
+        }
+        closed
+    }
+}
+
+/// Writes until the output is empty or the socket full. The output for a client that is gone is discarded.
+fn write(stream: &mut TcpStream, connection: &mut Connection, now: Instant) {
+    while let output @ [_, ..] = connection.output() {
+        match uninterrupted(|| stream.write(output)) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+            Ok(0) | Err(_) => connection.on_sent(now, output.len()),
+            Ok(bytes) => connection.on_sent(now, bytes),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The listener's part of the memcached port: it accepts connections, and collects those that have work.
+//!
+//! Invariant: a connection beyond `memcached-connections` or outside `allow-clients` is closed before any byte is read.
+
+use super::connections::{Connections, Entry, INDEX_BITS};
+use crate::config::{Config, Networks};
+use crate::metrics::Metric;
+use crate::outbox::Outbox;
+use crate::time::{Duration, Instant};
+use mio::event::Event;
+use mio::net::{TcpListener, TcpStream};
+use mio::{Interest, Registry, Token};
+use socket2::{SockRef, TcpKeepalive};
+use std::io::{self, ErrorKind, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+/// The token of the listening socket. Those of the connections follow it, and the lanes' are below.
+pub(super) const FIRST_TOKEN: usize = 16;
+/// Connections that the kernel keeps until they are accepted.
+pub(super) const BACKLOG: i32 = 1_024;
+/// Connections accepted before others get their turn.
+const ACCEPTS_A_ROUND_MAX: usize = 64;
+/// How long nothing is accepted after the system had no file descriptor or memory for it.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// TCP keepalive frees the connections of hosts that are gone.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
+
+/// The listening socket and the connections to serve.
+pub(super) struct MemcachedPort {
+    listener: TcpListener,
+    pub(super) connections: Arc<Connections>,
+    allowed: Networks,
+    connections_max: usize,
+    /// The high bits of the last connection's ID. They start at random, so that no ID of an earlier process returns.
+    serial: u64,
+    /// When to accept again; far when the poll will tell.
+    accept_at: Instant,
+    scan_at: Instant,
+    /// The connections that wait for a thread.
+    pub(super) due: Vec<Arc<Entry>>,
+}
+
+impl MemcachedPort {
+    pub(super) fn new(
+        listener: TcpListener,
+        connections: Arc<Connections>,
+        config: &Config,
+        seed: u64,
+    ) -> Self {
+        let (allowed, connections_max) = (config.allow_clients.clone(), config.memcached_connections);
+        let (accept_at, scan_at) = (Instant::ZERO, Instant::ZERO);
+        Self {
+            listener,
+            connections,
+            allowed,
+            connections_max,
+            serial: seed,
+            accept_at,
+            scan_at,
+            due: Vec::new(),
+        }
+    }
+
+    pub(super) fn register(&mut self, registry: &Registry) -> io::Result<()> {
+        registry.register(&mut self.listener, Token(FIRST_TOKEN), Interest::READABLE)
+    }
+
+    /// Takes an event whose token is at least [`FIRST_TOKEN`].
+    pub(super) fn on_event(&mut self, event: &Event) {
+        let Some(index) = (event.token().0 - FIRST_TOKEN).checked_sub(1) else {
+            return self.accept_at = Instant::ZERO;
+        };
+        let Some(entry) = &self.connections.table.read()[index] else { return };
+        let has_hung_up = event.is_read_closed() || event.is_error();
+        if has_hung_up {
+            entry.has_hung_up.store(true, SeqCst);
+        }
+        if has_hung_up || event.is_readable() {
+            entry.is_readable.store(true, SeqCst);
+        }
+        if !entry.is_queued.swap(true, SeqCst) {
+            self.due.push(Arc::clone(entry));
+        }
+    }
+
+    /// When [`MemcachedPort::collect`] should be called without an event.
+    pub(super) fn deadline(&self) -> Instant {
+        self.accept_at.min(self.connections.deadline())
+    }
+
+    /// Accepts connections, and adds those that are ready or overdue to `due`.
+    pub(super) fn collect(&mut self, now: Instant, registry: &Registry, outbox: &Outbox) {
+        for _ in 0..ACCEPTS_A_ROUND_MAX {
+            if now < self.accept_at {
+                break;
+            }
+            match self.listener.accept() {
+                Ok((stream, from)) => {
+                    let is_accepted = self.admit(now, registry, stream, from).is_some();
+                    outbox.count(if is_accepted {
+                        Metric::MemcachedAccepted
+                    } else {
+                        Metric::MemcachedRefused
+                    });
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_at = Instant::FAR,
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => {}
+                Err(_) => self.accept_at = now + ACCEPT_PAUSE,
+            }
+        }
+        outbox.count_many(
+            Metric::MemcachedStalled,
+            self.connections.take_due(now, (&mut self.scan_at, &mut self.due)),
+        );
+    }
+
+    fn admit(
+        &mut self,
+        now: Instant,
+        registry: &Registry,
+        mut stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<()> {
+        (self.allowed.is_empty() || self.allowed.contains(from.ip())).then_some(())?;
+        if self.connections_max <= self.connections.count.load(Relaxed) {
+            // It is closed whether or not it gets the reason.
+            let _ = stream.write(b"ERROR Too many open connections\r\n");
+            return None;
+        }
+        stream.set_nodelay(true).ok()?;
+        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER)).ok()?;
+        let table = &mut *self.connections.table.write();
+        let index = table.iter().position(Option::is_none).unwrap_or(table.len());
+        registry
+            .register(&mut stream, Token(FIRST_TOKEN + 1 + index), Interest::READABLE | Interest::WRITABLE)
+            .ok()?;
+        self.serial = self.serial.wrapping_add(1);
+        table.resize(table.len().max(index + 1), None);
+        table[index] = Some(Arc::new(Entry::new(self.serial << INDEX_BITS | index as u64, stream, now)));
+        self.connections.count.fetch_add(1, Relaxed);
+        Some(())
+    }
+}
