@@ -20,6 +20,7 @@ OLD     = $(DIR)/releases/$$release
 MOOD_SEEDS ?= 3000
 STRICT_SEEDS ?= 1000
 BACKUP_SEEDS ?= 125
+ITEM_SEEDS ?= 20
 DIST_PORT ?= 28410
 CELLS   ?= S1,S16,S32,R1,R16,R32,R64,R128,R256
 
@@ -222,11 +223,13 @@ swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everythin
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
 # The last line is about all four. Status 1 says that a seed failed, and is no reason to leave out the others.
-sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode and BACKUP_SEEDS with backups (2.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
+sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode, BACKUP_SEEDS with backups and ITEM_SEEDS with items (2.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict; status=$$?; [ $$status -le 1 ] || exit $$status; \
-	  $(SIM_LONG) --seeds $(BACKUP_SEEDS) --each-profile --backups 2
+	  $(SIM_LONG) --seeds $(BACKUP_SEEDS) --each-profile --backups 2 && \
+	  for mode in '--consistency available' '--consistency strict' '--backups 2'; do \
+	    $(SIM_LONG) --seeds $(ITEM_SEEDS) --each-profile --items $$mode || exit; done
 
 .PHONY: recovery
 recovery: build ## Kill a master of a cluster with backups, verify every key, and draw the recovery in DIR/recovery; RECOVERY_OPTIONS=--help lists the options
@@ -237,7 +240,7 @@ model-check: ## Model-check strict mode's reconfiguration and the logs of backup
 	$(CARGO) fmt --manifest-path tests/model/Cargo.toml --check
 	$(CARGO) run --locked --manifest-path tests/model/Cargo.toml --target-dir $(TARGET)/model -- $(MODEL)
 
-FUZZ_TARGET  ?= wire batch peer bulk log state dump http backup
+FUZZ_TARGET  ?= wire batch peer bulk log state dump http backup memcached-text memcached-binary
 FUZZ_SECONDS ?= 60
 # Naming the host as --target keeps the instrumentation out of build scripts.
 FUZZ_TRIPLE = $(shell rustc --print host-tuple)

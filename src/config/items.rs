@@ -57,3 +57,27 @@ impl Config {
         if 0 < self.backups { VALUE_BYTES_MAX } else { LARGE_VALUE_BYTES_MAX }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsupported_combinations_are_refused() {
+        let check = |settings: &[(&str, &str)]| {
+            let flag = |name: &str| {
+                settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+            };
+            Config::load(None, |_| None, flag).unwrap().check_items().err()
+        };
+        let (evict, strict) = (("when-full", "evict"), ("consistency", "strict"));
+        assert_eq!(check(&[("memcached", "127.0.0.1:1"), evict]), None);
+        assert_eq!(
+            check(&[("memcached", "127.0.0.1:1"), ("client-key-file", "key")]),
+            Some(ItemConflict::ClientKey)
+        );
+        assert_eq!(check(&[evict, strict]), Some(ItemConflict::StrictEviction));
+        assert_eq!(check(&[evict, ("values", "disk")]), Some(ItemConflict::EvictionFromDisk));
+        assert_eq!(check(&[("memcached-flush", "on"), strict]), Some(ItemConflict::StrictFlush));
+    }
+}

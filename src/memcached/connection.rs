@@ -3,7 +3,7 @@
 //! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands for one key run in order.
 
 use super::pipeline::Pipeline;
-use super::{Action, Options, Outcome, State, Step, binary, flush_refusal, statistics, text};
+use super::{Action, Options, Outcome, State, Step, flush_refusal, parse, statistics};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::node::Node;
@@ -36,8 +36,8 @@ pub struct Context<'a> {
 /// The state of one connection.
 #[derive(Debug, Default)]
 pub struct Connection {
-    /// Set by the first byte.
-    is_binary: Option<bool>,
+    /// It selects the protocol.
+    first_byte: Option<u8>,
     state: State,
     input: Vec<u8>,
     /// The length that the input needs for the next step.
@@ -71,7 +71,7 @@ impl Connection {
         if self.input.capacity() < self.needed {
             self.progress_at = now;
         }
-        self.is_binary = self.is_binary.or(bytes.first().map(|first| *first == binary::REQUEST));
+        self.first_byte = self.first_byte.or(bytes.first().copied());
         self.input.reserve_exact(bytes.len().max(self.needed.saturating_sub(self.input.len())));
         self.input.extend_from_slice(bytes);
     }
@@ -93,16 +93,13 @@ impl Connection {
         self.is_blocked = false;
         context.node.serve(now, outbox, |front_end, turn| {
             while self.state != State::Closed && self.needed <= input.len() - consumed {
-                let rest = &input[consumed..];
-                let parsed = match self.state {
-                    State::Skip(bytes) if rest.len() < bytes => {
-                        Ok(Step::skip(rest.len(), State::Skip(bytes - rest.len())))
-                    }
-                    State::Skip(bytes) => Ok(Step::skip(bytes, State::Command)),
-                    state if self.is_binary == Some(true) => binary::parse(state, rest, context.options),
-                    state => text::parse(state, rest, context.options, &mut name),
-                };
-                match parsed {
+                match parse(
+                    self.state,
+                    self.first_byte.unwrap_or(0),
+                    &input[consumed..],
+                    context.options,
+                    &mut name,
+                ) {
                     Err(needed) => self.needed = needed,
                     Ok(step) if self.start(&step, context, (front_end, turn), scratch) => {
                         (self.state, self.needed, self.progress_at) = (step.next, 1, now);
@@ -199,7 +196,7 @@ impl Connection {
     /// So many of those were sent.
     pub fn on_sent(&mut self, now: Instant, bytes: usize) {
         self.pipeline.on_sent(bytes);
-        if self.output().is_empty() {
+        if bytes != 0 && self.output().is_empty() {
             (self.is_blocked, self.progress_at) = (false, now);
         }
     }

@@ -146,7 +146,7 @@ pub(super) fn format(
         let number = match word[0] {
             b'O' => Err([word, b"", b""]),
             b'k' => Err([&b"k"[..], key, if has(b'b') { &b" b"[..] } else { &[] }]),
-            b'c' if is_success || is_storage => Ok(reply.token),
+            b'c' if is_success || is_storage => Ok(crate::replica::numbers::short_token(reply.token)),
             _ if !is_success => continue,
             b'f' => Ok((reply.value.version as u32).into()),
             b's' => Ok(reply.value.bytes.len() as u64),

@@ -7,6 +7,7 @@
 
 mod binary;
 mod connection;
+mod dry_run;
 mod meta;
 mod pipeline;
 mod statistics;
@@ -14,6 +15,7 @@ mod text;
 
 pub use crate::requests::front_end::batch::connection_of;
 pub use connection::{Connection, Context};
+pub use dry_run::dry_run;
 
 use crate::config::Config;
 use crate::time::{Duration, Instant};
@@ -129,6 +131,38 @@ impl<'a> Step<'a> {
     }
 }
 
+impl Style {
+    /// Appends the reply.
+    #[inline]
+    fn format(self, echo: &[u8], outcome: &Outcome<'_>, out: &mut Vec<u8>) {
+        match self {
+            Self::NoReply | Self::Part => {}
+            Self::Text(style) => text::format(style, echo, outcome, out),
+            Self::Meta(style) => meta::format(style, echo, outcome, out),
+            Self::Binary(style) => binary::format(style, echo, outcome, out),
+        }
+    }
+}
+
+/// Parses the next step of a connection that began with `first_byte`. `name` takes a key that needs decoding.
+#[inline]
+fn parse<'a>(
+    state: State,
+    first_byte: u8,
+    input: &'a [u8],
+    options: &Options,
+    name: &'a mut Vec<u8>,
+) -> Parsed<'a> {
+    match state {
+        State::Skip(bytes) if input.len() < bytes => {
+            Ok(Step::skip(input.len(), State::Skip(bytes - input.len())))
+        }
+        State::Skip(bytes) => Ok(Step::skip(bytes, State::Command)),
+        _ if first_byte == binary::REQUEST => binary::parse(state, input, options),
+        _ => text::parse(state, input, options, name),
+    }
+}
+
 /// The status of a `flush_all` that the settings forbid.
 fn flush_refusal() -> Status {
     Refusal::CommandDisabled.status()
@@ -153,6 +187,3 @@ fn server_error(status: Status) -> &'static str {
         _ => "the command may have been executed, but its result is unknown",
     }
 }
-
-#[cfg(test)]
-mod tests;

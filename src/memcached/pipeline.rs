@@ -5,7 +5,7 @@
 //!
 //! Invariant: replies leave in the order of their commands, and only the first may hold a large value.
 
-use super::{Outcome, Style, binary, meta, text};
+use super::{Outcome, Style, text};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::FrontEnd;
@@ -202,12 +202,8 @@ impl Pipeline {
         let failure = if is_part || style == Style::NoReply { self.failure } else { self.failure.take() };
         let failed = failure.map(|status| Outcome { status, reply: Reply::default() });
         let outcome = failed.as_ref().unwrap_or(outcome);
-        match style {
-            Style::NoReply | Style::Part => {}
-            _ if is_part && failure.is_some() => {}
-            Style::Text(style) => text::format(style, echo, outcome, &mut self.output),
-            Style::Meta(style) => meta::format(style, echo, outcome, &mut self.output),
-            Style::Binary(style) => binary::format(style, echo, outcome, &mut self.output),
+        if !is_part || failure.is_none() {
+            style.format(echo, outcome, &mut self.output);
         }
     }
 

@@ -34,6 +34,12 @@ pub fn token_of(request: u64) -> u64 {
     (request >> 11).max(1)
 }
 
+/// The 32-bit form of a token, which the meta protocol shows. meta-memcache drops a larger token, and then writes unconditionally.
+#[must_use]
+pub fn short_token(token: u64) -> u64 {
+    (token & u64::from(u32::MAX)).max(token.min(1))
+}
+
 /// What identifies a request in [`Numbers::of_partitions`].
 #[must_use]
 pub fn key_of(partition: u16, request: u64) -> u64 {

@@ -74,6 +74,13 @@ pub fn command() -> Command {
                 .conflicts_with_all(["count", "script", "consistency"]),
         )
         .arg(
+            Arg::new("items")
+                .long("items")
+                .action(ArgAction::SetTrue)
+                .help("Add memcached clients with counters, expiring items and large values.")
+                .conflicts_with_all(["count", "script"]),
+        )
+        .arg(
             flag("seconds", "s", "Duration of fault injection in virtual time, 1 to 3600.")
                 .default_value("10")
                 .value_parser(value_parser!(u64).range(1..=3_600)),
@@ -169,6 +176,7 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
             .and_then(|name| FaultProfile::ALL.into_iter().find(|profile| profile.name() == name)),
         consistency: if is_strict { Consistency::Strict } else { Consistency::Available },
         backups,
+        has_items: matches.get_flag("items"),
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
@@ -215,11 +223,12 @@ pub fn flags(options: &Options) -> String {
 }
 
 fn mode_flag(options: &Options) -> String {
-    match (options.consistency, options.backups) {
+    let mode = match (options.consistency, options.backups) {
         (Consistency::Available, _) => String::new(),
         (Consistency::Strict, 0) => " --consistency strict".into(),
         (Consistency::Strict, backups) => format!(" --backups {backups}"),
-    }
+    };
+    mode + if options.has_items { " --items" } else { "" }
 }
 
 #[cfg(test)]

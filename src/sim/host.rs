@@ -254,7 +254,9 @@ impl Host {
         std::iter::once(first_holder).chain(0..hosts.len()).find(has_it)
     }
 
-    fn local(&self, now: Instant) -> Instant {
+    /// What this host's clock shows at the global time `now`.
+    #[must_use]
+    pub fn local(&self, now: Instant) -> Instant {
         Instant::from_nanos(now.as_nanos().saturating_add_signed(self.plan.skew_nanos))
     }
 

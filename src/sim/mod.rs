@@ -18,6 +18,7 @@ pub mod fault_log;
 pub mod faults;
 pub mod history;
 pub mod host;
+pub mod item_load;
 pub mod linear;
 pub mod many;
 pub mod message_count;
@@ -49,6 +50,8 @@ mod bad_node_tests;
 mod cold_tests;
 #[cfg(test)]
 mod disk_tests;
+#[cfg(test)]
+mod item_tests;
 #[cfg(test)]
 mod limit_tests;
 #[cfg(test)]

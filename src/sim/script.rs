@@ -7,6 +7,7 @@
 
 mod backups;
 mod identity;
+mod items;
 mod requests;
 mod strict;
 mod tell;
@@ -88,6 +89,8 @@ struct Script {
     /// Requests that were sent and not awaited: in words, client, request.
     open: Vec<(String, usize, OpId)>,
     last: Option<usize>,
+    /// The memcached connections that were not awaited.
+    sessions: Vec<usize>,
     /// The first key that `fill` found no room for.
     refused: String,
 }
@@ -104,6 +107,11 @@ impl Script {
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
     ///                                      open lists those that have no reply yet
+    /// mc NODE LINE; LINE …                 memcached commands; '@k' is the key k, and 'x*SIZE' a data block;
+    ///                                      mc-send does not wait, and mc-await waits for all of those
+    /// incr k id=N via NODE                 one increment datagram; the same ID retries it; send-incr does not wait
+    /// activate NODE                        activates record format 2
+    /// records                              the values and tombstones in each node's memory
     /// client NAME [raw] [needs-front-end]  a client for 'as'
     /// repeat last|NAME via NODE            the same bytes again, from another port
     /// fill SIZE via NODE                   puts keys of this size until one is refused, '$refused' from then on, and
@@ -168,6 +176,11 @@ impl Script {
             "send" => self.request(rest, false),
             "await" => self.wait_for_all(),
             "open" => self.list_open(),
+            "mc" | "mc-send" => self.memcached(rest, command == "mc"),
+            "mc-await" => self.await_memcached(usize::MAX),
+            "incr" | "send-incr" => self.increment(rest, command == "incr"),
+            "activate" => self.activate(rest),
+            "records" => self.count_records(),
             "client" => self.name_client(rest),
             "repeat" => self.repeat(rest),
             "fill" => self.fill(rest),

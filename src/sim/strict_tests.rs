@@ -16,6 +16,7 @@ pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
         profile,
         consistency: Consistency::Strict,
         backups: 0,
+        has_items: false,
         timeline: None,
         trouble,
         is_traced: false,

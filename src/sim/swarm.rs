@@ -6,6 +6,7 @@
 //! Invariant: the same seed and options give the same run.
 
 mod aftermath;
+mod items;
 mod load;
 mod moves;
 mod operations;
@@ -69,6 +70,8 @@ pub struct Options {
     pub consistency: Consistency,
     /// Their `backups`, which need strict mode.
     pub backups: usize,
+    /// Memcached clients add counters, expiring items and large values to the load.
+    pub has_items: bool,
     /// The scenario file to be played; it decides on nodes, links and trouble.
     pub timeline: Option<Arc<Timeline>>,
     /// For how long things go wrong.
@@ -118,6 +121,7 @@ pub fn run(options: &Options) -> Run {
     let rested_after = stage.rest();
     stage.look();
     stage.probe();
+    stage.check_items();
     stage.judge(rested_after)
 }
 
@@ -193,6 +197,10 @@ impl Stage {
         if 0 < options.backups {
             (config.backups, config.replicas, config.values) = (options.backups, 1, Values::Memory);
             limits.segment_bytes_max = [512, 4 << 10, 64 << 10][rng.index(3)];
+        }
+        // Activation would end the rollbacks of that profile.
+        if options.has_items && (is_strict || profile != FaultProfile::Upgrades) {
+            config.format = 2;
         }
         if variant.sync {
             config.durability = Durability::Sync;
@@ -278,6 +286,7 @@ impl Stage {
         if self.config.data.is_some() && self.config.backups == 0 {
             self.world.take_snapshots(until + self.aftermath());
         }
+        self.add_items(until);
         let mut contentions = 0..if self.is_strict() { CONTENTIONS_MAX } else { 0 };
         if contentions.next().is_some() {
             self.add_contention(until);

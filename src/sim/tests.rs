@@ -19,6 +19,7 @@ fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         profile,
         consistency: Consistency::Available,
         backups: 0,
+        has_items: false,
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,

@@ -9,6 +9,7 @@ mod datagrams;
 mod events;
 mod identity;
 mod loading;
+mod memcached;
 mod operator;
 mod partitions;
 mod snapshots;
@@ -19,6 +20,7 @@ use super::fault_log::{Outage, OutageKind, Window};
 use super::faults;
 use super::history::{Action, History, Op, OpId};
 use super::host::{Host, Plan, Plane, Preemption, Report, State};
+use super::item_load::ItemLoad;
 use super::message_count;
 use super::network::{Network, Place};
 use super::trace;
@@ -63,6 +65,10 @@ pub struct World {
     pub counted: Option<BTreeMap<trace::Kind, (u64, u64)>>,
     /// The results of [`World::take_snapshots`].
     pub snapshots: Snapshots,
+    /// The memcached connections so far, and the load that [`World::add_items`] has started.
+    pub sessions: Vec<memcached::Session>,
+    /// See `sessions`.
+    pub items: Option<ItemLoad>,
     events: BinaryHeap<Reverse<Entry>>,
     sequence: u64,
     hash: u64,
@@ -95,6 +101,8 @@ impl World {
             is_traced: false,
             counted: None,
             snapshots: Snapshots::default(),
+            sessions: Vec::new(),
+            items: None,
             events: BinaryHeap::new(),
             sequence: 0,
             hash: seed,
@@ -350,6 +358,8 @@ impl World {
                 Event::Received { ask, response } => self.receive_bulk_answer(ask, response),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
                 Event::Snapshot(taker) => self.step_snapshot(taker),
+                Event::Session { index, reply } => self.step_session(index, reply),
+                Event::Items => self.items.take().into_iter().for_each(|load| self.add_items(load)),
             }
         }
         self.now = self.now.max(end);
@@ -421,12 +431,7 @@ impl World {
         }
         self.dispatch(node, stepped.leaves_at);
         self.wake(node, plane, stepped.next_at);
-        if self.hosts[node].take_disk_wakeup() {
-            self.wake(node, Plane::Disk, stepped.leaves_at);
-        }
-        if self.hosts[node].take_backup_wakeup() {
-            self.wake(node, Plane::Backups, stepped.leaves_at);
-        }
+        self.wake_disks(node, stepped.leaves_at);
         if self.hosts[node].process.as_ref().is_some_and(|process| process.outbox.wants_exit()) {
             let refusal =
                 self.hosts[node].process.as_ref().and_then(|process| process.control.refusal().cloned());
@@ -440,9 +445,19 @@ impl World {
         }
     }
 
+    fn wake_disks(&mut self, node: usize, at: Instant) {
+        if self.hosts[node].take_disk_wakeup() {
+            self.wake(node, Plane::Disk, at);
+        }
+        if self.hosts[node].take_backup_wakeup() {
+            self.wake(node, Plane::Backups, at);
+        }
+    }
+
     /// Sends what a node wants sent.
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
         self.start_cold_reads(node, leaves_at);
+        self.divert(node, leaves_at);
         let Self { hosts, network, events, sequence, history, .. } = self;
         let (host, mut resources) = (&hosts[node], hosts[node].resources);
         let Some(process) = &host.process else { return };

@@ -86,7 +86,7 @@ fn decide(
         }
         return Decision::Store(value.version);
     };
-    if verb == Verb::Add || (command.token != 0 && command.token != held.token) {
+    if verb == Verb::Add || ![0, held.token, crate::replica::numbers::short_token(held.token)].contains(&command.token) {
         return Decision::Keep(CONFLICT);
     }
     let expires_at = if command.expiry == Expiry::Keep { held.expires_at } else { new.expires_at };
@@ -347,6 +347,16 @@ mod tests {
         Item::decode(&out)
             .map(|it| (String::from_utf8_lossy(it.value).into(), it.token, it.expires_at))
             .ok_or(decision)
+    }
+
+    #[test]
+    fn a_token_matches_whole_or_in_its_32_bit_form() {
+        let held = Item { token: 7 << 32 | 5, ..Item::default() };
+        let is_stored = |token| {
+            let command = Command { verb: Verb::Set, token, ..Command::default() };
+            decide(&command, Some((held, 0)), held, 8, &mut Vec::new()) != Decision::Keep(CONFLICT)
+        };
+        assert_eq!([7 << 32 | 5, 5, 6 << 32 | 5, 7 << 32, 6].map(is_stored), [true, true, false, false, false]);
     }
 
     #[test]

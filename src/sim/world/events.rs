@@ -43,6 +43,13 @@ pub(super) enum Event {
         ask: Ask,
         response: Option<Vec<u8>>,
     },
+    /// A memcached connection gets a reply from its node, or has a deadline.
+    Session {
+        index: usize,
+        reply: Option<Box<[u8]>>,
+    },
+    /// The clients of [`World::items`](super::World::items) make their next step.
+    Items,
     /// The client that takes snapshots makes its next step.
     Snapshot(Box<Taker>),
 }

@@ -8,6 +8,7 @@ mod dump;
 mod gossip;
 mod http;
 pub mod log;
+mod memcached;
 mod peer;
 mod state;
 mod wire;
@@ -29,7 +30,7 @@ const FIXED_BYTES_MAX: usize = 1 << 20;
 /// Heap that a check may use per input byte. Nested JSON objects expand the most.
 const EXPANSION_MAX: usize = 160;
 
-pub static TARGETS: [Target; 9] = [
+pub static TARGETS: [Target; 11] = [
     Target::new("wire", wire::seeds, wire::check),
     Target::new("batch", batch::seeds, batch::check),
     Target::new("peer", peer::seeds, peer::check),
@@ -42,6 +43,8 @@ pub static TARGETS: [Target; 9] = [
     Target::new("dump", dump::seeds, dump::check),
     Target::new("http", http::seeds, http::check),
     Target::new("backup", backup::seeds, backup::check),
+    Target::new("memcached-text", memcached::text_seeds, memcached::check),
+    Target::new("memcached-binary", memcached::binary_seeds, memcached::check),
 ];
 
 pub struct Target {

@@ -1,0 +1,57 @@
+//! Runs the parsers and formatters without a node, for fuzzing.
+
+use super::{Action, Options, Outcome, State, Style, parse};
+use crate::config::Config;
+use crate::time::Instant;
+use violet_client::Status;
+use violet_client::wire::item::{CONFLICT, Reply, key_of};
+
+/// Parses the input of one connection as it arrives in chunks of this length. Returns its commands, and the replies that
+/// several outcomes of each would give.
+///
+/// # Panics
+/// If a parser makes no progress, or accepts a name or a value beyond the limits.
+#[must_use]
+pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
+    // A low limit lets short inputs exceed it.
+    let options = Options { value_bytes_max: 100, ..Options::new(&Config::default(), Instant::ZERO) };
+    let (mut commands, mut output, mut name) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut state, mut consumed, mut needed, mut idle_steps) = (State::Command, 0, 1, 0);
+    for arrived in (0..input.len()).step_by(chunk_bytes).map(|at| input.len().min(at + chunk_bytes)) {
+        while state != State::Closed && needed <= arrived - consumed {
+            let step = match parse(state, input[0], &input[consumed..arrived], &options, &mut name) {
+                Ok(step) => step,
+                Err(bytes) => {
+                    assert!(arrived - consumed < bytes && bytes <= 4_096, "it needs {bytes} bytes");
+                    needed = bytes;
+                    continue;
+                }
+            };
+            idle_steps = if step.consumed == 0 { idle_steps + 1 } else { 0 };
+            assert!(idle_steps <= 3, "it makes no progress");
+            (state, consumed, needed) = (step.next, consumed + step.consumed, 1);
+            let (statuses, reply) = match step.action {
+                Action::Answer(status) => (&[status][..], Reply::default()),
+                Action::Item(command) => {
+                    assert!(
+                        key_of(command.name).is_ok() && command.value.bytes.len() <= options.value_bytes_max
+                    );
+                    commands.push(format!(
+                        "{:?} {:?} {}",
+                        command.verb,
+                        command.expiry,
+                        command.name.escape_ascii()
+                    ));
+                    (&[Status::Success, CONFLICT][..], Reply { token: 1, ttl_ms: 1, value: command.value })
+                }
+                Action::Flush | Action::Statistics => {
+                    (&[Status::Success, Status::Overload][..], Reply::default())
+                }
+            };
+            for status in statuses.iter().filter(|_| step.style != Style::NoReply) {
+                step.style.format(step.echo, &Outcome { status: *status, reply }, &mut output);
+            }
+        }
+    }
+    (commands, output)
+}

@@ -1,0 +1,71 @@
+//! Items: counters and expiry under faults, eviction, and the absence of each rule.
+
+use super::Bugs;
+use super::profile::FaultProfile::{Calm, Churn, Clocks, Cold, Everything, Rough, Split};
+use super::report::story_of;
+use super::script::play;
+use super::strict_tests::{check_shows, options};
+use super::swarm::{self, Options};
+use crate::config::Consistency::{Available, Strict};
+
+#[test]
+fn counters_and_expiry_hold_under_faults() {
+    for (profile, consistency, backups) in [
+        (Calm, Available, 0),
+        (Everything, Available, 0),
+        (Cold, Available, 0),
+        (Rough, Strict, 0),
+        (Clocks, Strict, 0),
+        (Churn, Strict, 0),
+        (Split, Strict, 2),
+    ] {
+        let size = Some(super::size::Size::exactly(4));
+        let options = Options { has_items: true, consistency, backups, size, ..options(1_000, profile) };
+        let run = swarm::run(&options);
+        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+    }
+}
+
+#[test]
+fn a_full_cache_keeps_what_is_read_and_converges() {
+    let round = |round: usize| {
+        let sets: String =
+            (0..10).map(|it| format!("set c{round}.{it} 0 0 20000 noreply; x*20000; ")).collect();
+        format!("mc n{} {sets}mg hot s; mg cold{round}\nrun 100ms\n", round % 3)
+    };
+    let rounds: String = (0..50).map(round).collect();
+    let start = "nodes 3 when-full=evict memory-mib=14\nmc n0 set hot 0 0 1; x; set cold49 0 0 1; x\n";
+    let played =
+        play(&format!("{start}{rounds}rest\nmc n0 mg c49.9 s; mg c0.0\ncount refused_space")).unwrap();
+    assert_eq!(played.matches("  HD s1; EN\n").count(), 50, "{played}");
+    assert!(
+        played.ends_with("rest\nmc n0 mg c49.9 s; mg c0.0\n  HD s20000; EN\ncount refused_space\n  0\n"),
+        "{played}"
+    );
+}
+
+/// A test that plays a scenario with one injected bug.
+macro_rules! shows {
+    ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
+        #[test]
+        fn $bug() {
+            let scenario = include_str!(concat!("scenarios/items_", $scenario, ".txt"));
+            check_shows(Bugs { $bug: true, ..Bugs::default() }, scenario, $wrong);
+        }
+    )*};
+}
+
+shows! {
+    numbers_are_not_kept: "counter", "result lost";
+    counters_resend_newer_values: "counter", "result lost";
+    failed_conditions_do_not_wait: "conditions", "NOT_STORED";
+    conditions_use_stale_copies: "conditions", "other; END";
+    expiry_uses_the_own_clock: "expiry", "mc n0 get a b c\n  END";
+    expiry_leaves_no_tombstone: "expiry", "get k via n2\n  old";
+    members_expire_alone: "strict_expiry", "?";
+    old_members_are_activated: "activation", "?";
+    floors_are_not_logged: "activation", "id=4 via n0\n  record format";
+    syncs_ignore_the_floor: "flush", "?";
+    flushes_use_the_own_clock: "flush", "?";
+    evicted_writes_are_stored: "flush", "?";
+}

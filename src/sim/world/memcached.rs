@@ -1,0 +1,119 @@
+//! Memcached clients of simulated nodes, and frames that members send over TCP.
+//!
+//! A client runs on its node's machine, so its connection loses nothing, and ends with the process.
+
+use super::World;
+use super::bulk::bulk_time;
+use super::events::Event;
+use crate::memcached::{Connection, Context, Options, connection_of};
+use crate::outbox::Send;
+use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
+use crate::sim::host::{Host, Plane, State};
+use crate::sim::item_load::{ItemLoad, STEP_EVERY};
+use crate::sim::network::Place;
+use crate::time::{Duration, Instant};
+
+/// How often a connection checks whether its paused node has resumed.
+const PAUSE_POLL: Duration = Duration::from_millis(10);
+
+/// A client's connection.
+#[derive(Debug)]
+pub struct Session {
+    node: usize,
+    boot: u32,
+    connection: Connection,
+    wake_at: Instant,
+    /// What the client has received.
+    pub received: Vec<u8>,
+    /// The node has closed it, or has crashed.
+    pub is_closed: bool,
+}
+
+impl World {
+    /// Connects to a node, sends these commands and ends the input. Returns the index in [`World::sessions`].
+    pub fn send_memcached(&mut self, node: usize, commands: &[u8]) -> usize {
+        let (index, host) = (self.sessions.len(), &self.hosts[node]);
+        let mut connection = Connection::new(index as u64, host.local(self.now));
+        connection.receive(host.local(self.now), commands);
+        connection.end_input();
+        let (boot, wake_at) = (host.boots, self.now);
+        self.sessions.push(Session {
+            node,
+            boot,
+            connection,
+            wake_at,
+            received: Vec::new(),
+            is_closed: false,
+        });
+        self.push(self.now, Event::Session { index, reply: None });
+        index
+    }
+
+    /// Runs a load until it has ended.
+    pub fn add_items(&mut self, mut load: ItemLoad) {
+        if load.step(self) {
+            self.push(self.now + STEP_EVERY, Event::Items);
+        }
+        self.items = Some(load);
+    }
+
+    pub(super) fn step_session(&mut self, index: usize, reply: Option<Box<[u8]>>) {
+        let session = &mut self.sessions[index];
+        let (node, host) = (session.node, &mut self.hosts[session.node]);
+        if session.is_closed || (reply.is_none() && self.now < session.wake_at) {
+            return;
+        }
+        if host.state == State::Paused && host.boots == session.boot {
+            return self.push(self.now + PAUSE_POLL, Event::Session { index, reply });
+        }
+        let (now, options) = (host.local(self.now), Options::new(host.config(), Instant::ZERO));
+        let Some(process) =
+            host.process.as_mut().filter(|_| host.boots == session.boot && host.state == State::Up)
+        else {
+            return session.is_closed = true;
+        };
+        let (connection, context) = (
+            &mut session.connection,
+            Context { node: &process.node, options: &options, connections: 1, is_tight: false },
+        );
+        reply.iter().for_each(|reply| connection.on_reply(now, reply, false));
+        connection.advance(&context, now, &mut process.outbox, &mut Vec::new());
+        session.received.extend_from_slice(connection.output());
+        connection.on_sent(now, connection.output().len());
+        session.is_closed = connection.is_finished();
+        let deadline = if connection.may_advance() { now } else { connection.deadline() };
+        let node_deadline = self.now + process.node.next_deadline().since(now);
+        if deadline != Instant::FAR {
+            session.wake_at = self.now + deadline.since(now);
+            self.push(self.now + deadline.since(now), Event::Session { index, reply: None });
+        }
+        self.dispatch(node, self.now);
+        self.wake(node, Plane::Data, node_deadline);
+        self.wake_disks(node, self.now);
+    }
+
+    /// Takes what leaves over TCP out of a node's outbox.
+    pub(super) fn divert(&mut self, node: usize, leaves_at: Instant) {
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let is_for_tcp =
+            |send: &Send| connection_of(send.to).is_some() || DATAGRAM_FRAME_BYTES_MAX < send.bytes();
+        let mut diverted = Vec::new();
+        if let Some(first) = process.outbox.sends().iter().position(is_for_tcp) {
+            process
+                .outbox
+                .extract(first, is_for_tcp, |send, bytes| diverted.push((send.to, Box::<[u8]>::from(bytes))));
+        }
+        for (to, bytes) in diverted {
+            if let Some(id) = connection_of(to) {
+                self.push(leaves_at, Event::Session { index: id as usize, reply: Some(bytes) });
+            } else if let Some(other) = Host::at(&self.hosts, to)
+                && let (here, there) = (Place::Node(node), Place::Node(other))
+                && !(self.network.is_cut(here, there) || self.network.is_cut(there, here))
+                && !(self.hosts[node].is_tcp_blocked || self.hosts[other].is_tcp_blocked)
+            {
+                let takes = bulk_time(&mut self.bulk_rng, &self.network.settings(here, there), bytes.len());
+                self.push(leaves_at + takes, Event::Arrive { from: self.hosts[node].address, to, bytes });
+            }
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The memcached port of real processes: large values, counters, limits, and clients that misbehave.
+
+#[path = "ports/mod.rs"]
+mod ports;
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+const MIB: usize = 1 << 20;
+
+struct Cluster {
+    child: Child,
+    port: u16,
+    _directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start(nodes: u16, flags: &[&str]) -> Self {
+        let (port, directory) = (ports::free(2 * nodes), tempfile::tempdir().unwrap());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
+        command.args(["cluster", "--nodes", &nodes.to_string(), "--port", &port.to_string()]).args(flags);
+        command.arg(format!("--set=memcached=127.0.0.1:{}", port + nodes)).arg("--dir").arg(directory.path());
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let cluster = Self { child, port: port + nodes, _directory: directory };
+        assert!(lines.map_while(Result::ok).any(|line| line.ends_with("Ctrl-C stops it")), "it starts");
+        cluster
+    }
+
+    fn connect(&self, node: u16) -> Client {
+        let stream = TcpStream::connect(("127.0.0.1", self.port + node)).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.set_nodelay(true).unwrap();
+        Client(BufReader::new(stream))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // Its nodes notice that it is gone.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn send(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
+        self.0.get_mut().write_all(bytes.as_ref()).unwrap();
+        self
+    }
+
+    /// The next line; empty if the connection is closed.
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        let _ = self.0.read_line(&mut line);
+        line.trim_end().to_owned()
+    }
+
+    fn set(&mut self, key: &str, value: &[u8]) -> String {
+        self.send(format!("set {key} 0 0 {}\r\n", value.len())).send(value).send("\r\n").line()
+    }
+
+    /// The values in the reply to a `get`.
+    fn get(&mut self, keys: &str) -> Vec<Vec<u8>> {
+        self.send(format!("get {keys}\r\n"));
+        let mut values = Vec::new();
+        loop {
+            let line = self.line();
+            if line == "END" {
+                return values;
+            }
+            let mut value = vec![0; line.rsplit(' ').next().unwrap().parse().expect(&line)];
+            self.0.read_exact(&mut value).unwrap();
+            assert_eq!(self.line(), "");
+            values.push(value);
+        }
+    }
+}
+
+fn pattern(bytes: usize) -> Vec<u8> {
+    (0..bytes).map(|at| (at % 251) as u8).collect()
+}
+
+#[test]
+fn any_node_serves_values_up_to_a_mebibyte_and_exact_counters() {
+    for flags in [&[][..], &["--data", "--set=consistency=strict"]] {
+        let cluster = Cluster::start(4, flags);
+        let (name, sizes) = ("n".repeat(249), [0, 59_001, 65_300, MIB]);
+        for (node, bytes) in (0..).zip(sizes) {
+            assert_eq!(cluster.connect(node).set(&format!("{name}{node}"), &pattern(bytes)), "STORED");
+        }
+        for node in 0..4 {
+            let keys = (0..4).map(|key| format!("{name}{key} ")).collect::<String>();
+            assert!(cluster.connect(node).get(&keys) == sizes.map(pattern), "through node {node}");
+        }
+        let mut client = cluster.connect(0);
+        assert_eq!(client.send(format!("append {name}3 0 0 1\r\nx\r\n")).line(), "NOT_STORED");
+        assert_eq!(
+            client.set(&format!("{name}3"), &pattern(MIB + 1)),
+            "SERVER_ERROR object too large for cache"
+        );
+        assert_eq!(client.get(&format!("{name}3")).len(), 0);
+
+        // All commands are sent before a reply is read, which exceeds the window of a connection.
+        assert_eq!(client.set("n", b"0"), "STORED");
+        let mut clients: Vec<Client> = (0..4).map(|node| cluster.connect(node)).collect();
+        clients.iter_mut().for_each(|client| _ = client.send("incr n 1\r\n".repeat(50)));
+        let mut numbers: Vec<u64> = (0..200).map(|at| clients[at % 4].line().parse().unwrap()).collect();
+        numbers.sort_unstable();
+        assert_eq!(numbers, (1..=200).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn bad_input_gets_an_error_or_a_closed_connection() {
+    let cluster = Cluster::start(1, &["--set=memcached-connections=2"]);
+    let (mut first, mut second) = (cluster.connect(0), cluster.connect(0));
+    assert_eq!(first.set(&"k".repeat(251), b"flush_all"), "CLIENT_ERROR bad command line format");
+    assert_eq!(first.send("set k 0 0 1\r\nxy\n").line(), "CLIENT_ERROR bad data chunk");
+    assert_eq!(first.send("flush_all\r\n").line(), "CLIENT_ERROR flush_all not allowed");
+    assert_eq!(first.get(&"some-key ".repeat(10_000)).len(), 0);
+    assert_eq!(second.set("k", b"v"), "STORED");
+    assert_eq!(cluster.connect(0).line(), "ERROR Too many open connections");
+    assert_eq!(second.send([b'x'; 2_048]).line(), "CLIENT_ERROR line too long");
+    assert_eq!(second.line(), "");
+
+    // A write that was complete before the close is executed.
+    first
+        .send("set last 0 0 1 noreply\r\nx\r\nset half 0 0 5\r\nxy")
+        .0
+        .get_ref()
+        .shutdown(std::net::Shutdown::Write)
+        .unwrap();
+    assert_eq!(first.line(), "");
+    assert_eq!(cluster.connect(0).get("last half k"), [b"x", b"v"]);
+}
+
+#[test]
+fn clients_that_stall_lose_their_buffers_to_others() {
+    let cluster = Cluster::start(1, &["--set=memory-mib=64"]);
+    let mut client = cluster.connect(0);
+    assert_eq!(client.set("large", &pattern(MIB)), "STORED");
+    let mut stalled: Vec<Client> = (0..6).map(|_| cluster.connect(0)).collect();
+    for (number, client) in stalled.iter_mut().enumerate() {
+        client.send(if number % 2 == 0 {
+            "get large\r\n".repeat(100)
+        } else {
+            format!("set k 0 0 {MIB}\r\nx")
+        });
+    }
+    stalled[1].send("x");
+    stalled[3].send("x");
+    while client
+        .send("stats\r\n")
+        .0
+        .by_ref()
+        .lines()
+        .map(Result::unwrap)
+        .take_while(|line| line != "END")
+        .filter(|line| line == "STAT curr_connections 7")
+        .count()
+        == 1
+    {
+        assert_eq!(client.set("small", b"v"), "STORED");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(client.set("other", &pattern(MIB)), "STORED");
+    assert!(client.get("other large") == [pattern(MIB), pattern(MIB)]);
+}
+
+#[test]
+fn access_control_applies_to_the_port() {
+    let cluster = Cluster::start(1, &["--set=allow-clients=127.0.0.2/32"]);
+    assert_eq!(cluster.connect(0).line(), "");
+    let cluster = Cluster::start(1, &["--set=when-full=evict", "--set=admin-commands=key"]);
+    assert_eq!(cluster.connect(0).send("flush_all\r\n").line(), "CLIENT_ERROR flush_all not allowed");
+}
