@@ -7,6 +7,8 @@
         client.put("greeting", "hello")
         client.get("greeting")      # b"hello", and None for a key that does not exist
         client.remove("greeting")   # True, and False for a key that does not exist
+        client.set("session", "data", ttl=60)
+        client.increment("visits", initial=1)
 
 A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
 server, which gets through NAT, and then at the others. A client is safe to share between threads and across a fork.
@@ -51,13 +53,20 @@ from typing import (
 )
 
 __all__ = [
+    "CONFLICT",
     "Client",
     "ClientKeyError",
+    "ITEM_KEY_BYTES_MAX",
+    "ITEM_VALUE_BYTES_MAX",
+    "Item",
     "KEY_BYTES_MAX",
     "LengthError",
+    "NOT_ACTIVATED",
+    "NumberLost",
     "Overloaded",
     "Refused",
     "ServersError",
+    "Siblings",
     "SomeFailed",
     "Status",
     "TimedOut",
@@ -67,6 +76,11 @@ __all__ = [
 
 KEY_BYTES_MAX = 32
 VALUE_BYTES_MAX = 10_000
+ITEM_KEY_BYTES_MAX = 250
+ITEM_VALUE_BYTES_MAX = 59_000
+
+# The values of `Refused.status` that only item commands cause.
+CONFLICT, NOT_ACTIVATED = 0x40, 0x41
 
 # Seconds for which a reply is awaited after each attempt. As many attempts as waits.
 WAITS = (0.15, 0.45, 1.35, 2.5, 2.0)
@@ -87,6 +101,7 @@ _REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST = 1.0, 0.05
 _REFRESH_POLL_INTERVAL = 0.05
 
 _PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
+_PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
 _ID_BYTES = 16
 _DATAGRAM_BYTES_MAX = 65_507
 
@@ -142,6 +157,22 @@ _REFUSALS = {
     0x36: "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
 }
 
+_EXPLANATIONS = {
+    **_REFUSALS,
+    CONFLICT: "conflict: the key has siblings, or a counter's value is not a number",
+    NOT_ACTIVATED: "record format 2 is not active; run `violet-client activate`, or set format=2",
+}
+
+# Verb, options, key length, flags, TTL in milliseconds, token, delta and initial value.
+_ITEM_REQUEST = struct.Struct("<BBBIQQQQ")
+# Token, TTL in milliseconds and flags.
+_ITEM_REPLY = struct.Struct("<QQI")
+# The options of an item command.
+_HAS_INITIAL, _HAS_TTL = 1, 2
+# 1,000 years, in seconds.
+_TTL_MAX = 365_000 * 86_400
+_CONTEXT_BYTES_MAX = 1_000
+
 # The port of all servers in a file that names none.
 _DEFAULT_PORT = 4410
 _LIST_BYTES_MAX = 4 << 20
@@ -166,6 +197,35 @@ class Status(enum.IntEnum):
 
 
 _STATUSES = {int(status): status for status in Status}
+
+
+class _Verb(enum.IntEnum):
+    """What an item command does."""
+
+    GET = 0
+    SET = 1
+    ADD = 2
+    REPLACE = 3
+    REMOVE = 6
+    TOUCH = 7
+    INCREMENT = 8
+    DECREMENT = 9
+
+
+class Item(NamedTuple):
+    """A value and its metadata. Each new value gets a new `token`. `ttl` is the seconds left, or None for no expiry."""
+
+    value: bytes
+    flags: int
+    token: int
+    ttl: Optional[float]
+
+
+class Siblings(NamedTuple):
+    """The concurrent values of a key, newest first, and the context with which a write replaces them."""
+
+    values: List[bytes]
+    context: bytes
 
 
 class VioletError(Exception):
@@ -203,7 +263,11 @@ class Refused(VioletError):
     def __str__(self) -> str:
         status = self.status
         name = status.name.lower().replace("_", " ") if isinstance(status, Status) else "code %d" % status
-        return "%s answered: %s" % (self.server, _REFUSALS.get(status, name))
+        return "%s answered: %s" % (self.server, _EXPLANATIONS.get(status, name))
+
+
+class NumberLost(VioletError):
+    """A counter was changed, but its new value was lost. Repeating the call would count twice."""
 
 
 class SomeFailed(VioletError):
@@ -238,6 +302,10 @@ class Client:
     is 1,232, which needs no IP fragments, and 8,192 on loopback.
 
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 32 bytes, a value 0 to 10,000.
+
+    The item methods, `get_item` to `decrement`, need record format 2. They take keys of up to 250 bytes and values of
+    up to 59,000; a key of up to 32 bytes is the same as for `get` and `put`. A `ttl` is in seconds, and None means no
+    expiry. `flags` are 32 bits stored with the value, as in memcached.
 
     Every call raises LengthError, TimedOut, Overloaded or Refused when it has no result.
     """
@@ -311,6 +379,75 @@ class Client:
     def remove_many(self, keys: Iterable[Text]) -> List[bool]:
         """Removes many keys. Returns for each whether it was there."""
         return self._ask_many([_Request(_REMOVE, key) for key in _keys(keys)], _was_there)
+
+    def get_item(self, key: Text) -> Optional[Item]:
+        """Returns a value with its flags, token and remaining TTL, or None if the key does not exist."""
+        reply = self._ask(_item_request(_Verb.GET, key))
+        return _item(reply) if _was_there(reply) else None
+
+    def set(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> int:
+        """Stores an item and returns its token."""
+        return _item(self._ask(_item_request(_Verb.SET, key, value, ttl=ttl, flags=flags))).token
+
+    def add(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+        """Stores an item unless the key exists. Returns its token, or None if nothing was stored."""
+        reply = self._ask(_item_request(_Verb.ADD, key, value, ttl=ttl, flags=flags))
+        return None if reply.status == CONFLICT else _item(reply).token
+
+    def replace(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+        """Stores an item if the key exists. Returns its token, or None if nothing was stored."""
+        reply = self._ask(_item_request(_Verb.REPLACE, key, value, ttl=ttl, flags=flags))
+        return _item(reply).token if _was_there(reply) else None
+
+    def compare_and_set(
+        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+    ) -> Optional[int]:
+        """Stores an item if the key still has this token. Returns the new token, or None if nothing was stored."""
+        reply = self._ask(_item_request(_Verb.SET, key, value, ttl=ttl, flags=flags, token=_token(token)))
+        return _item(reply).token if _has_matched(reply) else None
+
+    def remove_item(self, key: Text, token: Optional[int] = None) -> bool:
+        """Removes an item; with a token, only if it still has that token. Returns whether it was removed."""
+        return _has_matched(self._ask(_item_request(_Verb.REMOVE, key, token=0 if token is None else _token(token))))
+
+    def touch(self, key: Text, ttl: Optional[float]) -> bool:
+        """Gives an item a new TTL and keeps its token. Returns whether it exists."""
+        return _was_there(self._ask(_item_request(_Verb.TOUCH, key, ttl=ttl)))
+
+    def increment(
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> Optional[int]:
+        """Adds to a decimal number, modulo 2**64, and returns the result.
+
+        A missing key is created with `initial` and `ttl`, and `delta` is not applied. Without `initial` it stays
+        missing, and the result is None. An existing key keeps its expiry.
+
+        Raises Refused with the status CONFLICT if the value is not a number, and NumberLost if only the result is lost.
+        """
+        return _number(self._ask(_item_request(_Verb.INCREMENT, key, ttl=ttl, delta=delta, initial=initial)))
+
+    def decrement(
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> Optional[int]:
+        """As `increment`, but subtracts, and stops at 0."""
+        return _number(self._ask(_item_request(_Verb.DECREMENT, key, ttl=ttl, delta=delta, initial=initial)))
+
+    def get_siblings(self, key: Text) -> Siblings:
+        """Returns the concurrent values of a key, which are none if it does not exist, and their context."""
+        reply = self._ask(_Request(_GET_SIBLINGS, _key(key)))
+        return _siblings(reply) if _was_there(reply) else Siblings([], b"")
+
+    def put_with_context(self, key: Text, value: Text, context: bytes) -> bytes:
+        """Replaces the values that `context` covers, and keeps the others as siblings. An empty context covers none.
+
+        Returns a context for this write alone, which may be empty after a retry. The value and the context together
+        have at most 9,998 bytes.
+        """
+        context = _checked_value(context, _CONTEXT_BYTES_MAX, "context")
+        value = _checked_value(value, VALUE_BYTES_MAX - 2 - len(context))
+        reply = self._ask(_Request(_PUT_WITH_CONTEXT, _key(key), struct.pack("<H", len(context)) + context + value))
+        _succeed(reply)
+        return _siblings(reply).context if reply.value else b""
 
     def close(self) -> None:
         """Closes the sockets. A closed client can send nothing more."""
@@ -544,6 +681,11 @@ class _Request:
     def __init__(self, command: int, key: bytes, value: Optional[bytes] = None) -> None:
         self.command, self.key, self.value = command, key, value
 
+    def is_write(self) -> bool:
+        if self.command == _ITEM and self.value:
+            return self.value[0] != _Verb.GET
+        return self.command not in (_GET, _GET_SIBLINGS)
+
     def server(self) -> _Server:
         return self.servers[self.turn % len(self.servers)]
 
@@ -579,7 +721,7 @@ class _Call:
 
     def __init__(self, client: Client, channel: _Channel, requests: List[_Request]) -> None:
         self.client, self.channel, self.requests = client, channel, requests
-        self.is_write = requests[0].command != _GET
+        self.is_write = requests[0].is_write()
         self.unfinished = len(requests)
         self.queue: Deque[_Request] = collections.deque()
         # Requests with an ID and no answer; and all with an ID, from the oldest of those on.
@@ -717,7 +859,9 @@ class _Call:
         self.pending.pop(request.id, None)
         self.pending[id] = request
         request.id = id
-        request.datagram = _envelope(id, _payload(request.command, request.key, request.value))
+        # An item's key is inside the value field.
+        key = None if request.command == _ITEM else request.key
+        request.datagram = _envelope(id, _payload(request.command, key, request.value))
 
     def launch(self, requests: List[_Request]) -> None:
         first, waits = requests[0], self.client._waits
@@ -848,8 +992,9 @@ class _Call:
         for request in [request for request, until in self.paused.items() if until <= now]:
             del self.paused[request]
             request.turn, request.timeouts = request.turn + 1, 0
-            # Servers other than Violet may have cached the overload reply under the old ID.
-            if not self.has_batch_reply:
+            # Servers other than Violet may have cached the overload reply under the old ID. They have only
+            # these three commands; any other keeps its ID, because a new one could execute it twice.
+            if not self.has_batch_reply and request.command in (_PUT, _GET, _REMOVE):
                 self.identify(request, os.urandom(_ID_BYTES))
             self.requeue([request], is_alone=True)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
@@ -939,10 +1084,10 @@ def _bytes(text: Text) -> bytes:
     raise TypeError("keys and values are str or bytes, not %s" % type(text).__name__)
 
 
-def _key(text: Text) -> bytes:
+def _key(text: Text, bytes_max: int = KEY_BYTES_MAX) -> bytes:
     key = _bytes(text)
-    if not 1 <= len(key) <= KEY_BYTES_MAX:
-        raise LengthError("the key has %d bytes; 1 to %d are allowed" % (len(key), KEY_BYTES_MAX))
+    if not 1 <= len(key) <= bytes_max:
+        raise LengthError("the key has %d bytes; 1 to %d are allowed" % (len(key), bytes_max))
     return key
 
 
@@ -952,10 +1097,10 @@ def _keys(texts: Iterable[Text]) -> List[bytes]:
     return [_key(text) for text in texts]
 
 
-def _checked_value(text: Text) -> bytes:
+def _checked_value(text: Text, bytes_max: int = VALUE_BYTES_MAX, what: str = "value") -> bytes:
     value = _bytes(text)
-    if VALUE_BYTES_MAX < len(value):
-        raise LengthError("the value has %d bytes; at most %d are allowed" % (len(value), VALUE_BYTES_MAX))
+    if bytes_max < len(value):
+        raise LengthError("the %s has %d bytes; at most %d are allowed" % (what, len(value), bytes_max))
     return value
 
 
@@ -974,6 +1119,92 @@ def _was_there(reply: _Reply) -> bool:
 def _value(reply: _Reply) -> Optional[bytes]:
     # Some servers leave an empty value out.
     return (reply.value or b"") if _was_there(reply) else None
+
+
+# Items and siblings
+
+
+def _item_request(
+    verb: _Verb,
+    key: Text,
+    value: Text = b"",
+    *,
+    ttl: Optional[float] = None,
+    flags: int = 0,
+    token: int = 0,
+    delta: int = 0,
+    initial: Optional[int] = None,
+) -> _Request:
+    key, value = _key(key, ITEM_KEY_BYTES_MAX), _checked_value(value, ITEM_VALUE_BYTES_MAX)
+    if ttl is not None and not 0 < ttl <= _TTL_MAX:
+        raise ValueError("ttl is %r; it must be positive and at most %d seconds, or None" % (ttl, _TTL_MAX))
+    head = _ITEM_REQUEST.pack(
+        verb,
+        (0 if initial is None else _HAS_INITIAL) | (0 if ttl is None else _HAS_TTL),
+        len(key),
+        _unsigned("flags", flags, 32),
+        0 if ttl is None else math.ceil(ttl * 1000),
+        token,
+        _unsigned("delta", delta, 64),
+        0 if initial is None else _unsigned("initial", initial, 64),
+    )
+    return _Request(_ITEM, key, head + key + value)
+
+
+def _unsigned(name: str, number: int, bits: int) -> int:
+    if not isinstance(number, int):
+        raise TypeError("%s is an int, not %s" % (name, type(number).__name__))
+    if not 0 <= number < 1 << bits:
+        raise ValueError("%s is %d; allowed: 0 to 2**%d - 1" % (name, number, bits))
+    return number
+
+
+def _token(token: int) -> int:
+    # On the wire, 0 would make the write unconditional.
+    if _unsigned("token", token, 64) == 0:
+        raise ValueError("token is 0, which no item has")
+    return token
+
+
+def _has_matched(reply: _Reply) -> bool:
+    return reply.status != CONFLICT and _was_there(reply)
+
+
+def _malformed(reply: _Reply) -> VioletError:
+    return VioletError("%s sent a malformed reply" % reply.server)
+
+
+def _item(reply: _Reply) -> Item:
+    _succeed(reply)
+    if reply.value is None or len(reply.value) < _ITEM_REPLY.size:
+        raise _malformed(reply)
+    token, ttl_ms, flags = _ITEM_REPLY.unpack_from(reply.value)
+    return Item(reply.value[_ITEM_REPLY.size :], flags, token, ttl_ms / 1000 if ttl_ms else None)
+
+
+def _number(reply: _Reply) -> Optional[int]:
+    if not _was_there(reply):
+        return None
+    digits = _item(reply).value if reply.value else b""
+    if not digits:
+        raise NumberLost("%s applied the change, but the counter's new value was lost" % reply.server)
+    if not re.fullmatch(b"[0-9]{1,20}", digits):
+        raise _malformed(reply)
+    return int(digits)
+
+
+def _siblings(reply: _Reply) -> Siblings:
+    field, values = reply.value or b"", []
+    try:
+        context = _slice(field, 2, struct.unpack_from("<H", field)[0])
+        at = 2 + len(context) + 1
+        for _ in range(field[at - 1]):
+            # A value follows its length and its version, which this client does not use.
+            values.append(_slice(field, at + 6, struct.unpack_from("<H", field, at)[0]))
+            at += 6 + len(values[-1])
+    except (ValueError, IndexError, struct.error):
+        raise _malformed(reply) from None
+    return Siblings(values, context)
 
 
 # Many requests in one datagram

@@ -51,7 +51,7 @@ fn run_beside_nodes(folder: &Path, program: &[&str]) {
     let key = folder.join("client.key");
     fs::write(&key, "a key for the language tests\n").expect("the folder is writable");
     cluster.arg("--set").arg(format!("client-key-file={}", key.display()));
-    run(cluster.arg("--").args(program));
+    run(cluster.args(["--set", "format=2", "--"]).args(program));
 }
 
 #[test]

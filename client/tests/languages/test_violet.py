@@ -1,7 +1,7 @@
 """Tests of python/violet.py and proto/violet.proto. languages.rs runs them; by hand: python3 test_violet.py
 
-Vectors and scripted servers need nothing. `violet cluster … -- python3 test_violet.py` asks a real cluster, too,
-and kills its first node.
+Vectors and scripted servers need nothing. `violet cluster --set format=2 … -- python3 test_violet.py` asks a real
+cluster, too, and kills its first node.
 """
 
 import ast
@@ -571,6 +571,48 @@ class Scripted(unittest.TestCase):
             self.assertRaises(ValueError, client.get, "key")
             self.assertEqual(server.received, [])
 
+    def test_an_item_command_has_the_layout_of_the_protocol(self) -> None:
+        with Server(lambda request: [reply(request, value=unhex("05 00*7 dc05 00*6 ff*4 3432"))]) as server:
+            client = self.client(server)
+            self.assertEqual(client.compare_and_set("k", "v", 9, ttl=0.0001, flags=3), 5)
+            self.assertEqual(client.decrement("k", 2, initial=0), 42)
+            self.assertEqual(client.get_item("k"), (b"42", 0xFFFF_FFFF, 5, 1.5))
+            fields = ["010201 03000000 01 00*7 09 00*23 6b76", "090101 00*20 02 00*15 6b", "000001 00*36 6b"]
+            sent = [violet._fields(violet._fields(request)[2]) for request in server.received]
+            self.assertEqual(sent, [{1: 0x2B, 3: unhex(field)} for field in fields])
+
+    def test_items_and_siblings_keep_their_id_after_overload(self) -> None:
+        with Server(lambda request: [reply(request, 3, wait=0)]) as server:
+            self.assertRaises(violet.Overloaded, self.client(server).increment, "key")
+            self.assertRaises(violet.Overloaded, self.client(server).put_with_context, "key", "value", b"")
+            self.assertEqual((len(server.received), len(set(server.received))), (22, 2))
+
+    def test_item_replies_without_a_result(self) -> None:
+        with Server(lambda request: [reply(request)]) as server:
+            client = self.client(server)
+            self.assertEqual([client.touch("key", 1), client.remove_item("key", 1)], [True, True])
+            self.assertRaisesRegex(violet.NumberLost, "applied the change", client.increment, "key")
+            for call in (client.get_item, client.get_siblings):
+                self.assertRaisesRegex(violet.VioletError, "malformed reply", call, "key")
+            for status, cause in [(0x40, "not a number"), (0x41, "violet-client activate"), (5, "unknown command")]:
+                server.script = lambda request: [reply(request, status)]
+                self.assertRaisesRegex(violet.Refused, cause, client.increment, "key")
+
+    def test_wrong_item_arguments_are_not_sent(self) -> None:
+        with Server(lambda request: [reply(request)]) as server:
+            client = self.client(server)
+            for key, value in [("", ""), ("x" * 251, ""), ("key", bytes(59_001))]:
+                self.assertRaises(violet.LengthError, client.set, key, value)
+            for value, context in [(b"", bytes(1_001)), (bytes(9_998), b"c")]:
+                self.assertRaises(violet.LengthError, client.put_with_context, "key", value, context)
+            for ttl in (0, -1, float("inf"), float("nan")):
+                self.assertRaises(ValueError, client.touch, "key", ttl)
+            self.assertRaises(ValueError, client.set, "key", "", flags=1 << 32)
+            self.assertRaises(ValueError, client.increment, "key", -1)
+            self.assertRaises(ValueError, client.remove_item, "key", 0)
+            self.assertRaises(TypeError, client.compare_and_set, "key", "", None)
+            self.assertEqual(server.received, [])
+
     def test_the_command_line_says_when_it_cannot_write(self):
         def get(server, output):
             servers = "%s:%d" % server.address
@@ -690,6 +732,9 @@ class Cluster(unittest.TestCase):
         self.values_and_keys_of_all_kinds()
         self.many_keys()
         self.the_command_line()
+        self.items()
+        self.counters()
+        self.siblings()
         self.a_node_is_killed()
 
     def setUp(self):
@@ -723,6 +768,44 @@ class Cluster(unittest.TestCase):
         self.assertEqual(self.client.remove_many(["twice", "none", "twice"]), [True, False, False])
         # It knew batches, or the test was about something else.
         self.assertLess(self.client._batches_from, float("inf"))
+
+    def items(self) -> None:
+        client = self.client
+        for key, value in [("item", b""), ("n" * 250, b"\xff" * 59_000)]:
+            self.assertEqual([client.get_item(key), client.replace(key, ""), client.touch(key, 1)], [None, None, False])
+            first = client.add(key, value, flags=0xFFFF_FFFF)
+            self.assertIsNone(client.add(key, "again"))
+            self.assertEqual(client.get_item(key), (value, 0xFFFF_FFFF, first, None))
+            second = client.compare_and_set(key, "second", first, ttl=3600)
+            self.assertEqual([client.compare_and_set(key, "", first), client.remove_item(key, first)], [None, False])
+            self.assertTrue(3000 < client.get_item(key).ttl < 3700)
+            self.assertTrue(client.touch(key, None))
+            self.assertEqual(client.get_item(key), (b"second", 0, second, None))
+            self.assertTrue(client.remove_item(key, client.replace(key, "third")))
+            self.assertEqual([client.compare_and_set(key, "", second), client.remove_item(key)], [None, False])
+        for key in ("shared", "s" * 32):
+            client.put(key, "plain")
+            self.assertTrue(client.compare_and_set(key, "item", client.get_item(key).token))
+            self.assertEqual(client.get(key), b"item")
+
+    def counters(self) -> None:
+        client = self.client
+        self.assertIsNone(client.increment("count"))
+        self.assertEqual([client.increment("count", 2, initial=5, ttl=3600) for _ in range(2)], [5, 7])
+        self.assertEqual([client.decrement("count", 9), client.increment("count", (1 << 64) - 1)], [0, (1 << 64) - 1])
+        self.assertIsNotNone(client.get_item("count").ttl)
+        client.set("count", "text")
+        self.assertRaisesRegex(violet.Refused, "not a number", client.increment, "count")
+
+    def siblings(self) -> None:
+        client = self.client
+        self.assertEqual(client.get_siblings("cart"), ([], b""))
+        for value in ("bread", ""):
+            client.put_with_context("cart", value, b"")
+        values, context = client.get_siblings("cart")
+        self.assertEqual(sorted(values), [b"", b"bread"])
+        client.put_with_context("cart", "merged", context)
+        self.assertEqual(client.get_siblings("cart").values, [b"merged"])
 
     def the_command_line(self):
         def run(*arguments, given=b""):
