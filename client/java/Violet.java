@@ -21,6 +21,7 @@ import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.SecureRandom;
 import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -35,6 +36,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
@@ -61,6 +63,9 @@ import javax.crypto.spec.SecretKeySpec;
  *
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 32 bytes. Values have 0 to 10,000.
  *
+ * <p>The item methods, {@code getItem} to {@code decrement}, need record format 2. They take keys of up to 250 bytes
+ * and values of up to 59,000; a key of up to 32 bytes is the same as for {@code get} and {@code put}.
+ *
  * <p>A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
  * server, which gets through NAT, and then at the others. A client is safe to share between threads.
  *
@@ -72,6 +77,10 @@ import javax.crypto.spec.SecretKeySpec;
 public final class Violet implements AutoCloseable {
     public static final int KEY_BYTES_MAX = 32;
     public static final int VALUE_BYTES_MAX = 10_000;
+    public static final int ITEM_KEY_BYTES_MAX = 250;
+    public static final int ITEM_VALUE_BYTES_MAX = 59_000;
+    /** The TTL of an item that does not expire. */
+    public static final Duration NO_EXPIRY = ChronoUnit.FOREVER.getDuration();
 
     /** How long a reply is awaited after each attempt. As many attempts as waits. */
     private static final long[] WAITS_MS = {150, 450, 1350, 2500, 2000};
@@ -99,7 +108,11 @@ public final class Violet implements AutoCloseable {
     static final int PUT = 1;
     static final int GET = 2;
     static final int REMOVE = 3;
+    static final int PUT_WITH_CONTEXT = 0x25;
+    static final int GET_SIBLINGS = 0x26;
     static final int BATCH = 0x29;
+    static final int ITEM = 0x2b;
+    private static final int CONTEXT_BYTES_MAX = 1_000;
     private static final int ID_BYTES = 16;
     private static final int DATAGRAM_BYTES_MAX = 65_507;
 
@@ -330,6 +343,173 @@ public final class Violet implements AutoCloseable {
         return removeMany(keys.toArray(new String[0]));
     }
 
+    /** Returns a value with its flags, token and remaining TTL; empty if the key does not exist. */
+    public Optional<Item> getItem(String key) {
+        return getItem(utf8(key));
+    }
+
+    /** As {@link #getItem(String)}. */
+    public Optional<Item> getItem(byte[] key) {
+        Reply reply = ask(new ItemCommand(Verb.GET).request(key));
+        return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
+    }
+
+    /** Stores an item, such as {@code Value.of("text").ttl(Duration.ofMinutes(5))}, and returns its token. */
+    public long set(String key, Value value) {
+        return set(utf8(key), value);
+    }
+
+    /** As {@link #set(String, Value)}. */
+    public long set(byte[] key, Value value) {
+        return new Item(ask(new ItemCommand(Verb.SET).value(value).request(key))).token;
+    }
+
+    /** Stores an item unless the key exists. Returns its token; empty if nothing was stored. */
+    public OptionalLong add(String key, Value value) {
+        return add(utf8(key), value);
+    }
+
+    /** As {@link #add(String, Value)}. */
+    public OptionalLong add(byte[] key, Value value) {
+        Reply reply = ask(new ItemCommand(Verb.ADD).value(value).request(key));
+        return reply.status == Status.CONFLICT ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
+    }
+
+    /** Stores an item if the key exists. Returns its token; empty if nothing was stored. */
+    public OptionalLong replace(String key, Value value) {
+        return replace(utf8(key), value);
+    }
+
+    /** As {@link #replace(String, Value)}. */
+    public OptionalLong replace(byte[] key, Value value) {
+        Reply reply = ask(new ItemCommand(Verb.REPLACE).value(value).request(key));
+        return wasThere(reply) ? OptionalLong.of(new Item(reply).token) : OptionalLong.empty();
+    }
+
+    /** Stores an item if the key still has this token. Returns the new token; empty if nothing was stored. */
+    public OptionalLong compareAndSet(String key, Value value, long token) {
+        return compareAndSet(utf8(key), value, token);
+    }
+
+    /** As {@link #compareAndSet(String, Value, long)}. */
+    public OptionalLong compareAndSet(byte[] key, Value value, long token) {
+        Reply reply = ask(new ItemCommand(Verb.SET).value(value).token(token).request(key));
+        return hasMatched(reply) ? OptionalLong.of(new Item(reply).token) : OptionalLong.empty();
+    }
+
+    /** Removes an item. Returns whether it was there. */
+    public boolean removeItem(String key) {
+        return removeItem(utf8(key));
+    }
+
+    /** As {@link #removeItem(String)}. */
+    public boolean removeItem(byte[] key) {
+        return wasThere(ask(new ItemCommand(Verb.REMOVE).request(key)));
+    }
+
+    /** Removes an item if it still has this token. Returns whether it was removed. */
+    public boolean removeItem(String key, long token) {
+        return removeItem(utf8(key), token);
+    }
+
+    /** As {@link #removeItem(String, long)}. */
+    public boolean removeItem(byte[] key, long token) {
+        return hasMatched(ask(new ItemCommand(Verb.REMOVE).token(token).request(key)));
+    }
+
+    /** Gives an item a new TTL, or {@link #NO_EXPIRY}, and keeps its token. Returns whether it exists. */
+    public boolean touch(String key, Duration ttl) {
+        return touch(utf8(key), ttl);
+    }
+
+    /** As {@link #touch(String, Duration)}. */
+    public boolean touch(byte[] key, Duration ttl) {
+        return wasThere(ask(new ItemCommand(Verb.TOUCH).ttl(ttl).request(key)));
+    }
+
+    /**
+     * Adds to a decimal number, modulo 2^64. Returns the result, which is unsigned; empty if the key does not exist.
+     *
+     * @throws IllegalArgumentException if the delta is negative
+     * @throws RefusedException with {@link Status#CONFLICT} if the value is not a number
+     * @throws NumberLostException if the counter was changed, but the result was lost
+     */
+    public OptionalLong increment(String key, long delta) {
+        return increment(utf8(key), delta);
+    }
+
+    /** As {@link #increment(String, long)}. */
+    public OptionalLong increment(byte[] key, long delta) {
+        Reply reply = ask(new ItemCommand(Verb.INCREMENT).delta(delta).request(key));
+        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+    }
+
+    /**
+     * As {@link #increment(String, long)}, but a missing key is created with the initial value and the TTL (or
+     * {@link #NO_EXPIRY}), and the delta is not applied. An existing key keeps its expiry.
+     */
+    public long increment(String key, long delta, long initial, Duration ttl) {
+        return increment(utf8(key), delta, initial, ttl);
+    }
+
+    /** As {@link #increment(String, long, long, Duration)}. */
+    public long increment(byte[] key, long delta, long initial, Duration ttl) {
+        return number(ask(new ItemCommand(Verb.INCREMENT).delta(delta).initial(initial).ttl(ttl).request(key)));
+    }
+
+    /** As {@link #increment(String, long)}, but subtracts, and stops at 0. */
+    public OptionalLong decrement(String key, long delta) {
+        return decrement(utf8(key), delta);
+    }
+
+    /** As {@link #decrement(String, long)}. */
+    public OptionalLong decrement(byte[] key, long delta) {
+        Reply reply = ask(new ItemCommand(Verb.DECREMENT).delta(delta).request(key));
+        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+    }
+
+    /** As {@link #increment(String, long, long, Duration)}, but subtracts, and stops at 0. */
+    public long decrement(String key, long delta, long initial, Duration ttl) {
+        return decrement(utf8(key), delta, initial, ttl);
+    }
+
+    /** As {@link #decrement(String, long, long, Duration)}. */
+    public long decrement(byte[] key, long delta, long initial, Duration ttl) {
+        return number(ask(new ItemCommand(Verb.DECREMENT).delta(delta).initial(initial).ttl(ttl).request(key)));
+    }
+
+    /** Returns the concurrent values of a key, which are none if it does not exist, and their context. */
+    public Siblings getSiblings(String key) {
+        return getSiblings(utf8(key));
+    }
+
+    /** As {@link #getSiblings(String)}. */
+    public Siblings getSiblings(byte[] key) {
+        Reply reply = ask(new Request(GET_SIBLINGS, key, null));
+        return wasThere(reply) ? Siblings.of(reply) : new Siblings(List.of(), new byte[0]);
+    }
+
+    /**
+     * Replaces the values that the context covers, and keeps the others as siblings. An empty context covers none. The
+     * value and the context together have at most 9,998 bytes.
+     *
+     * @return a context for this write alone, which may be empty after a retry
+     */
+    public byte[] putWithContext(String key, byte[] value, byte[] context) {
+        return putWithContext(utf8(key), value, context);
+    }
+
+    /** As {@link #putWithContext(String, byte[], byte[])}. */
+    public byte[] putWithContext(byte[] key, byte[] value, byte[] context) {
+        checkLength("context", context, CONTEXT_BYTES_MAX);
+        checkLength("value", value, VALUE_BYTES_MAX - 2 - context.length);
+        ByteBuffer field = littleEndian(new byte[2 + context.length + value.length]);
+        field.putShort((short) context.length).put(context).put(value);
+        Reply reply = ask(new Request(PUT_WITH_CONTEXT, key, field.array()));
+        succeed(reply);
+        return reply.value.length == 0 ? new byte[0] : Siblings.of(reply).context;
+    }
+
     /** Closes the sockets. A closed client throws an IllegalStateException when it is asked. */
     @Override
     public void close() {
@@ -420,6 +600,119 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** A value to store as an item. It has no expiry and flags 0 unless they are given; each method returns a copy. */
+    public static final class Value {
+        private final byte[] bytes;
+        private final Duration ttl;
+        private final int flags;
+
+        private Value(byte[] bytes, Duration ttl, int flags) {
+            this.bytes = Objects.requireNonNull(bytes);
+            this.ttl = Objects.requireNonNull(ttl);
+            this.flags = flags;
+        }
+
+        /** These bytes, which are not copied. */
+        public static Value of(byte[] bytes) {
+            return new Value(bytes, NO_EXPIRY, 0);
+        }
+
+        /** This text as UTF-8. */
+        public static Value of(String text) {
+            return of(utf8(text));
+        }
+
+        /** The item expires this long after the write. */
+        public Value ttl(Duration ttl) {
+            return new Value(bytes, ttl, flags);
+        }
+
+        /** 32 bits that are stored with the value, as in memcached. */
+        public Value flags(int flags) {
+            return new Value(bytes, ttl, flags);
+        }
+    }
+
+    /** A stored value and its metadata. */
+    public static final class Item {
+        private static final int HEAD_BYTES = 20;
+        private final long token;
+        private final long ttlMs;
+        private final int flags;
+        private final byte[] value;
+
+        private Item(Reply reply) {
+            succeed(reply);
+            if (reply.value.length < HEAD_BYTES) {
+                throw malformed(reply);
+            }
+            ByteBuffer field = littleEndian(reply.value);
+            token = field.getLong();
+            ttlMs = field.getLong();
+            flags = field.getInt();
+            value = take(field, field.remaining());
+        }
+
+        /** The stored bytes. */
+        public byte[] value() {
+            return value;
+        }
+
+        /** The flags that were stored with the value. */
+        public int flags() {
+            return flags;
+        }
+
+        /** Identifies this value for a conditional write. Each new value gets a new token. */
+        public long token() {
+            return token;
+        }
+
+        /** The time left; empty if the item does not expire. */
+        public Optional<Duration> ttl() {
+            // The field is unsigned.
+            return ttlMs == 0 ? Optional.empty() : Optional.of(Duration.ofMillis(ttlMs < 0 ? Long.MAX_VALUE : ttlMs));
+        }
+    }
+
+    /** The concurrent values of a key. */
+    public static final class Siblings {
+        private final List<byte[]> values;
+        private final byte[] context;
+
+        private Siblings(List<byte[]> values, byte[] context) {
+            this.values = values;
+            this.context = context;
+        }
+
+        private static Siblings of(Reply reply) {
+            ByteBuffer field = littleEndian(reply.value);
+            try {
+                byte[] context = take(field, field.getShort() & 0xffff);
+                List<byte[]> values = new ArrayList<>();
+                for (int count = field.get() & 0xff; 0 < count; count--) {
+                    int length = field.getShort() & 0xffff;
+                    // The version, which this client does not use.
+                    field.getInt();
+                    values.add(take(field, length));
+                }
+                return new Siblings(List.copyOf(values), context);
+            } catch (BufferUnderflowException truncated) {
+                throw malformed(reply);
+            }
+        }
+
+        /** The values, newest first. */
+        public List<byte[]> values() {
+            return values;
+        }
+
+        /** The context with which a write replaces these values. */
+        public byte[] context() {
+            return context;
+        }
+    }
+
     /** What all exceptions of this client are. */
     public static class VioletException extends RuntimeException {
         private static final long serialVersionUID = 1;
@@ -474,6 +767,15 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** A counter was changed, but its new value was lost. Repeating the call would count twice. */
+    public static final class NumberLostException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        NumberLostException(String server) {
+            super(server + " applied the change, but the counter's new value was lost", null);
+        }
+    }
+
     /** A server answered with an error. */
     public static final class RefusedException extends VioletException {
         private static final long serialVersionUID = 1;
@@ -525,6 +827,10 @@ public final class Violet implements AutoCloseable {
         public static final int INVALID_KEY = 6;
         public static final int INVALID_VALUE = 7;
         public static final int MALFORMED = 0x21;
+        /** The stored item does not allow the command. */
+        public static final int CONFLICT = 0x40;
+        /** The cluster has not activated record format 2, which items need. */
+        public static final int NOT_ACTIVATED = 0x41;
 
         private static final String[] NAMES = {
             "success", "no such key", "out of space", "overload", "internal failure", "unknown command",
@@ -536,6 +842,12 @@ public final class Violet implements AutoCloseable {
         static String name(int code) {
             if (code == MALFORMED) {
                 return "malformed";
+            }
+            if (code == CONFLICT) {
+                return "conflict: the key has siblings, or a counter's value is not a number";
+            }
+            if (code == NOT_ACTIVATED) {
+                return "record format 2 is not active; run `violet-client activate`, or set format=2";
             }
             return 0 <= code && code < NAMES.length ? NAMES[code] : "code " + Integer.toUnsignedString(code);
         }
@@ -566,6 +878,50 @@ public final class Violet implements AutoCloseable {
 
     private static Optional<byte[]> value(Reply reply) {
         return wasThere(reply) ? Optional.of(reply.value) : Optional.empty();
+    }
+
+    private static boolean hasMatched(Reply reply) {
+        return reply.status != Status.CONFLICT && wasThere(reply);
+    }
+
+    private static long number(Reply reply) {
+        succeed(reply);
+        byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
+        if (digits.length == 0) {
+            throw new NumberLostException(reply.server);
+        }
+        try {
+            return Long.parseUnsignedLong(new String(digits, StandardCharsets.US_ASCII));
+        } catch (NumberFormatException notDecimal) {
+            throw malformed(reply);
+        }
+    }
+
+    private static VioletException malformed(Reply reply) {
+        return new VioletException(reply.server + " sent a malformed reply", null);
+    }
+
+    private static void checkKey(byte[] key, int bytesMax) {
+        if (key.length < 1 || bytesMax < key.length) {
+            throw new LengthException("the key has " + key.length + " bytes; 1 to " + bytesMax + " are allowed");
+        }
+    }
+
+    private static void checkLength(String what, byte[] bytes, int bytesMax) {
+        if (bytesMax < bytes.length) {
+            String allowed = "at most " + bytesMax + " are allowed";
+            throw new LengthException("the " + what + " has " + bytes.length + " bytes; " + allowed);
+        }
+    }
+
+    private static ByteBuffer littleEndian(byte[] bytes) {
+        return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN);
+    }
+
+    private static byte[] take(ByteBuffer buffer, int length) {
+        byte[] bytes = new byte[length];
+        buffer.get(bytes);
+        return bytes;
     }
 
     private Reply ask(Request request) {
@@ -797,11 +1153,94 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** What an item command does, in the order of the codes. */
+    private enum Verb { GET, SET, ADD, REPLACE, APPEND, PREPEND, REMOVE, TOUCH, INCREMENT, DECREMENT }
+
+    /** Checks the arguments of an item command and builds its request. */
+    private static final class ItemCommand {
+        private static final int HEAD_BYTES = 39;
+        private static final int HAS_INITIAL = 1;
+        private static final int HAS_TTL = 2;
+        /** 1,000 years. */
+        private static final Duration TTL_MAX = Duration.ofDays(365_000);
+
+        private final Verb verb;
+        private byte[] bytes = {};
+        private int options;
+        private int flags;
+        private long ttlMs;
+        private long token;
+        private long delta;
+        private long initial;
+
+        ItemCommand(Verb verb) {
+            this.verb = verb;
+        }
+
+        ItemCommand value(Value value) {
+            checkLength("value", value.bytes, ITEM_VALUE_BYTES_MAX);
+            bytes = value.bytes;
+            flags = value.flags;
+            return ttl(value.ttl);
+        }
+
+        ItemCommand ttl(Duration ttl) {
+            if (ttl.equals(NO_EXPIRY)) {
+                return this;
+            }
+            if (ttl.isNegative() || ttl.isZero() || 0 < ttl.compareTo(TTL_MAX)) {
+                throw new IllegalArgumentException(
+                    "the TTL is " + ttl + "; it must be positive and at most 365000 days, or NO_EXPIRY");
+            }
+            options |= HAS_TTL;
+            ttlMs = Math.max(1, ttl.toMillis());
+            return this;
+        }
+
+        ItemCommand token(long token) {
+            // On the wire, 0 would make the write unconditional.
+            if (token == 0) {
+                throw new IllegalArgumentException("the token is 0, which no item has");
+            }
+            this.token = token;
+            return this;
+        }
+
+        ItemCommand delta(long delta) {
+            this.delta = notNegative("delta", delta);
+            return this;
+        }
+
+        ItemCommand initial(long initial) {
+            options |= HAS_INITIAL;
+            this.initial = notNegative("initial value", initial);
+            return this;
+        }
+
+        Request request(byte[] key) {
+            checkKey(key, ITEM_KEY_BYTES_MAX);
+            ByteBuffer field = littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
+            field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
+            field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
+            return new Request(key, field.array(), verb);
+        }
+
+        /** The server would read a negative number as a very large one. */
+        private static long notNegative(String name, long number) {
+            if (number < 0) {
+                throw new IllegalArgumentException("the " + name + " is " + number + "; it must not be negative");
+            }
+            return number;
+        }
+    }
+
     /** A request for one key. It keeps its ID in and out of batches, so that it is executed once. */
     private static final class Request {
         final byte[] key;
         final byte[] payload;
         final boolean isWrite;
+        /** Only Violet has this command. */
+        final boolean isExtension;
         ByteBuffer id;
         byte[] datagram;
         Reply reply;
@@ -823,15 +1262,22 @@ public final class Violet implements AutoCloseable {
         boolean wasRedirected;
 
         Request(int command, byte[] key, byte[] value) {
-            if (key.length < 1 || KEY_BYTES_MAX < key.length) {
-                throw new LengthException("the key has " + key.length + " bytes; 1 to 32 are allowed");
-            }
-            if (value != null && VALUE_BYTES_MAX < value.length) {
-                throw new LengthException("the value has " + value.length + " bytes; at most 10000 are allowed");
+            checkKey(key, KEY_BYTES_MAX);
+            if (value != null) {
+                checkLength("value", value, VALUE_BYTES_MAX);
             }
             this.key = key;
-            isWrite = command != GET;
+            isWrite = command != GET && command != GET_SIBLINGS;
+            isExtension = REMOVE < command;
             payload = Wire.payload(command, key, value);
+        }
+
+        /** An item command, whose key is inside the value field. */
+        Request(byte[] key, byte[] field, Verb verb) {
+            this.key = key;
+            isWrite = verb != Verb.GET;
+            isExtension = true;
+            payload = Wire.payload(ITEM, null, field);
         }
 
         boolean isOpen() {
@@ -1289,8 +1735,9 @@ public final class Violet implements AutoCloseable {
             paused.remove(request);
             request.turn++;
             request.timeouts = 0;
-            // Servers other than Violet may have cached the overload reply under the old ID.
-            if (!hasBatchReply) {
+            // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
+            // ID, because a new one could execute it twice.
+            if (!hasBatchReply && !request.isExtension) {
                 identify(request, newId());
             }
             requeue(List.of(request), true);

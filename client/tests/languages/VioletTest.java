@@ -19,6 +19,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -37,8 +38,8 @@ import java.util.regex.Pattern;
  * java -cp /tmp/classes VioletTest ../vectors.txt
  * </pre>
  *
- * <p>Vectors and scripted servers need nothing. Inside {@code violet cluster} a real cluster is asked, too, and its
- * first node is killed.
+ * <p>Vectors and scripted servers need nothing. Inside {@code violet cluster --set format=2} a real cluster is asked,
+ * too, and its first node is killed.
  */
 final class VioletTest {
     /** So long that a busy machine does not reach it, where a test is not about it. */
@@ -70,6 +71,10 @@ final class VioletTest {
         tests.put("what a batch leaves out is asked for again", VioletTest::batches);
         tests.put("a server that knows no batches is asked one by one", VioletTest::noBatches);
         tests.put("wrong lengths are not sent", VioletTest::lengths);
+        tests.put("an item command has the layout of the protocol", VioletTest::itemLayout);
+        tests.put("items and siblings keep their ID after overload", VioletTest::itemOverload);
+        tests.put("item replies without a result", VioletTest::itemReplies);
+        tests.put("wrong item arguments are not sent", VioletTest::itemArguments);
         tests.put("lists of servers", VioletTest::lists);
         tests.put("a name stands for all its addresses, and a failed lookup keeps them", VioletTest::names);
         tests.put("a call follows a name to a new address", VioletTest::moves);
@@ -681,6 +686,71 @@ final class VioletTest {
         }
     }
 
+    private static void itemLayout() throws Exception {
+        byte[] answer = unhex("05 00*7 dc05 00*6 ff*4 3432");
+        try (Server server = new Server(request -> List.of(reply(request, 0, answer, null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            Violet.Value value = Violet.Value.of("v").ttl(Duration.ofNanos(1)).flags(3);
+            equal(violet.compareAndSet("k", value, 9), OptionalLong.of(5));
+            equal(violet.decrement("k", 2, 0, Violet.NO_EXPIRY), 42L);
+            equal(parts(violet.getItem("k").get()), List.of("42", -1, 5L, Optional.of(Duration.ofMillis(1500))));
+            String[] fields = {"010201 03000000 01 00*7 09 00*23 6b76", "090101 00*20 02 00*15 6b", "000001 00*36 6b"};
+            for (int place = 0; place < fields.length; place++) {
+                byte[] sent = server.received.get(place);
+                byte[] payload = Violet.Wire.payload(0x2b, null, unhex(fields[place]));
+                equal(Arrays.toString(Arrays.copyOfRange(sent, 20, sent.length - 9)), Arrays.toString(payload));
+            }
+        }
+    }
+
+    private static List<Object> parts(Violet.Item item) {
+        return List.of(new String(item.value(), StandardCharsets.UTF_8), item.flags(), item.token(), item.ttl());
+    }
+
+    private static void itemOverload() throws Exception {
+        try (Server server = new Server(request -> List.of(reply(request, 3, null, 1)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            fails(Violet.OverloadedException.class, () -> violet.increment("key", 1));
+            fails(Violet.OverloadedException.class, () -> violet.putWithContext("key", new byte[1], new byte[0]));
+            equal(server.received.size(), 22);
+            equal(server.received.stream().map(Arrays::toString).distinct().count(), 2L);
+        }
+    }
+
+    private static void itemReplies() throws Exception {
+        try (Server server = new Server(request -> List.of(reply(request, 0, null, null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            equal(List.of(violet.touch("key", PATIENT), violet.removeItem("key", 1)), List.of(true, true));
+            says(fails(Violet.NumberLostException.class, () -> violet.increment("key", 1)), "applied the change");
+            says(fails(Violet.VioletException.class, () -> violet.getItem("key")), "malformed reply");
+            says(fails(Violet.VioletException.class, () -> violet.getSiblings("key")), "malformed reply");
+        }
+        Map<Integer, String> causes = Map.of(0x40, "not a number", 0x41, "violet-client activate", 5, "unknown");
+        for (Map.Entry<Integer, String> cause : causes.entrySet()) {
+            try (Server server = new Server(request -> List.of(reply(request, cause.getKey(), null, null)));
+                    Violet violet = new Violet(server.address(), PATIENT)) {
+                says(fails(Violet.RefusedException.class, () -> violet.increment("key", 1)), cause.getValue());
+            }
+        }
+    }
+
+    private static void itemArguments() throws Exception {
+        try (Server server = new Server(request -> List.of(reply(request, "")));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            fails(Violet.LengthException.class, () -> violet.getItem(""));
+            fails(Violet.LengthException.class, () -> violet.getItem("x".repeat(251)));
+            fails(Violet.LengthException.class, () -> violet.set("key", Violet.Value.of(new byte[59_001])));
+            fails(Violet.LengthException.class, () -> violet.putWithContext("key", new byte[0], new byte[1_001]));
+            fails(Violet.LengthException.class, () -> violet.putWithContext("key", new byte[9_998], new byte[1]));
+            for (long seconds : new long[] {0, -1, Long.MAX_VALUE}) {
+                fails(IllegalArgumentException.class, () -> violet.touch("key", Duration.ofSeconds(seconds)));
+            }
+            fails(IllegalArgumentException.class, () -> violet.increment("key", -1));
+            fails(IllegalArgumentException.class, () -> violet.removeItem("key", 0));
+            equal(server.received.size(), 0);
+        }
+    }
+
     private static void lists() throws Exception {
         Path file = Files.createTempFile("servers", ".txt");
         try {
@@ -737,6 +807,10 @@ final class VioletTest {
             commandLine(violet, key);
             values(violet);
             many(violet);
+            items(violet, "item", "");
+            items(violet, "n".repeat(250), "v".repeat(59_000));
+            counters(violet);
+            siblings(violet);
             death(violet, Path.of(servers).resolveSibling("pids.txt"));
         }
     }
@@ -780,6 +854,48 @@ final class VioletTest {
             equal(found.get(number).get().length, number * 9);
         }
         equal(violet.removeMany("many 1", "none", "many 1"), List.of(true, false, false));
+    }
+
+    private static void items(Violet violet, String key, String text) {
+        Violet.Value other = Violet.Value.of("other");
+        equal(violet.getItem(key), Optional.empty());
+        equal(List.of(violet.replace(key, other), violet.touch(key, PATIENT)), List.of(OptionalLong.empty(), false));
+        long first = violet.add(key, Violet.Value.of(text).flags(-1)).getAsLong();
+        equal(violet.add(key, other), OptionalLong.empty());
+        equal(parts(violet.getItem(key).get()), List.of(text, -1, first, Optional.empty()));
+        long second = violet.compareAndSet(key, other.ttl(Duration.ofMinutes(90)), first).getAsLong();
+        equal(violet.compareAndSet(key, other, first), OptionalLong.empty());
+        equal(violet.removeItem(key, first), false);
+        equal(violet.getItem(key).get().ttl().get().toHours(), 1L);
+        equal(violet.touch(key, Violet.NO_EXPIRY), true);
+        equal(parts(violet.getItem(key).get()), List.of("other", 0, second, Optional.empty()));
+        equal(violet.removeItem(key, violet.replace(key, other).getAsLong()), true);
+        equal(violet.removeItem(key), false);
+    }
+
+    private static void counters(Violet violet) {
+        equal(violet.increment("count", 1), OptionalLong.empty());
+        equal(violet.increment("count", 2, 5, Duration.ofHours(1)), 5L);
+        equal(violet.increment("count", 2, 5, Violet.NO_EXPIRY), 7L);
+        equal(violet.decrement("count", 9), OptionalLong.of(0));
+        equal(violet.getItem("count").get().ttl().isPresent(), true);
+        // A short key is the same for items and for put and get.
+        violet.put("count", "18446744073709551614");
+        equal(violet.increment("count", 1), OptionalLong.of(-1));
+        violet.set("count", Violet.Value.of("text"));
+        equal(text(violet.get("count")).get(), "text");
+        equal(fails(Violet.RefusedException.class, () -> violet.increment("count", 1)).code(), Violet.Status.CONFLICT);
+    }
+
+    private static void siblings(Violet violet) {
+        equal(violet.getSiblings("cart").values(), List.of());
+        violet.putWithContext("cart", bytes("bread"), new byte[0]);
+        violet.putWithContext("cart", new byte[0], new byte[0]);
+        Violet.Siblings both = violet.getSiblings("cart");
+        equal(Set.of(both.values().get(0).length, both.values().get(1).length), Set.of(0, 5));
+        violet.putWithContext("cart", bytes("merged"), both.context());
+        List<byte[]> merged = violet.getSiblings("cart").values();
+        equal(List.of(merged.size(), new String(merged.get(0), StandardCharsets.UTF_8)), List.of(1, "merged"));
     }
 
     private static void death(Violet violet, Path pids) throws Exception {
