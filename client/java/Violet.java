@@ -64,7 +64,8 @@ import javax.crypto.spec.SecretKeySpec;
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 32 bytes. Values have 0 to 10,000.
  *
  * <p>The item methods, {@code getItem} to {@code decrement}, need record format 2. They take keys of up to 250 bytes
- * and values of up to 59,000; a key of up to 32 bytes is the same as for {@code get} and {@code put}.
+ * and values of up to 59,000; a key of up to 32 bytes is the same as for {@code get} and {@code put}. Conditional
+ * writes, {@code touch} and counters always fail on a key that {@code putWithContext} wrote.
  *
  * <p>A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
  * server, which gets through NAT, and then at the others. A client is safe to share between threads.

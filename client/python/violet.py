@@ -305,7 +305,8 @@ class Client:
 
     The item methods, `get_item` to `decrement`, need record format 2. They take keys of up to 250 bytes and values of
     up to 59,000; a key of up to 32 bytes is the same as for `get` and `put`. A `ttl` is in seconds, and None means no
-    expiry. `flags` are 32 bits stored with the value, as in memcached.
+    expiry. `flags` are 32 bits stored with the value, as in memcached. Conditional writes, `touch` and counters always
+    fail on a key that `put_with_context` wrote.
 
     Every call raises LengthError, TimedOut, Overloaded or Refused when it has no result.
     """
