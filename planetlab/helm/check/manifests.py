@@ -18,8 +18,18 @@ VARIANTS = {
     "LoadBalancer": "--set=service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8}",
     "placement": "--set=spread.zones=Required,spread.hosts=Required,nodeSelector.a=b,tolerations[0].key=c",
     "no spreading": "--set=spread.zones=Disabled,spread.hosts=Disabled,preStopSeconds=0",
+    "memcached": "--set=memcached.enabled=true,settings.when-full=evict,settings.format=2",
     "test client": "--set=testClient.enabled=true,security.allowClients={10.244.0.0/16}",
 }
+
+#: What the memcached variant must render.
+MEMCACHED_TEXTS = (
+    "--memcached=0.0.0.0:11211",
+    "containerPort: 11211",
+    "port: 11211, targetPort: memcached",
+    'when-full = "evict"',
+    "format = 2",
+)
 
 #: Each with the text that its error message must contain.
 BAD_VALUES = {
@@ -29,6 +39,11 @@ BAD_VALUES = {
     "resources.limits.memory=512m": "/resources/limits/memory",
     "settings.listen=x": "settings.listen is set by the chart",
     "settings.reply-mode=relay": "reply-mode",
+    "settings.when-full=drop": "when-full",
+    "settings.format=3": "/settings/format",
+    "settings.memcached=x": "settings.memcached is set by the chart",
+    "memcached.enabled=true,memcached.port=9410": "memcached.port must differ",
+    "memcached.enabled=true,security.clientKeySecret=client": "memcached clients cannot use a client key",
     "bootstrapExpect=4": "only 3 nodes",
     "security.allowClients={example}": "allowClients",
     "terminationGracePeriodSeconds=10": "final fsync",
@@ -72,6 +87,10 @@ def check(context: Context) -> None:
     for limit, mib in {"512Mi": 418, "1.5Gi": 1340, "2G": 1674}.items():
         rendered = _render(NAMESPACE, f"--set=resources.limits.memory={limit}")
         expect(f"memory-mib = {mib}\n" in rendered, f"a limit of {limit} gives memory-mib = {mib}")
+    rendered = _render(NAMESPACE, *VARIANTS["memcached"].split())
+    for text in MEMCACHED_TEXTS:
+        expect(text in rendered, f"memcached: the manifests contain {text}")
+    expect("memcached" not in _render(NAMESPACE), "there is no memcached port by default")
 
 
 def _render(namespace: str, *options: str) -> str:

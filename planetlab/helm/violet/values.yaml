@@ -72,6 +72,12 @@ service:
   annotations: {}
   loadBalancerSourceRanges: []
 
+# A TCP port for memcached clients, on the pods and on the Service. It activates record format 2.
+# It has no authentication, so it conflicts with security.clientKeySecret; security.allowClients applies.
+memcached:
+  enabled: false
+  port: 11211
+
 podDisruptionBudget:
   enabled: true
   maxUnavailable: 1

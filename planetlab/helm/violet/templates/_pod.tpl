@@ -33,6 +33,9 @@ spec:
         - {name: violet-udp, containerPort: {{ .Values.ports.violet }}, protocol: UDP}
         - {name: violet-tcp, containerPort: {{ .Values.ports.violet }}, protocol: TCP}
         - {name: admin, containerPort: {{ .Values.ports.admin }}, protocol: TCP}
+        {{- if (.Values.memcached).enabled }}
+        - {name: memcached, containerPort: {{ .Values.memcached.port }}, protocol: TCP}
+        {{- end }}
       startupProbe:
         httpGet: {path: /healthz, port: admin}
         {{- toYaml .Values.startupProbe | nindent 8 }}
@@ -114,6 +117,9 @@ tolerations:
 {{- /* kubectl port-forward connects to the pod's loopback address. On a host, only its own address is bound. */}}
 - --admin={{ ternary "$(POD_IP)" "0.0.0.0" $wide }}:{{ .Values.ports.admin }}
 - --admin-token-file=/etc/violet/keys/admin.token
+{{- if (.Values.memcached).enabled }}
+- --memcached={{ ternary "$(POD_IP)" "0.0.0.0" $wide }}:{{ .Values.memcached.port }}
+{{- end }}
 - --servers={{ include "violet.seeds" . }}
 {{- /* The volume's root belongs to root and may hold lost+found, so the node creates its own directory. */}}
 - --data=/var/lib/violet/data

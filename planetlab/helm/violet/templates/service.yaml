@@ -21,6 +21,9 @@ spec:
   {{- end }}
   selector:
     {{- include "violet.selectorLabels" . | nindent 4 }}
-  # UDP only: tools that use TCP connect to the members' own addresses.
+  # Violet's own port is UDP only: tools that use TCP connect to the members' own addresses.
   ports:
     - {name: violet-udp, port: {{ .Values.service.port }}, targetPort: violet-udp, protocol: UDP}
+    {{- if (.Values.memcached).enabled }}
+    - {name: memcached, port: {{ .Values.memcached.port }}, targetPort: memcached, protocol: TCP}
+    {{- end }}

@@ -12,9 +12,17 @@
 {{- if lt (int .Values.terminationGracePeriodSeconds) (add .Values.preStopSeconds 10) -}}
 {{- fail "terminationGracePeriodSeconds must be at least preStopSeconds + 10, to allow for the final fsync" -}}
 {{- end -}}
-{{- range list "listen" "advertise" "admin" "servers" "data" "node-id" "bootstrap-expect" "after-leave" "allow-clients" "cluster-key-file" "client-key-file" "admin-token-file" -}}
+{{- range list "listen" "advertise" "admin" "memcached" "servers" "data" "node-id" "bootstrap-expect" "after-leave" "allow-clients" "cluster-key-file" "client-key-file" "admin-token-file" -}}
 {{- if hasKey $.Values.settings . -}}
 {{- fail (printf "settings.%s is set by the chart; see values.yaml for the value that controls it" .) -}}
+{{- end -}}
+{{- end -}}
+{{- if (.Values.memcached).enabled -}}
+{{- if .Values.security.clientKeySecret -}}
+{{- fail "memcached clients cannot use a client key; unset security.clientKeySecret or memcached.enabled" -}}
+{{- end -}}
+{{- if has (int .Values.memcached.port) (list (int .Values.ports.violet) (int .Values.ports.admin)) -}}
+{{- fail "memcached.port must differ from ports.violet and ports.admin" -}}
 {{- end -}}
 {{- end -}}
 {{- if .Values.testClient.enabled -}}
