@@ -302,6 +302,10 @@ dist: ## Package static binaries in DIR/dist: archive, Debian package, container
 dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap; OLD_DEB=file also tests an upgrade
 	sh src/packaging/check.sh $(DIR)/dist $(DIST_PORT) $(OLD_DEB)
 
+.PHONY: clients-check
+clients-check: build ## Test the memcached port with memccapable and Python, PHP, Node.js and Ruby clients; installs them in DIR, or with apt-get as root
+	exec python3 -B tests/clients/check.py --violet $(VIOLET) --dir $(DIR)/clients $(CLIENTS_OPTIONS)
+
 .PHONY: jar portable-check
 jar: ## Build the Java client as target/violet-client.jar, in the package violet.client
 	mkdir -p $(TARGET)/java && { echo 'package violet.client;'; cat client/java/Violet.java; } >$(TARGET)/java/Violet.java

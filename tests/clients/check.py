@@ -1,0 +1,248 @@
+"""`make clients-check`: unmodified memcached clients against real nodes.
+
+Each check runs a program that exits non-zero on failure, and prints one line. A check whose client needs a missing
+tool is SKIPPED. One whose client fails to install has FAILED.
+"""
+
+import argparse
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+NODES = 5
+MEMCCAPABLE_TESTS = 54
+MEMJS = "memjs@1.3.2"
+#: The memcached ports start this far above the UDP ports.
+MEMCACHED_OFFSET = 100
+COMMAND_SECONDS_MAX = 600
+START_SECONDS_MAX = 90
+
+Command = list[str | Path]
+
+
+class Failed(Exception):
+    """A check has failed."""
+
+
+class Skipped(Exception):
+    """A check needs a tool that is not installed."""
+
+
+def run(*command: str | Path) -> str:
+    """Returns the output of a command, which must succeed."""
+    done = subprocess.run(
+        command,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+        timeout=COMMAND_SECONDS_MAX,
+    )
+    if done.returncode != 0:
+        raise Failed(f"{Path(command[0]).name} exited with status {done.returncode}\n{done.stdout}")
+    return done.stdout
+
+
+def succeeds(*command: str | Path) -> bool:
+    return shutil.which(command[0]) is not None and subprocess.run(command, capture_output=True).returncode == 0
+
+
+def require(packages: str, is_installed: Callable[[], object]) -> None:
+    """Installs missing Debian packages as root, and otherwise skips the check."""
+    if is_installed():
+        return
+    if os.geteuid() != 0 or not shutil.which("apt-get"):
+        raise Skipped(f"needs the Debian packages {packages}")
+    run("apt-get", "update")
+    run(
+        "env",
+        "DEBIAN_FRONTEND=noninteractive",
+        "apt-get",
+        "install",
+        "-y",
+        "--no-install-recommends",
+        *packages.split(),
+    )
+
+
+@cache
+def python(directory: Path, script: str) -> Command:
+    require("python3-venv", lambda: succeeds(sys.executable, "-c", "import ensurepip"))
+    venv = directory / "python"
+    if not (venv / "bin/pip").exists():
+        run(sys.executable, "-m", "venv", venv)
+    run(venv / "bin/pip", "install", "--disable-pip-version-check", "--requirement", HERE / "requirements.txt")
+    return [venv / "bin/python", "-B", HERE / script]
+
+
+def php() -> Command:
+    require("php-cli php-memcached", lambda: succeeds("php", "--ri", "memcached"))
+    return ["php", HERE / "sessions.php"]
+
+
+def memjs(directory: Path) -> Command:
+    require("nodejs npm", lambda: shutil.which("node") and shutil.which("npm"))
+    run("npm", "install", "--prefix", directory / "node", "--ignore-scripts", "--no-audit", "--no-fund", MEMJS)
+    return ["env", f"NODE_PATH={directory / 'node/node_modules'}", "node", HERE / "memjs_client.js"]
+
+
+def dalli() -> Command:
+    require("ruby ruby-dalli", lambda: succeeds("ruby", "-e", "require 'dalli'"))
+    return ["ruby", HERE / "dalli_client.rb"]
+
+
+class Cluster:
+    """A `violet cluster` with data and memcached ports."""
+
+    def __init__(self, violet: Path, directory: Path, port: int, nodes: int, setting: str) -> None:
+        self.directory = directory
+        self.addresses = [f"127.0.0.1:{port + MEMCACHED_OFFSET + node}" for node in range(nodes)]
+        self.command: Command = [violet, "cluster", f"--nodes={nodes}", f"--port={port}", "--dir", directory, "--data"]
+        self.command += ["--set", f"memcached={self.addresses[0]}", "--set", setting]
+
+    def start(self) -> None:
+        log = self.directory / "cluster.log"
+        with log.open("w") as output:
+            self.process = subprocess.Popen(self.command, stdout=output, stderr=output)
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while " ready on " not in log.read_text():
+            if self.process.poll() is not None or deadline < time.monotonic():
+                self.stop()
+                raise Failed(f"the cluster did not start\n{log.read_text()}")
+            time.sleep(0.1)
+
+    def stop(self) -> None:
+        self.process.terminate()
+        self.process.wait()
+
+    def restart(self) -> None:
+        self.stop()
+        self.start()
+
+    def kill(self, node: int) -> None:
+        os.kill(int((self.directory / "pids.txt").read_text().split()[node]), signal.SIGKILL)
+
+
+class Checks:
+    """Runs all checks and counts their outcomes."""
+
+    def __init__(self, violet: Path, directory: Path, port: int) -> None:
+        self.violet, self.directory, self.port = violet, directory, port
+        self.outcomes: Counter[str] = Counter()
+
+    def run_all(self) -> None:
+        # memccapable needs flush_all, which strict mode refuses.
+        with self.cluster("single", 1, "memcached-flush=on") as cluster:
+            self.check("memccapable, one node", partial(memccapable, cluster.addresses[0]))
+        with self.cluster("default", NODES, "memcached-flush=on") as cluster:
+            for node, address in enumerate(cluster.addresses, 1):
+                self.check(f"memccapable, node {node} of {NODES}", partial(memccapable, address))
+            self.libraries(cluster.addresses[0])
+            self.check(f"1 MiB value through {NODES} nodes", partial(self.python, "large_value", *cluster.addresses))
+            self.check("increments, default mode", partial(self.python, "increments", *cluster.addresses))
+            self.sessions(cluster)
+        with self.cluster("strict", NODES, "consistency=strict") as cluster:
+            self.check("increments, strict mode", partial(self.python, "increments", *cluster.addresses))
+
+    def libraries(self, address: str) -> None:
+        for name in ("pymemcache", "pylibmc", "meta-memcache", "meta-memcache CAS"):
+            self.check(name, partial(self.python, name, address))
+        for backend in ("PyMemcacheCache", "PyLibMCCache"):
+            self.check(f"Django cache, {backend}", partial(self.django, backend, address))
+        self.check("memjs", lambda: run(*memjs(self.directory), address))
+        self.check("Dalli", lambda: run(*dalli(), address))
+
+    def sessions(self, cluster: Cluster) -> None:
+        """Each visit finds the count of the earlier ones in its sessions, and adds one."""
+
+        def visit(when: str, address: str, earlier: int) -> None:
+            for backend in ("PyMemcacheCache", "PyLibMCCache"):
+                arguments = (backend, address, str(earlier), cluster.directory / f"{backend}.cookies")
+                self.check(f"Django sessions, {backend}{when}", partial(self.django, *arguments))
+            self.check(f"PHP sessions{when}", lambda: run(*php(), address, str(earlier)))
+
+        visit("", cluster.addresses[0], 0)
+        cluster.kill(1)
+        visit(", after kill -9 of another node", cluster.addresses[0], 1)
+        cluster.restart()
+        # This node has missed the second visit.
+        visit(", after a restart of all nodes", cluster.addresses[1], 2)
+
+    def python(self, *arguments: str) -> str:
+        return run(*python(self.directory, "python_clients.py"), *arguments)
+
+    def django(self, *arguments: str | Path) -> str:
+        return run(*python(self.directory, "django_client.py"), *arguments)
+
+    @contextlib.contextmanager
+    def cluster(self, name: str, nodes: int, setting: str) -> Iterator[Cluster]:
+        """An empty cluster. Its logs remain until the next run."""
+        directory = self.directory / name
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(parents=True)
+        cluster = Cluster(self.violet, directory, self.port, nodes, setting)
+        cluster.start()
+        try:
+            yield cluster
+        finally:
+            cluster.stop()
+
+    def check(self, name: str, action: Callable[[], str]) -> None:
+        try:
+            self.report("ok", name, action())
+        except Skipped as reason:
+            self.report("SKIPPED", name, str(reason))
+        except (Failed, OSError, subprocess.TimeoutExpired) as error:
+            self.report("FAILED", name, str(error))
+
+    def report(self, outcome: str, name: str, text: str) -> None:
+        """The first line of the text joins the check's line. The rest goes to stderr."""
+        self.outcomes[outcome] += 1
+        summary, _, details = text.strip().partition("\n")
+        print(f"{outcome:8}{name}{': ' if summary else ''}{summary}", flush=True)
+        if details:
+            print(details, file=sys.stderr, flush=True)
+
+
+def memccapable(address: str) -> str:
+    require("libmemcached-tools", lambda: shutil.which("memccapable"))
+    host, port = address.split(":")
+    output = run("memccapable", "-h", host, "-p", port)
+    passed = output.count("[pass]")
+    if passed != MEMCCAPABLE_TESTS:
+        raise Failed(f"{passed} of {MEMCCAPABLE_TESTS}\n{output}")
+    return f"{passed} of {MEMCCAPABLE_TESTS}"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--violet", type=Path, required=True, help="the server binary")
+    parser.add_argument("--dir", type=Path, required=True, help="directory for installed clients, data and logs")
+    parser.add_argument(
+        "--port", type=int, default=29410, help=f"first UDP port; memcached is {MEMCACHED_OFFSET} above"
+    )
+    options = parser.parse_args()
+    # Unwinding stops the cluster.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    checks = Checks(options.violet.resolve(), options.dir.resolve(), options.port)
+    try:
+        checks.run_all()
+    except (Failed, OSError) as error:
+        checks.report("FAILED", "the remaining checks", str(error))
+    outcomes = checks.outcomes
+    print(f"{outcomes['ok']} passed, {outcomes['FAILED']} failed, {outcomes['SKIPPED']} skipped")
+    return 1 if outcomes["FAILED"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
