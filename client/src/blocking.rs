@@ -35,7 +35,7 @@ pub use crate::results::{Error, Stored};
 pub(crate) use crate::results::{parse_key, parse_put};
 use crate::wire::access::AccessKey;
 use crate::wire::batch::split_reply_id;
-use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status};
+use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status, item};
 use crate::zero_hop::ZeroHop;
 use calls::{Call, Sockets};
 
@@ -77,6 +77,21 @@ pub struct Client {
     pub(crate) zero_hop: Option<ZeroHop>,
     /// Runs the multi-key calls. Each takes it out and returns it idle, so a panic leaves nothing half done.
     pub(crate) pipeline: Option<AssertUnwindSafe<Box<Pipeline>>>,
+}
+
+/// A request to route and send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Query<'a> {
+    /// Decides the route and the kind of ID.
+    pub(crate) operation: Operation<'a>,
+    /// Sent in place of `operation`, which is then a GET or PUT of the item's key.
+    pub(crate) item: Option<item::Command<'a>>,
+}
+
+impl<'a> From<Operation<'a>> for Query<'a> {
+    fn from(operation: Operation<'a>) -> Self {
+        Self { operation, item: None }
+    }
 }
 
 /// What came of asking several servers, one after the other.
@@ -335,19 +350,24 @@ impl Client {
     /// # Errors
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask_any(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
-        self.within_deadline(|client| match client.zero_hop.is_some() && operation.key().is_some() {
-            true => client.ask_holders(operation),
-            false => client.ask_listed(operation),
+        self.route(operation.into())
+    }
+
+    /// [`Self::ask_any`] for any query.
+    pub(crate) fn route(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
+        self.within_deadline(|client| match client.zero_hop.is_some() && query.operation.key().is_some() {
+            true => client.ask_holders(query),
+            false => client.ask_listed(query),
         })
     }
 
-    fn ask_listed(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
+    fn ask_listed(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
         let (mut others, list_changes) = (self.turns(), self.list_changes);
         let first = others.remove(0);
         // One lost datagram is no reason to trouble another.
         let again = (!others.is_empty()).then_some(first);
         let turns = std::iter::once(first).chain(again).chain(others.iter().copied()).collect();
-        let mut told = self.ask_in_turn(turns, None, operation);
+        let mut told = self.ask_in_turn(turns, None, query);
         self.asked.clear();
         self.note_asked(&told.asked);
         if self.options.failover && self.list_changes != list_changes {
@@ -360,7 +380,7 @@ impl Client {
             _ => others.clear(),
         }
         if !others.is_empty() {
-            told = self.ask_in_turn(others, Some(told), operation);
+            told = self.ask_in_turn(others, Some(told), query);
             self.note_asked(&told.asked);
         }
         let server = told.asked.last().copied().unwrap_or(first);
@@ -382,7 +402,7 @@ impl Client {
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
         let id = self.draw_id(&operation);
-        let mut call = Call::of(vec![server], self.exchange(id, operation));
+        let mut call = Call::of(vec![server], self.exchange(id, operation.into()));
         self.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
@@ -426,13 +446,13 @@ impl Client {
         &mut self,
         mut servers: Vec<SocketAddr>,
         earlier: Option<Told>,
-        operation: Operation<'_>,
+        query: Query<'_>,
     ) -> Told {
         let is_ipv4 = servers[0].is_ipv4();
         servers.retain(|server| server.is_ipv4() == is_ipv4);
-        let id = earlier.as_ref().map_or_else(|| self.draw_id(&operation), |earlier| earlier.id);
+        let id = earlier.as_ref().map_or_else(|| self.draw_id(&query.operation), |earlier| earlier.id);
         let first_sent_at = earlier.as_ref().and_then(|earlier| earlier.first_sent_at);
-        let mut call = Call::of(servers, self.exchange(id, operation).continuing(first_sent_at));
+        let mut call = Call::of(servers, self.exchange(id, query).continuing(first_sent_at));
         call.follows_list = self.options.failover;
         self.run(std::slice::from_mut(&mut call));
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
@@ -492,7 +512,7 @@ impl Client {
     ) -> Vec<Result<Reply, Error>> {
         let call = |&server| {
             let id = self.draw_plain_id(&operation);
-            Call::of(vec![server], self.exchange(id, operation))
+            Call::of(vec![server], self.exchange(id, operation.into()))
         };
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
         self.run(&mut calls);
@@ -505,9 +525,12 @@ impl Client {
         Ok(reply)
     }
 
-    fn exchange(&self, id: MessageId, operation: Operation<'_>) -> Exchange {
-        let request = Request { format: self.options.format, id, operation };
-        let exchange = Exchange::new(&request, &self.options.policy);
+    fn exchange(&self, id: MessageId, Query { operation, item }: Query<'_>) -> Exchange {
+        let Options { format, ref policy, .. } = self.options;
+        let exchange = match item {
+            Some(command) => Exchange::of_item(&command, format, id, policy),
+            None => Exchange::new(&Request { format, id, operation }, policy),
+        };
         let exchange = if self.keeps_id { exchange.keeping_id() } else { exchange };
         if self.options.patient { exchange.patient() } else { exchange }
     }
@@ -578,11 +601,11 @@ mod tests {
         for (operation, rounds) in [(Operation::Remove { key }, 1), (Operation::Get { key }, 2)] {
             let policy = RetryPolicy::once(Duration::from_millis(1));
             let mut client = Client::new(servers.clone()).unwrap().with_policy(policy);
-            let mut first = client.ask_in_turn(servers.clone(), None, operation);
+            let mut first = client.ask_in_turn(servers.clone(), None, operation.into());
             // Marks the result of the first round, and moves the client's clock forward.
             first.asked.clear();
             client.sockets.started -= crate::exchange::RESEND_AGE_MAX;
-            let second = client.ask_in_turn(servers.clone(), Some(first), operation);
+            let second = client.ask_in_turn(servers.clone(), Some(first), operation.into());
             assert_eq!(1 + second.asked.len(), rounds);
             assert!(matches!(second.result, Err(Error::TimedOut { attempts: 1, .. })));
         }

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use crate::wire::batch::{self, Batch};
-
+use crate::wire::item;
 use crate::wire::text_parts::{self, Reassembly};
 use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Operation, Request, Response, Status};
 
@@ -244,6 +244,16 @@ impl Exchange {
         };
         let mutates = batch::requests(format, &datagram).is_ok_and(|mut requests| requests.any(is_write));
         Self { mutates, ..Self::of_datagram(format, batch::COMMAND, id, datagram, policy) }
+    }
+
+    /// Prepares an item command, whose name must be valid. It always [keeps its ID](Self::keeping_id): under a new one, a
+    /// counter could step twice. Decode the reply's value with [`item::Reply::decode`].
+    #[must_use]
+    pub fn of_item(command: &item::Command<'_>, format: Format, id: MessageId, policy: &RetryPolicy) -> Self {
+        let mut datagram = Vec::new();
+        command.encode(format, id, &mut datagram);
+        let mutates = command.verb != item::Verb::Get;
+        Self { mutates, keeps_id: true, ..Self::of_datagram(format, item::COMMAND, id, datagram, policy) }
     }
 
     /// Continues an exchange that timed out. Its [`Self::first_sent_at`] still limits the resending of a mutation.

@@ -3,8 +3,8 @@
 //! There are three layers, each usable without the next. [`wire`] encodes and decodes datagrams. [`exchange`]
 //! is a sans-I/O state machine for one request and its retries. [`blocking`] is a synchronous UDP client.
 //! [`pipeline`] keeps many operations in flight, and the `async` feature adds `AsyncClient` on top of it.
-//! Violet-specific features are in [`extensions`], [`zero_hop`], [`overview`] and [`members`]. The package
-//! also builds the `violet-client` command.
+//! Violet-specific features are in [`items`], [`extensions`], [`zero_hop`], [`overview`] and [`members`]. The
+//! package also builds the `violet-client` command.
 //!
 //! ```no_run
 //! use violet_client::{Client, ServerList};
@@ -25,6 +25,7 @@ mod cookies;
 pub mod exchange;
 pub mod extensions;
 pub mod ids;
+pub mod items;
 mod many;
 pub mod members;
 pub mod overview;
@@ -44,6 +45,7 @@ pub use cookies::Keys;
 pub use exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 pub use extensions::SiblingValues;
 pub use ids::MessageIds;
+pub use items::{Item, ItemError};
 pub use pipeline::Pipeline;
 pub use placement::Placement;
 pub use servers::{Server, ServerList, ServersError};

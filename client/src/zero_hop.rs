@@ -12,7 +12,7 @@
 
 use std::net::SocketAddr;
 
-use crate::blocking::{Client, Error, Told, succeed};
+use crate::blocking::{Client, Error, Query, Told, succeed};
 use crate::exchange::Reply;
 use crate::placement::{Pages, Placement, stored_key};
 pub use crate::routing::ZeroHop;
@@ -68,10 +68,10 @@ impl Client {
     }
 
     /// Asks the members that hold a key, the best one first, and other servers when all of them are silent.
-    pub(crate) fn ask_holders(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
+    pub(crate) fn ask_holders(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
         self.refresh_placement();
         let draw = self.random_below(usize::MAX);
-        let mut targets = self.holders(&operation, draw);
+        let mut targets = self.holders(&query.operation, draw);
         let mut listed = self.turns();
         listed.retain(|server| !targets.contains(server));
         targets.extend(listed);
@@ -80,7 +80,7 @@ impl Client {
             targets.truncate(1);
         }
         let list_changes = self.list_changes;
-        let mut told = self.ask_in_turn(targets.clone(), None, operation);
+        let mut told = self.ask_in_turn(targets.clone(), None, query);
         self.asked.clear();
         self.note_asked(&told.asked);
         if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
@@ -90,7 +90,7 @@ impl Client {
                 targets = self.turns();
             }
             targets.sort_by_key(|server| self.asked.contains(server));
-            told = self.ask_in_turn(targets, Some(told), operation);
+            told = self.ask_in_turn(targets, Some(told), query);
             self.note_asked(&told.asked);
         }
         self.note_told(&told);

@@ -1,6 +1,6 @@
 //! Clients follow a host name to a new address within the call that notices the move.
 
-#[expect(dead_code, reason = "these tests need only a part of it")]
+#[allow(dead_code, reason = "these tests need only a part of it")]
 mod scripted;
 
 use std::sync::Mutex;

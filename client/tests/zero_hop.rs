@@ -46,6 +46,20 @@ fn next(server: &Server, answer: impl Fn(&Server, &Received)) -> Received {
 }
 
 #[test]
+fn item_commands_go_to_the_coordinator() {
+    let (coordinator, listed) = (Server::open(), Server::open());
+    let members = [coordinator.address(), listed.address()];
+    let policy = RetryPolicy::once(Duration::from_secs(30));
+    let mut client = client(&[listed.address()]).with_policy(policy).without_second_server();
+    let script = Script::play(move || {
+        tell(&listed, &listed.receive(), &members);
+        (0..8).for_each(|_| coordinator.answer_item(&coordinator.receive(), b"1"));
+    });
+    (0..8).for_each(|_| assert_eq!(client.increment(&[1; 250], 1, None, None).unwrap(), 1));
+    script.end();
+}
+
+#[test]
 fn writes_go_where_the_table_says() {
     for format in [Format::Raw, Format::Protobuf] {
         let (holder, listed) = (Server::open(), Server::open());

@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use violet_cli_support::signals::uninterrupted;
 
+use violet_client::wire::item::{Command, Reply};
 use violet_client::wire::{
     self, Accept, DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Response, Status, Value,
 };
@@ -87,6 +88,14 @@ impl Server {
         self.send(request, &request.reply(|response| response.status = status));
     }
 
+    /// Answers an item command with this value, flags 3, token 7 and a TTL of 1.5 s.
+    #[allow(dead_code, reason = "not every test has items")]
+    pub fn answer_item(&self, request: &Received, bytes: &[u8]) {
+        let mut payload = Vec::new();
+        Reply { token: 7, ttl_ms: 1_500, value: Value { bytes, version: 3 } }.encode(&mut payload);
+        self.answer_value(request, payload.leak(), 0);
+    }
+
     /// Answers a GET.
     pub fn answer_value(&self, request: &Received, bytes: &'static [u8], version: i32) {
         self.send(request, &request.reply(|response| response.value = Some(Value { bytes, version })));
@@ -107,6 +116,12 @@ impl Received {
     /// What it asks for.
     pub fn operation(&self) -> Operation<'_> {
         self.decoded().operation
+    }
+
+    /// Its item command.
+    #[allow(dead_code, reason = "not every test has items")]
+    pub fn item(&self) -> Command<'_> {
+        Command::decode(self.format(), &self.bytes).expect("it is an item command").1
     }
 
     /// Its format.
