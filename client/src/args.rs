@@ -1,5 +1,7 @@
 //! The command line: what can be said, and the help that explains it.
 
+mod items;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use super::dump::{DumpArguments, KeyFile, LoadArguments, RestoreArguments, Snaps
 use super::replicas::ReplicasArguments;
 use super::top::TopArguments;
 use super::watch::{FollowArguments, HotArguments, SlowArguments};
+pub use items::{CountArguments, ItemCommand, StoreArguments};
 use violet_cli_support::manual::Print;
 use violet_client::{Format, RetryPolicy};
 
@@ -18,8 +21,9 @@ const AFTER_HELP: &str = "\
 Server selection:
   put, get, remove,        a random listed server, with failover to the others;
   *-many, siblings,        with --zero-hop, the key's replicas first (for a
-  list, where              write, starting with the coordinator); *-many with
-                           many keys switches to the coordinators by itself
+  add, replace, cas,       write, starting with the coordinator); *-many with
+  touch, incr, decr, ttl,  many keys switches to the coordinators by itself
+  list, where
   alive, pid, members,     all listed servers concurrently, one output line each
   stats, wipeout
   shutdown                 the only listed server, or all of them with --all
@@ -28,8 +32,13 @@ Server selection:
   recover                  one listed server, with a voter majority if any has
   dump, load, snapshot,    all cluster members, discovered through a listed
   restore, replicas, top,  server
-  hot, slow, follow
+  hot, slow, follow,
+  activate
   verify, dump --snapshot  none
+
+Items (Violet only): TTLs, tokens, add, replace, cas, touch, incr, decr, keys of
+33 to 250 bytes, and values above 10,000 bytes (raw: 15,000) and up to 59,000
+need record format 2; see `activate`.
 
 Concurrent values (Violet only): `siblings KEY` prints one line per value,
 `value VERSION TEXT` or `value-hex VERSION HEX`, followed by `context HEX`.
@@ -42,9 +51,13 @@ Exit codes:
   1  no such key
   2  invalid arguments, server list or input, or a file I/O error
   3  timeout or unreachable server, including a leave, forget, dump, load,
-     snapshot, restore, recovery or replication change that did not finish
+     snapshot, restore, recovery, activation or replication change that did not
+     finish
   4  a server refused the request, was overloaded or sent an invalid reply; or
-     recover needs --accept-loss";
+     recover needs --accept-loss
+  5  a condition failed and nothing changed: the key exists, has another token
+     or siblings, or is not a number
+  6  incr or decr was applied, but its result was lost; do not retry";
 
 /// A client for Violet and other servers of the UBC CPEN 431 protocol.
 #[derive(Debug, Parser)]
@@ -99,19 +112,10 @@ pub enum Command {
     /// Store a value under a key
     Put {
         #[command(flatten)]
-        key: KeyArguments,
-        /// The value; read from standard input if omitted or `-`
-        #[arg(conflicts_with = "file", allow_negative_numbers = true)]
-        value: Option<OsString>,
-        /// Read the value from a file
-        #[arg(long, value_name = "PATH")]
-        file: Option<PathBuf>,
-        /// The version stored with the value (protobuf only)
-        #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true)]
-        version: i32,
+        store: StoreArguments,
         /// Replace only the values that this causal context covers ("" for none), and print the new context
         /// (Violet only)
-        #[arg(long, value_name = "HEX")]
+        #[arg(long, value_name = "HEX", conflicts_with = "ttl")]
         context: Option<String>,
     },
     /// Print all concurrent values of a key and their context (Violet only)
@@ -123,12 +127,20 @@ pub enum Command {
     Get {
         #[command(flatten)]
         key: KeyArguments,
+        /// Print the token for 'cas' instead; with --json, the value, token and TTL (Violet only)
+        #[arg(long)]
+        token: bool,
     },
     /// Remove a key
     Remove {
         #[command(flatten)]
         key: KeyArguments,
+        /// Remove it only if it still has this token (Violet only)
+        #[arg(long, value_name = "N", value_parser = items::parse_token, allow_negative_numbers = true)]
+        token: Option<u64>,
     },
+    #[command(flatten)]
+    Item(ItemCommand),
     /// Read many keys in batches and print them as JSON lines
     GetMany(KeysArguments),
     /// Store many values in batches
@@ -194,6 +206,10 @@ pub enum Command {
     },
     /// Change the replication factor and wait for rebalancing to finish (Violet only)
     Replicas(ReplicasArguments),
+    /// Activate record format 2, for TTLs, conditional writes, counters and long keys (Violet only)
+    ///
+    /// This cannot be undone: nodes can no longer roll back to a release without the format. It needs the cluster key.
+    Activate(super::activate::ActivateArguments),
     /// Write all keys to standard output, as lines of JSON (Violet only)
     ///
     /// A dump is not a snapshot: it may or may not include concurrent writes. It follows layout changes and falls back to other
@@ -239,11 +255,23 @@ impl Command {
                 | Self::Slow(_)
                 | Self::Follow { .. }
                 | Self::Replicas(_)
+                | Self::Activate(_)
                 | Self::Dump(_)
                 | Self::Load(_)
                 | Self::Snapshot(_)
                 | Self::Restore(_)
         )
+    }
+
+    /// What it stores, if that is one value.
+    pub fn store(&self) -> Option<&StoreArguments> {
+        match self {
+            Self::Put { store, .. }
+            | Self::Item(
+                ItemCommand::Add(store) | ItemCommand::Replace(store) | ItemCommand::Cas { store, .. },
+            ) => Some(store),
+            _ => None,
+        }
     }
 
     /// Whether it asks every server of the list.
@@ -263,7 +291,7 @@ impl Command {
 /// A key.
 #[derive(Debug, Args)]
 pub struct KeyArguments {
-    /// The key, 1 to 32 bytes
+    /// The key, 1 to 32 bytes, or up to 250 with record format 2
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
     /// KEY is hex-encoded
@@ -274,7 +302,7 @@ pub struct KeyArguments {
 /// Some keys.
 #[derive(Debug, Args)]
 pub struct KeysArguments {
-    /// The keys, each 1 to 32 bytes
+    /// The keys, each 1 to 32 bytes, or up to 250 with record format 2
     #[arg(required_unless_present = "file", allow_negative_numbers = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
     /// Read the keys from the output of 'dump --keys' or 'dump'; `-` is standard input
@@ -328,6 +356,8 @@ impl Arguments {
             let meant = match typed.as_deref() {
                 Some("set") => "put",
                 Some("del" | "delete" | "rm") => "remove",
+                Some("setnx") => "add",
+                Some("expire" | "persist") => "touch",
                 Some("mget") => "get-many",
                 Some("mset") => "put-many",
                 _ => return error,

@@ -17,12 +17,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::report::Failure;
-pub use cluster::fetch_placement;
+pub use cluster::{fetch_placement, has_format_2};
 pub use export::dump;
 pub use load::load;
 pub use restore::restore;
 pub use snapshot::{snapshot, stored};
-use violet_client::Key;
 use violet_client::members::key;
 
 /// A node accepts this many bulk connections from clients.
@@ -135,8 +134,8 @@ impl KeyFile {
 }
 
 /// Whether a key passes `--prefix`.
-fn has_prefix(key: &Key, prefix: Option<&str>) -> bool {
-    prefix.is_none_or(|prefix| key.as_bytes().starts_with(prefix.as_bytes()))
+fn has_prefix(name: &[u8], prefix: Option<&str>) -> bool {
+    prefix.is_none_or(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// Why a member that should be there does not take part in the conversation, to which this key was brought.

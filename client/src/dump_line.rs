@@ -8,16 +8,18 @@
 //!
 //! What is no text has `_hex` at the end of its name. `written` says which write it was: when, and by which process. Without it the
 //! line counts as written now, so lines made by hand or by other programs can be loaded, too. Every later release reads this form.
+//! The line of an item also has a `token`, and `expires` if it has a TTL.
 
 mod reader;
+mod record;
 
 pub use reader::{BadLine, Reader};
+use record::Fields;
+pub use record::{Form, Record};
 use serde_json::{Map, Value as Json};
 use violet_client::members::Version;
 use violet_client::members::dump_writer::FORM;
 pub use violet_client::members::dump_writer::{begin, end, push, push_found};
-use violet_client::members::questions::Copied;
-use violet_client::wire::{Key, Value};
 
 const EXPECTED_KEY: &str =
     r#"expected {"key":"NAME"}, as 'dump --keys' prints it; pass plain keys as arguments"#;
@@ -31,21 +33,6 @@ pub enum Line {
     Record(Box<Record>),
     /// The trailer: how many records the dump has, and how many partitions may lack some.
     End { keys: Option<u64>, unread_partitions: u64 },
-}
-
-/// What stands under a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// The key.
-    pub key: Key,
-    /// Which write it was, if the line says so.
-    pub written: Option<Version>,
-    /// The value, or the bytes of a set of siblings.
-    pub value: Vec<u8>,
-    /// The client's version of the value.
-    pub version: i32,
-    /// It is a set of siblings.
-    pub is_set: bool,
 }
 
 /// Reads a line.
@@ -81,31 +68,30 @@ fn parse_plain(text: &str) -> Option<Record> {
         }
         text.strip_prefix("\":\"")?.split_once('"').map(|(plain, rest)| (plain.into(), rest))
     }
+    fn number<'a>(text: &'a str, name: &str) -> Option<(Option<i64>, &'a str)> {
+        let Some(text) = text.strip_prefix(name) else { return Some((None, text)) };
+        let (number, rest) = text.split_at(text.find([',', '}'])?);
+        Some((Some(serde_json::from_str(number).ok()?), rest))
+    }
     let text = text.trim_end_matches(['\r', '\n']);
     if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'\\')) {
         return None;
     }
-    let (key, rest) = bytes(text, "{\"key")?;
+    let (name, rest) = bytes(text, "{\"key")?;
     let (value, rest) = bytes(rest, ",\"value")?;
-    let (version, rest) = match rest.strip_prefix(",\"version\":") {
-        Some(rest) => {
-            let (number, rest) = rest.split_at(rest.find([',', '}'])?);
-            (serde_json::from_str(number).ok()?, rest)
-        }
-        None => (0, rest),
+    let (version, rest) = number(rest, ",\"version\":")?;
+    let version = i32::try_from(version.unwrap_or(0)).ok()?;
+    let (expires_at, rest) = number(rest, ",\"expires\":")?;
+    let expires_at = expires_at.map(u64::try_from).transpose().ok()?;
+    let (token, rest) = match rest.strip_prefix(",\"token\":\"") {
+        Some(rest) => rest.split_once('"').and_then(|(token, rest)| Some((Some(token_of(token)?), rest)))?,
+        None => (None, rest),
     };
     let written = match rest {
         "}" => None,
         _ => Some(written_of(rest.strip_prefix(",\"written\":\"")?.strip_suffix("\"}")?)?),
     };
-    let key = Key::parse(&key).ok()?;
-    (value.len() <= violet_client::wire::VALUE_BYTES_MAX).then_some(Record {
-        key,
-        written,
-        value,
-        version,
-        is_set: false,
-    })
+    Record::new(Fields { name, value, is_set: false, version, written, expires_at, token }).ok()
 }
 
 fn parse_json(text: &str, values: Values) -> Result<Line, String> {
@@ -139,8 +125,12 @@ fn parse_json(text: &str, values: Values) -> Result<Line, String> {
             r#"invalid trailer; expected {"end":true,"keys":N,"unread_partitions":N}"#.into()
         });
     }
-    let (mut key, mut content, mut version, mut written) = (None, None, 0, None);
-    for (name, field) in &fields {
+    record_of(&fields, values).map(|record| Line::Record(Box::new(record)))
+}
+
+fn record_of(fields: &Map<String, Json>, values: Values) -> Result<Record, String> {
+    let (mut key, mut content, mut parsed) = (None, None, Fields::default());
+    for (name, field) in fields {
         let bytes = || bytes_of(name, field);
         match name.as_str() {
             "key" | "key_hex" if key.is_some() => return Err("it has more than one key field".into()),
@@ -152,10 +142,21 @@ fn parse_json(text: &str, values: Values) -> Result<Line, String> {
             "siblings_hex" => content = Some((bytes()?, true)),
             "version" => {
                 let number = field.as_i64().and_then(|number| i32::try_from(number).ok());
-                version = number.ok_or("version: expected a signed 32-bit integer")?;
+                parsed.version = number.ok_or("version: expected a signed 32-bit integer")?;
+            }
+            "expires" => {
+                parsed.expires_at = Some(
+                    field.as_u64().ok_or("expires: expected a Unix time in milliseconds, as an integer")?,
+                );
+            }
+            "token" => {
+                let token = field.as_str().and_then(token_of);
+                parsed.token = Some(
+                    token.ok_or("token: expected a positive decimal number in a string, as it was dumped")?,
+                );
             }
             "written" => {
-                written = Some(
+                parsed.written = Some(
                     field
                         .as_str()
                         .and_then(written_of)
@@ -164,23 +165,16 @@ fn parse_json(text: &str, values: Values) -> Result<Line, String> {
             }
             _ => {
                 return Err(format!(
-                    "{name:?} is not a known field; allowed: key, value, version, written, siblings_hex"
+                    "{name:?} is not a known field; allowed: key, value, version, expires, token, written, siblings_hex"
                 ));
             }
         }
     }
-    let key = Key::parse(&key.ok_or("it has no key")?).map_err(|_| "key: must be 1 to 32 bytes")?;
+    let name = key.ok_or("it has no key")?;
     let content = content.or_else(|| (values == Values::Optional).then(Default::default));
     let (value, is_set) = content.ok_or("it has no value")?;
-    let value_bytes_max = if is_set { SET_BYTES_MAX } else { violet_client::wire::VALUE_BYTES_MAX };
-    if value_bytes_max < value.len() {
-        return Err(format!("value: {} bytes; allowed: up to {value_bytes_max}", value.len()));
-    }
-    Ok(Line::Record(Box::new(Record { key, written, value, version, is_set })))
+    Record::new(Fields { name, value, is_set, ..parsed })
 }
-
-/// Nodes keep no longer sets of siblings.
-const SET_BYTES_MAX: usize = u16::MAX as usize;
 
 fn bytes_of(name: &str, field: &Json) -> Result<Vec<u8>, String> {
     let text = field.as_str().ok_or_else(|| format!("{name}: expected a JSON string"))?;
@@ -211,23 +205,17 @@ fn written_of(text: &str) -> Option<Version> {
     Some(Version { time: time.parse().ok()?, writer: u64::from_str_radix(writer, 16).ok()? })
 }
 
-impl Record {
-    /// The record as it is sent to a node.
-    pub fn copied(&self, partition: u16, version: Version) -> Copied<'_> {
-        Copied {
-            partition,
-            key: self.key,
-            version,
-            value: Some(Value { bytes: &self.value, version: self.version }),
-            is_set: self.is_set,
-        }
-    }
+fn token_of(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|token| *token != 0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use violet_cli_support::text::has_controls;
+    use violet_client::Key;
+    use violet_client::members::item::Item;
+    use violet_client::wire::item::key_of;
 
     #[test]
     fn what_was_written_is_read() {
@@ -244,7 +232,7 @@ mod tests {
                 written: Some(written),
                 value: value.to_vec(),
                 version,
-                is_set,
+                form: if is_set { Form::Siblings } else { Form::Plain },
             };
             let mut line = Vec::new();
             push(&record.copied(3, written), false, &mut line);
@@ -260,9 +248,50 @@ mod tests {
         assert_eq!(parse(&line), Ok(Line::End { keys: Some(1), unread_partitions: 0 }));
     }
 
+    fn record(line: &str) -> Result<Box<Record>, String> {
+        parse(line.as_bytes()).map(|line| match line {
+            Line::Record(record) => record,
+            other => panic!("{other:?}"),
+        })
+    }
+
+    #[test]
+    fn an_item_keeps_its_name_expiry_and_token() {
+        for (name, expires) in [("k".repeat(250), r#""expires":1,"#), ("k".into(), "")] {
+            let line =
+                format!(r#"{{"key":"{name}","value":"v","version":7,{expires}"token":"9","written":"1.2"}}"#);
+            let (record, mut written) = (record(&line).unwrap(), Vec::new());
+            assert_eq!((record.name(), Ok(record.key)), (name.as_bytes(), key_of(name.as_bytes())));
+            assert!(matches!(record.item(), Some(Item { token: 9, value: b"v", .. })));
+            push(&record.copied(0, record.written.unwrap()), false, &mut written);
+            assert_eq!(String::from_utf8(written).unwrap(), line + "\n");
+        }
+    }
+
+    #[test]
+    fn a_line_is_an_item_only_if_it_has_to_be() {
+        for (key_bytes, value_bytes, more, expected) in [
+            (32, 15_000, "", Some(Form::Plain)),
+            (33, 0, "", Some(Form::Item)),
+            (1, 15_001, "", Some(Form::Item)),
+            (1, 0, r#","expires":1766282874000"#, Some(Form::Item)),
+            (250, 1 << 20, "", Some(Form::Item)),
+            (251, 0, "", None),
+            (1, (1 << 20) + 1, "", None),
+        ] {
+            let (key, value) = ("k".repeat(key_bytes), "v".repeat(value_bytes));
+            let record = record(&format!(r#"{{"key":"{key}","value":"{value}"{more}}}"#)).ok();
+            assert_eq!(record.as_ref().map(|record| record.form), expected);
+            assert!(
+                record.is_none_or(|record| record.item().is_none_or(|item| item.belongs_to(&record.key)))
+            );
+        }
+    }
+
     #[test]
     fn the_fast_path_agrees_with_the_json_parser() {
-        let line = r#"{"key":"ab","value_hex":"00ff","version":-17,"written":"12.9f"}"#;
+        let line =
+            r#"{"key":"ab","value_hex":"00ff","version":-17,"expires":5,"token":"3","written":"12.9f"}"#;
         assert!(parse_plain(line).is_some());
         for index in 0..line.len() {
             for (byte, removed) in (0..128).flat_map(|byte| [(byte, 0), (byte, 1)]) {
@@ -282,10 +311,19 @@ mod tests {
             (br#"{"key":"a","valu":"b"}"#, "\"valu\" is not a known field"),
             (br#"{"key":"a"}"#, "it has no value"),
             (br#"{"value":"a"}"#, "it has no key"),
-            (br#"{"key":"","value":"a"}"#, "key: must be 1 to 32 bytes"),
+            (br#"{"key":"","value":"a"}"#, "key: must be 1 to 250 bytes"),
             (br#"{"key":"a","value":5}"#, "value: expected a JSON string"),
             (br#"{"key":"a","value_hex":"0"}"#, "value_hex: invalid hex"),
             (br#"{"key":"a","value":"b","written":"1"}"#, "written: expected"),
+            (
+                br#"{"key":"a","value":"b","expires":1766282874}"#,
+                "expires: 1766282874 is not a Unix time in milli",
+            ),
+            (br#"{"key":"a","value":"b","expires":0,"token":"1"}"#, "expires: 0 is not"),
+            (br#"{"key":"a","value":"b","expires":1766282874000000}"#, "expires: 1766282874000000 is not"),
+            (br#"{"key":"a","value":"b","expires":-1}"#, "expires: expected"),
+            (br#"{"key":"a","value":"b","token":"0"}"#, "token: expected"),
+            (br#"{"key":"a","siblings_hex":"00","token":"1"}"#, "siblings_hex: cannot have"),
             (b"5", "expected a JSON object"),
             (b"[", "it is a JSON array"),
             (b"{\n", "the JSON object does not end on this line"),

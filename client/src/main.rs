@@ -1,13 +1,16 @@
 //! The command line of the client: parses arguments, asks the servers, prints, and says by its exit
 //! code how it went. See [`args`] for what can be said and [`report`] for what is printed.
 
+mod activate;
 mod args;
 mod dump;
 mod dump_line;
 mod forget;
 mod interrupt;
+mod item_commands;
 mod leave;
 mod many_keys;
+mod plain_or_item;
 mod recover;
 mod replicas;
 mod report;
@@ -21,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach};
+use args::{Arguments, Command, FormatName, KeyArguments, KeysArguments, Reach, StoreArguments};
 use clap::CommandFactory;
 use dump::DumpArguments;
 use report::{Failure, Report};
@@ -62,8 +65,8 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     })?;
     let (server_list, Found { servers, unknown }) =
         ServerList::find(list).map_err(|error| Failure::Usage(error.to_string()))?;
-    if let (Command::Put { version, .. }, FormatName::Raw) = (&arguments.command, arguments.format)
-        && *version != 0
+    if let (Some(store), FormatName::Raw) = (arguments.command.store(), arguments.format)
+        && store.version != 0
     {
         return Err(Failure::Usage("the raw format has no versions; omit --version".into()));
     }
@@ -95,18 +98,24 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     }
     let mut session = Session { client, format: arguments.format, servers, unknown, report, limit };
     match arguments.command {
-        Command::Put { key, value, file, version, context: None } => session.put(&key, value, file, version),
-        Command::Put { key, value, file, version, context: Some(context) } => {
-            session.put_with_context(&key, &value_bytes(value, file)?, version, &context)
-        }
+        Command::Put { store, context: None } => session.put(store),
+        Command::Put { store, context: Some(context) } => session.put_with_context(
+            &store.key,
+            &value_bytes(store.value, store.file)?,
+            store.version,
+            &context,
+        ),
         Command::Siblings { key } => session.siblings(&key),
-        Command::Get { key } => session.get(&key),
-        Command::Remove { key } => session.remove(&key),
+        Command::Get { key, token: false } => session.get(&key),
+        Command::Get { key, token: true } => session.get_token(&key),
+        Command::Remove { key, token: None } => session.remove(&key),
+        Command::Remove { key, token: Some(token) } => session.remove_with_token(&key, token),
+        Command::Item(command) => session.item_command(command),
         Command::GetMany(keys) => bytes_of_keys(&keys).map(|keys| session.many().get(&keys)),
         Command::PutMany { file } => {
-            let records =
-                many_keys::read_records(&file.unwrap_or_else(|| "-".into()), arguments.format.into());
-            records.map(|records| session.many().put(&records))
+            let format = arguments.format.into();
+            let records = many_keys::read_records(&file.unwrap_or_else(|| "-".into()), format);
+            records.map(|records| session.many().put(&records, format))
         }
         Command::RemoveMany(keys) => bytes_of_keys(&keys).map(|keys| session.many().remove(&keys)),
         Command::Alive(reach) => session.each(&reach, Operation::IsAlive),
@@ -124,9 +133,11 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Hot(how) => watch::hot(&mut session.client, list, arguments.json, &how),
         Command::Slow(how) => watch::slow(&mut session.client, list, arguments.json, &how),
         Command::Follow { key, how } => {
-            watch::follow(&mut session.client, list, arguments.json, &key_bytes(&key)?, &how)
+            let key = plain_or_item::key_of(&key_bytes(&key)?)?;
+            watch::follow(&mut session.client, list, arguments.json, key.as_bytes(), &how)
         }
         Command::Replicas(arguments) => replicas::change(&mut session.client, list, &arguments),
+        Command::Activate(arguments) => activate::run(&mut session.client, session.report, list, &arguments),
         Command::Dump(arguments) => dump::dump(&mut session.client, list, &arguments),
         Command::Load(arguments) => dump::load(&mut session.client, list, &arguments),
         Command::Snapshot(arguments) => dump::snapshot(&mut session.client, list, &arguments),
@@ -156,14 +167,11 @@ impl<'a> Session<'a> {
 
     fn put(
         &mut self,
-        key: &KeyArguments,
-        value: Option<OsString>,
-        file: Option<PathBuf>,
-        version: i32,
+        StoreArguments { key, value, file, version, ttl }: StoreArguments,
     ) -> Result<(), Failure> {
-        let key = key_bytes(key)?;
+        let key = key_bytes(&key)?;
         let value = value_bytes(value, file)?;
-        self.ask(|client| client.put(&key, &value, version))?;
+        self.ask(|client| plain_or_item::put(client, &key, &value, version, ttl))?;
         self.report.done(&key)
     }
 
@@ -192,7 +200,7 @@ impl<'a> Session<'a> {
     fn get(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
         let started = Instant::now();
-        match self.ask(|client| client.get(&key))? {
+        match self.ask(|client| plain_or_item::get(client, &key))? {
             Some(found) => self.report.found(&key, &found),
             None => {
                 self.look_under_the_other_format(&key, started);
@@ -203,6 +211,9 @@ impl<'a> Session<'a> {
 
     /// Raw keys have 32 bytes, so the same word is another key in each format. Who mixes them up is told.
     fn look_under_the_other_format(&mut self, key: &[u8], started: Instant) {
+        if !plain_or_item::is_plain(key) {
+            return;
+        }
         let is_padded = |key: &&[u8]| key.len() == KEY_BYTES_MAX && key.ends_with(b"\0");
         let bare = key.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let mut padded = key.to_vec();
@@ -225,7 +236,7 @@ impl<'a> Session<'a> {
 
     fn remove(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
-        if !self.ask(|client| client.remove(&key))? {
+        if !self.ask(|client| plain_or_item::remove(client, &key))? {
             return Err(Failure::NoSuchKey(key));
         }
         self.report.done(&key)
@@ -238,8 +249,7 @@ impl<'a> Session<'a> {
 
     fn locate(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
-        let wanted =
-            violet_client::Key::parse(&key).map_err(|_| violet_client::Error::KeyLength(key.len()))?;
+        let wanted = plain_or_item::key_of(&key)?;
         let (address, reply) = self.ask(|client| client.ask_any(Operation::Locate { key: wanted }))?;
         self.report.holders(&key, &self.name_of(address), address, &reply)
     }
@@ -279,15 +289,18 @@ impl<'a> Session<'a> {
     }
 
     /// Asks the servers one thing, and says so when it takes long.
-    fn ask<T>(&mut self, request: impl FnOnce(&mut Client) -> Result<T, Error>) -> Result<T, Failure> {
+    fn ask<T, E: Into<Failure>>(
+        &mut self,
+        request: impl FnOnce(&mut Client) -> Result<T, E>,
+    ) -> Result<T, Failure> {
         let _waiting = self.report.waiting();
-        request(&mut self.client).map_err(|error| match error {
-            Error::TimedOut { .. } if 1 < self.client.asked().len() => {
+        request(&mut self.client).map_err(|error| match error.into() {
+            Failure::Server(Error::TimedOut { .. }) if 1 < self.client.asked().len() => {
                 let asked = self.client.asked().iter();
                 Failure::NoReply(asked.map(|server| self.name_of(*server)).collect())
             }
-            Error::Overloaded(_) if 1 < self.client.servers().len() => Failure::NotReady,
-            error => error.into(),
+            Failure::Server(Error::Overloaded(_)) if 1 < self.client.servers().len() => Failure::NotReady,
+            failure => failure,
         })
     }
 

@@ -107,7 +107,8 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
     Ok(())
 }
 
-fn live_members(placement: &Placement) -> Vec<SocketAddr> {
+/// The members that are up.
+pub fn live_members(placement: &Placement) -> Vec<SocketAddr> {
     placement.members().iter().filter(|member| member.is_alive).map(|member| member.address).collect()
 }
 

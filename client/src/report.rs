@@ -15,12 +15,16 @@ use std::time::Duration;
 use super::dump_line;
 use serde_json::{Map, Value, json};
 use violet_cli_support::text::{bytes_shown, json_shown, lines_shown, shown as in_one_line};
-use violet_client::{Error, Operation, Refusal, Reply, ServersError, SiblingValues, Status, Stored};
+use violet_client::{
+    Error, Item, ItemError, Operation, Refusal, Reply, ServersError, SiblingValues, Status, Stored,
+};
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 const EXIT_TIMED_OUT: u8 = 3;
 const EXIT_REFUSED: u8 = 4;
+const EXIT_CONFLICT: u8 = 5;
+const EXIT_NUMBER_LOST: u8 = 6;
 
 /// What a list of members has behind one that has left as planned.
 const LEFT: &str = " left";
@@ -51,6 +55,10 @@ pub enum Failure {
     Refused(String),
     /// A server that was told to leave has no other member to hand its data to.
     LastMember(String),
+    /// The stored item does not allow the command.
+    Conflict(String),
+    /// A counter has changed, but its result is unknown.
+    NumberLost,
 }
 
 impl From<Error> for Failure {
@@ -60,6 +68,25 @@ impl From<Error> for Failure {
 }
 
 impl Failure {
+    /// The failure of an item call for this key.
+    pub fn of_item(key: &[u8], error: ItemError) -> Self {
+        match error {
+            ItemError::Request(error) => Self::Server(error),
+            ItemError::NoSuchKey => Self::NoSuchKey(key.to_vec()),
+            ItemError::NumberLost => Self::NumberLost,
+            ItemError::KeyLength(_)
+            | ItemError::ValueLength(_)
+            | ItemError::ZeroTtl
+            | ItemError::ZeroToken => Self::Usage(error.to_string()),
+            ItemError::Exists
+            | ItemError::Changed
+            | ItemError::NotANumber
+            | ItemError::TooLong
+            | ItemError::HasSiblings => Self::Conflict(error.to_string()),
+            _ => Self::Refused(error.to_string()),
+        }
+    }
+
     fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => EXIT_USAGE,
@@ -67,6 +94,8 @@ impl Failure {
             Self::Server(error) => exit_code(error),
             Self::StillThere(..) | Self::NotReached(_) | Self::NoReply(_) => EXIT_TIMED_OUT,
             Self::LastMember(_) | Self::NoRoom(_) | Self::Refused(_) | Self::NotReady => EXIT_REFUSED,
+            Self::Conflict(_) => EXIT_CONFLICT,
+            Self::NumberLost => EXIT_NUMBER_LOST,
         }
     }
 
@@ -75,6 +104,8 @@ impl Failure {
             EXIT_NO_SUCH_KEY => "no such key",
             EXIT_USAGE => "usage",
             EXIT_TIMED_OUT => "timed out",
+            EXIT_CONFLICT => "conflict",
+            EXIT_NUMBER_LOST => "result lost",
             _ => "refused",
         }
     }
@@ -85,7 +116,9 @@ impl Failure {
             Self::Usage(message)
             | Self::NotReached(message)
             | Self::NoRoom(message)
+            | Self::Conflict(message)
             | Self::Refused(message) => message.clone(),
+            Self::NumberLost => ItemError::NumberLost.to_string(),
             Self::NoSuchKey(_) => "no such key".into(),
             Self::Server(error @ Error::TimedOut { .. }) => format!("{error}; is it running?"),
             Self::Server(error) => explain(error),
@@ -157,6 +190,19 @@ impl Report {
     /// A key was stored or removed: nothing to say but in JSON.
     pub fn done(&self, key: &[u8]) -> Result<(), Failure> {
         self.line("", || with_bytes(json!({ "outcome": "success" }), "key", key))
+    }
+
+    /// An item command has succeeded: prints `text`, or in JSON these fields.
+    pub fn done_with(&self, key: &[u8], text: &str, mut fields: Value) -> Result<(), Failure> {
+        fields["outcome"] = "success".into();
+        self.line(text, || with_bytes(fields, "key", key))
+    }
+
+    /// Prints an item's token, or in JSON the whole item.
+    pub fn token(&self, key: &[u8], item: &Item) -> Result<(), Failure> {
+        let (token, ttl_ms) = (item.token.to_string(), item.ttl.map(|ttl| ttl.as_millis() as u64));
+        let fields = json!({ "token": token, "ttl_ms": ttl_ms, "version": item.flags.cast_signed() });
+        self.done_with(key, &token, with_bytes(fields, "value", &item.value))
     }
 
     /// Prints a value: escaped and with a line end on a terminal, byte for byte anywhere else.

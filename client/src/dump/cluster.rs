@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
@@ -13,7 +13,7 @@ use super::{Options, not_reached};
 use crate::report::Failure;
 use violet_client::members::import::NodeStatus;
 use violet_client::members::strict::Chains;
-use violet_client::{Client, Error, Placement};
+use violet_client::{Client, Error, Placement, overview};
 
 /// The placement is refetched at this age, so that nodes that fail, return or join are noticed.
 const PLACEMENT_AGE_MAX: Duration = Duration::from_millis(500);
@@ -38,6 +38,7 @@ pub struct Cluster<'a> {
     wait: Duration,
     has_announced_retry: AtomicBool,
     has_timed_out: AtomicBool,
+    accepts_items: OnceLock<bool>,
 }
 
 #[derive(Default)]
@@ -68,6 +69,7 @@ impl<'a> Cluster<'a> {
             wait: Duration::from_secs(options.wait_seconds),
             has_announced_retry: AtomicBool::new(false),
             has_timed_out: AtomicBool::new(false),
+            accepts_items: OnceLock::new(),
         };
         let mut failure = io::Error::other("no node is up");
         for node in live_nodes(&placement) {
@@ -99,6 +101,19 @@ impl<'a> Cluster<'a> {
             cached.1 = Instant::now();
         }
         Arc::clone(&cached.0)
+    }
+
+    /// Whether record format 2 is active on all members that answer. They are asked once. If none does, it is left to them
+    /// to refuse the records.
+    pub fn accepts_items(&self) -> bool {
+        let ask = || {
+            let nodes = Vec::from_iter(live_nodes(&self.placement()));
+            overview::ask(&mut self.client(), &nodes)
+                .iter()
+                .flatten()
+                .all(|answer| has_format_2(&answer.stats))
+        };
+        self.is_strict || *self.accepts_items.get_or_init(ask)
     }
 
     /// The client for requests over UDP.
@@ -200,6 +215,12 @@ pub fn fetch_placement(client: &mut Client, nodes: &mut Vec<SocketAddr>) -> Resu
         }
     }
     result
+}
+
+/// Whether a node's statistics say that it stores items.
+pub fn has_format_2(stats: &str) -> bool {
+    serde_json::from_str::<serde_json::Value>(stats)
+        .is_ok_and(|stats| Some(2) <= stats["record_format"].as_u64())
 }
 
 /// The members that are up.

@@ -4,7 +4,9 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use violet_client::Key;
+use violet_client::members::conversation::LARGE_FRAME_BYTES_MAX;
 use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
+use violet_client::members::item;
 use violet_client::members::line::Line;
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 use violet_client::members::questions::{self, Copied, DIGEST_LEAVES, Kept, Listed, Request, TIME};
@@ -15,6 +17,7 @@ use violet_client::members::strict::{self, Receipt};
 const FETCH_KEYS_MAX: usize = 512;
 /// An import request takes no further record at this size, so the largest record still fits into the frame.
 const IMPORT_BYTES: usize = 128 * 1024;
+const _: () = assert!(IMPORT_BYTES + item::BYTES_MAX + 1_024 <= LARGE_FRAME_BYTES_MAX);
 
 /// A partition and some of its leaves, one bit each.
 pub type Range = (u16, u32);

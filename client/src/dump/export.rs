@@ -19,8 +19,9 @@ use super::progress::{Progress, say};
 use super::{DumpArguments, THREADS, has_prefix};
 use crate::dump_line;
 use crate::report::Failure;
-use violet_client::members::dump_writer::has_value;
+use violet_client::members::dump_writer::{has_value, name_of};
 use violet_client::members::questions::{Copied, DIGEST_LEAVES, Listed};
+use violet_client::wire::KEY_BYTES_MAX;
 use violet_client::{Client, Key, Placement};
 
 /// The partitions are split into at most this many groups. Fewer groups need fewer round trips but more memory.
@@ -102,8 +103,13 @@ impl Output<'_> {
         }
     }
 
-    fn wants(&self, key: &Key) -> bool {
-        has_prefix(key, self.arguments.prefix.as_deref())
+    fn wants(&self, name: &[u8]) -> bool {
+        has_prefix(name, self.arguments.prefix.as_deref())
+    }
+
+    /// Whether the record of this key may be wanted. A key of full length may be the hash of a long name.
+    fn may_want(&self, key: &Key) -> bool {
+        self.wants(key.as_bytes()) || key.as_bytes().len() == KEY_BYTES_MAX
     }
 }
 
@@ -111,7 +117,7 @@ impl Output<'_> {
 struct Group<'a> {
     output: &'a Output<'a>,
     unread: Vec<u16>,
-    /// Keys that were written or found deleted.
+    /// Keys that were written, or found to be deleted or unwanted.
     seen: HashSet<Key>,
     lines: Vec<u8>,
     line_count: u64,
@@ -178,7 +184,7 @@ impl<'a> Group<'a> {
             let note = |listed: &Listed| {
                 let is_newest =
                     elsewhere.get(&listed.key).is_none_or(|(known, _)| known.version < listed.version);
-                if is_newest && self.output.wants(&listed.key) {
+                if is_newest && self.output.may_want(&listed.key) {
                     elsewhere.insert(listed.key, (*listed, node));
                 }
             };
@@ -208,7 +214,8 @@ impl<'a> Group<'a> {
     }
 
     fn push(&mut self, record: &Copied<'_>) {
-        if self.output.wants(&record.key) && self.seen.insert(record.key) && has_value(record) {
+        let is_new = self.output.may_want(&record.key) && self.seen.insert(record.key);
+        if is_new && has_value(record) && self.output.wants(name_of(record)) {
             dump_line::push(record, self.output.arguments.keys, &mut self.lines);
             self.line_count += 1;
             if FLUSH_BYTES <= self.lines.len() {

@@ -15,7 +15,7 @@ use super::progress::{Progress, say};
 use super::tally::{Count, Tally};
 use super::versions::Versions;
 use super::{LoadArguments, THREADS, chained, has_prefix, replicate};
-use crate::dump_line::{BadLine, Reader, Record};
+use crate::dump_line::{BadLine, Form, Reader, Record};
 use crate::report::Failure;
 use violet_client::members::Version;
 use violet_client::members::import::Outcome;
@@ -62,12 +62,11 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     };
     let cluster = Cluster::connect(client, list, options)?;
     // Only a regular file can be read twice.
-    if let Some(path) =
-        file.as_deref().filter(|path| cluster.is_strict && *path != Path::new("-") && path.is_file())
-    {
+    let path = file.as_deref().filter(|path| *path != Path::new("-") && path.is_file());
+    if let Some(path) = path.filter(|_| cluster.is_strict || !cluster.accepts_items()) {
         let mut reader = Reader::new(open(Some(path))?.1);
         while let Ok(Some((number, record))) = reader.next_record() {
-            check_plain(&record).map_err(|reason| {
+            check_storable(&cluster, &record).map_err(|reason| {
                 Failure::Usage(format!("nothing was loaded: {} line {number}: {reason}", job.source))
             })?;
         }
@@ -75,16 +74,19 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     run(cluster, &job, input)
 }
 
-/// Fails for a record that a strict cluster cannot store: a sibling set with several values.
-pub fn check_plain(record: &Record) -> Result<(), String> {
-    if !record.is_set || SiblingSet::decode(&record.value).is_some_and(|set| set.values().count() <= 1) {
-        return Ok(());
-    }
-    Err(format!(
-        "key {:?} has siblings, which consistency=strict cannot store; put one value in the source cluster, or \
-         replace its line in a dump",
-        String::from_utf8_lossy(record.key.as_bytes())
-    ))
+/// Fails for a record that the cluster cannot store: several siblings in strict mode, or an item before activation.
+pub fn check_storable(cluster: &Cluster<'_>, record: &Record) -> Result<(), String> {
+    let has_several = || SiblingSet::decode(&record.value).is_none_or(|set| 1 < set.values().count());
+    let problem = match record.form {
+        Form::Siblings if cluster.is_strict && has_several() => {
+            "has siblings, which consistency=strict cannot store; put one value in the source cluster, or replace its line in a dump"
+        }
+        Form::Item if !cluster.accepts_items() => {
+            "is an item (it has a token, an expiry, a long key or a large value), which needs record format 2; run 'violet-client activate' first"
+        }
+        Form::Plain | Form::Siblings | Form::Item => return Ok(()),
+    };
+    Err(format!("key {:?} {problem}", String::from_utf8_lossy(record.name())))
 }
 
 /// Writes the records of a dump to the cluster.
@@ -177,13 +179,11 @@ impl Load<'_, '_> {
         let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
         let parsed = loop {
             let (line, record) = match reader.next_record() {
-                Ok(Some((_, record))) if !has_prefix(&record.key, self.job.prefix) => continue,
+                Ok(Some((_, record))) if !has_prefix(record.name(), self.job.prefix) => continue,
                 Ok(Some(next)) => next,
                 end => break end.map(drop),
             };
-            if self.cluster.is_strict
-                && let Err(reason) = check_plain(&record)
-            {
+            if let Err(reason) = check_storable(&self.cluster, &record) {
                 break Err(BadLine { number: line, reason });
             }
             let partition = placement.partition_of(record.key.as_bytes());
@@ -211,16 +211,16 @@ impl Load<'_, '_> {
             self.tally.add(Count::Future, 1);
         }
         let version = self.versions.choose(record.written, line);
-        if record.is_set {
+        if record.form == Form::Siblings {
             let set = SiblingSet::decode(&record.value).expect("the reader checks sibling sets");
             let Some(newest) = set.values().last() else {
                 self.tally.add(Count::EmptySet, 1);
                 return None;
             };
             if self.cluster.is_strict {
-                // It is the only value; see `check_plain`.
-                (record.version, record.value, record.is_set) =
-                    (newest.version, newest.bytes.to_vec(), false);
+                // It is the only value; see `check_storable`.
+                (record.version, record.value, record.form) =
+                    (newest.version, newest.bytes.to_vec(), Form::Plain);
             } else if record.written != Some(version) || !set.matches(version) {
                 record.value = set.reissue(version);
             }
@@ -256,8 +256,9 @@ impl Load<'_, '_> {
         let keys: Vec<_> = batch.iter().map(Entry::place).collect();
         let held = replicate::read(&self.cluster, &keys, Trust::CompleteOnly)?;
         let present = batch.extract_if(.., |entry| {
-            held.get(&entry.record.key)
-                .is_some_and(|held| held.has_value && held.version.writer != self.versions.writer)
+            held.get(&entry.record.key).is_some_and(|held| {
+                held.is_live_at(self.versions.time) && held.version.writer != self.versions.writer
+            })
         });
         self.tally.add(Count::Present, present.count() as u64);
         Ok(())

@@ -10,7 +10,7 @@ use super::cluster::{Cluster, Reading, live_nodes, live_replicas};
 use super::connection::{Connection, Trust};
 use super::copies::Copies;
 use violet_client::members::Version;
-use violet_client::members::dump_writer::has_value;
+use violet_client::members::dump_writer::{has_value, item_of};
 use violet_client::members::import::Outcome;
 use violet_client::members::questions::Copied;
 use violet_client::{Key, Placement};
@@ -132,7 +132,16 @@ fn retry_reason(outcome: Outcome) -> Option<&'static str> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Held {
     pub version: Version,
-    pub has_value: bool,
+    has_value: bool,
+    /// In Unix milliseconds; 0 if it does not expire.
+    expires_at: u64,
+}
+
+impl Held {
+    /// Whether a GET would find a value at this cluster time.
+    pub fn is_live_at(&self, time_nanos: u64) -> bool {
+        self.has_value && (self.expires_at == 0 || time_nanos / 1_000_000 < self.expires_at)
+    }
 }
 
 /// Looks up keys, which must be sorted by partition.
@@ -154,7 +163,8 @@ pub fn read(cluster: &Cluster<'_>, keys: &[(u16, Key)], trust: Trust) -> io::Res
         let (by_node, mut newest) = (sources()?, HashMap::<Key, Held>::new());
         for (node, keys) in &by_node {
             let note = |record: &Copied<'_>| {
-                let held = Held { version: record.version, has_value: has_value(record) };
+                let expires_at = item_of(record).map_or(0, |item| item.expires_at);
+                let held = Held { version: record.version, has_value: has_value(record), expires_at };
                 newest.entry(record.key).and_modify(|known| *known = held.max(*known)).or_insert(held);
             };
             cluster.with(*node, |connection| connection.fetch(keys, note))?;

@@ -28,9 +28,9 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
         arguments;
     let snapshot = Verified::open(directory)?;
     let cluster = Cluster::connect(client, list, options)?;
-    if cluster.is_strict {
-        let checked = snapshot.each_record(|record| match has_prefix(&record.key, prefix.as_deref()) {
-            true => load::check_plain(record).map_err(io::Error::other),
+    if cluster.is_strict || (snapshot.has_items && !cluster.accepts_items()) {
+        let checked = snapshot.each_record(|record| match has_prefix(record.name(), prefix.as_deref()) {
+            true => load::check_storable(&cluster, record).map_err(io::Error::other),
             false => Ok(()),
         });
         checked.map_err(|error| Failure::Usage(format!("nothing was restored: {error}")))?;

@@ -4,11 +4,11 @@
 
 use std::io::{BufRead, Read};
 
-use super::{Line, Record, Values, parse, parse_with};
+use super::{Form, Line, Record, Values, parse, parse_with};
 use violet_client::members::sibling_set::SiblingSet;
 
-/// The longest line. The largest sibling set in hex takes half of it.
-const LINE_BYTES_MAX: usize = 256 * 1024;
+/// The longest line. A 1 MiB value of control characters takes 6 MiB.
+const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const TRUNCATED: &str = "the dump is truncated: its trailer is missing";
 
 /// Where and why reading stopped.
@@ -50,7 +50,9 @@ impl<R: BufRead> Reader<R> {
         while let Some(line) = self.next_line()? {
             self.is_empty = false;
             match line {
-                Line::Record(record) if record.is_set && SiblingSet::decode(&record.value).is_none() => {
+                Line::Record(record)
+                    if record.form == Form::Siblings && SiblingSet::decode(&record.value).is_none() =>
+                {
                     return Err(
                         "siblings_hex: the sibling set is corrupt; use the value as it was dumped".into()
                     );

@@ -4,6 +4,7 @@ use serde_json::Value as Json;
 use violet_cli_support::text::{has_controls, json_shown};
 
 use super::Version;
+use super::item::Item;
 use super::questions::Copied;
 use super::sibling_set::SiblingSet;
 
@@ -18,6 +19,18 @@ pub fn has_value(record: &Copied<'_>) -> bool {
     })
 }
 
+/// The record's item, if it is one.
+#[must_use]
+pub fn item_of<'a>(record: &Copied<'a>) -> Option<Item<'a>> {
+    Item::decode(record.value.filter(|_| record.is_set)?.bytes)
+}
+
+/// The key as clients know it: an item's long name, and otherwise the stored key.
+#[must_use]
+pub fn name_of<'a>(record: &'a Copied<'_>) -> &'a [u8] {
+    item_of(record).map(|item| item.name).filter(|name| !name.is_empty()).unwrap_or(record.key.as_bytes())
+}
+
 /// Appends the line before all others.
 pub fn begin(out: &mut Vec<u8>) {
     let release = env!("CARGO_PKG_VERSION");
@@ -30,18 +43,25 @@ pub fn end(keys: u64, unread_partitions: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(line.as_bytes());
 }
 
-/// Appends the line of a key, or only the key.
+/// Appends the line of a key, or only the key. An item always has a `token`, a field that releases without items refuse.
 pub fn push(copied: &Copied<'_>, only_key: bool, out: &mut Vec<u8>) {
     out.push(b'{');
-    push_bytes("key", copied.key.as_bytes(), out);
+    push_bytes("key", name_of(copied), out);
     if let Some(value) = copied.value.filter(|_| !only_key) {
         out.push(b',');
-        if copied.is_set {
-            push_hex("siblings", value.bytes, out);
-        } else {
-            push_bytes("value", value.bytes, out);
+        let item = item_of(copied);
+        match item {
+            Some(item) => push_bytes("value", item.value, out),
+            None if copied.is_set => push_hex("siblings", value.bytes, out),
+            None => push_bytes("value", value.bytes, out),
         }
         push_version(value.version, out);
+        if let Some(Item { expires_at, token, .. }) = item {
+            if expires_at != 0 {
+                out.extend_from_slice(format!(",\"expires\":{expires_at}").as_bytes());
+            }
+            out.extend_from_slice(format!(",\"token\":\"{token}\"").as_bytes());
+        }
         let Version { time, writer } = copied.version;
         out.extend_from_slice(format!(",\"written\":\"{time}.{writer:x}\"").as_bytes());
     }

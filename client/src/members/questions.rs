@@ -161,7 +161,7 @@ pub struct Copied<'a> {
     pub version: Version,
     /// The value; `None` is a tombstone.
     pub value: Option<Value<'a>>,
-    /// The value is an encoded sibling set.
+    /// The value is an encoded sibling set or [item](super::item).
     pub is_set: bool,
 }
 

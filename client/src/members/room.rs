@@ -9,7 +9,7 @@ use super::fields::{Reader, push_u64};
 use crate::wire::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 const ROOM: u8 = 16;
-/// Larger records, which are sibling sets, are rounded up to `SIZE_STEP`, so that any demand fits into a frame.
+/// Larger records, which are sibling sets and items, are rounded up to `SIZE_STEP`, so that any demand fits into a frame.
 const EXACT_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 const SIZE_STEP: usize = 64;
 
@@ -21,8 +21,15 @@ pub struct Demand {
 }
 
 impl Demand {
-    /// Counts a record with this length of key plus value: 1 if it is added, -1 if it is replaced.
+    /// Counts a record with this length of key plus value: 1 if it is added, -1 if it is replaced. One that exceeds the
+    /// request's 16-bit lengths counts as several.
     pub fn add(&mut self, bytes: usize, records: i64) {
+        const PART_BYTES: usize = u16::MAX as usize;
+        let full_parts = bytes.saturating_sub(1) / PART_BYTES;
+        if 0 < full_parts {
+            *self.records.entry(u16::MAX).or_default() += records * full_parts as i64;
+        }
+        let bytes = bytes - full_parts * PART_BYTES;
         let bytes = if bytes <= EXACT_BYTES_MAX { bytes } else { bytes.next_multiple_of(SIZE_STEP) };
         *self.records.entry(u16::try_from(bytes).unwrap_or(u16::MAX)).or_default() += records;
     }
@@ -108,6 +115,13 @@ mod tests {
         (0..100_000).for_each(|bytes| demand.add(bytes, 1));
         assert!(demand.encode().len() <= FRAME_BYTES_MAX);
         assert_eq!(Demand::decode(&demand.encode()), Some(demand));
+    }
+
+    #[test]
+    fn a_large_item_counts_in_full() {
+        let mut demand = Demand::default();
+        demand.add(1 << 20, 2);
+        assert_eq!(demand.cost(|bytes| bytes), 2 << 20);
     }
 
     #[test]

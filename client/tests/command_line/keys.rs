@@ -161,13 +161,13 @@ fn what_would_break_a_line_or_turn_it_around_is_written_out() {
         "#]],
     );
     // It is too long, so nobody is asked.
-    let key = format!("a\n{}", "b".repeat(32));
+    let key = format!("a\n{}", "b".repeat(249));
     expect![[r#"
         out: ""
-        err: "violet-client: a\\nbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb: the key has 34 bytes; 1 to 32 are allowed\n"
+        err: "violet-client: a\\n...b: the key has 251 bytes; 1 to 250 are allowed\n"
         exit: 2
     "#]]
-    .assert_eq(&run("none", &["--servers", "127.0.0.1:9", "get-many", &key], b""));
+    .assert_eq(&run("none", &["--servers", "127.0.0.1:9", "get-many", &key], b"").replace(&key[3..], "..."));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod bulk;
 mod forget;
+mod items;
 mod keys;
 mod many;
 mod recover;
@@ -142,7 +143,7 @@ fn the_exit_code_stays_when_nobody_can_take_the_message() {
 
 #[test]
 fn mistakes_are_2_and_one_clear_line() {
-    let long_key = "k".repeat(33);
+    let long_key = "k".repeat(251);
     let mistakes: &[&[&str]] = &[
         &["get", "key"],
         &["--servers", "no-such-file", "get", "key"],
@@ -166,7 +167,7 @@ fn mistakes_are_2_and_one_clear_line() {
         err: "violet-client: server \"127.0.0.1:0\": port \"0\" is not a number from 1 to 65535\n"
         exit: 2
         out: ""
-        err: "violet-client: the key has 33 bytes; 1 to 32 are allowed\n"
+        err: "violet-client: the key has 251 bytes; 1 to 250 are allowed\n"
         exit: 2
         out: ""
         err: "violet-client: \"6b6\" is not a valid hex key\n"
@@ -194,14 +195,14 @@ fn a_value_that_is_too_long_is_not_sent() {
     let said = |arguments: &[&str], input: &[u8]| {
         run(&address, &[&["--servers", "SERVER", "--timeout-ms", "1"], arguments].concat(), input)
     };
-    let long = "v".repeat(10_001);
+    let long = "v".repeat(59_001);
     let line = format!("{{\"key\":\"a\",\"value\":\"short\"}}\n{{\"key\":\"b\",\"value\":\"{long}\"}}\n");
     expect![[r#"
         out: ""
-        err: "violet-client: the value has 10001 bytes; at most 10000 are allowed\n"
+        err: "violet-client: the value has 59001 bytes; at most 59000 are allowed\n"
         exit: 2
         out: ""
-        err: "violet-client: standard input line 2: the value has 10001 bytes; at most 10000 are allowed. Nothing was stored\n"
+        err: "violet-client: standard input line 2: the value has 59001 bytes; at most 59000 are allowed. Nothing was stored\n"
         exit: 2
     "#]]
     .assert_eq(&[said(&["put", "a"], long.as_bytes()), said(&["put-many"], line.as_bytes())].concat());

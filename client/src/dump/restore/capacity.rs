@@ -71,7 +71,7 @@ impl Check<'_, '_> {
     /// Visits each record to restore once per live replica, with its partition.
     fn each_copy(&self, mut visit: impl FnMut(SocketAddr, u16, &Record) -> io::Result<()>) -> io::Result<()> {
         self.snapshot.each_record(|record| {
-            if !has_prefix(&record.key, self.arguments.prefix.as_deref()) {
+            if !has_prefix(record.name(), self.arguments.prefix.as_deref()) {
                 return Ok(());
             }
             let partition = self.placement.partition_of(record.key.as_bytes()) as u16;

@@ -1,0 +1,230 @@
+//! The commands that use items, and `activate`.
+
+use std::thread;
+
+use expect_test::expect;
+use violet_client::members::operations::ACTIVATE;
+use violet_client::wire::item::{CONFLICT, NOT_ACTIVATED, key_of};
+use violet_client::wire::placement::{TableMember, TableShape, encode_page};
+use violet_client::wire::{Operation, Status};
+
+use super::scripted::{Script, Server};
+use super::{bulk, run};
+
+/// Runs a command line against a server that gives these answers. A success has the value `42`. `LONG` is a 33-byte key.
+fn transcript(line: &str, input: &[u8], answers: &'static [Status]) -> String {
+    let (server, long) = (Server::open(), "k".repeat(33));
+    let address = server.address().to_string();
+    let requests = thread::spawn(move || {
+        let answer = |&status| {
+            let request = server.receive();
+            let Operation::Unknown(_) = request.operation() else {
+                server.answer(&request, status);
+                return format!("plain {}; ", request.operation().command());
+            };
+            if status == Status::Success {
+                server.answer_item(&request, b"42")
+            } else {
+                server.answer(&request, status)
+            }
+            let it = request.item();
+            format!("{:?} {:?} {} {} {:?}; ", it.verb, it.expiry, it.token, it.delta, it.initial)
+        };
+        answers.iter().map(answer).collect::<String>()
+    });
+    let arguments = format!("--servers SERVER --timeout-ms 60000 {}", line.replace("LONG", &long));
+    let output = run(&address, &Vec::from_iter(arguments.split(' ')), input).replace(&long, "LONG");
+    format!("{line} => {}{}\n", requests.join().unwrap(), output.trim_end().replace('\n', " "))
+}
+
+#[test]
+fn each_command_sends_its_verb() {
+    let lines = [
+        "put k v --ttl 90",
+        "add k v --ttl 250ms --json",
+        "replace k v",
+        "cas k v --token 5",
+        "remove k --token 5",
+        "touch k --ttl 2h",
+        "touch k --no-ttl",
+        "incr k",
+        "decr k 3 --initial 9 --ttl 1 --json",
+        "ttl k",
+        "get k --token",
+        "get k --token --json",
+        "put LONG v",
+        "get LONG",
+        "remove LONG",
+    ];
+    expect![[r#"
+        put k v --ttl 90 => Set AfterMs(90000) 0 0 None; out: "" err: "" exit: 0
+        add k v --ttl 250ms --json => Add AfterMs(250) 0 0 None; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n" err: "" exit: 0
+        replace k v => Replace Never 0 0 None; out: "" err: "" exit: 0
+        cas k v --token 5 => Set Never 5 0 None; out: "" err: "" exit: 0
+        remove k --token 5 => Remove Never 5 0 None; out: "" err: "" exit: 0
+        touch k --ttl 2h => Touch AfterMs(7200000) 0 0 None; out: "" err: "" exit: 0
+        touch k --no-ttl => Touch Never 0 0 None; out: "" err: "" exit: 0
+        incr k => Increment Never 0 1 None; out: "42\n" err: "" exit: 0
+        decr k 3 --initial 9 --ttl 1 --json => Decrement AfterMs(1000) 0 3 Some(9); out: "{\"key\":\"k\",\"outcome\":\"success\",\"value\":\"42\"}\n" err: "" exit: 0
+        ttl k => Get Never 0 0 None; out: "2\n" err: "" exit: 0
+        get k --token => Get Never 0 0 None; out: "7\n" err: "" exit: 0
+        get k --token --json => Get Never 0 0 None; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\",\"ttl_ms\":1500,\"value\":\"42\",\"version\":3}\n" err: "" exit: 0
+        put LONG v => Set Never 0 0 None; out: "" err: "" exit: 0
+        get LONG => Get Never 0 0 None; out: "42" err: "" exit: 0
+        remove LONG => Remove Never 0 0 None; out: "" err: "" exit: 0
+    "#]].assert_eq(&lines.map(|line| transcript(line, b"", &[Status::Success])).concat());
+}
+
+#[test]
+fn items_are_used_only_where_a_plain_request_cannot_be() {
+    let lines = format!(
+        "{{\"key\":\"a\",\"value\":\"{}\"}}\n{}\n{}",
+        "v".repeat(10_001),
+        r#"{"key":"a","value":"v","token":"5"}"#,
+        r#"{"key":"a","value":"v","expires":1766282874000}"#
+    );
+    let transcripts = [
+        transcript("put k", &[0; 10_000], &[Status::Success]),
+        transcript("put k", &[0; 10_001], &[Status::Success]),
+        transcript("get k", b"", &[Status::InvalidValue, Status::Success]),
+        transcript("get-many k LONG", b"", &[Status::InvalidValue, Status::Success, Status::Success]),
+        transcript("remove-many LONG k", b"", &[Status::Success; 2]),
+        transcript("put-many", lines.as_bytes(), &[Status::Success; 3]),
+    ];
+    expect![[r#"
+        put k => plain 1; out: "" err: "" exit: 0
+        put k => Set Never 0 0 None; out: "" err: "" exit: 0
+        get k => plain 2; Get Never 0 0 None; out: "42" err: "" exit: 0
+        get-many k LONG => plain 2; Get Never 0 0 None; Get Never 0 0 None; out: "{\"key\":\"k\",\"value\":\"42\",\"version\":3}\n{\"key\":\"LONG\",\"value\":\"42\",\"version\":3}\n" err: "" exit: 0
+        remove-many LONG k => Remove Never 0 0 None; plain 3; out: "" err: "" exit: 0
+        put-many => Set Never 0 0 None; plain 1; Set AtMs(1766282874000) 0 0 None; out: "" err: "" exit: 0
+    "#]].assert_eq(&transcripts.concat());
+}
+
+#[test]
+fn failed_conditions_and_bad_input_have_their_exit_codes() {
+    let cases: [(&str, &[Status]); 15] = [
+        ("add k v", &[CONFLICT]),
+        ("cas k v --token 5 --json", &[CONFLICT]),
+        ("incr k", &[CONFLICT]),
+        ("replace k v", &[Status::NoSuchKey]),
+        ("get LONG", &[Status::NoSuchKey]),
+        ("ttl k", &[NOT_ACTIVATED]),
+        ("get LONG", &[Status::UnknownCommand]),
+        ("put k v --ttl 0", &[]),
+        ("put k v --ttl -5s", &[]),
+        ("put k v --ttl 1 --context 00", &[]),
+        ("cas k v --token 0", &[]),
+        ("incr k -1", &[]),
+        ("incr k --ttl 1", &[]),
+        ("touch k", &[]),
+        ("add k v --format raw --version 1", &[]),
+    ];
+    expect![[r#"
+        add k v => Add Never 0 0 None; out: "" err: "violet-client: the key exists\n" exit: 5
+        cas k v --token 5 --json => Set Never 5 0 None; out: "{\"error\":\"the token does not match; the key was written since it was read\",\"outcome\":\"conflict\"}\n" err: "" exit: 5
+        incr k => Increment Never 0 1 None; out: "" err: "violet-client: the value is not an unsigned 64-bit decimal number\n" exit: 5
+        replace k v => Replace Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
+        get LONG => Get Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
+        ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need record format 2; run 'violet-client activate'\n" exit: 4
+        get LONG => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need a newer release than SERVER runs\n" exit: 4
+        put k v --ttl 0 => out: "" err: "violet-client: invalid value '0' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2
+        put k v --ttl -5s => out: "" err: "violet-client: invalid value '-5s' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2
+        put k v --ttl 1 --context 00 => out: "" err: "violet-client: the argument '--ttl <TTL>' cannot be used with '--context <HEX>' (see --help)\n" exit: 2
+        cas k v --token 0 => out: "" err: "violet-client: invalid value '0' for '--token <N>': expected the positive number that 'get --token' printed (see --help)\n" exit: 2
+        incr k -1 => out: "" err: "violet-client: invalid value '-1' for '[DELTA]': expected a whole number from 0 to 18446744073709551615 (see --help)\n" exit: 2
+        incr k --ttl 1 => out: "" err: "violet-client: the following required arguments were not provided: --initial <N> (see --help)\n" exit: 2
+        touch k => out: "" err: "violet-client: the following required arguments were not provided: --ttl <TTL> (see --help)\n" exit: 2
+        add k v --format raw --version 1 => out: "" err: "violet-client: the raw format has no versions; omit --version\n" exit: 2
+    "#]].assert_eq(&cases.map(|(line, answers)| transcript(line, b"", answers)).concat());
+}
+
+#[test]
+fn a_lost_number_is_6() {
+    super::check(
+        &["incr", "k"],
+        b"",
+        super::answers(Status::Success),
+        expect![[r#"
+        out: ""
+        err: "violet-client: the counter was changed, but the result was lost; read the key instead of retrying\n"
+        exit: 6
+    "#]],
+    );
+}
+
+#[test]
+fn a_long_key_is_located_by_its_hash() {
+    let (server, name) = (Server::open(), "k".repeat(250));
+    let (address, key) = (server.address().to_string(), key_of(name.as_bytes()).unwrap());
+    let script = Script::play(move || {
+        let request = server.receive();
+        server.answer_value(&request, b"holder", 0);
+        assert_eq!(request.operation(), Operation::Locate { key });
+    });
+    assert!(run(&address, &["--servers", "SERVER", "where", &name], b"").ends_with("exit: 0\n"));
+    script.end();
+}
+
+/// Runs a command against a cluster of one node with these statistics and this response to ACTIVATE.
+fn against_node(arguments: &[&str], stats: &'static [u8], response: Option<&'static [u8]>) -> String {
+    let (server, listener) = bulk::open();
+    let (address, mut page) = (server.address(), Vec::new());
+    let shape = TableShape { members: 1, replicas: 1, partitions_log2: 0 };
+    encode_page(5, shape, 0, |_| TableMember { address, is_alive: true }, |_, _| 0, &mut page).unwrap();
+    let page: &[u8] = page.leak();
+    thread::spawn(move || {
+        loop {
+            let request = server.receive();
+            server.answer_value(
+                &request,
+                if request.operation() == Operation::GetStats { stats } else { page },
+                0,
+            );
+        }
+    });
+    thread::spawn(move || {
+        let respond = |request: &[u8]| response.filter(|_| request == [ACTIVATE]).map(Vec::from);
+        listener.incoming().for_each(|stream| bulk::serve(stream.unwrap(), address, respond));
+    });
+    run(&address.to_string(), &[&["--servers", "SERVER"], arguments].concat(), b"")
+}
+
+#[test]
+fn activate_succeeds_only_when_the_members_report_the_format() {
+    let activate = |stats, response| against_node(&["activate", "--wait-seconds", "0"], stats, response);
+    let transcripts = [
+        activate(br#"{"record_format":2}"#, Some(b"")),
+        activate(br#"{"record_format":1}"#, Some(b"")),
+        activate(br#"{"record_format":1}"#, Some(b"a member is old")),
+        activate(b"{}", None),
+    ];
+    expect![[r#"
+        out: "record format 2 is active on all live members; they can no longer roll back to a release without it\n"
+        err: ""
+        exit: 0
+        out: ""
+        err: "violet-client: activation has started and rollback has ended, but SERVER did not report record format 2 within 0 s; check `top` and run it again\n"
+        exit: 3
+        out: ""
+        err: "violet-client: SERVER refused: a member is old\n"
+        exit: 4
+        out: ""
+        err: "violet-client: SERVER runs a release without record format 2; upgrade all nodes first\n"
+        exit: 4
+    "#]].assert_eq(&transcripts.concat());
+}
+
+#[test]
+fn a_file_with_items_is_not_loaded_before_activation() {
+    let path = format!("{}/items-{}.jsonl", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let lines = [r#"{"key":"a","value":"b"}"#, r#"{"key":"c","value":"d","token":"1"}"#];
+    std::fs::write(&path, lines.join("\n")).unwrap();
+    let output = against_node(&["load", &path], br#"{"record_format":1}"#, None);
+    std::fs::remove_file(&path).unwrap();
+    expect![[r#"
+        out: ""
+        err: "violet-client: nothing was loaded: FILE line 2: key \"c\" is an item (it has a token, an expiry, a long key or a large value), which needs record format 2; run 'violet-client activate' first\n"
+        exit: 2
+    "#]].assert_eq(&output.replace(&path, "FILE"));
+}
