@@ -59,13 +59,13 @@ shows! {
     numbers_are_not_kept: "counter", "result lost";
     counters_resend_newer_values: "counter", "result lost";
     failed_conditions_do_not_wait: "conditions", "NOT_STORED";
-    conditions_use_stale_copies: "conditions", "other; END";
+    conditions_use_stale_copies: "lacking_copy", "NOT_STORED";
     expiry_uses_the_own_clock: "expiry", "mc n0 get a b c\n  END";
     expiry_leaves_no_tombstone: "expiry", "get k via n2\n  old";
-    members_expire_alone: "strict_expiry", "?";
-    old_members_are_activated: "activation", "?";
+    members_expire_alone: "strict_expiry", "  EN\n";
+    old_members_are_activated: "activation", "activate n0\ncrash n2";
     floors_are_not_logged: "activation", "id=4 via n0\n  record format";
-    syncs_ignore_the_floor: "flush", "?";
-    flushes_use_the_own_clock: "flush", "?";
-    evicted_writes_are_stored: "flush", "?";
+    syncs_ignore_the_floor: "flush", "7 no such key";
+    flushes_use_the_own_clock: "flush", "first\n  ahead";
+    evicted_writes_are_stored: "flush_replay", "differ";
 }

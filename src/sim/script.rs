@@ -542,11 +542,19 @@ mod tests {
             .collect();
         files.sort();
         assert!(!files.is_empty());
-        for file in files {
-            let text = std::fs::read_to_string(&file).expect("it can be read");
-            let played = play(&text).unwrap_or_else(|why| panic!("{}: {why}", file.display()));
-            expect_test::expect_file![file].assert_eq(&played);
-        }
+        let files = std::sync::Mutex::new(files);
+        let next = || files.lock().expect("nothing panics under the lock").pop();
+        let play_all = || {
+            for file in std::iter::from_fn(next) {
+                let text = std::fs::read_to_string(&file).expect("it can be read");
+                let played = play(&text).unwrap_or_else(|why| panic!("{}: {why}", file.display()));
+                expect_test::expect_file![file].assert_eq(&played);
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(play_all);
+            play_all();
+        });
     }
 
     #[test]
