@@ -281,7 +281,9 @@ fn warn(config: &Config, members: &[SocketAddr]) {
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
-    if let Some(line) = startup::open_access_warning(config) {
+    for line in
+        [startup::open_access_warning(config), startup::open_memcached_warning(config)].into_iter().flatten()
+    {
         notice(&line);
     }
     if let Some(line) = startup::unlisted(config, members) {

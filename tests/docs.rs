@@ -75,6 +75,7 @@ pages! {
     examples_in_security: "docs/security.md",
     examples_in_monitoring: "docs/monitoring.md",
     examples_in_clients: "docs/clients.md",
+    examples_in_applications: "docs/applications.md",
 }
 
 #[test]

@@ -62,6 +62,20 @@ fn strict_data_of_format_1_opens_whole() {
 }
 
 #[test]
+fn items_of_record_format_2_open_whole() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (_node, address) = start("log-1-items.txt", directory.path(), &[]);
+    let mut client = Client::new(vec![address.parse().expect("an address")]).expect("a client");
+    let mut get = |key: &[u8]| {
+        client.get_item(key).expect("it answers").map(|item| (item.value, item.flags, item.ttl.is_some()))
+    };
+    assert_eq!(get(&[b'n'; 250]), Some((b"long".to_vec(), 7, false)));
+    assert_eq!(get(b"lasting"), Some((b"x".to_vec(), 0, true)));
+    assert_eq!(get(b"count"), Some((b"42".to_vec(), 0, false)));
+    assert_eq!(get(b"flushed"), None);
+}
+
+#[test]
 fn data_of_format_1_opens_whole() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_node, address) = start("log-1.txt", directory.path(), &[]);

@@ -105,7 +105,14 @@ fn any_node_serves_values_up_to_a_mebibyte_and_exact_counters() {
         );
         assert_eq!(client.get(&format!("{name}3")).len(), 0);
 
-        // All commands are sent before a reply is read, which exceeds the window of a connection.
+        let mut native = violet_client::Client::new(vec![([127, 0, 0, 1], cluster.port - 4).into()]).unwrap();
+        let too_large = native.get_item(format!("{name}1").as_bytes());
+        assert!(matches!(too_large, Err(violet_client::ItemError::TooLarge)), "{too_large:?}");
+
+        // Commands for different keys run concurrently, so these exceed the window of a connection.
+        client.send((0..100).map(|key| format!("ms w{key} 1 k\r\nx\r\n")).collect::<String>());
+        (0..100).for_each(|key| assert_eq!(client.line(), format!("HD kw{key}")));
+
         assert_eq!(client.set("n", b"0"), "STORED");
         let mut clients: Vec<Client> = (0..4).map(|node| cluster.connect(node)).collect();
         clients.iter_mut().for_each(|client| _ = client.send("incr n 1\r\n".repeat(50)));
@@ -123,6 +130,7 @@ fn bad_input_gets_an_error_or_a_closed_connection() {
     assert_eq!(first.send("set k 0 0 1\r\nxy\n").line(), "CLIENT_ERROR bad data chunk");
     assert_eq!(first.send("flush_all\r\n").line(), "CLIENT_ERROR flush_all not allowed");
     assert_eq!(first.get(&"some-key ".repeat(10_000)).len(), 0);
+    assert!(first.send(format!("mg k O{}\r\n", "o".repeat(32))).line().starts_with("CLIENT_ERROR"));
     assert_eq!(second.set("k", b"v"), "STORED");
     assert_eq!(cluster.connect(0).line(), "ERROR Too many open connections");
     assert_eq!(second.send([b'x'; 2_048]).line(), "CLIENT_ERROR line too long");

@@ -86,7 +86,9 @@ fn decide(
         }
         return Decision::Store(value.version);
     };
-    if verb == Verb::Add || ![0, held.token, crate::replica::numbers::short_token(held.token)].contains(&command.token) {
+    if verb == Verb::Add
+        || ![0, held.token, crate::replica::numbers::short_token(held.token)].contains(&command.token)
+    {
         return Decision::Keep(CONFLICT);
     }
     let expires_at = if command.expiry == Expiry::Keep { held.expires_at } else { new.expires_at };
@@ -356,7 +358,10 @@ mod tests {
             let command = Command { verb: Verb::Set, token, ..Command::default() };
             decide(&command, Some((held, 0)), held, 8, &mut Vec::new()) != Decision::Keep(CONFLICT)
         };
-        assert_eq!([7 << 32 | 5, 5, 6 << 32 | 5, 7 << 32, 6].map(is_stored), [true, true, false, false, false]);
+        assert_eq!(
+            [7 << 32 | 5, 5, 6 << 32 | 5, 7 << 32, 6].map(is_stored),
+            [true, true, false, false, false]
+        );
     }
 
     #[test]
