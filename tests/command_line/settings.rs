@@ -25,6 +25,19 @@ fn write(directory: &Path, name: &str, text: &str) -> String {
 }
 
 #[test]
+fn an_open_memcached_port_warns() {
+    let warns = |host: &str, flags: &[&str]| {
+        let (listen, port) = (free_address().to_string(), format!("{host}:{}", free_address().port()));
+        let (_, errors) =
+            start_and_stop(violet(&["serve", "--listen", &listen, "--memcached", &port]).args(flags));
+        errors.contains("warning: the memcached port is open")
+    };
+    assert!(warns("0.0.0.0", &[]));
+    assert!(!warns("127.0.0.1", &[]));
+    assert!(!warns("0.0.0.0", &["--allow-clients=127.0.0.1"]));
+}
+
+#[test]
 fn an_open_node_warns_off_loopback() {
     let directory = tempfile::tempdir().expect("a directory");
     let key = write(directory.path(), "key", "sixteen letters and more");
