@@ -184,6 +184,8 @@ metrics! {
         MemcachedRefused "memcached_refused" "connections" "Memcached connections refused by allow-clients or memcached-connections."
         MemcachedStalled "memcached_stalled" "connections" "Memcached connections closed because they held buffers without progress while others needed them."
         MemcachedInvalid "memcached_invalid" "commands" "Memcached commands that were unknown, malformed or too large."
+        MemcachedHits "memcached_hits" "keys" "Keys that memcached clients of this node have read and found."
+        MemcachedMisses "memcached_misses" "keys" "Keys that memcached clients of this node have read and not found."
         MemcachedTimeouts "memcached_timeouts" "commands" "Memcached commands that the cluster did not answer in time."
         Panics "panics" "jobs" "Jobs that panicked, which indicates a bug."
         BatchesInline "batches_inline" "batches" "Receive batches processed by the listener itself."

@@ -123,6 +123,24 @@ fn any_node_serves_values_up_to_a_mebibyte_and_exact_counters() {
 }
 
 #[test]
+fn many_large_reads_through_other_nodes_all_succeed() {
+    let cluster = Cluster::start(2, &["--set=replicas=1", "--set=memory-mib=64"]);
+    assert_eq!(cluster.connect(0).set("large", &pattern(MIB)), "STORED");
+    std::thread::scope(|scope| {
+        for node in [0, 1].repeat(8) {
+            let mut client = cluster.connect(node);
+            scope.spawn(move || assert!(client.get(&"large ".repeat(8)) == vec![pattern(MIB); 8]));
+        }
+    });
+    let mut client = cluster.connect(1);
+    assert_eq!(client.get("missing").len(), 0);
+    let lines =
+        client.send("stats\r\n").0.by_ref().lines().map(Result::unwrap).take_while(|line| line != "END");
+    let reads: Vec<String> = lines.filter(|line| line.starts_with("STAT get_")).collect();
+    assert_eq!(reads, ["STAT get_hits 64", "STAT get_misses 1"]);
+}
+
+#[test]
 fn bad_input_gets_an_error_or_a_closed_connection() {
     let cluster = Cluster::start(1, &["--set=memcached-connections=2"]);
     let (mut first, mut second) = (cluster.connect(0), cluster.connect(0));

@@ -3,7 +3,7 @@
 //! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands for one key run in order.
 
 use super::pipeline::Pipeline;
-use super::{Action, Options, Outcome, State, Step, flush_refusal, parse, statistics};
+use super::{Action, Options, Outcome, Room, State, Step, flush_refusal, parse, statistics};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::node::Node;
@@ -12,7 +12,7 @@ use crate::outbox::Outbox;
 use crate::replica::numbers::token_of;
 use crate::requests::FrontEnd;
 use crate::time::{Duration, Instant};
-use violet_client::wire::item::{Reply, key_of};
+use violet_client::wire::item::{Reply, Verb, key_of};
 use violet_client::{Status, Value};
 
 /// The input that a connection buffers, unless one command is longer.
@@ -29,8 +29,8 @@ pub struct Context<'a> {
     pub options: &'a Options,
     /// The open connections.
     pub connections: usize,
-    /// Their buffers are over the limit, so this one must take no large buffer.
-    pub is_tight: bool,
+    /// The memory that their buffers leave.
+    pub room: Room,
 }
 
 /// The state of one connection.
@@ -59,9 +59,9 @@ impl Connection {
 
     /// How many bytes [`Connection::receive`] takes now.
     #[must_use]
-    pub fn wanted_bytes(&self, is_tight: bool) -> usize {
-        let usual = if is_tight { CONNECTION_BYTES / 2 } else { INPUT_BYTES_MAX };
-        let lacks_memory = is_tight && INPUT_BYTES_MAX.max(self.input.capacity()) < self.needed;
+    pub fn wanted_bytes(&self, room: Room) -> usize {
+        let usual = if room == Room::Tight { CONNECTION_BYTES / 2 } else { INPUT_BYTES_MAX };
+        let lacks_memory = self.input.capacity() < self.needed && !room.allows(self.needed);
         let is_open = !self.has_ended && self.state != State::Closed && !self.is_blocked && !lacks_memory;
         if is_open { usual.max(self.needed).saturating_sub(self.input.len()) } else { 0 }
     }
@@ -111,14 +111,15 @@ impl Connection {
                     }
                 }
             }
-            self.pipeline.send_due(front_end, turn, context.options.timeout);
+            self.pipeline.send_due(front_end, turn, context.options.timeout, context.room);
         });
         self.input = if consumed == 0 { input } else { input[consumed..].to_vec() };
         let may_lack_memory = self.is_blocked || INPUT_BYTES_MAX.max(self.input.capacity()) < self.needed;
         // A timeout may have ended the command that it waits for.
         let has_timed_out =
             self.is_blocked && self.pipeline.deadline() == Instant::FAR && self.output().is_empty();
-        self.poll_at = ((context.is_tight && may_lack_memory) || has_timed_out).then_some(now + MEMORY_POLL);
+        self.poll_at =
+            ((context.room != Room::Ample && may_lack_memory) || has_timed_out).then_some(now + MEMORY_POLL);
     }
 
     /// Returns `false` if the step must wait.
@@ -131,7 +132,7 @@ impl Connection {
         scratch: &mut Vec<u8>,
     ) -> bool {
         let (pipeline, Step { style, echo, .. }) = (&mut self.pipeline, *step);
-        if !pipeline.has_room(context.is_tight) {
+        if !pipeline.has_room(context.room) {
             return false;
         }
         let text;
@@ -147,11 +148,14 @@ impl Connection {
                     scratch,
                 ) {
                     Some((_, Some(reply)))
-                        if !pipeline.may_hold(None, reply.value.bytes.len(), context.is_tight) =>
+                        if !pipeline.may_hold(None, reply.value.bytes.len(), context.room) =>
                     {
                         return false;
                     }
-                    Some((status, reply)) => (status, reply.unwrap_or_default()),
+                    Some((status, reply)) => {
+                        read_metric(command.verb, status).into_iter().for_each(|it| turn.outbox.count(it));
+                        (status, reply.unwrap_or_default())
+                    }
                     None => {
                         pipeline.push_request(style, echo, Some((key, command)));
                         return true;
@@ -180,11 +184,11 @@ impl Connection {
         true
     }
 
-    /// Takes a reply that the node has addressed to this connection.
-    pub fn on_reply(&mut self, now: Instant, datagram: &[u8], is_tight: bool) {
-        if self.pipeline.on_reply(datagram, is_tight) {
-            (self.is_blocked, self.progress_at) = (false, now);
-        }
+    /// Takes a reply that the node has addressed to this connection. Returns what to count for it.
+    pub fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<Metric> {
+        let (verb, status) = self.pipeline.on_reply(datagram, room)?;
+        (self.is_blocked, self.progress_at) = (false, now);
+        read_metric(verb, status)
     }
 
     /// The bytes to send to the client.
@@ -229,9 +233,17 @@ impl Connection {
         self.input.capacity() + self.pipeline.held_bytes()
     }
 
-    /// When it last started or ended a command, took a buffer, or emptied its output.
+    /// How long ago it started or ended a command, took a buffer, or emptied its output; zero if the cluster delays it.
     #[must_use]
-    pub fn progress_at(&self) -> Instant {
-        self.progress_at
+    pub fn stalled_for(&self, now: Instant) -> Duration {
+        if self.pipeline.waits_for_cluster() { Duration::ZERO } else { now.since(self.progress_at) }
+    }
+}
+
+fn read_metric(verb: Verb, status: Status) -> Option<Metric> {
+    match (verb, status) {
+        (Verb::Get, Status::Success) => Some(Metric::MemcachedHits),
+        (Verb::Get, Status::NoSuchKey) => Some(Metric::MemcachedMisses),
+        _ => None,
     }
 }

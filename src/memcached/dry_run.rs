@@ -14,7 +14,7 @@ use violet_client::wire::item::{CONFLICT, Reply, key_of};
 #[must_use]
 pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
     // A low limit lets short inputs exceed it.
-    let options = Options { value_bytes_max: 100, ..Options::new(&Config::default(), Instant::ZERO) };
+    let options = Options { value_bytes_max: 100, ..Options::new(&Config::default(), Instant::ZERO, 0) };
     let (mut commands, mut output, mut name) = (Vec::new(), Vec::new(), Vec::new());
     let (mut state, mut consumed, mut needed, mut idle_steps) = (State::Command, 0, 1, 0);
     for arrived in (0..input.len()).step_by(chunk_bytes).map(|at| input.len().min(at + chunk_bytes)) {

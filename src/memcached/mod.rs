@@ -10,12 +10,14 @@ mod connection;
 mod dry_run;
 mod meta;
 mod pipeline;
+mod room;
 mod statistics;
 mod text;
 
 pub use crate::requests::front_end::batch::connection_of;
 pub use connection::{Connection, Context};
 pub use dry_run::dry_run;
+pub use room::Room;
 
 use crate::config::Config;
 use crate::time::{Duration, Instant};
@@ -36,12 +38,13 @@ pub struct Options {
     value_bytes_max: usize,
     timeout: Duration,
     started: Instant,
+    pid: u32,
 }
 
 impl Options {
-    /// Those of a node that has started at this time.
+    /// Those of a node that has started at this time, as this process.
     #[must_use]
-    pub fn new(config: &Config, started: Instant) -> Self {
+    pub fn new(config: &Config, started: Instant, pid: u32) -> Self {
         // A retry must arrive within the reply window.
         let timeout = TIMEOUT_MAX.min(Duration::from_millis(config.reply_window_ms) / 2);
         Self {
@@ -49,6 +52,7 @@ impl Options {
             value_bytes_max: config.item_bytes_max(),
             timeout,
             started,
+            pid,
         }
     }
 }

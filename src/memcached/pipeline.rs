@@ -3,9 +3,10 @@
 //! TCP clients do not retransmit, so this retries each request with identical bytes, as a native client does. The request
 //! IDs form a [session](violet_client::wire::session), which frees completion records early.
 //!
-//! Invariant: replies leave in the order of their commands, and only the first may hold a large value.
+//! Invariant: replies leave in the order of their commands, and only the first may hold a large value. A read that is
+//! expected to be large is sent only when its reply has room, so that replicas do not send values that are then dropped.
 
-use super::{Outcome, Style, text};
+use super::{Outcome, Room, Style, text};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::FrontEnd;
@@ -24,6 +25,8 @@ pub(super) const WINDOW_MAX: usize = 32;
 pub(super) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 /// The interval of the first retries, which doubles every four. A failover takes about 400 ms.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// How often a large read that waits for room tries again.
+const ROOM_POLL: Duration = Duration::from_millis(10);
 
 /// The pipeline of one connection.
 #[derive(Debug, Default)]
@@ -34,6 +37,8 @@ pub(super) struct Pipeline {
     slots: VecDeque<Slot>,
     /// Why a part of the current command has failed.
     failure: Option<Status>,
+    /// The length of the last reply, if that was large. The next read is expected to be as long.
+    large_bytes: usize,
     output: Vec<u8>,
     sent: usize,
 }
@@ -53,8 +58,10 @@ struct Waiting {
     request: Option<(Key, Verb, Vec<u8>)>,
     tries: u32,
     retry_at: Instant,
-    /// `None` until the next try, if this connection could not take the reply.
+    /// `None` while it waits for room.
     started: Option<Instant>,
+    /// The expected length of a large reply, or 0. It counts as held from `started` on.
+    large_bytes: usize,
     /// What a timeout is reported as.
     refusal: Status,
 }
@@ -69,8 +76,9 @@ impl Pipeline {
     }
 
     /// Whether there is room for another command.
-    pub(super) fn has_room(&self, is_tight: bool) -> bool {
-        let (window, output_bytes) = if is_tight { (1, 1) } else { (WINDOW_MAX, OUTPUT_BYTES_MAX) };
+    pub(super) fn has_room(&self, room: Room) -> bool {
+        let is_serial = room == Room::Tight || self.large_bytes != 0;
+        let (window, output_bytes) = if is_serial { (1, 1) } else { (WINDOW_MAX, OUTPUT_BYTES_MAX) };
         self.slots.len() < window && self.output().len() < output_bytes
     }
 
@@ -83,9 +91,11 @@ impl Pipeline {
     }
 
     /// Whether the reply with a value of this length may be kept in the slot with this index, or in a new one.
-    pub(super) fn may_hold(&self, index: Option<usize>, bytes: usize, is_tight: bool) -> bool {
+    pub(super) fn may_hold(&self, index: Option<usize>, bytes: usize, room: Room) -> bool {
         bytes <= OUTPUT_BYTES_MAX
-            || (index.unwrap_or(self.slots.len()) == 0 && !is_tight && self.output().len() < OUTPUT_BYTES_MAX)
+            || (index.unwrap_or(self.slots.len()) == 0
+                && room.allows(bytes)
+                && self.output().len() < OUTPUT_BYTES_MAX)
     }
 
     /// A number that is unique to the next request.
@@ -98,6 +108,7 @@ impl Pipeline {
     #[inline]
     pub(super) fn push_done(&mut self, style: Style, echo: &[u8], outcome: &Outcome<'_>) {
         if self.slots.is_empty() {
+            self.large_bytes = 0;
             return self.emit(style, echo, outcome);
         }
         let mut reply = Vec::new();
@@ -124,7 +135,9 @@ impl Pipeline {
             command.encode(Format::Raw, id, &mut datagram);
             (key, command.verb, datagram)
         });
+        let is_read = command.is_some_and(|(_, command)| command.verb == Verb::Get);
         let waiting = Waiting {
+            large_bytes: if is_read { self.large_bytes } else { 0 },
             id,
             sequence,
             request,
@@ -137,19 +150,31 @@ impl Pipeline {
     }
 
     /// Sends the requests that are new or overdue, and fails those that have waited for `timeout`.
-    pub(super) fn send_due(&mut self, front_end: &FrontEnd, turn: &mut Turn<'_>, timeout: Duration) {
+    pub(super) fn send_due(
+        &mut self,
+        front_end: &FrontEnd,
+        turn: &mut Turn<'_>,
+        timeout: Duration,
+        room: Room,
+    ) {
         let address = connection_address(self.connection);
-        for slot in &mut self.slots {
+        let is_drained = self.output().len() < OUTPUT_BYTES_MAX;
+        for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(waiting) = slot.state.as_mut().err().filter(|it| it.retry_at <= turn.now) else {
                 continue;
             };
+            let has_room = index == 0 && is_drained && room.allows(waiting.large_bytes);
+            if waiting.started.is_none() && waiting.large_bytes != 0 && !has_room {
+                waiting.retry_at = turn.now + ROOM_POLL;
+                continue;
+            }
             if timeout <= turn.now.since(*waiting.started.get_or_insert(turn.now)) {
                 turn.outbox.count(Metric::MemcachedTimeouts);
                 slot.state = Ok((waiting.refusal, Box::default()));
                 continue;
             }
-            let transfer =
-                transfer_time(waiting.request.as_ref().map_or(0, |(.., datagram)| 2 * datagram.len()));
+            let request_bytes = waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.len());
+            let transfer = transfer_time(2 * (request_bytes + waiting.large_bytes));
             waiting.retry_at = turn.now + RETRY_AFTER * (1 << (waiting.tries / 4).min(2)) + transfer;
             waiting.tries += 1;
             match &waiting.request {
@@ -160,26 +185,32 @@ impl Pipeline {
         self.emit_done();
     }
 
-    /// Takes the reply to a request. Returns whether that has ended.
-    pub(super) fn on_reply(&mut self, datagram: &[u8], is_tight: bool) -> bool {
-        let Ok(response) = wire::decode_response(Format::Raw, item::COMMAND, datagram) else { return false };
+    /// Takes the reply to a request. Returns its verb and status if it has ended.
+    pub(super) fn on_reply(&mut self, datagram: &[u8], room: Room) -> Option<(Verb, Status)> {
+        let response = wire::decode_response(Format::Raw, item::COMMAND, datagram).ok()?;
         let is_it = |slot: &Slot| slot.state.as_ref().is_err_and(|waiting| waiting.id == response.id);
-        let Some(index) = self.slots.iter().position(is_it) else { return false };
+        let index = self.slots.iter().position(is_it)?;
         let reply = response.value.unwrap_or_default().bytes;
-        let may_hold = self.may_hold(Some(index), reply.len(), is_tight);
+        let may_hold = self.may_hold(Some(index), reply.len(), room);
         let state = &mut self.slots[index].state;
-        let Err(waiting) = state else { return false };
-        let is_lost = reply.is_empty() && waiting.request.as_ref().is_some_and(|(_, verb, _)| verb.counts());
+        let waiting = state.as_mut().err()?;
+        let verb = waiting.request.as_ref().map_or(Verb::Remove, |(_, verb, _)| *verb);
+        let is_lost = reply.is_empty() && verb.counts();
+        let may_hold = may_hold || (waiting.started.is_some() && reply.len() <= waiting.large_bytes);
+        self.large_bytes = if OUTPUT_BYTES_MAX < reply.len() { reply.len() } else { 0 };
         match response.status {
             Status::Overload | NOT_ACTIVATED => waiting.refusal = response.status,
             // Only a read has a large reply, so it can be repeated.
-            _ if !may_hold => (waiting.started, waiting.tries) = (None, 0),
+            _ if !may_hold => {
+                (waiting.started, waiting.tries, waiting.large_bytes) = (None, 0, reply.len());
+                waiting.retry_at = Instant::ZERO;
+            }
             Status::Success if is_lost => *state = Ok((Status::InternalFailure, Box::default())),
             status => *state = Ok((status, reply.into())),
         }
         let has_ended = state.is_ok();
         self.emit_done();
-        has_ended
+        has_ended.then_some((verb, response.status))
     }
 
     fn emit_done(&mut self) {
@@ -226,6 +257,12 @@ impl Pipeline {
         self.slots.is_empty() && self.output().is_empty()
     }
 
+    /// Whether only the cluster can let it proceed.
+    pub(super) fn waits_for_cluster(&self) -> bool {
+        let is_sent = |slot: &Slot| slot.state.as_ref().is_err_and(|waiting| waiting.started.is_some());
+        self.output().is_empty() && self.slots.front().is_some_and(is_sent)
+    }
+
     /// When [`Pipeline::send_due`] has work.
     pub(super) fn deadline(&self) -> Instant {
         self.waiting().map(|waiting| waiting.retry_at).min().unwrap_or(Instant::FAR)
@@ -235,7 +272,10 @@ impl Pipeline {
     pub(super) fn held_bytes(&self) -> usize {
         let bytes = |slot: &Slot| match &slot.state {
             Ok((_, reply)) => reply.len(),
-            Err(waiting) => waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.capacity()),
+            Err(waiting) => {
+                waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.capacity())
+                    + waiting.started.map_or(0, |_| waiting.large_bytes)
+            }
         };
         self.output.capacity()
             + self.slots.iter().map(|slot| size_of::<Slot>() + slot.echo.len() + bytes(slot)).sum::<usize>()

@@ -10,13 +10,16 @@ pub(super) fn lines(context: &Context<'_>, now: Instant) -> String {
     let (replica, totals) = (context.node.replica(), context.node.metrics());
     let (usage, mut text) = (replica.usage(), format!("STAT version {VERSION}\r\n"));
     for (name, number) in [
+        ("pid", context.options.pid.into()),
         ("uptime", now.since(context.options.started).as_secs()),
         ("time", now.as_millis() / 1_000),
         ("curr_connections", context.connections as u64),
         ("total_connections", totals.total(Metric::MemcachedAccepted)),
         ("rejected_connections", totals.total(Metric::MemcachedRefused)),
-        ("cmd_get", totals.total(Metric::RequestsGet)),
+        ("cmd_get", totals.total(Metric::MemcachedHits) + totals.total(Metric::MemcachedMisses)),
         ("cmd_set", totals.total(Metric::RequestsPut)),
+        ("get_hits", totals.total(Metric::MemcachedHits)),
+        ("get_misses", totals.total(Metric::MemcachedMisses)),
         ("curr_items", usage.keys as u64),
         ("bytes", usage.live_bytes as u64),
         ("limit_maxbytes", replica.capacity_bytes() as u64),

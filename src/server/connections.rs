@@ -6,7 +6,8 @@
 use super::Clock;
 use super::job::Shared;
 use crate::config::Config;
-use crate::memcached::{Connection, Context, Options};
+use crate::memcached::{Connection, Context, Options, Room};
+use crate::metrics::Metric;
 use crate::node::Node;
 use crate::node::memory::{self, CONNECTION_BYTES};
 use crate::outbox::Outbox;
@@ -22,7 +23,7 @@ use violet_cli_support::signals::uninterrupted;
 
 /// The most bytes of one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// While the buffers are over their limit, a connection that holds some without progress for this long is closed.
+/// While there is no room for a large buffer, a connection that holds some without progress for this long is closed.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 const STALL_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// The low bits of a connection's ID are its index in the table.
@@ -86,7 +87,7 @@ impl Connections {
     pub(super) fn new(node: Arc<Node>, config: &Config, clock: Clock) -> Self {
         Self {
             node,
-            options: Options::new(config, clock.now()),
+            options: Options::new(config, clock.now(), std::process::id()),
             clock,
             shared: OnceLock::new(),
             table: RwLock::default(),
@@ -98,8 +99,8 @@ impl Connections {
         }
     }
 
-    fn is_tight(&self) -> bool {
-        self.held_bytes_max < self.held_bytes.load(Relaxed)
+    fn room(&self) -> Room {
+        Room::of(self.held_bytes.load(Relaxed), self.held_bytes_max)
     }
 
     /// Reads once, runs the commands and writes their replies. The caller flushes the outbox.
@@ -107,9 +108,9 @@ impl Connections {
         entry.is_queued.store(false, SeqCst);
         let socket = &mut *entry.socket.lock();
         let Some((stream, connection)) = socket else { return };
-        let (now, is_tight) = (self.clock.now(), self.is_tight());
+        let (now, room) = (self.clock.now(), self.room());
         write(stream, connection, now);
-        let wanted = connection.wanted_bytes(is_tight).min(READ_BYTES_MAX);
+        let wanted = connection.wanted_bytes(room).min(READ_BYTES_MAX);
         if 0 < wanted && entry.is_readable.swap(false, SeqCst) {
             scratch.input.resize(wanted.max(scratch.input.len()), 0);
             match uninterrupted(|| stream.read(&mut scratch.input[..wanted])) {
@@ -121,12 +122,8 @@ impl Connections {
                 }
             }
         }
-        let context = Context {
-            node: &self.node,
-            options: &self.options,
-            connections: self.count.load(Relaxed),
-            is_tight,
-        };
+        let context =
+            Context { node: &self.node, options: &self.options, connections: self.count.load(Relaxed), room };
         connection.advance(&context, now, outbox, &mut scratch.value);
         if READ_BYTES_MAX < scratch.value.capacity() {
             scratch.value = Vec::new();
@@ -135,15 +132,20 @@ impl Connections {
     }
 
     /// Passes the node's reply to the connection with this ID. The caller must [send](Self::send) its output.
-    pub(super) fn on_reply(&self, id: u64, now: Instant, datagram: &[u8]) -> Option<Arc<Entry>> {
+    pub(super) fn on_reply(
+        &self,
+        id: u64,
+        now: Instant,
+        datagram: &[u8],
+    ) -> Option<(Arc<Entry>, Option<Metric>)> {
         let entry =
             self.table.read().get(id as usize % (1 << INDEX_BITS))?.clone().filter(|entry| entry.id == id)?;
         let mut socket = entry.socket.lock();
         let (_, connection) = socket.as_mut()?;
-        connection.on_reply(now, datagram, self.is_tight());
+        let metric = connection.on_reply(now, datagram, self.room());
         self.account(&entry, connection.held_bytes());
         drop(socket);
-        Some(entry)
+        Some((entry, metric))
     }
 
     /// Writes a connection's output.
@@ -159,18 +161,18 @@ impl Connections {
             return self.close_locked(entry, socket);
         }
         self.account(entry, connection.held_bytes());
-        let (is_tight, is_readable) = (self.is_tight(), entry.is_readable.load(SeqCst));
+        let (room, is_readable) = (self.room(), entry.is_readable.load(SeqCst));
         let mut deadline = connection.deadline();
-        if connection.may_advance() || (is_readable && 0 < connection.wanted_bytes(is_tight)) {
+        if connection.may_advance() || (is_readable && 0 < connection.wanted_bytes(room)) {
             if !entry.is_queued.swap(true, SeqCst) {
                 self.ready.lock().push(Arc::clone(entry));
                 self.wake_at(Instant::ZERO);
             }
-        } else if is_readable && 0 < connection.wanted_bytes(false) {
+        } else if is_readable && 0 < connection.wanted_bytes(Room::Ample) {
             deadline = deadline.min(now + STALL_CHECK_EVERY);
         }
         entry.deadline.store(deadline.as_nanos(), SeqCst);
-        self.wake_at(if is_tight { deadline.min(now + STALL_CHECK_EVERY) } else { deadline });
+        self.wake_at(if room != Room::Ample { deadline.min(now + STALL_CHECK_EVERY) } else { deadline });
     }
 
     fn account(&self, entry: &Entry, held_bytes: usize) {
@@ -220,8 +222,8 @@ impl Connections {
             return 0;
         }
         *scan_at = now + Duration::from_millis(1);
-        let (is_tight, mut holders) = (self.is_tight(), Vec::new());
-        let mut earliest = if is_tight { now + STALL_CHECK_EVERY } else { Instant::FAR };
+        let (is_short, mut holders) = (self.room() != Room::Ample, Vec::new());
+        let mut earliest = if is_short { now + STALL_CHECK_EVERY } else { Instant::FAR };
         for entry in self.table.read().iter().flatten() {
             let deadline = Instant::from_nanos(entry.deadline.load(SeqCst));
             if now < deadline {
@@ -229,24 +231,28 @@ impl Connections {
             } else if !entry.is_queued.swap(true, SeqCst) {
                 due.push(Arc::clone(entry));
             }
-            holders.extend((is_tight && 0 < entry.held_bytes.load(Relaxed)).then(|| Arc::clone(entry)));
+            holders.extend((is_short && 0 < entry.held_bytes.load(Relaxed)).then(|| Arc::clone(entry)));
         }
         self.wake_at(earliest);
         self.close_stalled(now, holders)
     }
 
-    /// Closes stalled connections, those with the largest buffers first, until the buffers are within their limit.
+    /// Closes stalled connections, those with the largest buffers first, until there is room for a large one.
     fn close_stalled(&self, now: Instant, mut holders: Vec<Arc<Entry>>) -> u64 {
         holders.sort_by_cached_key(|entry| std::cmp::Reverse(entry.held_bytes.load(Relaxed)));
-        let mut closed = 0;
-        for entry in holders.iter().take_while(|_| self.is_tight()) {
+        let (mut closed, mut spared_large) = (0, false);
+        for entry in holders.iter().take_while(|_| self.room() != Room::Ample) {
+            // The connections with small buffers may only be waiting for a large one that is in use.
+            let is_large = !Room::Medium.allows(entry.held_bytes.load(Relaxed));
+            if spared_large && !is_large {
+                break;
+            }
             let socket = &mut *entry.socket.lock();
-            if socket
-                .as_ref()
-                .is_some_and(|(_, connection)| STALLED_AFTER <= now.since(connection.progress_at()))
-            {
+            if socket.as_ref().is_some_and(|(_, connection)| STALLED_AFTER <= connection.stalled_for(now)) {
                 self.close_locked(entry, socket);
                 closed += 1;
+            } else {
+                spared_large |= is_large;
             }
         }
         closed

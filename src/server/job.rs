@@ -276,10 +276,11 @@ impl Runner {
     #[inline(never)]
     fn divert(&mut self, first: usize) {
         let (now, mut answered, mut streamed) = (self.clock.now(), Vec::<Arc<Entry>>::new(), 0);
-        let Self { outbox, connections, streams, .. } = self;
+        let (Self { outbox, connections, streams, .. }, mut counted) = (&mut *self, Vec::new());
         outbox.extract(first, is_for_tcp, |send, bytes| match (connection_of(send.to), &*connections) {
             (Some(id), Some(connections)) => {
-                let entry = connections.on_reply(id, now, bytes);
+                let (entry, metric) = connections.on_reply(id, now, bytes).unzip();
+                counted.extend(metric.flatten());
                 answered
                     .extend(entry.filter(|entry| !answered.iter().any(|known| Arc::ptr_eq(known, entry))));
             }
@@ -288,6 +289,7 @@ impl Runner {
                 streamed += u64::from(streams.as_ref().is_some_and(|streams| streams.send(send.to, bytes)))
             }
         });
+        counted.into_iter().for_each(|metric| outbox.count(metric));
         outbox.count_many(Metric::FramesStreamed, streamed);
         connections
             .iter()

@@ -5,7 +5,7 @@
 use super::World;
 use super::bulk::bulk_time;
 use super::events::Event;
-use crate::memcached::{Connection, Context, Options, connection_of};
+use crate::memcached::{Connection, Context, Options, Room, connection_of};
 use crate::outbox::Send;
 use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::sim::host::{Host, Plane, State};
@@ -66,7 +66,7 @@ impl World {
         if host.state == State::Paused && host.boots == session.boot {
             return self.push(self.now + PAUSE_POLL, Event::Session { index, reply });
         }
-        let (now, options) = (host.local(self.now), Options::new(host.config(), Instant::ZERO));
+        let (now, options) = (host.local(self.now), Options::new(host.config(), Instant::ZERO, 0));
         let Some(process) =
             host.process.as_mut().filter(|_| host.boots == session.boot && host.state == State::Up)
         else {
@@ -74,9 +74,9 @@ impl World {
         };
         let (connection, context) = (
             &mut session.connection,
-            Context { node: &process.node, options: &options, connections: 1, is_tight: false },
+            Context { node: &process.node, options: &options, connections: 1, room: Room::Ample },
         );
-        reply.iter().for_each(|reply| connection.on_reply(now, reply, false));
+        reply.iter().for_each(|reply| _ = connection.on_reply(now, reply, Room::Ample));
         connection.advance(&context, now, &mut process.outbox, &mut Vec::new());
         session.received.extend_from_slice(connection.output());
         connection.on_sent(now, connection.output().len());
