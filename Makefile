@@ -306,6 +306,10 @@ dist-check: dist ## Install each package in its own directory and run it on DIST
 clients-check: build ## Test the memcached port with memccapable and Python, PHP, Node.js and Ruby clients; installs them in DIR, or with apt-get as root
 	exec python3 -B tests/clients/check.py --violet $(VIOLET) --dir $(DIR)/clients $(CLIENTS_OPTIONS)
 
+.PHONY: bench-memcached
+bench-memcached: build ## Compare one node with memcached: throughput under memcaslap, and cache hit ratio (3 minutes); needs both on PATH
+	exec python3 -B tests/clients/bench.py --violet $(VIOLET)
+
 .PHONY: jar portable-check
 jar: ## Build the Java client as target/violet-client.jar, in the package violet.client
 	mkdir -p $(TARGET)/java && { echo 'package violet.client;'; cat client/java/Violet.java; } >$(TARGET)/java/Violet.java
