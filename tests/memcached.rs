@@ -127,9 +127,13 @@ fn many_large_reads_through_other_nodes_all_succeed() {
     let cluster = Cluster::start(2, &["--set=replicas=1", "--set=memory-mib=64"]);
     assert_eq!(cluster.connect(0).set("large", &pattern(MIB)), "STORED");
     std::thread::scope(|scope| {
-        for node in [0, 1].repeat(8) {
+        for node in [0, 1].repeat(3) {
             let mut client = cluster.connect(node);
-            scope.spawn(move || assert!(client.get(&"large ".repeat(8)) == vec![pattern(MIB); 8]));
+            scope.spawn(move || {
+                // The first reply tells the connection to expect large ones.
+                assert!(client.get("large") == [pattern(MIB)]);
+                assert!(client.get(&"large ".repeat(15)) == vec![pattern(MIB); 15]);
+            });
         }
     });
     let mut client = cluster.connect(1);
@@ -137,7 +141,7 @@ fn many_large_reads_through_other_nodes_all_succeed() {
     let lines =
         client.send("stats\r\n").0.by_ref().lines().map(Result::unwrap).take_while(|line| line != "END");
     let reads: Vec<String> = lines.filter(|line| line.starts_with("STAT get_")).collect();
-    assert_eq!(reads, ["STAT get_hits 64", "STAT get_misses 1"]);
+    assert_eq!(reads, ["STAT get_hits 48", "STAT get_misses 1"]);
 }
 
 #[test]

@@ -92,14 +92,21 @@ fn only_host_names_that_take_effect_are_resolved() {
 
 #[test]
 fn shared_settings_match_their_documentation() {
-    let documented: Vec<&str> = SETTINGS
+    let mut documented: Vec<&str> = SETTINGS
         .iter()
         .filter(|setting| setting.doc.contains("Must match "))
         .map(|setting| setting.name)
         .collect();
     let names = |config: Config| config.shared().into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-    let mut shared = names(Config { consistency: Consistency::Strict, backups: 2, ..Config::default() });
+    let mut shared = names(Config {
+        consistency: Consistency::Strict,
+        backups: 2,
+        when_full: WhenFull::Evict,
+        ..Config::default()
+    });
     assert_eq!(shared.pop(), Some("durability"), "documented with backups, since it must match only then");
+    shared.sort_unstable();
+    documented.sort_unstable();
     assert_eq!(shared, documented);
     assert_eq!(
         names(Config::default()),

@@ -175,7 +175,9 @@ impl Pipeline {
             }
             let request_bytes = waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.len());
             let transfer = transfer_time(2 * (request_bytes + waiting.large_bytes));
-            waiting.retry_at = turn.now + RETRY_AFTER * (1 << (waiting.tries / 4).min(2)) + transfer;
+            // While large replies fill the buffers, this request is more likely queued behind them than lost.
+            let doublings = if room == Room::Ample { (waiting.tries / 4).min(2) } else { 3 };
+            waiting.retry_at = turn.now + RETRY_AFTER * (1 << doublings) + transfer;
             waiting.tries += 1;
             match &waiting.request {
                 Some((.., datagram)) => front_end.submit(turn, address, waiting.id, datagram),

@@ -188,9 +188,17 @@ mod tests {
 
     #[test]
     fn sets_of_one_version_differ_by_what_they_hold() {
+        use crate::ids::Form;
         let of_contents = |contents| {
             let mut digest = Digest::default();
-            digest.add(&key(1), &Meta { contents, ..meta(5, false) });
+            digest.add(
+                &key(1),
+                &Meta {
+                    contents,
+                    form: if contents == 0 { Form::Plain } else { Form::Set },
+                    ..meta(5, false)
+                },
+            );
             digest
         };
         assert_eq!(of_contents(0), digest_of(&[(1, 5, false)]));
