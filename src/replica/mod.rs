@@ -174,8 +174,9 @@ impl Replica {
     ) -> Option<WriteOutcome> {
         let Write { version, value, form, request, .. } = *write;
         let mut assigned = version;
-        let mut above_wipe = |meta| {
-            assigned = precondition(self.visible(meta)).filter(|version| !self.has_wiped(*version))?;
+        let mut above_wipe = |mut meta| {
+            self.make_visible(&mut meta);
+            assigned = precondition(meta).filter(|version| !self.has_wiped(*version))?;
             Some(assigned)
         };
         let record = Record { version, value, form, request };
@@ -192,6 +193,7 @@ impl Replica {
     }
 
     /// The bookkeeping of record format 2.
+    #[inline(never)]
     fn after_write(&self, partition: u16, write: &Write<'_>, written: Written) {
         // Checked after the write, because the sweep may have passed since any earlier check.
         if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {

@@ -67,13 +67,20 @@ impl Replica {
 
     /// A record as it will be after the sweeps.
     #[inline]
-    pub(super) fn visible(&self, meta: Option<Meta>) -> Option<Meta> {
-        match meta {
-            Some(meta) if self.is_evicted(&meta) => None,
-            Some(meta) if self.expiry.has_expired(&meta) && self.expiry.hides => {
-                Some(Meta::of_tombstone(tombstone_of(meta.version)))
+    pub(super) fn visible(&self, mut meta: Option<Meta>) -> Option<Meta> {
+        self.make_visible(&mut meta);
+        meta
+    }
+
+    /// The same in place, which copies nothing for a record that stays.
+    #[inline(always)]
+    pub(super) fn make_visible(&self, found: &mut Option<Meta>) {
+        match found {
+            Some(meta) if self.is_evicted(meta) => *found = None,
+            Some(meta) if self.expiry.has_expired(meta) && self.expiry.hides => {
+                *meta = Meta::of_tombstone(tombstone_of(meta.version));
             }
-            meta => meta,
+            Some(_) | None => {}
         }
     }
 

@@ -113,10 +113,11 @@ impl ItemLoad {
         let reads = self.stored.clone().into_iter().map(|key| (Kind::Read, key));
         for (number, (kind, key)) in (0..COUNTERS).map(|key| (Kind::Increment, key)).chain(reads).enumerate()
         {
+            // One at a time, because a run may allow very few pending operations.
             self.start(world, living[number % living.len()], kind, key);
-        }
-        while self.step(world) {
-            world.run_for(STEP_EVERY);
+            while self.step(world) {
+                world.run_for(STEP_EVERY);
+            }
         }
         self.until = self.calls[first].invoked;
     }

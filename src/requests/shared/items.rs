@@ -309,7 +309,7 @@ impl Shared {
     }
 
     /// Answers a read.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn answer_hit(&self, turn: &mut Turn<'_>, client: &Client, hit: &Hit<'_>) {
         self.respond_with(turn.now, client, hit, |response| self.answer(turn, client, response));
     }

@@ -98,7 +98,7 @@ impl Header {
             flags: if record.value.is_none() { REMOVED } else { 0 },
         };
         match record.form {
-            Form::Plain => header,
+            Form::Plain => header.known_plain(),
             Form::Set => Self { detail: xxh3_64(value.bytes).max(1), flags: header.flags | SET, ..header },
             Form::Item => header.of_item(value.bytes),
         }
@@ -139,7 +139,7 @@ impl Header {
         head[8..16].copy_from_slice(&self.version.time.to_le_bytes());
         head[16..24].copy_from_slice(&self.version.writer.to_le_bytes());
         head[24..26].copy_from_slice(&self.slot.to_le_bytes());
-        if self.is_set() || self.is_item() {
+        if !self.is_plain() {
             let field = &mut head[self.key_end()..];
             field[..SET_FIELD_BYTES].copy_from_slice(&self.detail.to_le_bytes()[4..]);
             if self.is_item() {
@@ -161,7 +161,7 @@ impl Header {
             key_bytes: head[0],
             flags: head[1],
         };
-        if header.is_set() || header.is_item() {
+        if !header.is_plain() {
             header.detail |= u64::from(u32::from_le_bytes(field(head, header.key_end()))) << 32;
             if header.is_item() {
                 header.expiry_high = u16::from_le_bytes(field(head, header.key_end() + SET_FIELD_BYTES));
@@ -172,6 +172,18 @@ impl Header {
 
     pub(super) fn is_set(&self) -> bool {
         self.flags & SET != 0
+    }
+
+    #[inline(always)]
+    pub(super) fn is_plain(&self) -> bool {
+        (self.flags & SET | self.key_bytes & ITEM) == 0
+    }
+
+    /// The same header, which must be plain, in a form from which the compiler can tell.
+    #[inline(always)]
+    pub(super) fn known_plain(self) -> Self {
+        debug_assert!(self.is_plain());
+        Self { flags: self.flags & !SET, key_bytes: self.key_bytes % ITEM, ..self }
     }
 
     fn is_item(&self) -> bool {
@@ -248,23 +260,23 @@ impl Header {
         if self.is_large() { cost_of_large(self.value_bytes()) } else { COSTS[self.units()] as usize }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn meta(&self) -> Meta {
         let plain = Meta {
             removed: self.is_removed(),
             client_version: self.detail as i32,
             ..Meta::of_tombstone(self.version)
         };
-        if self.is_set() {
+        if self.is_plain() {
+            plain
+        } else if self.is_set() {
             Meta { form: Form::Set, client_version: 0, contents: self.detail, ..plain }
-        } else if self.is_item() {
+        } else {
             Meta {
                 form: Form::Item,
                 expires_at: u64::from(self.expiry_high) << 32 | self.detail >> 32,
                 ..plain
             }
-        } else {
-            plain
         }
     }
 }

@@ -31,7 +31,12 @@ impl Shard {
                 Some(old) if record.version <= old.header.version => {
                     return Written::Older { existed: old.is_value() };
                 }
-                _ => self.put(place, key, old, record, limit),
+                // This copy of `put` is compiled without the branches for sets and items.
+                _ if record.form == Form::Plain && old.is_none_or(|old| old.header.is_plain()) => {
+                    let old = old.map(|old| Found { header: old.header.known_plain(), ..old });
+                    self.put(place, key, old, &Record { form: Form::Plain, ..*record }, limit)
+                }
+                _ => self.put_any(place, key, old, record, limit),
             };
             if written != Written::NoSpace
                 || self.lacks_disk(limit_for(old, record, limit))
@@ -111,7 +116,7 @@ impl Shard {
         if self.tier.is_some() {
             return self.put_in_tier(place, key, self.find(place, key), record, limit);
         }
-        self.put(place, key, self.find(place, key), record, limit)
+        self.put_any(place, key, self.find(place, key), record, limit)
     }
 
     #[inline(never)]
@@ -136,6 +141,18 @@ impl Shard {
             }
         };
         self.replace(place, key, &record, limit)
+    }
+
+    #[inline(never)]
+    fn put_any(
+        &mut self,
+        place: Place,
+        key: &Key,
+        old: Option<Found>,
+        record: &Record<'_>,
+        limit: Limit,
+    ) -> Written {
+        self.put(place, key, old, record, limit)
     }
 
     /// Quota is taken before the log append and returned after it, so every prefix of the log fits in memory.
