@@ -30,16 +30,16 @@ fn counters_and_expiry_hold_under_faults() {
 fn a_full_cache_keeps_what_is_read_and_converges() {
     let round = |round: usize| {
         let sets: String =
-            (0..10).map(|it| format!("set c{round}.{it} 0 0 20000 noreply; x*20000; ")).collect();
+            (0..10).map(|it| format!("set c{round}.{it} 0 0 50000 noreply; x*50000; ")).collect();
         format!("mc n{} {sets}mg hot s; mg cold{round}\nrun 100ms\n", round % 3)
     };
     let rounds: String = (0..50).map(round).collect();
-    let start = "nodes 3 when-full=evict memory-mib=14\nmc n0 set hot 0 0 1; x; set cold49 0 0 1; x\n";
+    let start = "nodes 3 when-full=evict memory-mib=32\nmc n0 set hot 0 0 1; x; set cold49 0 0 1; x\n";
     let played =
         play(&format!("{start}{rounds}rest\nmc n0 mg c49.9 s; mg c0.0\ncount refused_space")).unwrap();
     assert_eq!(played.matches("  HD s1; EN\n").count(), 50, "{played}");
     assert!(
-        played.ends_with("rest\nmc n0 mg c49.9 s; mg c0.0\n  HD s20000; EN\ncount refused_space\n  0\n"),
+        played.ends_with("rest\nmc n0 mg c49.9 s; mg c0.0\n  HD s50000; EN\ncount refused_space\n  0\n"),
         "{played}"
     );
 }
