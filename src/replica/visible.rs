@@ -17,8 +17,8 @@ impl Replica {
     pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
         let start = value.len();
         let mut read = self.engine.read(partition, key, value);
-        if let Ok(found @ Some(_)) = &mut read
-            && found.is_some_and(|meta| meta.form != Form::Plain || self.is_evicted(&meta))
+        if let Ok(found) = &mut read
+            && found.as_ref().is_some_and(|meta| meta.form != Form::Plain || self.is_evicted(meta))
         {
             self.unwrap(found, value, start);
         }

@@ -471,12 +471,17 @@ pub enum Rejected {
 /// # Errors
 /// [`Rejected`] specifies whether and how to reply. An otherwise valid request longer than
 /// [`REQUEST_BYTES_MAX`] is [`Status::Malformed`]; other errors take precedence.
-#[inline]
 pub fn decode_request(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Rejected> {
     // Each branch builds its result in place, because moving a `Request` costs as much as decoding it.
     if datagram.len() <= REQUEST_BYTES_MAX {
         return decode_of_any_length(datagram, accept);
     }
+    decode_long_request(datagram, accept)
+}
+
+#[cold]
+#[inline(never)]
+fn decode_long_request(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Rejected> {
     let request @ Request { format, id, .. } = decode_of_any_length(datagram, accept)?;
     if format == Format::Raw && item::is_large(datagram) {
         return Ok(request);
@@ -484,6 +489,7 @@ pub fn decode_request(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Re
     Err(Rejected::Answer { format, id, status: Status::Malformed })
 }
 
+#[inline(always)]
 fn decode_of_any_length(datagram: &[u8], accept: Accept) -> Result<Request<'_>, Rejected> {
     if accept != Accept::Raw {
         if let Some(envelope) = protobuf::Envelope::parse(datagram) {

@@ -311,6 +311,23 @@ impl Shared {
     /// Answers a read.
     #[inline(always)]
     pub(crate) fn answer_hit(&self, turn: &mut Turn<'_>, client: &Client, hit: &Hit<'_>) {
+        if client.wants_item || VALUE_BYTES_MAX < hit.value.bytes.len() {
+            return self.answer_item_hit(turn, client, (hit.value, hit.version, hit.item));
+        }
+        let response = Response { value: Some(hit.value), ..Response::of_status(client.id, Status::Success) };
+        self.answer(turn, client, &response);
+    }
+
+    /// Takes the hit in parts, so that a plain read does not build it in memory.
+    #[cold]
+    #[inline(never)]
+    fn answer_item_hit(
+        &self,
+        turn: &mut Turn<'_>,
+        client: &Client,
+        (value, version, item): (Value<'_>, Version, Option<(u64, u64)>),
+    ) {
+        let hit = &Hit { value, version, item };
         self.respond_with(turn.now, client, hit, |response| self.answer(turn, client, response));
     }
 }

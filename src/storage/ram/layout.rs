@@ -183,7 +183,7 @@ impl Header {
     #[inline(always)]
     pub(super) fn known_plain(self) -> Self {
         debug_assert!(self.is_plain());
-        Self { flags: self.flags & !SET, key_bytes: self.key_bytes % ITEM, ..self }
+        Self { flags: self.flags & !SET, key_bytes: self.key_bytes % ITEM, expiry_high: 0, ..self }
     }
 
     fn is_item(&self) -> bool {

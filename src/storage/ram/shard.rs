@@ -183,6 +183,11 @@ impl Shard {
     #[inline]
     pub(super) fn read(&self, place: Place, key: &Key, value: &mut Vec<u8>) -> Option<Meta> {
         let Found { head, header, .. } = self.find(place, key)?;
+        // The first branch is compiled without the cases of sets and items.
+        if header.is_plain() {
+            self.slabs.read(head, &header.known_plain(), value);
+            return Some(header.known_plain().meta());
+        }
         self.slabs.read(head, &header, value);
         Some(header.meta())
     }
