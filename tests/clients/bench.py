@@ -57,7 +57,8 @@ class Client:
 @contextlib.contextmanager
 def serve(command: list[str], port: int) -> Iterator[int]:
     """Runs a server on its core until it stores, and yields its process ID."""
-    with subprocess.Popen(["taskset", "-c", str(SERVER_CORE), *command], stdout=subprocess.DEVNULL) as process:
+    pinned = ["taskset", "-c", str(SERVER_CORE), *command]
+    with subprocess.Popen(pinned, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
         try:
             deadline = time.monotonic() + START_SECONDS_MAX
             while True:
@@ -65,7 +66,8 @@ def serve(command: list[str], port: int) -> Iterator[int]:
                     Client(port).store([b"ready"])
                     break
                 if process.poll() is not None or deadline < time.monotonic():
-                    sys.exit(f"{command[0]} did not start")
+                    process.kill()
+                    sys.exit(f"{command[0]} did not start\n{process.communicate()[1]}")
                 time.sleep(0.05)
             yield process.pid
         finally:
