@@ -28,8 +28,8 @@ use crate::peer::{Write, WriteOutcome};
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::ram::Tiered;
 use crate::storage::{
-    Budget, Change, ColdValue, Cursor, Engine, Existing, Meta, PartitionSize, Record, Scan, Usage, Visitor,
-    Written,
+    Budget, Change, ColdValue, Cursor, Engine, Existing, Meta, PartitionSize, Precondition, Record, Scan,
+    Usage, Visitor, Written,
 };
 use crate::time::{Duration, Instant};
 use claims::{Claim, Claims};
@@ -180,16 +180,30 @@ impl Replica {
             Some(assigned)
         };
         let record = Record { version, value, form, request };
-        let written = loop {
-            let written = self.engine.write_if(partition, &write.key, record, &mut above_wipe)?;
-            if written != Written::NoSpace || !self.evict() {
-                break written;
-            }
-        };
+        let mut written = self.engine.write_if(partition, &write.key, record, &mut above_wipe)?;
+        if written == Written::NoSpace {
+            written = self.evict_and_write((partition, write), &mut above_wipe)?;
+        }
         if form == Form::Item || self.eviction.floor() != 0 {
             self.after_write(partition, &Write { version: assigned, ..*write }, written);
         }
         Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
+    }
+
+    /// Repeats a write that did not fit, for as long as eviction makes room.
+    #[cold]
+    #[inline(never)]
+    fn evict_and_write(
+        &self,
+        (partition, write): (u16, &Write<'_>),
+        precondition: Precondition<'_>,
+    ) -> Option<Written> {
+        let Write { version, value, form, request, .. } = *write;
+        let (record, mut written) = (Record { version, value, form, request }, Written::NoSpace);
+        while written == Written::NoSpace && self.evict() {
+            written = self.engine.write_if(partition, &write.key, record, precondition)?;
+        }
+        Some(written)
     }
 
     /// The bookkeeping of record format 2.

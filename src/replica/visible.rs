@@ -13,7 +13,7 @@ impl Replica {
     ///
     /// # Errors
     /// The value is only on disk.
-    #[inline]
+    #[inline(always)]
     pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
         let start = value.len();
         let mut read = self.engine.read(partition, key, value);

@@ -139,17 +139,23 @@ pub(super) fn value_behind_key(datagram: &[u8]) -> Option<&[u8]> {
 
 /// Appends a raw response. Only a success has a payload: the value, process ID or member count, whichever is
 /// present first. A status code above 255 is encoded as 255.
-#[inline]
+#[inline(always)]
 pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
+    // The reply to a GET has its own branch, which checks the capacity twice instead of four times.
+    if let (Status::Success, Some(value)) = (response.status, response.value) {
+        let mut head = [0; MESSAGE_ID_BYTES + 3];
+        head[..MESSAGE_ID_BYTES].copy_from_slice(&response.id.0);
+        head[MESSAGE_ID_BYTES + 1..]
+            .copy_from_slice(&u16::try_from(value.bytes.len()).unwrap_or(u16::MAX).to_le_bytes());
+        out.extend_from_slice(&head);
+        return out.extend_from_slice(value.bytes);
+    }
     out.extend_from_slice(&response.id.0);
     out.push(u8::try_from(response.status.code(Format::Raw)).unwrap_or(u8::MAX));
     if response.status != Status::Success {
         return;
     }
-    if let Some(value) = response.value {
-        push_long_length(value.bytes.len(), out);
-        out.extend_from_slice(value.bytes);
-    } else if let Some(number) = response.pid.or(response.membership_count) {
+    if let Some(number) = response.pid.or(response.membership_count) {
         push_value(&number.to_le_bytes(), out);
     }
 }

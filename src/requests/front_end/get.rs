@@ -332,13 +332,13 @@ impl FrontEnd {
         let mut bytes = turn.outbox.lend();
         let read = self.shared.replica.read(partition, key, &mut bytes);
         let mut is_answered = false;
-        if let Ok(Some(meta @ Meta { removed: false, .. })) = read {
+        if let Ok(Some(meta @ Meta { removed: false, .. })) = &read {
             is_answered = true;
             if self.shared.watch.is_on(turn.now) {
                 self.trace_reply(turn, key, turn.now, turn.view.me());
             }
             self.shared.reveal(turn, key);
-            self.shared.answer_hit(turn, client, &Hit::of(&meta, &bytes));
+            self.shared.answer_hit(turn, client, &Hit::of(meta, &bytes));
             self.note_hit(turn, key, meta.version);
         }
         turn.outbox.give_back(bytes);

@@ -244,7 +244,7 @@ impl Header {
     /// Whether this record can overwrite `old` in place.
     #[inline]
     pub(super) fn has_layout_of(&self, old: &Self) -> bool {
-        self.units() == old.units()
+        (self.value_bytes == old.value_bytes || self.units() == old.units())
             && self.prefix_bytes() == old.prefix_bytes()
             && (self.key_bytes | old.key_bytes) & LARGE == 0
     }
