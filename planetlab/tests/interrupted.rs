@@ -38,6 +38,14 @@ fn check(
     // Connected, so it is in the middle of it.
     let _connection = listener.accept().unwrap();
     assert_eq!(std::fs::read_dir(&temporary).unwrap().count(), temporary_directories);
+    // The worst order in which a group can get a signal: ssh first.
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", testbed.id())).into_iter().flatten().flatten();
+    let children: String =
+        tasks.map(|task| std::fs::read_to_string(task.path().join("children")).unwrap_or_default()).collect();
+    for child in children.split_whitespace() {
+        assert!(Command::new("kill").args([signal, child]).status().unwrap().success());
+    }
+    std::thread::sleep(Duration::from_millis(50));
     let group = format!("-{}", testbed.id());
     assert!(Command::new("kill").args([signal, "--", &group]).status().unwrap().success());
     let begun = Instant::now();

@@ -14,12 +14,16 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, Once};
 use std::thread;
+use std::time::Duration;
 use violet_cli_support::signals::heeded;
+
+/// How long the thread that handles a signal may wait for a CPU.
+const SIGNAL_GRACE: Duration = Duration::from_secs(2);
 
 /// Temporary directories that are in use. One is made and removed while the lock is held, so none is missed.
 static DIRECTORIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 static WATCH: Once = Once::new();
-/// Set by the signal itself, before anything can have come of it.
+/// Set by the signal handler.
 static IS_ENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// A temporary directory that goes when it is dropped, and also when a signal ends the process.
@@ -58,7 +62,13 @@ impl Drop for TemporaryDirectory {
 }
 
 /// Does not return when a signal is ending the process: connections break then, which is no fault of any host.
-pub fn stay_if_ending() {
+///
+/// A terminal signals the whole process group, and `ssh` can exit before this process has run its handler. So if
+/// `may_be_signal`, this waits [`SIGNAL_GRACE`] for the handler.
+pub fn stay_if_ending(may_be_signal: bool) {
+    if may_be_signal {
+        thread::sleep(SIGNAL_GRACE);
+    }
     while IS_ENDING.load(Ordering::SeqCst) {
         thread::park();
     }

@@ -212,8 +212,10 @@ impl Drop for Fleet {
 
 /// What is the matter with a host on which a command did not succeed.
 fn failure(status: Option<i32>, output: &Output) -> HostError {
-    interrupt::stay_if_ending();
-    HostError::of(status, output)
+    let error = HostError::of(status, output);
+    // Once connected, ssh catches the signal and exits like after a lost connection.
+    interrupt::stay_if_ending(status.is_none() || error == HostError::Broken);
+    error
 }
 
 /// Name of a master's socket: short whatever the host is called.
