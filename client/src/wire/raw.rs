@@ -127,7 +127,7 @@ pub(super) fn encode_with_value(
     value: impl FnOnce(&mut Vec<u8>),
 ) {
     encode_request(request, out);
-    push_long_length(bytes, out);
+    out.extend_from_slice(&long_length(bytes));
     value(out);
 }
 
@@ -145,8 +145,7 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     if let (Status::Success, Some(value)) = (response.status, response.value) {
         let mut head = [0; MESSAGE_ID_BYTES + 3];
         head[..MESSAGE_ID_BYTES].copy_from_slice(&response.id.0);
-        head[MESSAGE_ID_BYTES + 1..]
-            .copy_from_slice(&u16::try_from(value.bytes.len()).unwrap_or(u16::MAX).to_le_bytes());
+        head[MESSAGE_ID_BYTES + 1..].copy_from_slice(&long_length(value.bytes.len()));
         out.extend_from_slice(&head);
         return out.extend_from_slice(value.bytes);
     }
@@ -172,13 +171,13 @@ fn push_length(length: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&length.to_le_bytes());
 }
 
-/// Appends a length, or 65,535 for a value that takes the rest of a message. No datagram is that long.
+/// A length field, with 65,535 for a value that takes the rest of a message. No datagram is that long.
 #[inline]
-fn push_long_length(length: usize, out: &mut Vec<u8>) {
-    push_length(length.min(u16::MAX.into()), out);
+fn long_length(length: usize) -> [u8; 2] {
+    u16::try_from(length).unwrap_or(u16::MAX).to_le_bytes()
 }
 
-/// The value after a [`push_long_length`].
+/// The value after a [`long_length`].
 pub(super) fn long_value(field: &[u8]) -> Option<&[u8]> {
     let (length, rest) = field.split_first_chunk()?;
     let length = u16::from_le_bytes(*length);

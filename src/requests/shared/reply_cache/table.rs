@@ -102,11 +102,19 @@ impl Table {
         self.purged_in = epoch;
         // Starting at an empty slot visits every probe sequence from its beginning.
         let start = self.slots.iter().position(|record| *record == 0).unwrap_or(0);
-        for index in (start..self.slots.len()).chain(0..start) {
-            match std::mem::take(&mut self.slots[index]) {
-                0 => {}
-                record if EPOCHS_PER_WINDOW < self.age(record) + (epoch - self.epoch) => self.len -= 1,
-                record => self.slots[self.probe(record)] = record,
+        for part in [start..self.slots.len(), 0..start] {
+            for index in part {
+                let record = self.slots[index];
+                if record == 0 {
+                    continue;
+                }
+                if EPOCHS_PER_WINDOW < self.age(record) + (epoch - self.epoch) {
+                    self.slots[index] = 0;
+                    self.len -= 1;
+                } else if self.home(record) != index {
+                    self.slots[index] = 0;
+                    self.slots[self.probe(record)] = record;
+                }
             }
         }
     }
