@@ -180,3 +180,18 @@ impl Replica {
         times
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::write::tests::replica_of_items;
+
+    #[test]
+    fn a_sweep_stops_at_its_limit_and_the_next_ones_continue() {
+        let (replica, items) = (replica_of_items(2 * VISITED_MAX), 2 * VISITED_MAX as u64);
+        replica.raise_floor(u64::MAX);
+        let dropped = [(); 3].map(|()| replica.sweep_evicted());
+        assert!((items / 3..items * 3 / 4).contains(&dropped[0]), "{dropped:?}");
+        assert_eq!((dropped.iter().sum::<u64>(), replica.usage().keys), (items, 0));
+    }
+}

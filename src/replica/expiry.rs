@@ -133,3 +133,19 @@ impl Replica {
         buried
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::write::tests::replica_of_items;
+
+    #[test]
+    fn a_scan_stops_at_its_limit_and_the_next_ones_continue() {
+        let (replica, items) = (replica_of_items(3 * VISITED_MAX), 3 * VISITED_MAX as u64);
+        assert_eq!(replica.bury_expired(), 0);
+        replica.expiry.set_now(1);
+        let buried = [(); 4].map(|()| replica.bury_expired());
+        assert!((items / 3..items / 2).contains(&buried[0]), "{buried:?}");
+        assert_eq!((buried.iter().sum::<u64>(), replica.usage().keys), (items, 0));
+    }
+}

@@ -1,6 +1,4 @@
 //! The local replica: last-write-wins records, hints and witnessed writes, on top of a storage engine and a log.
-//!
-//! Invariant: applying a write is idempotent, and a version at or below the last wipeout is rejected.
 
 pub mod anti_entropy;
 pub mod claims;
@@ -12,6 +10,7 @@ pub mod expiry;
 pub mod hint;
 pub mod import;
 pub mod listing;
+mod logging;
 pub mod numbers;
 mod removals;
 pub mod restore;
@@ -19,20 +18,17 @@ pub mod state;
 pub mod transfer;
 mod visible;
 pub mod witness;
+mod write;
 
-use crate::ids::{Form, MemberId, RequestKey, Version};
+use crate::ids::Version;
 use crate::inject::Bugs;
 use crate::limits::Limits;
-use crate::log::{Entry, Log, LogState};
-use crate::peer::{Write, WriteOutcome};
+use crate::log::Log;
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::ram::Tiered;
-use crate::storage::{
-    Budget, Change, ColdValue, Cursor, Engine, Existing, Meta, PartitionSize, Precondition, Record, Scan,
-    Usage, Visitor, Written,
-};
+use crate::storage::{Budget, Cursor, Engine, Meta, PartitionSize, Scan, Usage, Visitor};
 use crate::time::{Duration, Instant};
-use claims::{Claim, Claims};
+use claims::Claims;
 use commit_queue::CommitQueue;
 use completeness::Completeness;
 use eviction::Eviction;
@@ -42,7 +38,6 @@ use numbers::Numbers;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Key;
-use violet_client::members::item::Item;
 use witness::Witnesses;
 
 /// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
@@ -121,125 +116,6 @@ impl Replica {
         Self { expiry, eviction, numbers, ..self }
     }
 
-    /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
-    /// is unchanged.
-    pub fn apply(
-        &self,
-        partition: u16,
-        write: &Write<'_>,
-        may_use_reserve: bool,
-        only_if_present: bool,
-    ) -> (WriteOutcome, bool) {
-        let floor = self.wipe_floor.load(Ordering::Acquire);
-        if write.version.time <= floor {
-            // A conditional delete from before the wipeout has nothing left to delete.
-            let outcome =
-                if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
-            return (outcome, false);
-        }
-        let Write { version, value, form, request, .. } = *write;
-        let record = Record { version, value, form, request };
-        let mut written = if only_if_present {
-            let mut has_value = |meta: Option<Meta>| (!self.visible(meta)?.removed).then_some(version);
-            self.engine
-                .write_if(partition, &write.key, record, &mut has_value)
-                .unwrap_or(Written::Older { existed: false })
-        } else {
-            self.engine.write(partition, &write.key, &record, may_use_reserve)
-        };
-        if form == Form::Item || self.eviction.floor() != 0 {
-            while written == Written::NoSpace && self.evict() {
-                written = self.engine.write(partition, &write.key, &record, may_use_reserve);
-            }
-            self.after_write(partition, write, written);
-        }
-        match written {
-            Written::Stored { existed } | Written::Older { existed } if value.is_some() => {
-                (WriteOutcome::Applied, existed)
-            }
-            Written::Stored { existed } => (WriteOutcome::Applied, self.removals.note(version, existed)),
-            // A value newer than a delete did not exist at the time of that delete.
-            Written::Older { .. } => (WriteOutcome::Applied, self.removals.note(version, false)),
-            Written::NoSpace => (WriteOutcome::NoSpace, false),
-        }
-    }
-
-    /// Applies a write of this coordinator under the version that the precondition assigns; see [`Engine::write_if`].
-    #[inline]
-    pub fn apply_if(
-        &self,
-        partition: u16,
-        write: &Write<'_>,
-        mut precondition: impl FnMut(Option<Meta>) -> Option<Version>,
-    ) -> Option<WriteOutcome> {
-        let Write { version, value, form, request, .. } = *write;
-        let mut assigned = version;
-        let mut above_wipe = |mut meta| {
-            self.make_visible(&mut meta);
-            assigned = precondition(meta).filter(|version| !self.has_wiped(*version))?;
-            Some(assigned)
-        };
-        let record = Record { version, value, form, request };
-        let mut written = self.engine.write_if(partition, &write.key, record, &mut above_wipe)?;
-        if written == Written::NoSpace {
-            written = self.evict_and_write((partition, write), &mut above_wipe)?;
-        }
-        if form == Form::Item || self.eviction.floor() != 0 {
-            self.after_write(partition, &Write { version: assigned, ..*write }, written);
-        }
-        Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
-    }
-
-    /// Repeats a write that did not fit, for as long as eviction makes room.
-    #[cold]
-    #[inline(never)]
-    fn evict_and_write(
-        &self,
-        (partition, write): (u16, &Write<'_>),
-        precondition: Precondition<'_>,
-    ) -> Option<Written> {
-        let Write { version, value, form, request, .. } = *write;
-        let (record, mut written) = (Record { version, value, form, request }, Written::NoSpace);
-        while written == Written::NoSpace && self.evict() {
-            written = self.engine.write_if(partition, &write.key, record, precondition)?;
-        }
-        Some(written)
-    }
-
-    /// The bookkeeping of record format 2.
-    #[inline(never)]
-    fn after_write(&self, partition: u16, write: &Write<'_>, written: Written) {
-        // Checked after the write, because the sweep may have passed since any earlier check.
-        if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {
-            self.engine.undo(partition, &write.key, write.version);
-        }
-        let item =
-            write.value.filter(|_| write.form == Form::Item).and_then(|value| Item::decode(value.bytes));
-        self.expiry.note(partition, item.map_or(0, |item| item.expires_at));
-        match (numbers::number_in(write), written) {
-            (Some(_), _) if inject!(self, numbers_are_not_kept) => {}
-            (Some(number), Written::Stored { .. }) => {
-                self.numbers.insert(partition, write.request.short(), number)
-            }
-            (Some(number), Written::Older { .. }) => {
-                self.note_number(partition, write.request, write.version.time, number)
-            }
-            (None, _) | (_, Written::NoSpace) => {}
-        }
-    }
-
-    /// Applies a write that other replicas have too. If it does not fit, drops the old record so that it is not read stale.
-    pub fn replace(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
-        let (outcome, _) = self.apply(partition, write, true, false);
-        // A set may hold siblings that no other replica has.
-        let is_merge =
-            || write.form.is_set() && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
-        if outcome == WriteOutcome::NoSpace && !is_merge() {
-            self.forget_record(partition, &write.key, write.version);
-        }
-        outcome
-    }
-
     /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].
     #[must_use]
     pub fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
@@ -252,52 +128,9 @@ impl Replica {
         self.engine.is_short() && !self.eviction.is_on()
     }
 
-    /// Atomically updates a key's sibling set; see [`Engine::rewrite`]. The version must come from the local clock, so that
-    /// it is later than any wipeout.
-    ///
-    /// # Errors
-    /// The key's value is only on disk.
-    pub fn rewrite(
-        &self,
-        partition: u16,
-        (key, request): (&Key, RequestKey),
-        may_use_reserve: bool,
-        change: Change<'_>,
-        set: &mut Vec<u8>,
-    ) -> Result<Written, ColdValue> {
-        let mut change = |existing: Existing| match existing.meta {
-            Some(meta) if self.is_evicted(&meta) => {
-                change(Existing { meta: None, siblings: <_>::default(), ..existing })
-            }
-            _ => change(existing),
-        };
-        loop {
-            let written =
-                self.engine.rewrite(partition, (key, request), may_use_reserve, &mut change, set)?;
-            if written != Written::NoSpace || !self.evict() {
-                return Ok(written);
-            }
-            set.clear();
-        }
-    }
-
     /// See [`Engine::prefetch`].
     pub fn prefetch(&self, keys: &[(u16, &Key)]) {
         self.engine.prefetch(keys);
-    }
-
-    /// Rolls back a write and its hints, and restores the tombstone that it replaced: without that, repair could bring
-    /// back a deleted value. An older record, which the write never replaced, stays.
-    pub fn undo(&self, partition: u16, key: &Key, version: Version, tombstone: Option<Version>) {
-        if self.meta(partition, key).is_some_and(|held| held.version == version) {
-            self.forget_record(partition, key, version);
-            if let Some(version) = tombstone.filter(|version| !self.has_wiped(*version)) {
-                self.engine.write(partition, key, &Record { version, ..Record::default() }, true);
-            }
-        }
-        if !inject!(self, hint_survives_undo) {
-            self.hints.roll_back(key, version);
-        }
     }
 
     /// Drops a key's record unless it is newer than `version`. Hints stay.
@@ -363,17 +196,6 @@ impl Replica {
     #[must_use]
     pub fn purged_until(&self) -> u64 {
         self.engine.purged_until()
-    }
-
-    /// Whether the log has room for the entries of a background sweep.
-    fn admits_gc(&self) -> bool {
-        self.log.as_ref().is_none_or(|log| log.admits_gc())
-    }
-
-    /// Whether the log cannot grow.
-    #[must_use]
-    pub fn is_disk_full(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.is_full() || log.is_read_only())
     }
 
     /// The digest of a partition's records.
@@ -467,120 +289,6 @@ impl Replica {
     #[must_use]
     pub fn has_many_tombstones(&self) -> bool {
         self.has_many_tombstones.load(Ordering::Relaxed)
-    }
-
-    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Replica::take_durable_claim`].
-    pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
-        if inject!(self, claims_do_not_wait) {
-            Some(claim)
-        } else {
-            self.claims.make(to, claim, self.limits().claims_waiting)
-        }
-    }
-
-    /// The next queued acknowledgement whose data has become durable.
-    pub fn take_durable_claim(&self) -> Option<(MemberId, Claim)> {
-        self.claims.take_durable()
-    }
-
-    /// The log on this node's disk, if there is one.
-    pub(crate) fn local_log(&self) -> Option<&Log> {
-        self.local_log.as_deref()
-    }
-
-    /// About the bytes that the log entries of all records take.
-    #[must_use]
-    pub fn logged_bytes(&self) -> u64 {
-        let usage = self.usage();
-        (usage.payload_bytes + Entry::record_bytes(0, 0) * (usage.keys + usage.tombstones)) as u64
-    }
-
-    /// The log of the records, if there is one.
-    pub(crate) fn log(&self) -> Option<&Log> {
-        self.log.as_deref()
-    }
-
-    /// The state of the local log, if there is one.
-    #[must_use]
-    pub fn log_state(&self) -> Option<LogState> {
-        self.local_log.as_ref().map(|log| log.state())
-    }
-
-    /// Whether the data outlives the process.
-    #[must_use]
-    pub fn keeps_data(&self) -> bool {
-        self.log.is_some()
-    }
-
-    /// Whether the log's backlog requires backpressure on clients.
-    #[must_use]
-    pub fn is_behind(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.is_behind())
-    }
-
-    /// Whether the log cannot take writes from other members either; see [`Log::is_saturated`].
-    #[must_use]
-    pub fn is_saturated(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.is_saturated())
-    }
-
-    /// Whether the log cannot be written at all; see [`Log::is_read_only`].
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.is_read_only())
-    }
-
-    /// The local log's appended and written offsets; zeros without a log. Written entries survive a process crash.
-    #[must_use]
-    pub fn log_offsets(&self) -> (u64, u64) {
-        self.local_log.as_ref().map_or((0, 0), |log| (log.end(), log.written()))
-    }
-
-    /// The datagrams that wait for an fsync, with `durability=sync`.
-    #[must_use]
-    #[inline]
-    pub fn commit_queue(&self) -> Option<&CommitQueue> {
-        self.commit_queue.as_ref()
-    }
-
-    /// Logs the outcome of a request that left no record. With a saturated log only the reply cache has it.
-    pub fn note_done(&self, now: Instant, request: RequestKey, status: u32) {
-        if !self.is_saturated() {
-            self.force_done(now, request, status);
-        }
-    }
-
-    /// The same whatever the log's backlog. The caller applies backpressure.
-    pub fn force_done(&self, now: Instant, request: RequestKey, status: u32) {
-        if let Some(log) = &self.log {
-            log.append(&Entry::Done { request, time: now.as_nanos(), status });
-        }
-    }
-
-    /// Passes the current time to the log.
-    pub fn note_time(&self, time: u64) {
-        if let Some(log) = &self.local_log {
-            log.note_time(time);
-        }
-    }
-
-    /// Appends a metadata entry to the log.
-    pub fn note(&self, entry: &Entry<'_>) {
-        if let Some(log) = &self.local_log {
-            log.append(entry);
-        }
-    }
-
-    /// Appends the state of strict mode to the log, and has it fsynced soon. Returns the offset after it.
-    pub fn note_strict(&self, state: &[u8]) -> u64 {
-        self.note(&Entry::Strict { state });
-        self.local_log.as_ref().map_or(u64::MAX, |log| log.request_sync())
-    }
-
-    /// Compacts one page of a partition; see [`Engine::compact`].
-    #[must_use]
-    pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
-        self.engine.compact(partition, epoch, cursor)
     }
 
     /// Record counts and memory use.

@@ -1,0 +1,205 @@
+//! The replica's write path: the wipeout check, eviction for space, and the bookkeeping of items.
+//!
+//! Invariant: applying a write is idempotent, and a version at or below the last wipeout is rejected.
+
+use super::{Replica, numbers};
+use crate::ids::{Form, RequestKey, Version};
+use crate::peer::{Write, WriteOutcome};
+use crate::storage::{Change, ColdValue, Existing, Meta, Precondition, Record, Written};
+use std::sync::atomic::Ordering;
+use violet_client::Key;
+use violet_client::members::item::Item;
+
+impl Replica {
+    /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
+    /// is unchanged.
+    pub fn apply(
+        &self,
+        partition: u16,
+        write: &Write<'_>,
+        may_use_reserve: bool,
+        only_if_present: bool,
+    ) -> (WriteOutcome, bool) {
+        let floor = self.wipe_floor.load(Ordering::Acquire);
+        if write.version.time <= floor {
+            // A conditional delete from before the wipeout has nothing left to delete.
+            let outcome =
+                if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
+            return (outcome, false);
+        }
+        let Write { version, value, form, request, .. } = *write;
+        let record = Record { version, value, form, request };
+        let mut written = if only_if_present {
+            let mut has_value = |meta: Option<Meta>| (!self.visible(meta)?.removed).then_some(version);
+            self.engine
+                .write_if(partition, &write.key, record, &mut has_value)
+                .unwrap_or(Written::Older { existed: false })
+        } else {
+            self.engine.write(partition, &write.key, &record, may_use_reserve)
+        };
+        if form == Form::Item || self.eviction.floor() != 0 {
+            while written == Written::NoSpace && self.evict() {
+                written = self.engine.write(partition, &write.key, &record, may_use_reserve);
+            }
+            self.after_write(partition, write, written);
+        }
+        match written {
+            Written::Stored { existed } | Written::Older { existed } if value.is_some() => {
+                (WriteOutcome::Applied, existed)
+            }
+            Written::Stored { existed } => (WriteOutcome::Applied, self.removals.note(version, existed)),
+            // A value newer than a delete did not exist at the time of that delete.
+            Written::Older { .. } => (WriteOutcome::Applied, self.removals.note(version, false)),
+            Written::NoSpace => (WriteOutcome::NoSpace, false),
+        }
+    }
+
+    /// Applies a write of this coordinator under the version that the precondition assigns; see [`write_if`](crate::storage::Engine::write_if).
+    #[inline]
+    pub fn apply_if(
+        &self,
+        partition: u16,
+        write: &Write<'_>,
+        mut precondition: impl FnMut(Option<Meta>) -> Option<Version>,
+    ) -> Option<WriteOutcome> {
+        let Write { version, value, form, request, .. } = *write;
+        let mut assigned = version;
+        let mut above_wipe = |mut meta| {
+            self.make_visible(&mut meta);
+            assigned = precondition(meta).filter(|version| !self.has_wiped(*version))?;
+            Some(assigned)
+        };
+        let record = Record { version, value, form, request };
+        let mut written = self.engine.write_if(partition, &write.key, record, &mut above_wipe)?;
+        if written == Written::NoSpace {
+            written = self.evict_and_write((partition, write), &mut above_wipe)?;
+        }
+        if form == Form::Item || self.eviction.floor() != 0 {
+            self.after_write(partition, &Write { version: assigned, ..*write }, written);
+        }
+        Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
+    }
+
+    /// Repeats a write that did not fit, for as long as eviction makes room.
+    #[cold]
+    #[inline(never)]
+    fn evict_and_write(
+        &self,
+        (partition, write): (u16, &Write<'_>),
+        precondition: Precondition<'_>,
+    ) -> Option<Written> {
+        let Write { version, value, form, request, .. } = *write;
+        let (record, mut written) = (Record { version, value, form, request }, Written::NoSpace);
+        while written == Written::NoSpace && self.evict() {
+            written = self.engine.write_if(partition, &write.key, record, precondition)?;
+        }
+        Some(written)
+    }
+
+    /// The bookkeeping of record format 2.
+    #[inline(never)]
+    fn after_write(&self, partition: u16, write: &Write<'_>, written: Written) {
+        // Checked after the write, because the sweep may have passed since any earlier check.
+        if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {
+            self.engine.undo(partition, &write.key, write.version);
+        }
+        let item =
+            write.value.filter(|_| write.form == Form::Item).and_then(|value| Item::decode(value.bytes));
+        self.expiry.note(partition, item.map_or(0, |item| item.expires_at));
+        match (numbers::number_in(write), written) {
+            (Some(_), _) if inject!(self, numbers_are_not_kept) => {}
+            (Some(number), Written::Stored { .. }) => {
+                self.numbers.insert(partition, write.request.short(), number)
+            }
+            (Some(number), Written::Older { .. }) => {
+                self.note_number(partition, write.request, write.version.time, number)
+            }
+            (None, _) | (_, Written::NoSpace) => {}
+        }
+    }
+
+    /// Applies a write that other replicas have too. If it does not fit, drops the old record so that it is not read stale.
+    pub fn replace(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
+        let (outcome, _) = self.apply(partition, write, true, false);
+        // A set may hold siblings that no other replica has.
+        let is_merge =
+            || write.form.is_set() && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
+        if outcome == WriteOutcome::NoSpace && !is_merge() {
+            self.forget_record(partition, &write.key, write.version);
+        }
+        outcome
+    }
+
+    /// Atomically updates a key's sibling set; see [`rewrite`](crate::storage::Engine::rewrite). The version must come from the local clock, so that
+    /// it is later than any wipeout.
+    ///
+    /// # Errors
+    /// The key's value is only on disk.
+    pub fn rewrite(
+        &self,
+        partition: u16,
+        (key, request): (&Key, RequestKey),
+        may_use_reserve: bool,
+        change: Change<'_>,
+        set: &mut Vec<u8>,
+    ) -> Result<Written, ColdValue> {
+        let mut change = |existing: Existing| match existing.meta {
+            Some(meta) if self.is_evicted(&meta) => {
+                change(Existing { meta: None, siblings: <_>::default(), ..existing })
+            }
+            _ => change(existing),
+        };
+        loop {
+            let written =
+                self.engine.rewrite(partition, (key, request), may_use_reserve, &mut change, set)?;
+            if written != Written::NoSpace || !self.evict() {
+                return Ok(written);
+            }
+            set.clear();
+        }
+    }
+
+    /// Rolls back a write and its hints, and restores the tombstone that it replaced: without that, repair could bring
+    /// back a deleted value. An older record, which the write never replaced, stays.
+    pub fn undo(&self, partition: u16, key: &Key, version: Version, tombstone: Option<Version>) {
+        if self.meta(partition, key).is_some_and(|held| held.version == version) {
+            self.forget_record(partition, key, version);
+            if let Some(version) = tombstone.filter(|version| !self.has_wiped(*version)) {
+                self.engine.write(partition, key, &Record { version, ..Record::default() }, true);
+            }
+        }
+        if !inject!(self, hint_survives_undo) {
+            self.hints.roll_back(key, version);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::replica::eviction::Eviction;
+    use crate::replica::{Expiry, Hints, Numbers, Witnesses};
+    use crate::storage::{Budget, chunks::Chunks, ram::Ram};
+    use crate::time::Duration;
+    use std::sync::Arc;
+    use violet_client::Value;
+
+    /// A replica of one partition with this many items, which expire at 1 ms.
+    pub(in crate::replica) fn replica_of_items(count: usize) -> Replica {
+        let budget = Arc::new(Budget::new(32 << 20));
+        let engine = Box::new(Ram::new(Chunks::new(Arc::clone(&budget), 0, false), 1, None));
+        let numbers = Numbers::new(Arc::clone(&budget), Duration::ZERO);
+        let replica =
+            Replica::new(engine, Hints::new(Arc::clone(&budget), 0), Witnesses::new(budget, 1), None)
+                .with_items(Expiry::new(1, true), Eviction::new(1, false), numbers);
+        let mut bytes = Vec::new();
+        Item { expires_at: 1, token: 1, ..Item::default() }.encode(&mut bytes);
+        for number in 0..count {
+            let key = Key::parse(&number.to_le_bytes()).unwrap();
+            let (version, value) =
+                (Version { time: 2, writer: 1 }, Some(Value { bytes: &bytes, version: 0 }));
+            replica.replace(0, &Write { key, version, value, form: Form::Item, request: RequestKey(0) });
+        }
+        replica
+    }
+}
