@@ -44,6 +44,41 @@ fn a_full_cache_keeps_what_is_read_and_converges() {
     );
 }
 
+#[test]
+fn flushes_beyond_the_limit_are_shed_and_retried() {
+    let (start, flush) =
+        ("nodes 3 memcached-flush=on format=2\nbad n1 delay=40ms\nrun 2s\n", "mc-send n0 flush_all\n");
+    let count = "run 10ms\ncount shed_pending\n";
+    let played = play(&format!("{start}{}{count}{flush}{count}mc-await", flush.repeat(64))).unwrap();
+    let end = format!("{count}  0\n{flush}{count}  1\nmc-await\n{}", "  OK\n".repeat(65));
+    assert!(played.ends_with(&end), "{played}");
+}
+
+#[test]
+fn a_flush_that_waits_too_long_is_dropped_and_retried() {
+    let script = "nodes 3 memcached-flush=on format=2 suspect-after-ms=5000\npause n1\nmc-send n0 flush_all\n\
+        run 1900ms\ncount dropped_unavailable\n  0\nrun 500ms\ncount dropped_unavailable\n  1\nresume n1\nmc-await\n  OK\n";
+    assert_eq!(play(script).unwrap(), script);
+}
+
+#[test]
+fn increments_that_a_full_result_table_sheds_time_out_and_do_not_count() {
+    let (keys, increments) = (32, 4_500);
+    let client = |key| {
+        let increments = format!("incr n{key} 1 noreply; ").repeat(increments);
+        format!("mc-send n0 set n{key} 0 0 1; 0; {increments}get n{key}\n")
+    };
+    let clients: String = (0..keys).map(client).collect();
+    for nodes in ["2", "1 data=yes consistency=strict"] {
+        let start = format!("nodes {nodes} memory-mib=32 format=2");
+        let played = play(&format!("{start}\n{clients}run 60s\nmc-await\ncount memcached_timeouts")).unwrap();
+        let number = |line: &str| line.trim_end_matches("; END").rsplit(' ').next().unwrap().parse().unwrap();
+        let numbers: Vec<usize> = played.lines().filter(|line| line.starts_with(' ')).map(number).collect();
+        assert!(0 < numbers[keys], "{nodes}: {numbers:?}");
+        assert_eq!(numbers.iter().sum::<usize>(), keys * increments, "{nodes}: {numbers:?}");
+    }
+}
+
 /// A test that plays a scenario with one injected bug.
 macro_rules! shows {
     ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(

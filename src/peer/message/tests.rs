@@ -211,6 +211,29 @@ fn samples_3() -> Vec<Message<'static>> {
     samples
 }
 
+/// The forms that record format 2 adds.
+fn samples_5() -> Vec<Message<'static>> {
+    let (version, request) = (Version { time: 7, writer: 9 }, RequestKey(5));
+    let value = violet_client::Value { bytes: b"value", version: 1 };
+    let mut samples = vec![
+        Message::ReadValue { token: 1, version, value, item: Some((2, 3)) },
+        Message::Completion { token: 1, known: CompletionRecord::Nothing, number: Some(2) },
+        Message::Finished { request, session: None, status: violet_client::wire::item::CONFLICT },
+        Message::Compared {
+            floor: 6,
+            origin: Some(4),
+            asked_at: 1,
+            wiped_at: 2,
+            tombstones_from: 3,
+            serves: true,
+            roots: Roots(b""),
+        },
+    ];
+    let notices = [Notice::Floor(1), Notice::Flush(1, 2), Notice::Flushed(1, 2, 3)];
+    samples.extend(notices.map(|notice| Message::Notice(notice.encode().leak())));
+    samples
+}
+
 #[test]
 fn member_lists_survive_the_wire_and_differences_are_short() {
     let list = |ids: &[u64]| ids.iter().map(|id| MemberId(*id)).collect::<Vec<_>>();
@@ -228,8 +251,7 @@ fn member_lists_survive_the_wire_and_differences_are_short() {
 
 #[test]
 fn messages_survive_the_wire_and_cut_ones_do_not() {
-    for message in
-        samples().into_iter().chain(samples_2()).chain(samples_3()).chain([Message::Strict(b"body")])
+    for message in [samples(), samples_2(), samples_3(), samples_5(), vec![Message::Strict(b"body")]].concat()
     {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
@@ -274,4 +296,5 @@ fn frames_of_each_version_are_what_they_were() {
     expect_test::expect_file!["recorded/frames-1.txt"].assert_eq(&recorded(samples()));
     expect_test::expect_file!["recorded/frames-2.txt"].assert_eq(&recorded(samples_2()));
     expect_test::expect_file!["recorded/frames-3.txt"].assert_eq(&recorded(samples_3()));
+    expect_test::expect_file!["recorded/frames-5.txt"].assert_eq(&recorded(samples_5()));
 }

@@ -296,6 +296,21 @@ fn requests_beyond_the_queue_fail_at_once() {
 }
 
 #[test]
+fn streamed_frames_beyond_their_limit_are_dropped_and_leave_room_for_requests() {
+    let a = Host::start();
+    let silent = StdTcpListener::bind("127.0.0.1:0").expect("a port");
+    let to = silent.local_addr().expect("bound");
+    for _ in 0..streams::STREAMED_BYTES_MAX / (1 << 20) + 2 {
+        a.ask_at(to, streams::TICKET, &vec![0; 1 << 20]);
+    }
+    a.ask_at(to, 1, b"x");
+    wait_until("all are taken", || a.total(Metric::BulkAsked) == 11 && 2 <= a.total(Metric::BulkFailed));
+    assert_eq!(a.counts(), "bulk_asked 11, bulk_failed 2");
+    drop(silent);
+    assert_eq!(a.outcome(), (1, None));
+}
+
+#[test]
 fn a_silent_member_fails_by_the_clock() {
     let a = Host::start_with(KEY, Times { handshake: SHORT, ..PATIENT });
     let silent = StdTcpListener::bind("127.0.0.1:0").expect("a port");
