@@ -32,14 +32,13 @@ impl Mutation<'_> {
     /// The index of the coordinator: the first holder that has joined and uses this node's layout. Any other may not
     /// know all holders yet. A retry also bypasses holders that have been silent for a third of `suspect_after`.
     pub(crate) fn leading_place(&self, turn: &Turn<'_>, is_repeated: bool) -> usize {
-        let may_lead = |holder: &HolderInfo| {
-            let peer = &turn.view.member(holder.member).peer;
+        let may_lead = |member| {
+            let peer = &turn.view.member(member).peer;
             let status = peer.member_status();
-            let takes_part = status.joined && status.layout == turn.view.layout();
             let is_silent = || is_repeated && peer.is_silent(turn.now, turn.suspect_after / 3);
-            holder.member == turn.view.me() || (takes_part && !is_silent())
+            status.joined && status.layout == turn.view.layout() && !is_silent()
         };
-        self.holders.iter().position(may_lead).unwrap_or(0)
+        self.holders.iter().position(|it| it.member == turn.view.me() || may_lead(it.member)).unwrap_or(0)
     }
 }
 
