@@ -307,7 +307,7 @@ clients-check: build ## Test the memcached port with memccapable and Python, PHP
 	exec python3 -B tests/clients/check.py --violet $(VIOLET) --dir $(DIR)/clients $(CLIENTS_OPTIONS)
 
 .PHONY: bench-memcached
-bench-memcached: build ## Compare one node with memcached: throughput under memcaslap, and cache hit ratio (3 minutes); needs both on PATH
+bench-memcached: build ## Compare one node with memcached: throughput under memcaslap, and cache hit ratio (5 minutes); needs both on PATH
 	exec python3 -B tests/clients/bench.py --violet $(VIOLET)
 
 .PHONY: jar portable-check

@@ -114,7 +114,7 @@ impl Connection {
             self.pipeline.send_due(front_end, turn, context.options.timeout, context.room);
         });
         self.input = if consumed == 0 { input } else { input[consumed..].to_vec() };
-        let may_lack_memory = self.is_blocked || INPUT_BYTES_MAX.max(self.input.capacity()) < self.needed;
+        let may_lack_memory = self.is_blocked || self.awaits_buffer();
         // A timeout may have ended the command that it waits for.
         let has_timed_out =
             self.is_blocked && self.pipeline.deadline() == Instant::FAR && self.output().is_empty();
@@ -231,6 +231,12 @@ impl Connection {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.input.capacity() + self.pipeline.held_bytes()
+    }
+
+    /// Whether its next command needs a larger input buffer than it has.
+    #[must_use]
+    pub fn awaits_buffer(&self) -> bool {
+        INPUT_BYTES_MAX.max(self.input.capacity()) < self.needed
     }
 
     /// How long ago it started or ended a command, took a buffer, or emptied its output; zero if the cluster delays it.

@@ -10,7 +10,7 @@ mod connection;
 mod dry_run;
 mod meta;
 mod pipeline;
-mod room;
+pub mod room;
 mod statistics;
 mod text;
 

@@ -1,4 +1,4 @@
-//! How much of the shared buffer memory is free.
+//! How much of the shared buffer memory is free, and which connections to close when little is.
 //!
 //! The largest buffers stop first, so clients that stall with large values do not delay those with ordinary ones.
 
@@ -42,9 +42,69 @@ impl Room {
     }
 }
 
+/// A connection that holds shared buffer memory.
+#[derive(Clone, Copy, Debug)]
+pub struct Holder {
+    /// How much.
+    pub bytes: usize,
+    /// It has made no progress for a while.
+    pub is_stalled: bool,
+    /// It cannot read on without a larger buffer, so its client may be healthy.
+    pub awaits_buffer: bool,
+}
+
+/// Selects stalled connections to close until there is room for a large buffer: the largest first, and those that await a
+/// buffer last.
+#[must_use]
+pub fn to_close<T>(mut holders: Vec<(Holder, T)>, mut held_bytes: usize, bytes_max: usize) -> Vec<T> {
+    holders.sort_by_key(|(holder, _)| (holder.awaits_buffer, std::cmp::Reverse(holder.bytes)));
+    let (mut selected, mut spared_large) = (Vec::new(), false);
+    for (holder, connection) in holders {
+        let is_large = !Room::Medium.allows(holder.bytes);
+        // The connections with small buffers may only be waiting for a large one that is in use.
+        if Room::of(held_bytes, bytes_max) == Room::Ample || (spared_large && !is_large) {
+            break;
+        }
+        if holder.is_stalled {
+            held_bytes = held_bytes.saturating_sub(holder.bytes);
+            selected.push(connection);
+        } else {
+            spared_large |= is_large;
+        }
+    }
+    selected
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Holders of these KiB fill 2 MiB. `s` marks a stalled one, and `w` one that also awaits a buffer.
+    fn closed<'a>(holders: &[&'a str]) -> Vec<&'a str> {
+        let holder = |text: &str| Holder {
+            bytes: text.trim_end_matches(['s', 'w']).parse::<usize>().unwrap() << 10,
+            is_stalled: text.ends_with(['s', 'w']),
+            awaits_buffer: text.ends_with('w'),
+        };
+        to_close(holders.iter().map(|text| (holder(text), *text)).collect(), 2 << 20, 3 << 20)
+    }
+
+    #[test]
+    fn the_largest_stalled_buffers_are_closed_until_there_is_room() {
+        assert_eq!(closed(&["100s", "1024s", "500s"]), ["1024s"]);
+        assert_eq!(closed(&["100s", "120", "110s", "90s", "80s"]), ["110s", "100s", "90s"]);
+    }
+
+    #[test]
+    fn small_buffers_are_spared_while_a_large_one_is_in_use() {
+        assert_eq!(closed(&["1024", "200s", "100s"]), ["200s"]);
+    }
+
+    #[test]
+    fn a_client_that_awaits_a_buffer_is_closed_last() {
+        assert_eq!(closed(&["120w", "100s", "90s", "80s"]), ["100s", "90s", "80s"]);
+        assert_eq!(closed(&["120w", "100s", "90s"]), ["100s", "90s", "120w"]);
+    }
 
     #[test]
     fn large_buffers_leave_room_for_medium_ones() {

@@ -6,6 +6,7 @@
 use super::Clock;
 use super::job::Shared;
 use crate::config::Config;
+use crate::memcached::room::{self, Holder};
 use crate::memcached::{Connection, Context, Options, Room};
 use crate::metrics::Metric;
 use crate::node::Node;
@@ -234,28 +235,21 @@ impl Connections {
             holders.extend((is_short && 0 < entry.held_bytes.load(Relaxed)).then(|| Arc::clone(entry)));
         }
         self.wake_at(earliest);
-        self.close_stalled(now, holders)
+        self.close_stalled(now, &holders)
     }
 
-    /// Closes stalled connections, those with the largest buffers first, until there is room for a large one.
-    fn close_stalled(&self, now: Instant, mut holders: Vec<Arc<Entry>>) -> u64 {
-        holders.sort_by_cached_key(|entry| std::cmp::Reverse(entry.held_bytes.load(Relaxed)));
-        let (mut closed, mut spared_large) = (0, false);
-        for entry in holders.iter().take_while(|_| self.room() != Room::Ample) {
-            // The connections with small buffers may only be waiting for a large one that is in use.
-            let is_large = !Room::Medium.allows(entry.held_bytes.load(Relaxed));
-            if spared_large && !is_large {
-                break;
-            }
-            let socket = &mut *entry.socket.lock();
-            if socket.as_ref().is_some_and(|(_, connection)| STALLED_AFTER <= connection.stalled_for(now)) {
-                self.close_locked(entry, socket);
-                closed += 1;
-            } else {
-                spared_large |= is_large;
-            }
-        }
-        closed
+    /// Closes the stalled connections that [`room::to_close`] selects, and returns their number.
+    fn close_stalled(&self, now: Instant, entries: &[Arc<Entry>]) -> u64 {
+        let holders = entries.iter().filter_map(|entry| {
+            let socket = entry.socket.lock();
+            let (_, connection) = socket.as_ref()?;
+            let (bytes, is_stalled) =
+                (entry.held_bytes.load(Relaxed), STALLED_AFTER <= connection.stalled_for(now));
+            Some((Holder { bytes, is_stalled, awaits_buffer: connection.awaits_buffer() }, entry))
+        });
+        let stalled = room::to_close(holders.collect(), self.held_bytes.load(Relaxed), self.held_bytes_max);
+        stalled.iter().for_each(|entry| self.close(entry));
+        stalled.len() as u64
     }
 }
 
