@@ -89,9 +89,12 @@ test: lint-scripts ## Everything that CI runs: format, lints, unit tests, simula
 test-computing:
 	@$(call keep_program,--lib,violet) && $(call keep_program,--lib,violet_results) && \
 	  $(call keep_program,--bench instructions,instructions)
-	@$(MAKE) --no-print-directory -j3 --output-sync test-simulator test-reports test-instructions
+	@$(MAKE) --no-print-directory -j3 --output-sync test-simulator test-reports test-instructions test-scripts
 
-.PHONY: test-simulator test-reports test-instructions
+.PHONY: test-simulator test-reports test-instructions test-scripts
+test-scripts:
+	$(call stage,scripts,PYTHONPATH=testclient:client/python python3 -B -m unittest discover -s tests -p '*_test.py')
+
 test-simulator:
 	$(call stage,simulator,$(DIR)/test/violet $(SIMULATED))
 
@@ -123,15 +126,8 @@ test-conformance:
 test-manual:
 	$(call stage,manual,$(call run_programs,'"name":"docs"'))
 
-test-long: test build ## Run `make test` plus docs-check, long simulations, fault scenarios and the wide-area trial (2.5 hours); excludes upgrade and dist-check
-	$(call stage,documentation,$(MAKE) --no-print-directory docs-check)
-	$(call stage,released instructions,$(MAKE) --no-print-directory instructions)
-	$(call stage,simulator tests with all seeds,$(MAKE) --no-print-directory sim-check)
-	$(call stage,model check,$(MAKE) --no-print-directory model-check)
-	$(call stage,simulated seeds,$(MAKE) --no-print-directory sim-long)
-	$(call stage,fault scenarios,$(MAKE) --no-print-directory endure-all)
-	$(call stage,snapshots under load,$(MAKE) --no-print-directory snapshot-check)
-	$(call stage,wide-area trial,$(MAKE) --no-print-directory testbed)
+test-long: ## The whole release check (about 6 hours); resumes after Ctrl-C; STEPS=a,b runs only those; logs in DIR/test-long
+	PYTHONPATH=tests exec python3 -B -m release --dir $(DIR)/test-long --steps '$(STEPS)'
 
 docs-check: ## Check the documentation, including its slow shell examples
 	VIOLET_DOCS=slow $(TESTS) --test docs
@@ -301,6 +297,17 @@ dist: ## Package static binaries in DIR/dist: archive, Debian package, container
 
 dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap; OLD_DEB=file also tests an upgrade
 	sh src/packaging/check.sh $(DIR)/dist $(DIST_PORT) $(OLD_DEB)
+
+.PHONY: dist-upgrade-check
+dist-upgrade-check: release = $(lastword $(RELEASE))
+dist-upgrade-check: ## Run dist-check with an upgrade from the package of the previous release
+	mkdir -p $(DIR)/releases/$(release)/source; git archive $(release) | tar -x -C $(DIR)/releases/$(release)/source
+	env -u CARGO_TARGET_DIR MAKEFLAGS= $(MAKE) -C $(DIR)/releases/$(release)/source dist DIR=../package
+	$(MAKE) --no-print-directory dist-check OLD_DEB="$$(ls $(abspath $(DIR))/releases/$(release)/package/dist/violet_*.deb)"
+
+.PHONY: soak
+soak: build ## Run each mode for 20 minutes through kills, joins, leaves, address changes and snapshots; SOAK_OPTIONS=--help lists the options
+	PYTHONPATH=testclient:client/python exec python3 -B -m soak --violet $(VIOLET) --client $(BIN)/violet-client --dir $(DIR)/soak $(SOAK_OPTIONS)
 
 .PHONY: clients-check
 clients-check: build ## Test the memcached port with memccapable and Python, PHP, Node.js and Ruby clients; installs them in DIR, or with apt-get as root

@@ -1,0 +1,84 @@
+"""Runs the steps that have not passed on this source tree, and prints the verdicts of all."""
+
+import argparse
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+from . import process
+from .record import Record, fingerprint
+from .steps import STEPS, Step, Verdict, judge, missing
+
+INCOMPLETE_STATUS = 3
+INTERRUPTED_STATUS = 130
+
+
+def run_step(step: Step, record: Record, directory: Path) -> None:
+    if tools := missing(step.needs):
+        return record.set(step.name, Verdict.SKIPPED, 0, f"needs {tools}")
+    log = directory / f"{step.name}.log"
+    print(f"== {step.name}: output in {log}", flush=True)
+    make = [os.environ.get("MAKE", "make"), "--no-print-directory", *(step.make or step.name).split()]
+    run = process.run(make, log)
+    verdict, reason = judge(step, run, log.read_text(errors="replace"))
+    if fingerprint() != record.source:
+        sys.exit(f"the source tree changed during {step.name}, so its verdict ({verdict.value}) is not recorded")
+    record.set(step.name, verdict, run.seconds, reason)
+    print(f"== {step.name}: {verdict.value} in {run.seconds:.0f} s {reason}".rstrip(), flush=True)
+    return None
+
+
+def report(record: Record) -> Counter[Verdict]:
+    print(f"\n{'step':26}{'verdict':10}{'seconds':>8}")
+    for step in STEPS:
+        verdict, seconds, reason = record.get(step.name)
+        print(f"{step.name:26}{verdict.value:10}{seconds:8}  {reason}".rstrip())
+    counts = Counter(record.get(step.name)[0] for step in STEPS)
+    print(", ".join(f"{counts[verdict]} {verdict.value.lower()}" for verdict in Verdict))
+    return counts
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="make test-long", description=__doc__)
+    parser.add_argument("--dir", type=Path, required=True, help="for the logs and verdicts.json")
+    parser.add_argument("--steps", default="", help="runs only the steps whose names start with one of these words")
+    options = parser.parse_args()
+    prefixes = tuple(options.steps.replace(",", " ").split()) or ("",)
+    for prefix in prefixes:
+        if not any(step.name.startswith(prefix) for step in STEPS):
+            parser.error(f"no step starts with '{prefix}'; the steps are {', '.join(step.name for step in STEPS)}")
+    try:
+        options.dir.mkdir(parents=True, exist_ok=True)
+        fcntl.flock(os.open(options.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        record = Record(options.dir / "verdicts.json", fingerprint())
+    except BlockingIOError:
+        parser.error(f"another release check is running in {options.dir}")
+    except (OSError, subprocess.CalledProcessError) as error:
+        parser.error(f"needs a git checkout and a writable {options.dir}: {error}")
+
+    # A handler, unlike an ignored signal, is not inherited, so the steps can always be interrupted.
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
+    try:
+        for step in STEPS:
+            if step.name.startswith(prefixes) and record.get(step.name)[0] != Verdict.PASSED:
+                run_step(step, record, options.dir)
+            if record.get("build")[0] == Verdict.FAILED:
+                break
+    except KeyboardInterrupt:
+        report(record)
+        print("interrupted; the same command resumes")
+        return INTERRUPTED_STATUS
+    counts = report(record)
+    if counts[Verdict.FAILED]:
+        return 1
+    return 0 if counts[Verdict.PASSED] == len(STEPS) else INCOMPLETE_STATUS
+
+
+if __name__ == "__main__":
+    sys.exit(main())

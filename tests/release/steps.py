@@ -1,0 +1,100 @@
+"""The steps of the release check, and the verdict on one run of a step."""
+
+import enum
+import os
+import re
+import shutil
+from dataclasses import dataclass
+
+from .process import Run
+
+#: A real-time step that fails while other programs or the hypervisor take this share of the CPUs is undecided.
+FOREIGN_CPU_MAX = 0.25
+#: The same if the host pauses for this long.
+PAUSE_SECONDS_MAX = 2.0
+#: The exit status by which a tool reports that it could not decide (EX_TEMPFAIL).
+UNDECIDED_STATUS = 75
+#: How the tools report a part that they leave out.
+SKIP_LINE = re.compile(r"^SKIPPED .*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
+
+
+class Verdict(str, enum.Enum):
+    PASSED = "passed"
+    FAILED = "FAILED"
+    SKIPPED = "skipped"
+    UNDECIDED = "undecided"
+    NOT_RUN = "not run"
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    #: The arguments of `make`, if they are not the name.
+    make: str = ""
+    #: Programs, or "root". The step is skipped without one of `needs`, and runs only in part without one of `uses`.
+    needs: str = ""
+    uses: str = ""
+    #: Its result can depend on the host's load.
+    is_real_time: bool = True
+
+
+SCENARIOS = (
+    "restart-empty rolling-restart suspend suspend-few-hints machine-stops mass-restart restart-full power-cut "
+    "power-cut-sync switch-to-sync slow-disk old-copy values-on-disk grow-shrink second-round halves bad-node "
+    "locked-down many-keys"
+)
+
+#: Shorter steps come first. Each fault scenario is a step, so that an interruption costs little.
+STEPS = [
+    Step("build", is_real_time=False),
+    Step("test", uses="root valgrind promtool perf chromium script javac protoc ip nft sshd"),
+    Step("instructions", needs="valgrind", is_real_time=False),
+    Step("docs-check", needs="curl"),
+    Step("clients-check"),
+    Step("recovery"),
+    Step("snapshot-check"),
+    Step("model-check", is_real_time=False),
+    Step("upgrade", needs="git"),
+    *(Step(f"endure-{name}", f"endure SCENARIO={name}") for name in SCENARIOS.split()),
+    Step("testbed", needs="root sshd nsenter"),
+    Step("dist-check", "dist-upgrade-check", needs="git"),
+    Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv"),
+    Step("soak"),
+    Step("fuzz", needs="c++"),
+    Step("sim-check", is_real_time=False),
+    Step("sim-long", is_real_time=False),
+]
+
+
+def missing(requirements: str) -> str:
+    """Those of the requirements that this host lacks."""
+    path = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
+
+    def has(name: str) -> bool:
+        return os.geteuid() == 0 if name == "root" else shutil.which(name, path=path) is not None
+
+    return ", ".join(name for name in requirements.split() if not has(name))
+
+
+def judge(step: Step, run: Run, output: str) -> tuple[Verdict, str]:
+    """The verdict on a step that has run to its end, and the reason if it has not passed."""
+    skips = [line.strip() for line in SKIP_LINE.findall(output)]
+    if run.status == 0:
+        skips += [f"no {tools}" for tools in [missing(step.uses)] if tools]
+        return (Verdict.SKIPPED, f"in part, the rest passed: {'; '.join(skips)}") if skips else (Verdict.PASSED, "")
+    # A fault scenario judges its own run, and a broken guarantee stays a failure on any host.
+    scenarios = dict(re.findall(r"^(BROKEN|UNDECIDED|SKIPPED) \S+ in \d+ s\n?(.*)", output, re.MULTILINE))
+    for word, verdict in ("BROKEN", Verdict.FAILED), ("UNDECIDED", Verdict.UNDECIDED), ("SKIPPED", Verdict.SKIPPED):
+        if word in scenarios:
+            return verdict, scenarios[word].strip()
+    # make exits with 2 whatever the status of the recipe was.
+    status = int([run.status, *re.findall(r"^make.*: \*\*\* .* Error (\d+)$", output, re.MULTILINE)][-1])
+    if status == UNDECIDED_STATUS:
+        return Verdict.UNDECIDED, "see its log"
+    # The soak, too, tells a busy host from a failure by itself.
+    if step.is_real_time and step.name != "soak":
+        if run.foreign_cpu > FOREIGN_CPU_MAX:
+            return Verdict.UNDECIDED, f"failed while other programs took {run.foreign_cpu:.0%} of the CPUs"
+        if run.longest_pause > PAUSE_SECONDS_MAX:
+            return Verdict.UNDECIDED, f"failed after the host had paused for {run.longest_pause:.0f} s"
+    return Verdict.FAILED, f"exit status {status}"

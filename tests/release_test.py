@@ -1,0 +1,94 @@
+"""The release check, with a stand-in Makefile."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+from release.process import Run
+from release.steps import SCENARIOS, STEPS, Step, Verdict, judge
+
+ROOT = Path(__file__).resolve().parent.parent
+
+
+class Verdicts(unittest.TestCase):
+    def check(self, expected, status, output="", foreign_cpu=0.0, pause=0.0, **step):
+        verdict, _ = judge(Step("step", **step), Run(status, 1, foreign_cpu, pause), output)
+        self.assertEqual(verdict, expected)
+
+    def test_a_part_that_is_left_out_is_no_pass(self):
+        self.check(Verdict.PASSED, 0, "26 passed, 0 failed, 0 skipped\n")
+        self.check(Verdict.SKIPPED, 0, "policy: skipped, because there is no lintian\n")
+        self.check(Verdict.SKIPPED, 0, "SKIPPED Dalli: needs ruby\n")
+        self.check(Verdict.SKIPPED, 0, uses="no-such-tool")
+
+    def test_a_busy_host_excuses_only_real_time_steps(self):
+        self.check(Verdict.FAILED, 2)
+        self.check(Verdict.UNDECIDED, 2, foreign_cpu=0.5)
+        self.check(Verdict.UNDECIDED, 2, pause=5)
+        self.check(Verdict.FAILED, 2, foreign_cpu=0.5, is_real_time=False)
+        self.check(Verdict.PASSED, 0, foreign_cpu=0.5)
+
+    def test_a_tool_that_judges_itself_is_believed(self):
+        self.check(Verdict.FAILED, 2, "UNDECIDED a in 3 s\n why\nBROKEN b in 4 s\n lost\n", foreign_cpu=0.5)
+        self.check(Verdict.UNDECIDED, 2, "UNDECIDED a in 3 s\n why\n")
+        self.check(Verdict.SKIPPED, 2, "SKIPPED a in 0 s\n needs root\n")
+        self.check(Verdict.UNDECIDED, 2, "make[1]: *** [Makefile:9: soak] Error 75\n")
+
+    def test_each_documented_scenario_and_each_target_exists(self):
+        table = (ROOT / "docs/tools/testclient.md").read_text().split("| Scenario |")[1].split("\n\n")[0]
+        self.assertEqual({*re.findall(r"^\| `(\S+)`", table, re.MULTILINE)}, {"upgrade", *SCENARIOS.split()})
+        for step in STEPS:
+            self.assertIn(f"\n{(step.make or step.name).split()[0]}:", (ROOT / "Makefile").read_text())
+
+
+class Resumption(unittest.TestCase):
+    def setUp(self):
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.tree = Path(directory.name)
+        subprocess.run(["git", "init", "-q", self.tree], check=True)
+        (self.tree / ".gitignore").write_text("out\n")
+        (self.tree / "Makefile").write_text("%:\n\t@echo $@ >>out/ran; test ! -f out/$@.sh || sh out/$@.sh\n")
+        self.out = self.tree / "out"
+        self.out.mkdir()
+
+    def check(self, steps="build,model-check,sim-check", flags=""):
+        """Returns the exit status, and the targets that were made."""
+        (self.out / "ran").write_text("")
+        command = ["sh", "-c", 'echo $$ >out/pid; exec "$@"', "sh", sys.executable, "-B", "-m", "release"]
+        environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests"), "MAKEFLAGS": flags}
+        options = ["--dir=out", f"--steps={steps}"]
+        ended = subprocess.run([*command, *options], cwd=self.tree, env=environment, capture_output=True)
+        return ended.returncode, (self.out / "ran").read_text().split()
+
+    def test_only_what_has_not_passed_runs_again(self):
+        script = self.out / "model-check.sh"
+        script.write_text("kill $(cat out/pid); exec sleep 600")
+        self.assertEqual(self.check(), (130, ["build", "model-check"]))
+        script.write_text("exit 1")
+        self.assertEqual(self.check(), (1, ["model-check", "sim-check"]))
+        script.unlink()
+        self.assertEqual(self.check(), (3, ["model-check"]))
+        self.assertEqual(self.check(), (3, []))
+
+    def test_other_sources_or_variables_or_a_damaged_record_start_over(self):
+        self.assertEqual(self.check("build"), (3, ["build"]))
+        self.assertEqual(self.check("build", " -- STEPS=build"), (3, []))
+        (self.tree / "new").write_text("")
+        self.assertEqual(self.check("build"), (3, ["build"]))
+        (self.out / "verdicts.json").write_text("[1")
+        self.assertEqual(self.check("build"), (3, ["build"]))
+        self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
+
+    def test_all_steps_must_pass(self):
+        self.assertEqual(self.check("nothing"), (2, []))
+        self.check("build")
+        record = json.loads((self.out / "verdicts.json").read_text())
+        record["steps"] = {step.name: record["steps"]["build"] for step in STEPS[:-1]}
+        (self.out / "verdicts.json").write_text(json.dumps(record))
+        self.assertEqual(self.check(""), (0, ["sim-long"]))
