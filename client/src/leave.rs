@@ -47,17 +47,11 @@ pub fn run(
         }
         return report.stays(name);
     }
-    begin(client, server)?;
-    let interrupted = || {
-        Failure::NotReached(format!(
-            "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
-        ))
-    };
-    // Even the leave of an empty node takes longer than these two requests.
-    let stats = stats_of(&client.ask(address, Operation::GetStats).map_err(|_| interrupted())?);
+    // These come first, because once the leave has begun, a timeout cannot tell a slow node from one that has left or crashed.
+    let stats = stats_of(&client.ask(address, Operation::GetStats)?);
     let advertised = advertised_address(&stats);
     let placement = match advertised.map(|_| client.fetch_placement(address)) {
-        Some(Err(Error::TimedOut { .. })) => return Err(interrupted()),
+        Some(Err(error @ Error::TimedOut { .. })) => return Err(error.into()),
         result => result.and_then(Result::ok),
     };
     let members = placement.iter().flat_map(|placement| placement.members());
@@ -65,6 +59,7 @@ pub fn run(
         .filter(|member| member.is_alive && Some(member.address) != advertised)
         .map(|member| member.address)
         .collect();
+    begin(client, server)?;
     let (begun, limit) = (Instant::now(), Duration::from_secs(arguments.wait_seconds));
     while !client.wait_until_gone(
         address,
@@ -82,7 +77,9 @@ pub fn run(
         }
     }
     if advertised.is_some() && has_failed(client, &stats, &others) {
-        return Err(interrupted());
+        return Err(Failure::NotReached(format!(
+            "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
+        )));
     }
     report.left(name)
 }

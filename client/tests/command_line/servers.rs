@@ -209,17 +209,18 @@ fn many_servers_are_not_shut_down_by_accident() {
 
 #[test]
 fn a_server_that_left_is_0_and_one_that_stays_is_3() {
-    let leaves = |server: &Server| {
-        let request = server.receive();
-        assert_eq!(request.operation(), Operation::Leave);
-        server.answer(&request, Status::Success);
+    let begins = |server: &Server, status| {
+        for (operation, status) in [(Operation::GetStats, Status::Success), (Operation::Leave, status)] {
+            let request = server.receive();
+            assert_eq!(request.operation(), operation);
+            server.answer(&request, status);
+        }
     };
     check(
         &["leave"],
         b"",
         move |server| {
-            leaves(&server);
-            server.answer(&server.receive(), Status::Success);
+            begins(&server, Status::Success);
             // Three attempts in vain; the socket stays open, so that no other process gets its port.
             (0..3).for_each(|_| assert_eq!(server.receive().operation(), Operation::IsAlive));
         },
@@ -232,7 +233,7 @@ fn a_server_that_left_is_0_and_one_that_stays_is_3() {
     check(
         &["leave"],
         b"",
-        answers(Status::UnknownCommand),
+        move |server| begins(&server, Status::UnknownCommand),
         expect![[r#"
             out: ""
             err: "violet-client: SERVER answered: unknown command\n"
@@ -242,7 +243,7 @@ fn a_server_that_left_is_0_and_one_that_stays_is_3() {
     check(
         &["leave"],
         b"",
-        answers(Status::InternalFailure),
+        move |server| begins(&server, Status::InternalFailure),
         expect![[r#"
             out: ""
             err: "violet-client: SERVER is the last member and cannot hand off its data; use 'shutdown' to stop it anyway\n"
@@ -253,7 +254,7 @@ fn a_server_that_left_is_0_and_one_that_stays_is_3() {
     let address = server.address().to_string();
     // It answers as long as requests come; an empty datagram ends it.
     let script = Script::play(move || {
-        leaves(&server);
+        begins(&server, Status::Success);
         loop {
             let request = server.receive();
             if request.bytes.is_empty() {
