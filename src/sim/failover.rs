@@ -2,13 +2,9 @@
 //!
 //! Each of several keys has one reader and one writer. They send through one node, and retry every 50 ms.
 
-use super::Bugs;
 use super::client::{Client, ClientProfile, key_of};
 use super::history::{Action, OpId, Seen};
-use super::host::Plan;
-use super::network::quiet;
 use super::world::World;
-use crate::config::{Config, Consistency, Durability};
 use crate::time::{Duration, Instant};
 use violet_client::{Format, RetryPolicy};
 
@@ -27,22 +23,6 @@ pub struct Gaps {
     pub reads: Duration,
     /// Of PUTs.
     pub writes: Duration,
-}
-
-/// A settled strict cluster on a quiet LAN.
-///
-/// # Panics
-/// If it does not settle.
-#[must_use]
-pub fn strict_cluster(seed: u64, nodes: usize, durability: Durability) -> World {
-    let (consistency, data) = (Consistency::Strict, Some("yes".into()));
-    let config = Config { partitions_log2: 6, consistency, durability, data, ..Config::default() };
-    let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
-    let mut world = World::new(seed, vec![plan; nodes], nodes, quiet());
-    (0..nodes).for_each(|node| world.start(node));
-    world.run_for(Duration::from_secs(2));
-    assert_eq!(world.await_register(), [""; 0]);
-    world
 }
 
 /// Clients that record the gaps between their answers.
