@@ -265,8 +265,11 @@ impl Coordinator {
         existed: bool,
     ) {
         let member = turn.view.member(from).id;
-        let (mut waited, mut left_chain) = (None, false);
+        let (mut waited, mut left_chain, mut is_full) = (None, false, false);
         let changed = self.update_write(turn, token, |op| {
+            // A fallback replica also refuses when only its hints are at their limit.
+            is_full = outcome == WriteOutcome::NoSpace
+                && op.targets.iter().any(|target| target.member == member && target.hint_for.is_none());
             left_chain = op.route == Route::Chain;
             if left_chain {
                 op.route = Route::FanOut;
@@ -313,7 +316,7 @@ impl Coordinator {
             self.usual_ack.note(waited.saturating_sub(peer.round_trip()));
             peer.lateness.note(turn.now, false);
         }
-        if outcome == WriteOutcome::NoSpace {
+        if is_full {
             turn.view.member(from).peer.note_refused_space(turn.now);
         }
         self.follow_up(turn, token, changed);
