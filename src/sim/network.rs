@@ -124,7 +124,7 @@ impl Network {
     /// The word that is wrong, and what is allowed.
     pub fn worsen(&mut self, place: Place, change: &str) -> Result<(), String> {
         let (change, ends) = (Settings::parse_change(change)?, Ends::one(place.endpoint()));
-        violet_link::Control::Bad(ends, change).apply(&mut self.links)
+        violet_link::Control::Bad(ends, change).apply(&mut self.links).map_err(|error| error.to_string())
     }
 
     /// Cuts the links between two groups, in one direction or both.

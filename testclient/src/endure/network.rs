@@ -74,9 +74,11 @@ impl Network {
     /// A sentence that names what failed.
     pub fn enter(layout: Layout) -> Result<Self, String> {
         made::keep_private().map_err(|error| format!("cannot set up a mount namespace: {error}"))?;
-        let place = Place::new(&Path::new(made::COPIES).join("endure"), None, None)?;
+        let with_causes = |error| format!("{error:#}");
+        let place = Place::new(&Path::new(made::COPIES).join("endure"), None, None).map_err(with_causes)?;
         let places = layout.places(usize::from(u8::MAX)).into_iter().max().unwrap_or_default();
-        let session = Session::open(place, Links::uniform(places, "delay=0ms")?)?;
+        let links = Links::uniform(places, "delay=0ms").map_err(with_causes)?;
+        let session = Session::open(place, links).map_err(with_causes)?;
         Ok(Self { layout, session })
     }
 
@@ -93,7 +95,7 @@ impl Network {
     /// # Errors
     /// The router has ended.
     pub fn change(&self, command: &str) -> Result<(), String> {
-        self.session.change(command)
+        self.session.change(command).map_err(|error| format!("{error:#}"))
     }
 }
 
