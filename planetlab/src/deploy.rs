@@ -8,10 +8,10 @@
 //!
 //! The programs should be static, so that they run whatever libraries a host has: `--build` builds them so.
 
-use crate::Failure;
 use crate::campaign::runs_script;
 use crate::inventory::{Host, Inventory, args, at_once};
 use crate::remote::{Fleet, HostError, SHORT_DEADLINE, TemporaryDirectory, locked, quoted, tell_failures};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ pub fn force() -> Arg {
 ///
 /// # Errors
 /// One line, when there is nothing to deploy or the inventory is wrong. Hosts that fail are named, and the status is 1.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let inventory = Inventory::from_matches(matches)?;
     if matches.get_flag("build") {
         build()?;
@@ -115,31 +115,27 @@ struct Release {
     bytes: u64,
     stage: TemporaryDirectory,
     programs: Vec<&'static str>,
-    packed: OnceLock<Result<Vec<u8>, String>>,
+    packed: OnceLock<Result<Vec<u8>>>,
 }
 
 impl Release {
     /// Packs the programs of a directory.
-    fn of(directory: &Path) -> Result<Self, Failure> {
-        let stage = TemporaryDirectory::new(tempfile::tempdir)
-            .map_err(|error| format!("temporary directory: {error}"))?;
+    fn of(directory: &Path) -> Result<Self> {
+        let stage = TemporaryDirectory::new(tempfile::tempdir).context("temporary directory")?;
         let mut programs = Vec::new();
         let (mut hasher, mut bytes, mut machine) = (blake3::Hasher::new(), 0, "");
         for name in PROGRAMS {
             let program = directory.join(name);
             if !program.is_file() {
                 if PROGRAMS_NEEDED.contains(&name) {
-                    return Err(
-                        format!("{}: binary not found; build it with --build", program.display()).into()
-                    );
+                    bail!("{}: binary not found; build it with --build", program.display());
                 }
                 continue;
             }
             let staged = stage.path().join(name);
             strip(&program, &staged)?;
-            let contents =
-                std::fs::read(&staged).map_err(|error| format!("{}: {error}", program.display()))?;
-            let elf = Elf::read(&contents).ok_or_else(|| {
+            let contents = std::fs::read(&staged).with_context(|| program.display().to_string())?;
+            let elf = Elf::read(&contents).with_context(|| {
                 format!("{}: not a 64-bit Linux binary; build one with --build", program.display())
             })?;
             if !elf.is_static {
@@ -161,21 +157,21 @@ impl Release {
     /// The compressed tar stream. It takes a good part of a second to make, so it is not made for hosts that have it.
     fn packed(&self) -> Result<&[u8], HostError> {
         let packed = self.packed.get_or_init(|| pack(self.stage.path(), &self.programs));
-        packed.as_deref().map_err(|error| HostError::Here(error.clone()))
+        packed.as_deref().map_err(HostError::local)
     }
 }
 
 /// A program without symbols, which are most of its size. Where there is no `strip` it goes as it is.
-fn strip(program: &Path, to: &Path) -> Result<(), Failure> {
+fn strip(program: &Path, to: &Path) -> Result<()> {
     let stripped = std::process::Command::new("strip").arg("-o").arg(to).arg(program).output();
     if stripped.is_ok_and(|output| output.status.success()) {
         return Ok(());
     }
-    std::fs::copy(program, to).map_err(|error| format!("{}: {error}", program.display()))?;
+    std::fs::copy(program, to).with_context(|| program.display().to_string())?;
     Ok(())
 }
 
-fn pack(directory: &Path, programs: &[&str]) -> Result<Vec<u8>, String> {
+fn pack(directory: &Path, programs: &[&str]) -> Result<Vec<u8>> {
     let output = std::process::Command::new("tar")
         .arg("-C")
         .arg(directory)
@@ -183,10 +179,8 @@ fn pack(directory: &Path, programs: &[&str]) -> Result<Vec<u8>, String> {
         .args(["--use-compress-program", "gzip -3", "-cf", "-"])
         .args(programs)
         .output();
-    let output = output.map_err(|error| format!("tar: {error}"))?;
-    if !output.status.success() {
-        return Err(format!("tar: {}", String::from_utf8_lossy(&output.stderr).trim()));
-    }
+    let output = output.context("tar")?;
+    ensure!(output.status.success(), "tar: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(output.stdout)
 }
 
@@ -237,7 +231,7 @@ fn built_dir() -> PathBuf {
     Path::new(target.unwrap_or("target")).join(triple()).join("release")
 }
 
-fn build() -> Result<(), Failure> {
+fn build() -> Result<()> {
     let mut cargo = std::process::Command::new("cargo");
     cargo.args([
         "build",
@@ -251,11 +245,11 @@ fn build() -> Result<(), Failure> {
     cargo.args(PROGRAMS.iter().flat_map(|name| ["--bin", *name]));
     cargo.args(["-p", "violet", "-p", "violet-testclient", "-p", "violet-testbed"]);
     cargo.env("RUSTFLAGS", "-C force-frame-pointers=yes -C target-feature=+crt-static");
-    let status = cargo.status().map_err(|error| format!("--build: cargo: {error}"))?;
+    let status = cargo.status().context("--build: cargo")?;
     if status.success() {
         Ok(())
     } else {
-        Err("--build: cargo failed; check its output, and run this inside the source tree".into())
+        bail!("--build: cargo failed; check its output, and run this inside the source tree")
     }
 }
 
@@ -364,10 +358,10 @@ mod tests {
         std::fs::write(two.path().join("violet-testclient"), &program).unwrap();
         assert_ne!(before, hash(two.path()));
         std::fs::write(one.path().join("violet"), "#!/bin/sh\n").unwrap();
-        let error = Release::of(one.path()).err().unwrap().to_string();
+        let error = format!("{:#}", Release::of(one.path()).err().unwrap());
         assert!(error.ends_with("violet: not a 64-bit Linux binary; build one with --build"), "{error}");
         std::fs::remove_file(one.path().join("violet")).unwrap();
-        let error = Release::of(one.path()).err().unwrap().to_string();
+        let error = format!("{:#}", Release::of(one.path()).err().unwrap());
         assert!(error.ends_with("violet: binary not found; build it with --build"), "{error}");
     }
 }

@@ -5,10 +5,10 @@
 //! is ahead. Two lines of different hosts are in the right order as far as their clocks could be measured: to within
 //! half a round trip each, which is printed.
 
-use crate::Failure;
 use crate::inventory::{Host, Inventory, args, at_once, local_dir};
 use crate::nodes::LogLine;
 use crate::remote::{ClockOffset, Fleet, HostError, PerHost, SHORT_DEADLINE, quoted, tell_failures};
+use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -57,16 +57,12 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// One line for bad input. Hosts that fail are named, the rest is written, and the status is 1.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let mut inventory = Inventory::from_matches(matches)?;
     if let Some(names) = matches.get_many::<String>("node") {
         let names: Vec<&String> = names.collect();
         if let Some(name) = names.iter().find(|name| inventory.host(name).is_none()) {
-            return Err(format!(
-                "--node: host '{name}' is not among the hosts selected from {}",
-                inventory.path.display()
-            )
-            .into());
+            bail!("--node: host '{name}' is not among the hosts selected from {}", inventory.path.display());
         }
         inventory.hosts.retain(|host| names.iter().any(|name| **name == host.name));
     }
@@ -79,9 +75,9 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if output == Path::new("-") {
         print!("{text}");
     } else {
-        let fail = |error: std::io::Error| format!("{}: {error}", output.display());
-        output.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(fail)?;
-        std::fs::write(&output, &text).map_err(fail)?;
+        let name = || output.display().to_string();
+        output.parent().map_or(Ok(()), std::fs::create_dir_all).with_context(name)?;
+        std::fs::write(&output, &text).with_context(name)?;
         println!("{}: {} lines", output.display(), text.lines().count());
     }
     for (host, result) in &results {

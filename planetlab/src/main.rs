@@ -24,14 +24,12 @@ mod when;
 
 use std::process::ExitCode;
 
+use anyhow::Result;
 use clap::{Args as _, FromArgMatches as _};
 use violet_cli_support::manual::Print;
 use violet_cli_support::{text, usage};
 
-/// What ends a sub-command that cannot do what it was asked to: one line that names the place and what would be right.
-pub type Failure = Box<dyn std::error::Error>;
-
-type Run = fn(&clap::ArgMatches) -> Result<ExitCode, Failure>;
+type Run = fn(&clap::ArgMatches) -> Result<ExitCode>;
 
 /// The sub-commands, one line each.
 fn commands() -> Vec<(clap::Command, Run)> {
@@ -79,8 +77,8 @@ fn print_command() -> clap::Command {
         .about("Print shell completions or the man page; with no argument, list the choices")
 }
 
-fn print(matches: &clap::ArgMatches) -> Result<ExitCode, Failure> {
-    Print::from_arg_matches(matches)?.run(program())?;
+fn print(matches: &clap::ArgMatches) -> Result<ExitCode> {
+    Print::from_arg_matches(matches)?.run(program()).map_err(anyhow::Error::msg)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -95,7 +93,7 @@ fn main() -> ExitCode {
         .find(|(known, _)| known.get_name() == name)
         .expect("clap knows the same names");
     run(matches).unwrap_or_else(|failure| {
-        eprintln!("violet-testbed {name}: {}", text::lines_shown(&failure.to_string()));
+        eprintln!("violet-testbed {name}: {}", text::lines_shown(&format!("{failure:#}")));
         ExitCode::from(usage::WRONG_USAGE)
     })
 }

@@ -23,12 +23,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use serde_json::{Value, json};
 use violet_link::{Control, Delivery, Outcome};
 
-use crate::Failure;
 use crate::emulate::LinkArguments;
 use crate::emulate::client::{self, Client, Ending, Signals};
 use violet_world::control::{self, Socket};
@@ -72,12 +72,12 @@ pub fn command() -> Command {
 }
 
 /// Does `proxy`.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let arguments = LinkArguments::read(matches)?;
     control::check(&arguments.control)?;
     let port = *matches.get_one::<u16>("port").expect("has a default");
     fs::create_dir_all(&arguments.directory)
-        .map_err(|error| format!("--dir {}: {error}", arguments.directory.display()))?;
+        .with_context(|| format!("--dir {}", arguments.directory.display()))?;
     let shared = Shared::new(arguments.links);
     let mut proxy = Proxy::open(Arc::clone(&shared), port)?;
     describe(&proxy, &arguments.directory)?;
@@ -87,7 +87,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let stopped = Arc::new(AtomicBool::new(false));
     let watcher = watch(&arguments.words, arguments.end, Arc::clone(&stopped))?;
     proxy.run(&stopped);
-    let ending = watcher.join().map_err(|_| "the thread that watches the command panicked")??;
+    let ending = watcher.join().map_err(|_| anyhow!("the thread that watches the command panicked"))??;
     let _gone_already = socket.remove();
     let report = lock(&shared).account.report(proxy.queue.len(), proxy.start.elapsed(), processor_time());
     eprint!("{report}");
@@ -99,7 +99,7 @@ fn watch(
     words: &[String],
     end: Option<Duration>,
     stopped: Arc<AtomicBool>,
-) -> Result<thread::JoinHandle<Result<Ending, String>>, Failure> {
+) -> Result<thread::JoinHandle<Result<Ending>>> {
     let signals = Signals::watch()?;
     let mut client = Client::start(words, &[])?;
     Ok(thread::spawn(move || {
@@ -113,7 +113,7 @@ fn watch(
     }))
 }
 
-fn describe(proxy: &Proxy, directory: &Path) -> Result<(), String> {
+fn describe(proxy: &Proxy, directory: &Path) -> Result<()> {
     let entries = lock(&proxy.shared).links.entries();
     let node = |(alias, entry): (&Alias, &violet_link::roster::Entry)| {
         let (name, address) = (entry.end.to_string(), alias.address);
@@ -123,13 +123,13 @@ fn describe(proxy: &Proxy, directory: &Path) -> Result<(), String> {
     let servers: String = proxy.aliases.iter().map(|alias| format!("{}\n", alias.address)).collect();
     let write = |name: &str, text: String| {
         let file = directory.join(name);
-        fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))
+        fs::write(&file, text).with_context(|| file.display().to_string())
     };
     write("proxy.json", format!("{:#}\n", json!({ "nodes": nodes })))?;
     write("servers.txt", servers)
 }
 
-fn listen(control: &Path, shared: Arc<Mutex<Shared>>) -> Result<Socket, String> {
+fn listen(control: &Path, shared: Arc<Mutex<Shared>>) -> Result<Socket> {
     let start = Instant::now();
     let roster = lock(&shared).links.roster();
     let doer = move |command: &str| {
@@ -139,7 +139,7 @@ fn listen(control: &Path, shared: Arc<Mutex<Shared>>) -> Result<Socket, String> 
                 let queued = shared.queued;
                 // Only the proxy's own thread can tell what it used; at the end it does.
                 let report = shared.account.report(queued, start.elapsed(), Duration::ZERO);
-                serde_json::to_value(report).map_err(|error| error.to_string())
+                Ok(serde_json::to_value(report)?)
             }
             "show" => Ok(shared.links.show()),
             line => {
@@ -165,7 +165,7 @@ impl Shared {
         Arc::new(Mutex::new(Self { links, account: Account::default(), queued: 0, has_changed: false }))
     }
 
-    fn change(&mut self, control: &Control) -> Result<(), String> {
+    fn change(&mut self, control: &Control) -> Result<()> {
         self.has_changed |= control.may_change_rates();
         self.links.apply(control)
     }
@@ -220,9 +220,9 @@ struct Proxy {
 }
 
 impl Proxy {
-    fn open(shared: Arc<Mutex<Shared>>, port: u16) -> Result<Self, String> {
+    fn open(shared: Arc<Mutex<Shared>>, port: u16) -> Result<Self> {
         let nodes = lock(&shared).links.places().nodes;
-        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(|error| error.to_string())?;
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let mut proxy = Self {
             shared,
             nodes,
@@ -237,10 +237,10 @@ impl Proxy {
             unseen: Duration::ZERO,
         };
         for place in 0..nodes {
-            let last = u8::try_from(place + 1).map_err(|_| format!("{nodes} nodes; must be at most 255"))?;
+            let last = u8::try_from(place + 1).map_err(|_| anyhow!("{nodes} nodes; must be at most 255"))?;
             let real = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, last), port);
             let address = SocketAddrV4::new(Ipv4Addr::new(127, 128, 0, last), port);
-            proxy.add(address, real, place).map_err(|error| format!("{address}: {error}"))?;
+            proxy.add(address, real, place).with_context(|| address.to_string())?;
         }
         Ok(proxy)
     }
@@ -298,7 +298,7 @@ impl Proxy {
         while let Some(control) = shared.links.take_due(self.looked) {
             let said = shared
                 .change(&control)
-                .map_or_else(|error| format!("{control}: {error}"), |()| control.to_string());
+                .map_or_else(|error| format!("{control}: {error:#}"), |()| control.to_string());
             eprintln!("violet-testbed: at {:.3} s: {said}", self.looked.as_secs_f64());
         }
     }

@@ -3,11 +3,11 @@
 //! That is the programs, the cluster's key, logs and what runs left; files that are not the testbed's stay, and so does
 //! everything on this machine. A host whose node or run is still going on is left as it is.
 
-use crate::Failure;
 use crate::campaign::runs_script;
 use crate::deploy::force;
 use crate::inventory::{Host, Inventory, args, at_once};
 use crate::remote::{Fleet, SHORT_DEADLINE, locked_if_possible, tell_failures};
+use anyhow::Result;
 use clap::{ArgMatches, Command};
 use std::process::ExitCode;
 
@@ -33,7 +33,7 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// One line for bad input. Hosts that fail are named, and the status is 1.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let (inventory, fleet) = (Inventory::from_matches(matches)?, Fleet::new()?);
     let is_forced = matches.get_flag("force");
     let results = fleet.on_all(&inventory.all(), at_once(matches), |host| {

@@ -16,6 +16,7 @@
 //!
 //! `A` is `n1`, `n1-n5`, `c1` (a client), a site, `@area`, or several of them; see [`Roster::resolve`].
 
+use crate::error::{Error, invalid};
 use crate::network::{Network, Way};
 use crate::roster::{Endpoint, Ends, Roster};
 use crate::settings::{Change, Settings};
@@ -61,7 +62,7 @@ impl Control {
     ///
     /// # Errors
     /// The word that is wrong, and what is allowed.
-    pub fn parse(text: &str, roster: &Roster) -> Result<Self, String> {
+    pub fn parse(text: &str, roster: &Roster) -> Result<Self, Error> {
         let text = text.trim();
         let (command, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let rest = rest.trim();
@@ -81,13 +82,13 @@ impl Control {
             "crash" => some(Self::Crash),
             "start" => some(Self::Start),
             "heal" | "reset" if !rest.is_empty() => {
-                Err(format!("unexpected '{rest}'; this command takes no arguments"))
+                Err(invalid!("unexpected '{rest}'; this command takes no arguments"))
             }
             "heal" => Ok(Self::Heal),
             "reset" => Ok(Self::Reset),
-            _ => return Err(format!("unknown command '{command}'; allowed: {COMMANDS}")),
+            _ => return Err(invalid!("unknown command '{command}'; allowed: {COMMANDS}")),
         };
-        read.map_err(|why| format!("{command}: {why}"))
+        read.map_err(|error| error.at(command))
     }
 
     /// Whether packets that wait before a limited rate may leave at another time after this.
@@ -106,7 +107,7 @@ impl Control {
     ///
     /// # Errors
     /// Too many changes are in force.
-    pub fn apply(&self, network: &mut Network) -> Result<(), String> {
+    pub fn apply(&self, network: &mut Network) -> Result<(), Error> {
         match self {
             Self::Partition(some, others) => network.partition(some, others),
             Self::Oneway(from, to) => network.cut(from, to),
@@ -161,15 +162,15 @@ impl fmt::Display for Control {
 
 /// Two groups with a word between them, or with a sign, which a shell would take for its own. `*` on one side means all
 /// ends that are not on the other.
-fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(Ends, Ends), String> {
+fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(Ends, Ends), Error> {
     let (left, right) = text
         .split_once(sign)
         .or_else(|| text.split_once(&format!(" {word} ")))
-        .ok_or_else(|| format!("'{text}' is missing '{word}'; allowed: A {word} B, A{sign}B"))?;
+        .ok_or_else(|| invalid!("'{text}' is missing '{word}'; allowed: A {word} B, A{sign}B"))?;
     let (left, right) = (roster.resolve(left)?, roster.resolve(right)?);
     let (left, right) = match (left == Ends::all(), right == Ends::all()) {
         (true, true) => {
-            return Err(format!("'{text}' has '*' on both sides; name the endpoints of at least one side"));
+            return Err(invalid!("'{text}' has '*' on both sides; name the endpoints of at least one side"));
         }
         (true, false) => (right.others(), right),
         (false, true) => (left.clone(), left.others()),
@@ -177,56 +178,56 @@ fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(En
     };
     let both = roster.members(&left).into_iter().find(|end| right.contains(*end));
     match both {
-        Some(end) => Err(format!("{end} is on both sides; remove it from one")),
+        Some(end) => Err(invalid!("{end} is on both sides; remove it from one")),
         None => Ok((left, right)),
     }
 }
 
-fn isolate(text: &str, roster: &Roster) -> Result<Control, String> {
+fn isolate(text: &str, roster: &Roster) -> Result<Control, Error> {
     let ends = roster.resolve(text)?;
     if ends == Ends::all() {
-        return Err("cannot isolate '*'; name a subset of the endpoints".into());
+        return Err(invalid!("cannot isolate '*'; name a subset of the endpoints"));
     }
     Ok(Control::Isolate(ends))
 }
 
-fn set(text: &str, roster: &Roster) -> Result<Control, String> {
+fn set(text: &str, roster: &Roster) -> Result<Control, Error> {
     let mut words = text.splitn(3, char::is_whitespace);
     let (from, to, change) = (words.next(), words.next(), words.next().unwrap_or_default());
     let (from, to) =
-        from.zip(to).ok_or_else(|| format!("'{text}' is incomplete; allowed: set FROM TO key=value …"))?;
+        from.zip(to).ok_or_else(|| invalid!("'{text}' is incomplete; allowed: set FROM TO key=value …"))?;
     Ok(Control::Set(roster.resolve(from)?, roster.resolve(to)?, Settings::parse_change(change)?))
 }
 
-fn bad(text: &str, roster: &Roster) -> Result<Control, String> {
+fn bad(text: &str, roster: &Roster) -> Result<Control, Error> {
     let (who, change) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     Ok(Control::Bad(roster.resolve(who)?, Settings::parse_change(change)?))
 }
 
-fn limit(text: &str, roster: &Roster) -> Result<Control, String> {
+fn limit(text: &str, roster: &Roster) -> Result<Control, Error> {
     let (who, rates) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     let ends = roster.members(&roster.resolve(who)?);
     let rate = |word: &str| match word.split_once('=') {
         Some(("up", rate)) => Ok((Way::Up, units::rate(rate)?)),
         Some(("down", rate)) => Ok((Way::Down, units::rate(rate)?)),
-        Some(_) | None => Err(format!("'{word}' is not allowed: up=RATE, down=RATE")),
+        Some(_) | None => Err(invalid!("'{word}' is not allowed: up=RATE, down=RATE")),
     };
-    let rates = rates.split_whitespace().map(rate).collect::<Result<Vec<_>, String>>()?;
+    let rates = rates.split_whitespace().map(rate).collect::<Result<Vec<_>, Error>>()?;
     if rates.is_empty() {
-        return Err("missing limit; allowed: up=RATE, down=RATE".into());
+        return Err(invalid!("missing limit; allowed: up=RATE, down=RATE"));
     }
     Ok(Control::Limit(ends, rates))
 }
 
-fn scale(text: &str) -> Result<Control, String> {
+fn scale(text: &str) -> Result<Control, Error> {
     const ALLOWED: std::ops::RangeInclusive<f64> = 0.0..=1_000.0;
     let factor = text.strip_prefix("rtt").filter(|rest| rest.starts_with(char::is_whitespace));
     let factor =
-        factor.ok_or_else(|| format!("'{text}' cannot be scaled; allowed: scale rtt FACTOR"))?.trim();
+        factor.ok_or_else(|| invalid!("'{text}' cannot be scaled; allowed: scale rtt FACTOR"))?.trim();
     let number = factor.parse().ok().filter(|number| ALLOWED.contains(number));
     number
         .map(Control::ScaleRtt)
-        .ok_or_else(|| format!("'{factor}' is not a valid factor; allowed: 0 to 1000, like 2 or 0.5"))
+        .ok_or_else(|| invalid!("'{factor}' is not a valid factor; allowed: 0 to 1000, like 2 or 0.5"))
 }
 
 #[cfg(test)]
@@ -283,7 +284,7 @@ mod tests {
     #[test]
     fn a_wrong_word_is_named_with_what_is_allowed() {
         let small = Roster::of_nodes(3);
-        let error = |text| Control::parse(text, &small).expect_err("it is wrong");
+        let error = |text| Control::parse(text, &small).expect_err("it is wrong").to_string();
         assert_eq!(error("split n1|n2"), format!("unknown command 'split'; allowed: {COMMANDS}"));
         assert_eq!(error("isolate n9"), "isolate: unknown target 'n9'; allowed: *, n1 to n3, n1-n3");
         assert_eq!(error("isolate @eu"), "isolate: unknown target '@eu'; allowed: *, n1 to n3, n1-n3");

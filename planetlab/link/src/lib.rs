@@ -10,6 +10,7 @@
 //! Deliberately not here: clocks, sockets, threads, and what is inside a packet.
 
 pub mod control;
+mod error;
 mod link;
 pub mod network;
 pub mod presets;
@@ -22,6 +23,7 @@ pub mod sites;
 mod units;
 
 pub use control::Control;
+pub use error::Error;
 pub use network::{Cause, Counts, Delivery, Network, Outcome, Parcel, Way};
 pub use rng::Rng;
 pub use roster::{Endpoint, Ends, Roster};

@@ -8,6 +8,7 @@
 //! their way keep their time, and packets sent from then on may overtake them. Packets in a queue keep theirs only if
 //! the driver does not put them back ([`Network::empty_queues`]).
 
+use crate::error::Error;
 use crate::link::{Link, Shaper};
 use crate::rng::Rng;
 use crate::roster::{Endpoint, Ends};
@@ -279,7 +280,7 @@ impl Network {
     ///
     /// # Errors
     /// Too many changes are in force.
-    pub fn change(&mut self, from: &Ends, to: &Ends, change: &Change) -> Result<(), String> {
+    pub fn change(&mut self, from: &Ends, to: &Ends, change: &Change) -> Result<(), Error> {
         self.rules.change(from, to, change)
     }
 

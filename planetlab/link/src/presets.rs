@@ -4,6 +4,7 @@
 //! median round-trip time; everything about loss and jitter is an assumption, because clouds lose so little that no
 //! test would see it.
 
+use crate::error::{Error, invalid};
 use crate::settings::{Jitter, Loss, Settings};
 use crate::sites::{self, Site};
 use std::time::Duration;
@@ -46,10 +47,10 @@ impl Preset {
     ///
     /// # Errors
     /// There is none; the names of those that there are.
-    pub fn parse(name: &str) -> Result<Self, String> {
+    pub fn parse(name: &str) -> Result<Self, Error> {
         let found = Self::ALL.into_iter().find(|preset| preset.name() == name);
         found.ok_or_else(|| {
-            format!("unknown preset '{name}'; allowed: {}", Self::ALL.map(Self::name).join(", "))
+            invalid!("unknown preset '{name}'; allowed: {}", Self::ALL.map(Self::name).join(", "))
         })
     }
 
@@ -141,7 +142,7 @@ mod tests {
             assert_eq!(Preset::parse(preset.name()), Ok(preset));
             assert!(!preset.about().is_empty());
         }
-        let error = Preset::parse("mars").expect_err("there is none");
+        let error = Preset::parse("mars").expect_err("there is none").to_string();
         assert_eq!(error, "unknown preset 'mars'; allowed: lan, us, global25, planetlab-like, flaky");
         assert_eq!((Preset::Us.sites().len(), Preset::Global25.sites().len()), (5, 25));
     }

@@ -1,5 +1,6 @@
 //! The ends of links: which there are, where, and how they are named.
 
+use crate::error::{Error, invalid};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -136,7 +137,7 @@ impl Roster {
     ///
     /// # Errors
     /// The word that stands for no end, and what would stand for one.
-    pub fn resolve(&self, text: &str) -> Result<Ends, String> {
+    pub fn resolve(&self, text: &str) -> Result<Ends, Error> {
         if let Some(rest) = text.trim().strip_prefix('!') {
             return Ok(self.resolve(rest)?.others());
         }
@@ -149,7 +150,7 @@ impl Roster {
             ends.extend(self.meant_by(word)?);
         }
         if ends.is_empty() {
-            return Err(format!("missing target; allowed: {}", self.allowed()));
+            return Err(invalid!("missing target; allowed: {}", self.allowed()));
         }
         Ok(Ends::Only(ends))
     }
@@ -160,7 +161,7 @@ impl Roster {
         self.entries.iter().map(|entry| entry.end).filter(|end| ends.contains(*end)).collect()
     }
 
-    fn meant_by(&self, word: &str) -> Result<Vec<Endpoint>, String> {
+    fn meant_by(&self, word: &str) -> Result<Vec<Endpoint>, Error> {
         let of = |is_meant: &dyn Fn(&Entry) -> bool| -> Vec<Endpoint> {
             self.entries.iter().filter(|entry| is_meant(entry)).map(|entry| entry.end).collect()
         };
@@ -173,14 +174,14 @@ impl Roster {
         {
             let missing = [first, last].into_iter().find(|end| self.entry(*end).is_none());
             if let Some(end) = missing {
-                return Err(format!("'{word}': {end} does not exist; allowed: {}", self.allowed()));
+                return Err(invalid!("'{word}': {end} does not exist; allowed: {}", self.allowed()));
             }
             of(&|entry| first <= entry.end && entry.end <= last)
         } else {
             of(&|entry| entry.site == word)
         };
         if ends.is_empty() {
-            return Err(format!("unknown target '{word}'; allowed: {}", self.allowed()));
+            return Err(invalid!("unknown target '{word}'; allowed: {}", self.allowed()));
         }
         Ok(ends)
     }

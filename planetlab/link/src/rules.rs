@@ -2,13 +2,14 @@
 //!
 //! A short list, which a link looks through when anything in it has changed, and not for every packet.
 
+use crate::error::Error;
 use crate::link::Link;
 use crate::roster::{Endpoint, Ends};
 use crate::settings::{Change, Settings};
 use std::collections::BTreeMap;
 
 /// How many changes there may be in force at once.
-const CHANGES_MAX: usize = 10_000;
+pub(crate) const CHANGES_MAX: usize = 10_000;
 
 #[derive(Debug)]
 struct Rule {
@@ -80,14 +81,12 @@ impl Rules {
         self.revision += 1;
     }
 
-    pub(crate) fn change(&mut self, from: &Ends, to: &Ends, change: &Change) -> Result<(), String> {
+    pub(crate) fn change(&mut self, from: &Ends, to: &Ends, change: &Change) -> Result<(), Error> {
         let is_replaced = |rule: &Rule| rule.from == *from && rule.to == *to && change.covers(&rule.change);
         self.changes.retain(|rule| !is_replaced(rule));
         self.revision += 1;
         if CHANGES_MAX <= self.changes.len() {
-            return Err(format!(
-                "reached the limit of {CHANGES_MAX} active changes; clear them with 'reset'"
-            ));
+            return Err(Error::TooManyChanges);
         }
         self.changes.push(Rule { from: from.clone(), to: to.clone(), change: change.clone() });
         Ok(())

@@ -17,6 +17,7 @@
 //! [`Timeline::take_due`] says what is to be done by now.
 
 use crate::control::Control;
+use crate::error::{Error, invalid};
 use crate::network::Network;
 use crate::presets::Preset;
 use crate::roster::{Endpoint, Entry, Roster};
@@ -86,16 +87,16 @@ impl Timeline {
     ///
     /// # Errors
     /// The word that is wrong, and what is allowed.
-    pub fn parse<'a>(lines: impl IntoIterator<Item = &'a str>, roster: &Roster) -> Result<Self, String> {
+    pub fn parse<'a>(lines: impl IntoIterator<Item = &'a str>, roster: &Roster) -> Result<Self, Error> {
         let event = |line: &str| {
             let line = line.trim();
             let (at, command) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
             Ok((units::time(at)?, Control::parse(command, roster)?))
         };
         let read = |(place, line)| {
-            event(line).map_err(|why: String| format!("timeline, entry {}: {why}", place + 1))
+            event(line).map_err(|error: Error| error.at(format_args!("timeline, entry {}", place + 1)))
         };
-        let events: Result<Vec<_>, String> = lines.into_iter().enumerate().map(read).collect();
+        let events: Result<Vec<_>, Error> = lines.into_iter().enumerate().map(read).collect();
         let mut events = events?;
         // A stable sort: of one moment, what is written first happens first.
         events.sort_by_key(|(at, _)| *at);
@@ -142,7 +143,7 @@ impl Scenario {
     ///
     /// # Errors
     /// The place that is wrong, and what is allowed, on one line.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, Error> {
         Self::parse_with(text, &Wishes::default())
     }
 
@@ -150,7 +151,7 @@ impl Scenario {
     ///
     /// # Errors
     /// As there.
-    pub fn parse_with(text: &str, wishes: &Wishes) -> Result<Self, String> {
+    pub fn parse_with(text: &str, wishes: &Wishes) -> Result<Self, Error> {
         let mut file = Self::read(text)?;
         wishes.grant(&mut file);
         Self::of(file)
@@ -161,7 +162,7 @@ impl Scenario {
     ///
     /// # Errors
     /// As there.
-    pub fn parse_with_clients(text: &str, count: u32) -> Result<Self, String> {
+    pub fn parse_with_clients(text: &str, count: u32) -> Result<Self, Error> {
         let mut file = Self::read(text)?;
         if file.clients.is_none() {
             let alone = Self::of(file.clone())?;
@@ -172,11 +173,11 @@ impl Scenario {
         Self::of(file)
     }
 
-    fn read(text: &str) -> Result<File, String> {
+    fn read(text: &str) -> Result<File, Error> {
         toml::from_str(text).map_err(|error| {
             let line = error.span().map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1);
             let place = line.map_or_else(String::new, |line| format!("line {line}: "));
-            format!("{place}{}", error.message().replace('\n', "; "))
+            invalid!("{place}{}", error.message().replace('\n', "; "))
         })
     }
 
@@ -184,29 +185,31 @@ impl Scenario {
     ///
     /// # Errors
     /// What is not allowed.
-    pub fn of_preset(preset: Preset, wishes: &Wishes) -> Result<Self, String> {
+    pub fn of_preset(preset: Preset, wishes: &Wishes) -> Result<Self, Error> {
         let mut file = File { preset: Some(preset.name().to_owned()), nodes: Some(5), ..File::default() };
         wishes.grant(&mut file);
         Self::of(file)
     }
 
-    fn of(file: File) -> Result<Self, String> {
+    fn of(file: File) -> Result<Self, Error> {
         let preset = file.preset.as_deref().map(Preset::parse).transpose()?;
         let roster = roster(preset, &file)?;
         let link = |(place, line): (usize, &String)| {
             let read = Control::parse(&format!("set {line}"), &roster);
-            read.map_err(|why| format!("links, entry {}: {}", place + 1, why.trim_start_matches("set: ")))
+            read.map_err(|error| {
+                invalid!("links, entry {}: {}", place + 1, error.to_string().trim_start_matches("set: "))
+            })
         };
-        let links = file.links.iter().enumerate().map(link).collect::<Result<_, String>>()?;
+        let links = file.links.iter().enumerate().map(link).collect::<Result<_, Error>>()?;
         let timeline = Timeline::parse(file.timeline.iter().map(String::as_str), &roster)?;
         let last_at = timeline.events.last().map_or(Duration::ZERO, |(at, _)| *at);
         let seconds = file.seconds.unwrap_or_else(|| SECONDS.max(last_at.as_secs_f64().ceil() as u64));
         if !(1..=SECONDS_MAX).contains(&seconds) {
-            return Err(format!("seconds = {seconds}; allowed: 1 to {SECONDS_MAX}"));
+            return Err(invalid!("seconds = {seconds}; allowed: 1 to {SECONDS_MAX}"));
         }
         let time = Duration::from_secs(seconds);
         if let Some((at, control)) = timeline.events.last().filter(|(at, _)| time < *at) {
-            return Err(format!("timeline: '{control}' at {at:?} is after the end; seconds = {seconds}"));
+            return Err(invalid!("timeline: '{control}' at {at:?} is after the end; seconds = {seconds}"));
         }
         let drifts = file.drift.unwrap_or(preset.is_some_and(Preset::drifts));
         Ok(Self {
@@ -253,19 +256,19 @@ impl Scenario {
 }
 
 /// The nodes and clients, and where they are.
-fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, String> {
-    let nodes = file.nodes.ok_or_else(|| format!("'nodes' is missing; allowed: 1 to {NODES_MAX}"))?;
+fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, Error> {
+    let nodes = file.nodes.ok_or_else(|| invalid!("'nodes' is missing; allowed: 1 to {NODES_MAX}"))?;
     if !(1..=NODES_MAX).contains(&nodes) {
-        return Err(format!("nodes = {nodes}; allowed: 1 to {NODES_MAX}"));
+        return Err(invalid!("nodes = {nodes}; allowed: 1 to {NODES_MAX}"));
     }
     let offered = preset.map_or_else(Vec::new, Preset::sites);
     let find = |key: &str, id: &String| {
         let site = offered.iter().find(|site| site.id == *id);
         let allowed = offered.iter().map(|site| site.id.as_str()).collect::<Vec<_>>().join(", ");
         let allowed = if allowed.is_empty() { "none (this network has no sites)" } else { &allowed };
-        site.copied().ok_or_else(|| format!("{key}: unknown site '{id}'; allowed: {allowed}"))
+        site.copied().ok_or_else(|| invalid!("{key}: unknown site '{id}'; allowed: {allowed}"))
     };
-    let chosen = file.sites.iter().map(|id| find("sites", id)).collect::<Result<Vec<&Site>, String>>()?;
+    let chosen = file.sites.iter().map(|id| find("sites", id)).collect::<Result<Vec<&Site>, Error>>()?;
     let mut entries: Vec<Entry> = Vec::new();
     let places = if chosen.is_empty() { spread(&offered) } else { chosen };
     for (number, place) in (1..=nodes).enumerate() {
@@ -274,7 +277,7 @@ fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, String> {
     }
     match &file.clients {
         Some(clients) if CLIENTS_MAX < clients.len() => {
-            return Err(format!("{} clients; allowed: up to {CLIENTS_MAX}", clients.len()));
+            return Err(invalid!("{} clients; allowed: up to {CLIENTS_MAX}", clients.len()));
         }
         Some(clients) => {
             for (number, id) in clients.iter().enumerate() {
@@ -351,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_wrong_place_is_named_with_what_is_allowed() {
-        let error = |text: &str| Scenario::parse(text).expect_err("it is wrong");
+        let error = |text: &str| Scenario::parse(text).expect_err("it is wrong").to_string();
         assert_eq!(error(""), "'nodes' is missing; allowed: 1 to 200");
         assert_eq!(error("nodes = 0"), "nodes = 0; allowed: 1 to 200");
         assert_eq!(error("nodes = 3\nseconds = 0"), "seconds = 0; allowed: 1 to 86400");
@@ -389,7 +392,8 @@ mod tests {
         let scenario = Scenario::parse_with(FILE, &wishes).expect("it is allowed");
         let sites: Vec<&str> = scenario.roster.nodes().map(|entry| entry.site.as_str()).collect();
         assert_eq!((sites, scenario.seed), (vec!["westus"; 4], u64::MAX));
-        let error = Scenario::parse_with("seed = 1\n\nspeed = 3", &wishes).expect_err("it is wrong");
+        let error =
+            Scenario::parse_with("seed = 1\n\nspeed = 3", &wishes).expect_err("it is wrong").to_string();
         assert!(error.starts_with("line 3: unknown field `speed`"), "{error}");
     }
 

@@ -3,6 +3,7 @@
 //! `delay=20ms jitter=lognormal:2ms loss=gilbert:0.1%/25% rate=10Mbit queue=64KiB`: words of `key=value`, in any order,
 //! each changing one thing. [`Settings::parse_change`] reads what [`Settings`] print as.
 
+use crate::error::{Error, invalid};
 use crate::units;
 use std::time::Duration;
 use std::{fmt, mem};
@@ -146,11 +147,11 @@ impl Settings {
     ///
     /// # Errors
     /// The word that is wrong, and what is allowed.
-    pub fn parse_change(text: &str) -> Result<Change, String> {
-        let words: Result<Vec<Word>, String> = text.split_whitespace().map(Word::parse).collect();
+    pub fn parse_change(text: &str) -> Result<Change, Error> {
+        let words: Result<Vec<Word>, Error> = text.split_whitespace().map(Word::parse).collect();
         let words = words?;
         if words.is_empty() {
-            return Err(format!("missing setting; expected key=value with one of the keys {KEYS}"));
+            return Err(invalid!("missing setting; expected key=value with one of the keys {KEYS}"));
         }
         Ok(Change(words))
     }
@@ -216,9 +217,9 @@ impl fmt::Display for Change {
 }
 
 impl Word {
-    fn parse(word: &str) -> Result<Self, String> {
+    fn parse(word: &str) -> Result<Self, Error> {
         let (key, value) =
-            word.split_once('=').ok_or_else(|| format!("'{word}' is not key=value; the keys are {KEYS}"))?;
+            word.split_once('=').ok_or_else(|| invalid!("'{word}' is not key=value; the keys are {KEYS}"))?;
         let read = match key {
             "delay" => units::time(value).map(Self::Delay),
             "jitter" => jitter(value).map(Self::Jitter),
@@ -231,9 +232,9 @@ impl Word {
             "rate" => units::rate(value).map(Self::Rate),
             "queue" => units::size(value).map(Self::Queue),
             "mtu" => mtu(value).map(Self::Mtu),
-            _ => return Err(format!("unknown key '{key}'; the keys are {KEYS}")),
+            _ => return Err(invalid!("unknown key '{key}'; the keys are {KEYS}")),
         };
-        read.map_err(|why| format!("{key}: {why}"))
+        read.map_err(|error| error.at(key))
     }
 }
 
@@ -262,7 +263,7 @@ impl fmt::Display for Word {
 }
 
 /// `5ms` (anything up to it) or `lognormal:5ms` (the median).
-fn jitter(text: &str) -> Result<Jitter, String> {
+fn jitter(text: &str) -> Result<Jitter, Error> {
     match text.strip_prefix("lognormal:") {
         Some(median) => units::time(median).map(Jitter::Lognormal),
         None => units::time(text).map(Jitter::Uniform),
@@ -270,25 +271,25 @@ fn jitter(text: &str) -> Result<Jitter, String> {
 }
 
 /// `1%`, or `gilbert:WORSENS/MENDS[/LOSS WHEN BAD[/LOSS WHEN GOOD]]`.
-fn loss(text: &str) -> Result<Loss, String> {
+fn loss(text: &str) -> Result<Loss, Error> {
     let Some(chances) = text.strip_prefix("gilbert:") else {
         return units::chance(text).map(Loss::Each);
     };
-    let chances: Result<Vec<u32>, String> = chances.split('/').map(units::chance).collect();
+    let chances: Result<Vec<u32>, Error> = chances.split('/').map(units::chance).collect();
     match chances?[..] {
         [worsens, mends] => Ok(Loss::Gilbert { worsens, mends, bad: crate::rng::MILLION, good: 0 }),
         [worsens, mends, bad] => Ok(Loss::Gilbert { worsens, mends, bad, good: 0 }),
         [worsens, mends, bad, good] => Ok(Loss::Gilbert { worsens, mends, bad, good }),
-        _ => Err(format!(
+        _ => Err(invalid!(
             "'{text}' needs two to four probabilities; allowed: gilbert:TO_BAD/TO_GOOD[/BAD_LOSS[/GOOD_LOSS]]"
         )),
     }
 }
 
 /// Up to what the length field of IPv4 can say.
-fn mtu(text: &str) -> Result<usize, String> {
+fn mtu(text: &str) -> Result<usize, Error> {
     let bytes = units::size(text).ok().filter(|bytes| (MTU_MIN as u64..=65_535).contains(bytes));
-    bytes.map(|bytes| bytes as usize).ok_or_else(|| format!("'{text}' is not allowed: 576 to 65535 bytes"))
+    bytes.map(|bytes| bytes as usize).ok_or_else(|| invalid!("'{text}' is not allowed: 576 to 65535 bytes"))
 }
 
 #[cfg(test)]
@@ -321,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_wrong_word_is_named_with_what_is_allowed() {
-        let error = |text| Settings::parse_change(text).expect_err("it is wrong");
+        let error = |text| Settings::parse_change(text).expect_err("it is wrong").to_string();
         assert_eq!(error("delay=1ms los=1%"), format!("unknown key 'los'; the keys are {KEYS}"));
         assert_eq!(error("fast"), format!("'fast' is not key=value; the keys are {KEYS}"));
         assert_eq!(

@@ -3,6 +3,7 @@
 //! All of them are whole numbers inside (nanoseconds, parts per million, bits a second, bytes), so that what is
 //! printed reads back as the same.
 
+use crate::error::{Error, invalid};
 use crate::rng::MILLION;
 use std::time::Duration;
 
@@ -42,11 +43,11 @@ fn show(number: u64, units: Units) -> String {
 }
 
 /// `20ms`, `1.5s`, `100us`; 0 needs no unit.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
+pub(crate) fn time(text: &str) -> Result<Duration, Error> {
     let nanos = if text == "0" { Some(0) } else { parse(text, TIMES) };
     let nanos = nanos.filter(|nanos| *nanos <= 86_400_000_000_000);
     nanos.map(Duration::from_nanos).ok_or_else(|| {
-        format!("'{text}' is not a valid duration; allowed: up to 86400s, such as 20ms, 1.5s or 100us")
+        invalid!("'{text}' is not a valid duration; allowed: up to 86400s, such as 20ms, 1.5s or 100us")
     })
 }
 
@@ -55,7 +56,7 @@ pub(crate) fn show_time(time: Duration) -> String {
 }
 
 /// `1%`, `0.05%`, `300ppm`: parts per million.
-pub(crate) fn chance(text: &str) -> Result<u32, String> {
+pub(crate) fn chance(text: &str) -> Result<u32, Error> {
     const PER_PERCENT: u64 = 10_000;
     let parts = match (text.strip_suffix('%'), text.strip_suffix("ppm")) {
         (Some(digits), _) => decimal(digits, PER_PERCENT),
@@ -64,7 +65,7 @@ pub(crate) fn chance(text: &str) -> Result<u32, String> {
     };
     let parts = parts.and_then(|parts| u32::try_from(parts).ok()).filter(|parts| *parts <= MILLION);
     parts.ok_or_else(|| {
-        format!(
+        invalid!(
             "'{text}' is not a valid probability; allowed: 0% to 100% in steps of 0.0001%, or ppm, such \
          as 300ppm"
         )
@@ -80,13 +81,15 @@ pub(crate) fn show_chance(parts: u32) -> String {
 }
 
 /// `10Mbit` a second; `none` is no limit.
-pub(crate) fn rate(text: &str) -> Result<Option<u64>, String> {
+pub(crate) fn rate(text: &str) -> Result<Option<u64>, Error> {
     if text == "none" {
         return Ok(None);
     }
     let bits = parse(text, RATES).filter(|bits| (1_000..=1_000_000_000_000).contains(bits));
     bits.map(Some).ok_or_else(|| {
-        format!("'{text}' is not a valid rate; allowed: none, or 1kbit to 1000Gbit, such as 64kbit or 10Mbit")
+        invalid!(
+            "'{text}' is not a valid rate; allowed: none, or 1kbit to 1000Gbit, such as 64kbit or 10Mbit"
+        )
     })
 }
 
@@ -95,10 +98,10 @@ pub(crate) fn show_rate(rate: Option<u64>) -> String {
 }
 
 /// `64KiB`, `1MiB`, `1500B` or `1500`.
-pub(crate) fn size(text: &str) -> Result<u64, String> {
+pub(crate) fn size(text: &str) -> Result<u64, Error> {
     let bytes = parse(text, SIZES).or_else(|| decimal(text, 1)).filter(|bytes| *bytes <= 1 << 40);
     bytes.ok_or_else(|| {
-        format!("'{text}' is not a valid size; allowed: bytes, KiB or MiB, such as 1500 or 64KiB")
+        invalid!("'{text}' is not a valid size; allowed: bytes, KiB or MiB, such as 1500 or 64KiB")
     })
 }
 

@@ -329,7 +329,7 @@ fn the_same_change_again_and_again_takes_no_room() {
     }
     let change = Settings::parse_change("delay=1ms").expect("it is allowed");
     let full = network.change(&Ends::one(B), &Ends::one(A), &change).expect_err("that is too many");
-    assert_eq!(full, "reached the limit of 10000 active changes; clear them with 'reset'");
+    assert_eq!(full.to_string(), "reached the limit of 10000 active changes; clear them with 'reset'");
 }
 
 #[test]

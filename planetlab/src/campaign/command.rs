@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use violet_cli_support::text;
 
@@ -16,7 +17,7 @@ use super::zone;
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, HostError};
 use crate::report::{overview, results};
-use crate::{Failure, when};
+use crate::when;
 
 /// Bytes of a plan's file at most.
 const PLAN_BYTES_MAX: usize = 1 << 20;
@@ -93,7 +94,7 @@ impl Campaign {
     ///
     /// # Errors
     /// What is wrong with them, in one line.
-    pub fn from_matches(matches: &ArgMatches) -> Result<Self, Failure> {
+    pub fn from_matches(matches: &ArgMatches) -> Result<Self> {
         let inventory = Inventory::from_matches(matches)?;
         let plan = matches.get_one::<String>("plan").expect("it is required");
         let words = matches.get_many::<String>("set").into_iter().flatten();
@@ -116,7 +117,7 @@ impl Campaign {
     ///
     /// # Errors
     /// What cannot be written here.
-    pub fn perform(&self, fleet: &Fleet, hosts: &[usize]) -> Result<Run, Failure> {
+    pub fn perform(&self, fleet: &Fleet, hosts: &[usize]) -> Result<Run> {
         let started = when::now_unix_seconds();
         let hosts: Vec<&Host> = hosts.iter().map(|at| &self.inventory.hosts[*at]).collect();
         let mut run = self.record(started, &hosts)?;
@@ -153,7 +154,7 @@ impl Campaign {
     }
 
     /// Runs the plan from one host; how it ended there. Open means that the host was lost on the way.
-    fn perform_from(&self, fleet: &Fleet, host: &Host, order: &Order) -> Result<Ending, Failure> {
+    fn perform_from(&self, fleet: &Fleet, host: &Host, order: &Order) -> Result<Ending> {
         match on_host::start(fleet, host, order) {
             Ok(()) => {}
             // It is not known whether the run has begun.
@@ -170,7 +171,7 @@ impl Campaign {
         }
     }
 
-    fn record(&self, started_unix_seconds: u64, hosts: &[&Host]) -> Result<Run, String> {
+    fn record(&self, started_unix_seconds: u64, hosts: &[&Host]) -> Result<Run> {
         let from = hosts.iter().map(|host| {
             let zone = zone::of(host)?;
             Ok(From {
@@ -187,7 +188,7 @@ impl Campaign {
             plan: self.plan.clone(),
             started_unix_seconds,
             servers: self.servers.clone(),
-            from: from.collect::<Result<Vec<From>, String>>()?,
+            from: from.collect::<Result<Vec<From>>>()?,
         })
     }
 
@@ -217,7 +218,7 @@ impl Campaign {
 ///
 /// # Errors
 /// Wrong options, in one line.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let campaign = Campaign::from_matches(matches)?;
     let fleet = Fleet::new()?;
     let run = campaign.perform(&fleet, &campaign.from)?;
@@ -266,7 +267,7 @@ pub fn is_good(run: &Run) -> bool {
 ///
 /// # Errors
 /// The file that could not be written.
-pub fn keep(directory: &Path, id: &str, host: &str, brought: &Brought) -> Result<Ending, String> {
+pub fn keep(directory: &Path, id: &str, host: &str, brought: &Brought) -> Result<Ending> {
     let folder = directory.join("runs").join(id).join(host);
     record::write(&folder.join("out"), &brought.out)?;
     if !brought.result.is_empty() {
@@ -282,10 +283,8 @@ fn lost(host: &Host, error: &HostError) -> Ending {
 }
 
 /// The hosts that make load.
-fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>, Failure> {
-    if inventory.hosts.is_empty() {
-        return Err("the inventory has no hosts".into());
-    }
+fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>> {
+    ensure!(!inventory.hosts.is_empty(), "the inventory has no hosts");
     if matches.get_flag("from-regions") {
         let is_first = |at: &usize| {
             let region = &inventory.hosts[*at].region;
@@ -297,16 +296,16 @@ fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>, Failu
     let place = |name: &String| {
         let known: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
         let place = known.iter().position(|host| host == name);
-        place.ok_or_else(|| format!("--from: unknown host '{name}'; hosts: {}", known.join(", ")).into())
+        place.with_context(|| format!("--from: unknown host '{name}'; hosts: {}", known.join(", ")))
     };
-    let mut places: Vec<usize> = names.map(place).collect::<Result<_, Failure>>()?;
+    let mut places: Vec<usize> = names.map(place).collect::<Result<_>>()?;
     places.sort_unstable();
     places.dedup();
     Ok(places)
 }
 
 /// The nodes whose addresses are known; the others are named.
-fn servers(inventory: &Inventory) -> Result<Vec<Server>, Failure> {
+fn servers(inventory: &Inventory) -> Result<Vec<Server>> {
     let mut servers = Vec::new();
     for host in &inventory.hosts {
         match host.node() {
@@ -316,14 +315,13 @@ fn servers(inventory: &Inventory) -> Result<Vec<Server>, Failure> {
                 site: host.site.clone().unwrap_or_else(|| host.name.clone()),
                 region: host.region.clone().unwrap_or_default(),
             }),
-            Err(failure) => eprintln!("{failure}"),
+            Err(failure) => eprintln!("{failure:#}"),
         }
     }
-    if servers.is_empty() {
-        return Err(
-            "no node in the inventory has a known address; run 'violet-testbed inventory check'".into()
-        );
-    }
+    ensure!(
+        !servers.is_empty(),
+        "no node in the inventory has a known address; run 'violet-testbed inventory check'"
+    );
     Ok(servers)
 }
 
@@ -332,21 +330,21 @@ fn is_file(plan: &str) -> bool {
 }
 
 /// The plan's name as it stands in a run's name.
-fn plan_name(plan: &str) -> Result<String, Failure> {
+fn plan_name(plan: &str) -> Result<String> {
     let stem =
         if is_file(plan) { Path::new(plan).file_stem().and_then(|stem| stem.to_str()) } else { Some(plan) };
     match stem.filter(|stem| on_host::is_id(stem) && stem.len() <= 50) {
         Some(stem) => Ok(stem.to_owned()),
-        None => Err(format!("plan {plan}: invalid name; use up to 50 letters, digits, '-' and '_'").into()),
+        None => bail!("plan {plan}: invalid name; use up to 50 letters, digits, '-' and '_'"),
     }
 }
 
-fn plan_text(plan: &str) -> Result<Option<Vec<u8>>, Failure> {
+fn plan_text(plan: &str) -> Result<Option<Vec<u8>>> {
     if !is_file(plan) {
         return Ok(None);
     }
     let read = text::read_bytes(Path::new(plan), PLAN_BYTES_MAX);
-    Ok(Some(read.map_err(|error| format!("cannot read the plan {plan}: {error}"))?))
+    Ok(Some(read.with_context(|| format!("cannot read the plan {plan}"))?))
 }
 
 #[cfg(test)]

@@ -7,12 +7,12 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::command::{is_good, keep, tell};
 use super::on_host;
 use super::record::{Ending, Run};
-use crate::Failure;
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, owner, tell_failures};
 
@@ -40,15 +40,12 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// An unknown run, or what cannot be written here.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let inventory = Inventory::from_matches(matches)?;
     let directory = inventory::local_dir(matches);
     let mut names: Vec<&String> = matches.get_many::<String>("run").into_iter().flatten().collect();
     if let Some(name) = names.iter().find(|name| !on_host::is_id(name)) {
-        return Err(format!(
-            "'{name}' is not a valid run name; use the name printed by 'violet-testbed run'"
-        )
-        .into());
+        bail!("'{name}' is not a valid run name; use the name printed by 'violet-testbed run'");
     }
     let is_named = !names.is_empty();
     let fleet = Fleet::new()?;
@@ -59,7 +56,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         names.retain(|name| directory.join("runs").join(name).join("run.json").exists());
     }
     let runs = match is_named {
-        true => names.iter().map(|name| Run::load(&directory, name)).collect::<Result<Vec<Run>, String>>()?,
+        true => names.iter().map(|name| Run::load(&directory, name)).collect::<Result<Vec<Run>>>()?,
         false => Run::load_all(&directory)?.into_iter().filter(is_open).collect(),
     };
     if !is_named && runs.is_empty() {
@@ -93,7 +90,7 @@ fn end(fleet: &Fleet, inventory: &Inventory, names: &[&String]) -> bool {
 }
 
 /// Asks the hosts of one run that have not told its end. Of a host that cannot be asked nothing new is known.
-fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) -> Result<(), Failure> {
+fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) -> Result<()> {
     let mut hosts: Vec<&Host> = Vec::new();
     for from in run.from.iter_mut().filter(|from| !matches!(from.ending, Ending::Ended(_))) {
         match inventory.host(&from.name) {

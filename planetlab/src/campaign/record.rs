@@ -7,6 +7,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 /// Of the layout of the file; a reader refuses others.
@@ -82,7 +83,7 @@ impl Run {
     ///
     /// # Errors
     /// The file that could not be written.
-    pub fn save(&self, directory: &Path) -> Result<(), String> {
+    pub fn save(&self, directory: &Path) -> Result<()> {
         let file = self.folder(directory).join("run.json");
         let text = serde_json::to_string_pretty(self).expect("a record has only text, numbers and lists");
         write(&file, text.as_bytes())
@@ -92,19 +93,18 @@ impl Run {
     ///
     /// # Errors
     /// The file, and what is wrong with it.
-    pub fn load(directory: &Path, id: &str) -> Result<Self, String> {
+    pub fn load(directory: &Path, id: &str) -> Result<Self> {
         let file = folder(directory, id).join("run.json");
-        let text =
-            fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+        let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         let run: Self = serde_json::from_str(&text)
-            .map_err(|error| format!("{} is not a valid run record: {error}", file.display()))?;
+            .with_context(|| format!("{} is not a valid run record", file.display()))?;
         match run.layout == LAYOUT {
             true => Ok(run),
-            false => Err(format!(
+            false => bail!(
                 "{} has format version {}; this program reads version {LAYOUT}",
                 file.display(),
                 run.layout
-            )),
+            ),
         }
     }
 
@@ -112,7 +112,7 @@ impl Run {
     ///
     /// # Errors
     /// As [`Self::load`].
-    pub fn load_all(directory: &Path) -> Result<Vec<Self>, String> {
+    pub fn load_all(directory: &Path) -> Result<Vec<Self>> {
         let Ok(entries) = fs::read_dir(directory.join("runs")) else { return Ok(Vec::new()) };
         let folders = entries.flatten().filter(|entry| entry.path().join("run.json").is_file());
         let mut ids: Vec<String> =
@@ -131,13 +131,13 @@ fn folder(directory: &Path, id: &str) -> PathBuf {
 ///
 /// # Errors
 /// The file that could not be written.
-pub fn write(file: &Path, bytes: &[u8]) -> Result<(), String> {
+pub fn write(file: &Path, bytes: &[u8]) -> Result<()> {
     let half = file.with_extension("half");
     let folder = file.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(folder)
         .and_then(|()| fs::write(&half, bytes))
         .and_then(|()| fs::rename(&half, file))
-        .map_err(|error| format!("cannot write {}: {error}", file.display()))
+        .with_context(|| format!("cannot write {}", file.display()))
 }
 
 #[cfg(test)]
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn runs_come_back_in_order_and_foreign_folders_do_not() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(Run::load_all(directory.path()), Ok(Vec::new()));
+        assert_eq!(Run::load_all(directory.path()).unwrap(), Vec::new());
         let run = |id: &str| Run {
             layout: LAYOUT,
             id: id.to_owned(),
@@ -160,8 +160,11 @@ mod tests {
             run(id).save(directory.path()).unwrap();
         }
         fs::create_dir(directory.path().join("runs/other")).unwrap();
-        assert_eq!(Run::load_all(directory.path()), Ok(vec![run("1-smoke"), run("2-smoke")]));
+        assert_eq!(Run::load_all(directory.path()).unwrap(), vec![run("1-smoke"), run("2-smoke")]);
         fs::write(directory.path().join("runs/2-smoke/run.json"), "{}").unwrap();
-        assert!(Run::load_all(directory.path()).unwrap_err().contains("run.json is not a valid run record"));
+        assert!(
+            format!("{:#}", Run::load_all(directory.path()).unwrap_err())
+                .contains("run.json is not a valid run record")
+        );
     }
 }

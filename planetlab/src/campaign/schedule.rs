@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -14,7 +15,6 @@ use jiff::tz::TimeZone;
 use super::command::{Campaign, args, is_good, tell};
 use super::timetable::{self, Entry, HOURS_MAX, Hours};
 use super::zone;
-use crate::Failure;
 use crate::remote::Fleet;
 
 /// A run may begin this late and still count as the hour's.
@@ -69,7 +69,7 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// Wrong options, in one line.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let campaign = Campaign::from_matches(matches)?;
     let when = hours(matches)?;
     let known = zones(&campaign, matches.get_flag("local"))?;
@@ -78,9 +78,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         known.iter().map(|zone| zone.clone().filter(|_| is_local).unwrap_or(TimeZone::UTC)).collect();
     let reach = *matches.get_one::<u16>("hours").expect("it has a default");
     let entries = timetable::entries(Timestamp::now(), reach, &when, &zones)?;
-    if entries.is_empty() {
-        return Err(format!("none of these times falls within --hours {reach}").into());
-    }
+    ensure!(!entries.is_empty(), "none of these times falls within --hours {reach}");
     let names: Vec<&str> =
         campaign.from.iter().map(|at| campaign.inventory.hosts[*at].name.as_str()).collect();
     print!("{}", timetable::text(&entries, &names, &known));
@@ -95,7 +93,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 }
 
 /// Waits for the entry's moment and does its run; whether it went well.
-fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool, Failure> {
+fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool> {
     loop {
         let left = entry.at.duration_since(Timestamp::now());
         if left.is_negative() || left.is_zero() {
@@ -115,27 +113,26 @@ fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool, Failure> {
     Ok(is_good(&run) && campaign.is_whole)
 }
 
-fn hours(matches: &ArgMatches) -> Result<Hours, Failure> {
+fn hours(matches: &ArgMatches) -> Result<Hours> {
     if let Some(minutes) = matches.get_one::<u32>("every") {
         return Ok(Hours::Every(*minutes));
     }
     let words: Vec<&str> =
         matches.get_many::<String>("at").into_iter().flatten().map(String::as_str).collect();
-    Ok(Hours::parse_at(&words)?)
+    Hours::parse_at(&words)
 }
 
 /// The zone of each host that makes load, where the inventory says it.
-fn zones(campaign: &Campaign, is_local: bool) -> Result<Vec<Option<TimeZone>>, Failure> {
+fn zones(campaign: &Campaign, is_local: bool) -> Result<Vec<Option<TimeZone>>> {
     let zones = campaign.from.iter().map(|at| {
         let host = &campaign.inventory.hosts[*at];
         match zone::of(host)? {
             None if is_local => {
                 let label = zone::LABEL;
-                Err(format!(
+                bail!(
                     "{}: --local needs the host's time zone; add a label such as '{label}Europe/Berlin'",
                     host.name
                 )
-                .into())
             }
             zone => Ok(zone),
         }

@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 
+use anyhow::{Context, Result, bail};
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -37,15 +38,15 @@ impl Hours {
     ///
     /// # Errors
     /// The word that is no time of day.
-    pub fn parse_at(words: &[&str]) -> Result<Self, String> {
+    pub fn parse_at(words: &[&str]) -> Result<Self> {
         let times = words.iter().map(|word| {
             let parsed = word
                 .split_once(':')
                 .and_then(|(hour, minute)| Some((hour.parse().ok()?, minute.parse().ok()?)));
             let time = parsed.and_then(|(hour, minute)| Time::new(hour, minute, 0, 0).ok());
-            time.ok_or_else(|| format!("--at {word}: expected a time of day such as 02:00"))
+            time.with_context(|| format!("--at {word}: expected a time of day such as 02:00"))
         });
-        times.collect::<Result<Vec<Time>, String>>().map(Self::At)
+        times.collect::<Result<Vec<Time>>>().map(Self::At)
     }
 }
 
@@ -53,7 +54,7 @@ impl Hours {
 ///
 /// # Errors
 /// Too many of them.
-pub fn entries(now: Timestamp, hours: u16, when: &Hours, zones: &[TimeZone]) -> Result<Vec<Entry>, String> {
+pub fn entries(now: Timestamp, hours: u16, when: &Hours, zones: &[TimeZone]) -> Result<Vec<Entry>> {
     let end = now + Span::new().hours(i64::from(hours));
     let mut all: Vec<(Timestamp, usize)> = Vec::new();
     for (host, zone) in zones.iter().enumerate() {
@@ -65,9 +66,7 @@ pub fn entries(now: Timestamp, hours: u16, when: &Hours, zones: &[TimeZone]) -> 
             moments.into_iter().filter(|moment| now < *moment && *moment <= end).map(|moment| (moment, host)),
         );
         if RUNS_MAX < all.len() {
-            return Err(format!(
-                "the schedule has more than {RUNS_MAX} runs; use fewer hours, hosts or times"
-            ));
+            bail!("the schedule has more than {RUNS_MAX} runs; use fewer hours, hosts or times");
         }
     }
     all.sort_unstable();
@@ -161,9 +160,9 @@ mod tests {
 
     #[test]
     fn what_is_no_time_and_what_is_too_much_is_refused() {
-        assert!(Hours::parse_at(&["25:00"]).unwrap_err().contains("25:00"));
-        assert!(Hours::parse_at(&["noon"]).unwrap_err().contains("noon"));
+        assert!(format!("{:#}", Hours::parse_at(&["25:00"]).unwrap_err()).contains("25:00"));
+        assert!(format!("{:#}", Hours::parse_at(&["noon"]).unwrap_err()).contains("noon"));
         let many = entries("2026-12-01T03:45:00Z".parse().unwrap(), 336, &Hours::Every(1), &zones());
-        assert!(many.unwrap_err().contains("more than 1000 runs"));
+        assert!(format!("{:#}", many.unwrap_err()).contains("more than 1000 runs"));
     }
 }

@@ -1,6 +1,7 @@
 //! The time of day where a host stands. Clocks of hosts mostly show UTC wherever they are, so the inventory says it: a
 //! label `tz=Europe/Berlin`, a name of the time zone database, which also knows summer time.
 
+use anyhow::{Result, anyhow};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -13,10 +14,10 @@ pub const LABEL: &str = "tz=";
 ///
 /// # Errors
 /// A label that names no time zone, with the host.
-pub fn of(host: &Host) -> Result<Option<TimeZone>, String> {
+pub fn of(host: &Host) -> Result<Option<TimeZone>> {
     let Some(name) = host.labels.iter().find_map(|label| label.strip_prefix(LABEL)) else { return Ok(None) };
     TimeZone::get(name).map(Some).map_err(|_| {
-        format!(
+        anyhow!(
             "{}: label '{LABEL}{name}': unknown time zone; use a name such as '{LABEL}Europe/Berlin'",
             host.name
         )
@@ -42,6 +43,6 @@ mod tests {
         // 1 January and 1 July 2026.
         assert_eq!((minutes_ahead(&zone, 1_767_225_600), minutes_ahead(&zone, 1_782_864_000)), (60, 120));
         host.labels = vec!["tz=Berlin".to_owned()];
-        assert!(of(&host).unwrap_err().starts_with("fra: label 'tz=Berlin'"));
+        assert!(format!("{:#}", of(&host).unwrap_err()).starts_with("fra: label 'tz=Berlin'"));
     }
 }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
@@ -22,7 +23,6 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setso
 use violet_link::{Control, Endpoint, Ends};
 use violet_world::{Links, Place, Session, Spread, namespaces, needs_root, packet};
 
-use crate::Failure;
 use crate::emulate::clean::directory_argument;
 
 const PORT: u16 = 9_000;
@@ -81,12 +81,10 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(matches: &ArgMatches) -> Result<Self, String> {
+    fn new(matches: &ArgMatches) -> Result<Self> {
         let number = |name: &str| *matches.get_one::<u32>(name).expect("has a default");
         let percent = *matches.get_one::<f64>("loss-percent").expect("has a default");
-        if !(0.0..=100.0).contains(&percent) {
-            return Err(format!("--loss-percent {percent}: must be 0 to 100"));
-        }
+        ensure!((0.0..=100.0).contains(&percent), "--loss-percent {percent}: must be 0 to 100");
         Ok(Self {
             nodes: number("nodes") as usize,
             rate: number("rate"),
@@ -98,7 +96,7 @@ impl Plan {
         })
     }
 
-    fn links(&self) -> Result<Links, String> {
+    fn links(&self) -> Result<Links> {
         let change = format!("delay={}us loss={}%", self.delay.as_micros(), self.loss_percent);
         Links::uniform(self.nodes, &change)
     }
@@ -124,8 +122,8 @@ impl Plan {
 }
 
 /// Does `accuracy`.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
-    needs_root()?;
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
+    needs_root().map_err(anyhow::Error::msg)?;
     let plan = Plan::new(matches)?;
     let directory: &PathBuf = matches.get_one("dir").expect("has a default");
     let place = Place::new(directory, None, None)?;
@@ -157,18 +155,17 @@ struct Measured {
     seconds: f64,
 }
 
-fn measure(session: &Session, plan: &Plan) -> Result<Measured, String> {
+fn measure(session: &Session, plan: &Plan) -> Result<Measured> {
     let nodes = &session.namespaces()[..plan.nodes];
     let open = |(index, namespace)| {
         let address = SocketAddrV4::new(packet::node_address(index), PORT);
-        let socket =
-            namespaces::socket_in(namespace, address).map_err(|error| format!("{address}: {error}"))?;
+        let socket = namespaces::socket_in(namespace, address).with_context(|| address.to_string())?;
         violet_world::force_receive_buffer(&socket, RECEIVE_BUFFER_BYTES);
-        setsockopt(&socket, sockopt::ReceiveTimestampns, &true).map_err(|error| error.to_string())?;
-        socket.set_nonblocking(true).map_err(|error| error.to_string())?;
+        setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
+        socket.set_nonblocking(true)?;
         Ok(socket)
     };
-    let sockets: Vec<UdpSocket> = nodes.iter().enumerate().map(open).collect::<Result<_, String>>()?;
+    let sockets: Vec<UdpSocket> = nodes.iter().enumerate().map(open).collect::<Result<_>>()?;
     let (is_over, cut_at) = (AtomicBool::new(false), AtomicU64::new(u64::MAX));
     thread::scope(|scope| {
         let receiver = scope.spawn(|| receive(&sockets, plan, &is_over));
@@ -189,12 +186,12 @@ fn measure(session: &Session, plan: &Plan) -> Result<Measured, String> {
         let mut measured = send(&sockets, plan, &cut_at);
         thread::sleep(plan.delay + Duration::from_millis(500));
         is_over.store(true, Ordering::Relaxed);
-        let received = receiver.join().map_err(|_| "the receiver panicked".to_owned())??;
+        let received = receiver.join().map_err(|_| anyhow!("the receiver panicked"))??;
         measured.delivered = received.delivered;
         measured.odd = received.odd;
         (measured.seen, measured.stamped) = (received.seen, received.stamped);
         if plan.is_cut && cut_at.load(Ordering::Relaxed) == u64::MAX {
-            return Err("the emulator rejected the network partition".into());
+            bail!("the emulator rejected the network partition");
         }
         Ok(measured)
     })
@@ -238,12 +235,12 @@ fn send(sockets: &[UdpSocket], plan: &Plan, cut_at: &AtomicU64) -> Measured {
     measured
 }
 
-fn receive(sockets: &[UdpSocket], plan: &Plan, is_over: &AtomicBool) -> Result<Measured, String> {
+fn receive(sockets: &[UdpSocket], plan: &Plan, is_over: &AtomicBool) -> Result<Measured> {
     violet_world::take_highest_niceness();
     let mut measured = Measured::default();
-    let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(|error| error.to_string())?;
+    let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     for (index, socket) in (0_u64..).zip(sockets) {
-        epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, index)).map_err(|error| error.to_string())?;
+        epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, index))?;
     }
     let mut ready = vec![EpollEvent::empty(); sockets.len()];
     let mut control = nix::cmsg_space!(nix::sys::time::TimeSpec);

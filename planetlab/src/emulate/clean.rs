@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use violet_world::made::Made;
 use violet_world::needs_root;
-
-use crate::Failure;
 
 /// Where a run keeps its things unless told otherwise.
 pub const DIRECTORY: &str = ".violet/testbed";
@@ -30,17 +29,14 @@ pub fn directory_argument() -> Arg {
 }
 
 /// Does `clean`.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory: &PathBuf = matches.get_one("dir").expect("has a default");
     // A directory that is gone has no other name.
     let absolute = directory.canonicalize().or_else(|_| std::path::absolute(directory))?;
     let here = Made::read(directory)?;
     if let Some(made) = here.as_ref().filter(|made| made.emulator.is_alive()) {
         let (run, pid) = (&made.run, made.emulator.pid);
-        return Err(format!(
-            "run {run} is still active, process {pid}; stop it and it will clean up on exit"
-        )
-        .into());
+        bail!("run {run} is still active, process {pid}; stop it and it will clean up on exit");
     }
     let dead =
         Made::copies().into_iter().filter(|made| !made.emulator.is_alive() && here.as_ref() != Some(made));
@@ -53,7 +49,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if left.is_empty() {
         println!("nothing to remove: {} holds no record of a run", directory.display());
     } else {
-        needs_root()?;
+        needs_root().map_err(anyhow::Error::msg)?;
     }
     let mut code = ExitCode::SUCCESS;
     for made in left {

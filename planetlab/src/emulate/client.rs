@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use violet_cli_support::signals::heeded;
 use violet_world::process::{self, Process};
@@ -47,7 +48,7 @@ pub struct Client {
 
 impl Client {
     /// Starts a command, given as its words; nothing if there are none.
-    pub fn start(words: &[String], environment: &[(&str, String)]) -> Result<Option<Self>, String> {
+    pub fn start(words: &[String], environment: &[(&str, String)]) -> Result<Option<Self>> {
         let Some((name, rest)) = words.split_first() else { return Ok(None) };
         let shares_terminal = io::stdin().is_terminal();
         let mut command = Command::new(name);
@@ -55,7 +56,7 @@ impl Client {
         if !shares_terminal {
             command.process_group(0);
         }
-        let child = command.spawn().map_err(|error| format!("{name}: {error}"))?;
+        let child = command.spawn().with_context(|| name.to_string())?;
         Ok(Some(Self { child, shares_terminal }))
     }
 
@@ -102,14 +103,14 @@ pub fn wait(
     client: &mut Option<Client>,
     end: Option<Duration>,
     signals: &Signals,
-    check: impl Fn() -> Result<(), String>,
-) -> Result<Ending, String> {
+    check: impl Fn() -> Result<()>,
+) -> Result<Ending> {
     let start = Instant::now();
     loop {
         let signal = signals.take();
         match client {
             Some(client) => {
-                if let Some(status) = client.child.try_wait().map_err(|error| error.to_string())? {
+                if let Some(status) = client.child.try_wait()? {
                     return Ok(Ending::Command(status));
                 }
                 let is_its_own = |signal: &i32| client.shares_terminal && [SIGINT, SIGQUIT].contains(signal);
@@ -154,7 +155,7 @@ mod tests {
             let mut client = Some(Client { child, shares_terminal });
             let signals = Signals(Arc::new(AtomicUsize::new(signal as usize)));
             // By the first check the signal has been taken.
-            let seen = || if wanted.is_none() { Err("goes on".to_owned()) } else { Ok(()) };
+            let seen = || if wanted.is_none() { Err(anyhow::anyhow!("goes on")) } else { Ok(()) };
             let ending = wait(&mut client, None, &signals, seen);
             assert_eq!(ending.map(Ending::code).ok(), wanted, "{signal}");
             client.expect("started").end();

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Result;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use violet_world::control;
 
-use crate::Failure;
 use crate::emulate::clean::directory_argument;
 
 /// Describes `control`.
@@ -42,7 +42,7 @@ pub fn control_argument() -> Arg {
 }
 
 /// Does `control`.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory: &PathBuf = matches.get_one("dir").expect("has a default");
     let socket = matches.get_one("control").cloned().unwrap_or_else(|| directory.join("control"));
     let mut words: Vec<String> = matches.get_many("command").expect("is required").cloned().collect();

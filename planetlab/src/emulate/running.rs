@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use violet_link::scenario::Wishes;
 use violet_world::made::Removal;
 use violet_world::{Links, Place, Report, Session, needs_root};
 
-use crate::Failure;
 use crate::emulate::clean::directory_argument;
 use crate::emulate::client::{self, Client, Ending, Signals};
 use crate::emulate::control_command::control_argument;
@@ -61,7 +61,7 @@ impl LinkArguments {
     }
 
     /// Reads them.
-    pub fn read(matches: &ArgMatches) -> Result<Self, String> {
+    pub fn read(matches: &ArgMatches) -> Result<Self> {
         let wishes = Wishes {
             nodes: matches.get_one("nodes").copied(),
             sites: matches.get_many("sites").unwrap_or_default().cloned().collect(),
@@ -103,8 +103,8 @@ pub fn command() -> Command {
 }
 
 /// Does `emulate`.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
-    needs_root()?;
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
+    needs_root().map_err(anyhow::Error::msg)?;
     let LinkArguments { links, directory, end, words, .. } = LinkArguments::read(matches)?;
     let place = Place::new(&directory, matches.get_one("control"), matches.get_one("run"))?;
     let signals = Signals::watch()?;
@@ -129,12 +129,7 @@ fn announce(session: &Session) {
 }
 
 /// Runs the command, if there is one, until something ends the run.
-fn live(
-    session: &mut Session,
-    words: &[String],
-    end: Option<Duration>,
-    signals: &Signals,
-) -> Result<Ending, String> {
+fn live(session: &mut Session, words: &[String], end: Option<Duration>, signals: &Signals) -> Result<Ending> {
     let place = session.place();
     let environment = [
         ("VIOLET_TESTBED_DIR", place.directory.display().to_string()),
@@ -145,7 +140,7 @@ fn live(
         session.record_command(process)?;
     }
     client::wait(&mut client, end, signals, || match session.router().has_ended() {
-        true => Err("the router panicked; see the message above".into()),
+        true => bail!("the router panicked; see the message above"),
         false => Ok(()),
     })
 }

@@ -1,7 +1,7 @@
 //! `violet-testbed inventory`: shows, checks, imports and exports inventories.
 
 use super::{Host, Inventory, ansible, args, import};
-use crate::Failure;
+use anyhow::{Context, Result, anyhow, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -94,7 +94,7 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// One line: an unreadable or wrong file, or one that exists and would be overwritten.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     match matches.subcommand() {
         Some(("show", matches)) => print!("{}", table(&Inventory::from_matches(matches)?)),
         Some(("check", matches)) => return check(&Inventory::from_matches(matches)?),
@@ -105,14 +105,15 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn import(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+fn import(matches: &ArgMatches) -> Result<ExitCode> {
     let kind = matches.get_one::<String>("from").expect("the flag is required");
     let file = matches.get_one::<PathBuf>("file").expect("the argument is required");
-    let text = text::read(file, IMPORT_BYTES_MAX)?;
+    let text = text::read(file, IMPORT_BYTES_MAX).map_err(anyhow::Error::msg)?;
     let named = matches.get_one::<String>("user");
     let user = named.cloned().or_else(|| std::env::var("USER").ok());
     let fail = |error: String| format!("{}: {}", file.display(), text::shown(&error));
-    let imported = import::import(kind, &text, user.as_deref()).map_err(fail)?;
+    let imported =
+        import::import(kind, &text, user.as_deref()).map_err(|error| anyhow!(fail(format!("{error:#}"))))?;
     for note in &imported.notes {
         eprintln!("{}", fail(note.clone()));
     }
@@ -121,7 +122,7 @@ fn import(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     }
     let mut hosts = imported.hosts;
     if hosts.is_empty() {
-        return Err(fail(format!("no hosts found: {}", import::wanted(kind))).into());
+        bail!(fail(format!("no hosts found: {}", import::wanted(kind))));
     }
     // CloudLab says who may log in.
     for host in hosts.iter_mut().filter(|host| kind != "cloudlab" && host.user.is_none()) {
@@ -134,7 +135,7 @@ fn import(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let is_good = match super::read::parse(matches.get_one::<PathBuf>("output").unwrap_or(file), &written) {
         Ok(_) => true,
         Err(error) => {
-            eprintln!("violet-testbed inventory: needs a manual fix: {error}");
+            eprintln!("violet-testbed inventory: needs a manual fix: {error:#}");
             false
         }
     };
@@ -142,19 +143,18 @@ fn import(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         None => print!("{written}"),
         Some(path) => {
             use std::io::Write as _;
-            let mut output =
-                std::fs::File::create_new(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            output.write_all(written.as_bytes()).map_err(|error| format!("{}: {error}", path.display()))?;
+            let mut output = std::fs::File::create_new(path).with_context(|| path.display().to_string())?;
+            output.write_all(written.as_bytes()).with_context(|| path.display().to_string())?;
             println!("{}: {} hosts", path.display(), inventory.hosts.len());
         }
     }
     Ok(ExitCode::from(u8::from(!(is_good && imported.unreachable.is_empty()))))
 }
 
-fn check(inventory: &Inventory) -> Result<ExitCode, Failure> {
-    let wrong: Vec<String> = inventory.hosts.iter().filter_map(|host| host.node().err()).collect();
-    for line in &wrong {
-        eprintln!("{line}");
+fn check(inventory: &Inventory) -> Result<ExitCode> {
+    let wrong: Vec<_> = inventory.hosts.iter().filter_map(|host| host.node().err()).collect();
+    for error in &wrong {
+        eprintln!("{error:#}");
     }
     let sites: std::collections::BTreeSet<_> =
         inventory.hosts.iter().filter_map(|host| host.site.as_ref()).collect();

@@ -28,7 +28,7 @@ mod command;
 mod import;
 mod read;
 
-use crate::Failure;
+use anyhow::{Context, Result, anyhow, bail};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -127,24 +127,24 @@ impl Host {
     ///
     /// # Errors
     /// One line that names the host when its name cannot be looked up.
-    pub fn node(&self) -> Result<SocketAddr, String> {
+    pub fn node(&self) -> Result<SocketAddr> {
         if let Some(address) = self.node_address {
             return Ok((address, self.node_port).into());
         }
         let advice = "; give the host a node_address in the inventory";
         let mut found = (self.host.as_str(), self.node_port).to_socket_addrs().map_err(|error| {
-            format!("cannot resolve '{}' for host {}: {error}{advice}", self.host, self.name)
+            anyhow!("cannot resolve '{}' for host {}: {error}{advice}", self.host, self.name)
         })?;
         found
             .next()
-            .ok_or_else(|| format!("'{}' (host {}) resolves to no address{advice}", self.host, self.name))
+            .with_context(|| format!("'{}' (host {}) resolves to no address{advice}", self.host, self.name))
     }
 
     /// Where its node listens.
     ///
     /// # Errors
     /// As [`Host::node`].
-    pub fn listen(&self) -> Result<SocketAddr, String> {
+    pub fn listen(&self) -> Result<SocketAddr> {
         match self.node_listen {
             Some(address) => Ok((address, self.node_port).into()),
             None => self.node(),
@@ -157,25 +157,25 @@ impl Inventory {
     ///
     /// # Errors
     /// One line that names file, host and key, and what would be right.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
+    pub fn read(path: &Path) -> Result<Self> {
         let text = text::read(path, BYTES_MAX).map_err(|why| {
-            format!("{why}; expected an inventory file, see 'violet-testbed inventory --help'")
+            anyhow!("{why}; expected an inventory file, see 'violet-testbed inventory --help'")
         })?;
-        Ok(read::parse(path, &text)?)
+        read::parse(path, &text)
     }
 
     /// The inventory that the flags of [`args`] name, with only the hosts that they name.
     ///
     /// # Errors
     /// As [`Inventory::read`], and a name in `--only` that is no host's.
-    pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, Failure> {
+    pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self> {
         let path = matches.get_one::<PathBuf>("inventory").expect("the flag has a default");
         let mut inventory = Self::read(path)?;
         if let Some(names) = matches.get_many::<String>("only") {
             let names: Vec<&String> = names.collect();
             if let Some(name) = names.iter().find(|name| inventory.host(name).is_none()) {
                 let known: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
-                return Err(format!("--only: unknown host '{name}'; hosts: {}", known.join(", ")).into());
+                bail!("--only: unknown host '{name}'; hosts: {}", known.join(", "));
             }
             inventory.hosts.retain(|host| names.iter().any(|name| **name == host.name));
         }

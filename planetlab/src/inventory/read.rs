@@ -4,6 +4,7 @@
 //! the key, and a misspelt key must not pass in silence.
 
 use super::{HOSTS_MAX, Host, Inventory};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -17,11 +18,11 @@ const OWN_KEYS: [&str; 4] = ["name", "host", "node_address", "node_listen"];
 const NODE_OWN_SETTINGS: [&str; 6] = ["listen", "advertise", "servers", "cluster-key-file", "site", "gossip"];
 
 /// Reads a file's text; the error is one line.
-pub fn parse(path: &Path, text: &str) -> Result<Inventory, String> {
+pub fn parse(path: &Path, text: &str) -> Result<Inventory> {
     let file = path.display();
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start].matches('\n').count());
-        format!("{file}: line {line}: {}", error.message().replace('\n', " "))
+        anyhow!("{file}: line {line}: {}", error.message().replace('\n', " "))
     })?;
     known_keys(&format!("{file}"), &table, &["defaults", "node", "host"])?;
     let mut defaults = Host::new("", "");
@@ -29,7 +30,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Inventory, String> {
         let place = format!("{file}: [defaults]");
         for (key, value) in table_of(&place, value)? {
             if OWN_KEYS.contains(&key.as_str()) {
-                return Err(format!("{place}: {key}: must be set in each [[host]]"));
+                bail!("{place}: {key}: must be set in each [[host]]");
             }
             set(&mut defaults, &place, key, value)?;
         }
@@ -38,11 +39,11 @@ pub fn parse(path: &Path, text: &str) -> Result<Inventory, String> {
     let hosts = match table.get("host") {
         Some(Value::Array(hosts)) if !hosts.is_empty() => hosts,
         _ => {
-            return Err(format!("{file}: no hosts defined; add a [[host]] section with name and host"));
+            bail!("{file}: no hosts defined; add a [[host]] section with name and host");
         }
     };
     if HOSTS_MAX < hosts.len() {
-        return Err(format!("{file}: {} hosts; allowed: at most {HOSTS_MAX}", hosts.len()));
+        bail!("{file}: {} hosts; allowed: at most {HOSTS_MAX}", hosts.len());
     }
     let hosts =
         hosts.iter().enumerate().map(|(index, value)| host(&file.to_string(), index, value, &defaults));
@@ -51,7 +52,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Inventory, String> {
     Ok(Inventory { path: path.into(), gossip, settings, hosts })
 }
 
-fn host(file: &str, index: usize, value: &Value, defaults: &Host) -> Result<Host, String> {
+fn host(file: &str, index: usize, value: &Value, defaults: &Host) -> Result<Host> {
     let name = value.get("name").and_then(Value::as_str);
     let place = match name {
         Some(name) => format!("{file}: host '{name}'"),
@@ -63,14 +64,12 @@ fn host(file: &str, index: usize, value: &Value, defaults: &Host) -> Result<Host
         set(&mut host, &place, key, value)?;
     }
     for (key, is_missing) in [("name", host.name.is_empty()), ("host", host.host.is_empty())] {
-        if is_missing {
-            return Err(format!("{place}: {key}: is missing; expected a string, such as {key} = \"fra1\""));
-        }
+        ensure!(!is_missing, "{place}: {key}: is missing; expected a string, such as {key} = \"fra1\"");
     }
     Ok(host)
 }
 
-fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<String, String>), String> {
+fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<String, String>)> {
     let (mut gossip, mut settings) = (None, BTreeMap::new());
     let Some(value) = value else { return Ok((gossip, settings)) };
     let table = table_of(place, value)?;
@@ -78,7 +77,7 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
     if let Some(value) = table.get("gossip") {
         let preset = text(place, "gossip", value)?;
         if preset != "lan" && preset != "wan" {
-            return Err(format!("{place}: gossip: '{preset}' is not allowed; allowed: lan, wan"));
+            bail!("{place}: gossip: '{preset}' is not allowed; allowed: lan, wan");
         }
         gossip = Some(preset);
     }
@@ -86,10 +85,10 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
         let place = format!("{place}: settings");
         for (name, value) in table_of(&place, value)? {
             if NODE_OWN_SETTINGS.contains(&name.as_str()) {
-                return Err(format!(
+                bail!(
                     "{place}: {name}: cannot be set here; the testbed derives it from the hosts and \
                      [node] gossip"
-                ));
+                );
             }
             let value = match value {
                 Value::String(text) => text.clone(),
@@ -99,9 +98,7 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
                     texts(&place, name, value)?.join(",")
                 }
                 Value::Array(_) | Value::Table(_) | Value::Datetime(_) => {
-                    return Err(format!(
-                        "{place}: {name}: expected a string or a number; see 'violet serve --help'"
-                    ));
+                    bail!("{place}: {name}: expected a string or a number; see 'violet serve --help'");
                 }
             };
             settings.insert(name.clone(), value);
@@ -111,8 +108,8 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
 }
 
 /// Sets one key of a host.
-fn set(host: &mut Host, place: &str, key: &str, value: &Value) -> Result<(), String> {
-    let wrong = |right: &str| format!("{place}: {key}: {value} is not allowed; expected {right}");
+fn set(host: &mut Host, place: &str, key: &str, value: &Value) -> Result<()> {
+    let wrong = |right: &str| anyhow!("{place}: {key}: {value} is not allowed; expected {right}");
     let port = || {
         let port = value.as_integer().and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
         port.ok_or_else(|| wrong("a port, 1 to 65535"))
@@ -147,87 +144,86 @@ fn set(host: &mut Host, place: &str, key: &str, value: &Value) -> Result<(), Str
             host.memory_mib = Some(memory.ok_or_else(|| wrong("a number of MiB, such as 2048"))?);
         }
         _ => {
-            return Err(format!(
+            bail!(
                 "{place}: {key}: unknown key; keys: name, host, user, ssh_port, identity, \
                  ssh_options, dir, node_address, node_listen, node_port, site, region, provider, \
                  labels, cores, memory_mib"
-            ));
+            );
         }
     }
     Ok(())
 }
 
-fn known_keys(place: &str, table: &Table, known: &[&str]) -> Result<(), String> {
+fn known_keys(place: &str, table: &Table, known: &[&str]) -> Result<()> {
     match table.keys().find(|key| !known.contains(&key.as_str())) {
-        Some(key) => Err(format!("{place}: {key}: unknown key; keys: {}", known.join(", "))),
+        Some(key) => bail!("{place}: {key}: unknown key; keys: {}", known.join(", ")),
         None => Ok(()),
     }
 }
 
-fn table_of<'a>(place: &str, value: &'a Value) -> Result<&'a Table, String> {
+fn table_of<'a>(place: &str, value: &'a Value) -> Result<&'a Table> {
     value
         .as_table()
-        .ok_or_else(|| format!("{place}: {value} is not allowed; expected a section of NAME = VALUE lines"))
+        .with_context(|| format!("{place}: {value} is not allowed; expected a section of NAME = VALUE lines"))
 }
 
-fn text(place: &str, key: &str, value: &Value) -> Result<String, String> {
+fn text(place: &str, key: &str, value: &Value) -> Result<String> {
     let text = value.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control));
-    text.map(str::to_owned)
-        .ok_or_else(|| format!("{place}: {key}: {value} is not allowed; use a quoted string or omit the key"))
+    text.map(str::to_owned).with_context(|| {
+        format!("{place}: {key}: {value} is not allowed; use a quoted string or omit the key")
+    })
 }
 
 /// A text that ssh takes as one argument and not for a flag.
-fn word(place: &str, key: &str, value: &Value) -> Result<String, String> {
+fn word(place: &str, key: &str, value: &Value) -> Result<String> {
     let word = text(place, key, value)?;
     if word.starts_with('-') || word.contains(char::is_whitespace) {
-        return Err(format!(
-            "{place}: {key}: '{word}' is not allowed; it must not contain spaces or start with '-'"
-        ));
+        bail!("{place}: {key}: '{word}' is not allowed; it must not contain spaces or start with '-'");
     }
     Ok(word)
 }
 
-fn name(place: &str, value: &Value) -> Result<String, String> {
+fn name(place: &str, value: &Value) -> Result<String> {
     let name = word(place, "name", value)?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if NAME_BYTES_MAX < name.len() || !name.chars().all(is_plain) || name.starts_with('.') {
-        return Err(format!(
+        bail!(
             "{place}: name: '{name}' is not allowed; use up to {NAME_BYTES_MAX} letters, digits, '.', \
              '_' and '-', with no leading '.'"
-        ));
+        );
     }
     Ok(name)
 }
 
 /// The site goes to the nodes as the second column of their list of servers.
-fn site(place: &str, value: &Value) -> Result<String, String> {
+fn site(place: &str, value: &Value) -> Result<String> {
     let site = text(place, "site", value)?;
     if site != super::site_of(&site) {
-        return Err(format!(
+        bail!(
             "{place}: site: '{site}' is not allowed; use up to {} bytes without spaces, ':' or '#', \
              such as \"new-york\"",
             super::SITE_BYTES_MAX
-        ));
+        );
     }
     Ok(site)
 }
 
 /// The directory is part of the shell scripts that run on the host, so it has to be plain.
-fn directory(place: &str, value: &Value) -> Result<String, String> {
+fn directory(place: &str, value: &Value) -> Result<String> {
     let dir = word(place, "dir", value)?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     let climbs = dir.split('/').any(|part| part == "..");
     if !dir.chars().all(is_plain) || climbs || dir.chars().all(|c| matches!(c, '/' | '.')) {
-        return Err(format!(
+        bail!(
             "{place}: dir: '{dir}' is not allowed; expected a path of letters, digits, '.', '_', '-' \
              and '/', relative to the home directory or absolute, such as \"violet\""
-        ));
+        );
     }
     Ok(dir.trim_end_matches('/').to_owned())
 }
 
-fn texts(place: &str, key: &str, value: &Value) -> Result<Vec<String>, String> {
-    let list = value.as_array().ok_or_else(|| {
+fn texts(place: &str, key: &str, value: &Value) -> Result<Vec<String>> {
+    let list = value.as_array().with_context(|| {
         format!(
             "{place}: {key}: {value} is not allowed; expected a list of strings, such as [\"one\", \"two\"]"
         )
@@ -235,7 +231,7 @@ fn texts(place: &str, key: &str, value: &Value) -> Result<Vec<String>, String> {
     list.iter().map(|value| text(place, key, value)).collect()
 }
 
-fn options(place: &str, key: &str, value: &Value) -> Result<Vec<String>, String> {
+fn options(place: &str, key: &str, value: &Value) -> Result<Vec<String>> {
     let options = texts(place, key, value)?;
     for option in &options {
         let name = option
@@ -243,49 +239,49 @@ fn options(place: &str, key: &str, value: &Value) -> Result<Vec<String>, String>
             .map(|(name, _)| name)
             .filter(|name| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()));
         let Some(name) = name else {
-            return Err(format!(
+            bail!(
                 "{place}: {key}: '{option}' is not allowed; expected Name=value as in ssh_config, \
                  such as \"ProxyJump=gate\""
-            ));
+            );
         };
         if ["ControlMaster", "BatchMode"].iter().any(|own| name.eq_ignore_ascii_case(own)) {
-            return Err(format!("{place}: {key}: {name}: is set by the testbed and cannot be overridden"));
+            bail!("{place}: {key}: {name}: is set by the testbed and cannot be overridden");
         }
         // With one socket for all, the first host would be given the commands of all.
         if name.eq_ignore_ascii_case("ControlPath") && !option.contains("%C") {
-            return Err(format!(
+            bail!(
                 "{place}: {key}: '{option}' is not allowed; include %C so that each host has its own \
                  socket, such as \"ControlPath=~/.ssh/%C\""
-            ));
+            );
         }
     }
     Ok(options)
 }
 
 /// Two hosts under one name, or two nodes at one address, would overwrite each other's files or refuse to start.
-fn check_distinct(file: &str, hosts: &[Host]) -> Result<(), String> {
+fn check_distinct(file: &str, hosts: &[Host]) -> Result<()> {
     let mut names: HashMap<&str, ()> = HashMap::new();
     let mut nodes: HashMap<_, &str> = HashMap::new();
     let mut dirs: HashMap<_, &str> = HashMap::new();
     for host in hosts {
         let name = host.name.as_str();
         if names.insert(name, ()).is_some() {
-            return Err(format!("{file}: host '{name}': name: duplicate; host names must be unique"));
+            bail!("{file}: host '{name}': name: duplicate; host names must be unique");
         }
         let address = host.node_address.map_or_else(|| host.host.clone(), |address| address.to_string());
         if let Some(other) = nodes.insert((address.clone(), host.node_port), name) {
-            return Err(format!(
+            bail!(
                 "{file}: host '{name}': node_port: {address}:{} is also used by host '{other}'; \
                  change node_port or node_address",
                 host.node_port
-            ));
+            );
         }
         if let Some(other) = dirs.insert((&host.host, host.ssh_port, &host.user, &host.dir), name) {
-            return Err(format!(
+            bail!(
                 "{file}: host '{name}': dir: '{}' is also used by host '{other}' on the same machine; \
                  choose another dir",
                 host.dir
-            ));
+            );
         }
     }
     Ok(())
@@ -355,7 +351,7 @@ fn pairs(host: &Host) -> Vec<(&'static str, Value)> {
 mod tests {
     use super::*;
 
-    fn check(text: &str) -> Result<Inventory, String> {
+    fn check(text: &str) -> Result<Inventory> {
         parse(Path::new("i.toml"), text)
     }
 
@@ -384,7 +380,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named_with_its_place_and_what_would_be_right() {
-        let error = |text: &str| check(text).unwrap_err();
+        let error = |text: &str| format!("{:#}", check(text).unwrap_err());
         let host = |line: &str| error(&format!("[[host]]\nname = \"a\"\nhost = \"h\"\n{line}\n"));
         assert_eq!(
             host("ssh_port = 70000"),

@@ -12,7 +12,7 @@
 //! The last line of a node's life says how it ended, so that a crash can be read from the log afterwards. The keeper
 //! does not start a node anew: what a test kills shall stay dead.
 
-use crate::Failure;
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -103,14 +103,14 @@ pub struct PidFile {
 
 impl PidFile {
     /// Reads it; none when there is none.
-    pub fn read(paths: &Paths) -> Result<Option<Self>, Failure> {
+    pub fn read(paths: &Paths) -> Result<Option<Self>> {
         let path = paths.pid_file();
         let text = match std::fs::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(format!("{}: {error}", path.display()).into()),
+            Err(error) => return Err(error).context(path.display().to_string()),
         };
-        let read = serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+        let read = serde_json::from_slice(&text).with_context(|| path.display().to_string())?;
         Ok(Some(read))
     }
 
@@ -134,15 +134,16 @@ pub fn now() -> f64 {
 }
 
 /// Writes a file whole: beside its place, then renamed, readable for its owner alone.
-pub fn write_private(path: &Path, contents: &[u8]) -> Result<(), Failure> {
+pub fn write_private(path: &Path, contents: &[u8]) -> Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    let fail = |error: std::io::Error| format!("{}: {error}", path.display());
+    let name = || path.display().to_string();
     let beside = path.with_extension("new");
     // One that a crash has left may have other permissions.
     drop(std::fs::remove_file(&beside));
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).map_err(fail)?;
-    file.write_all(contents).map_err(fail)?;
-    std::fs::rename(&beside, path).map_err(fail)?;
+    let mut file =
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).with_context(name)?;
+    file.write_all(contents).with_context(name)?;
+    std::fs::rename(&beside, path).with_context(name)?;
     Ok(())
 }
 
@@ -150,13 +151,13 @@ pub fn write_private(path: &Path, contents: &[u8]) -> Result<(), Failure> {
 ///
 /// # Errors
 /// One line, when it could not be started; it is in the log as well, because the keeper's own output is not read.
-pub fn keep(dir: &Path, owner: &str, listen: &str, arguments: &[String]) -> Result<(), Failure> {
+pub fn keep(dir: &Path, owner: &str, listen: &str, arguments: &[String]) -> Result<()> {
     let paths = Paths::of(dir);
     let log = OpenOptions::new().append(true).create(true).open(paths.log());
-    let log = Log(Arc::new(Mutex::new(log.map_err(|error| format!("{}: {error}", paths.log().display()))?)));
+    let log = Log(Arc::new(Mutex::new(log.with_context(|| paths.log().display().to_string())?)));
     let kept = run_node(dir, &paths, owner, listen, arguments, &log);
     if let Err(failure) = &kept {
-        log.write("end", format!("not started: {failure}").as_bytes());
+        log.write("end", format!("not started: {failure:#}").as_bytes());
     }
     kept
 }
@@ -168,14 +169,14 @@ fn run_node(
     listen: &str,
     arguments: &[String],
     log: &Log,
-) -> Result<(), Failure> {
-    nix::unistd::setsid().map_err(|error| format!("setsid: {error}"))?;
+) -> Result<()> {
+    nix::unistd::setsid().context("setsid")?;
     raise_limits();
     // A signal tells the whole group to end, and the keeper must outlive it to see how the node ends.
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT, signal_hook::consts::SIGHUP] {
         signal_hook::flag::register(signal, Arc::new(AtomicBool::new(false)))?;
     }
-    let release = std::fs::canonicalize(dir.join("current")).map_err(|error| format!("current: {error}"))?;
+    let release = std::fs::canonicalize(dir.join("current")).context("current")?;
     let since = now();
     let mut node = Command::new(release.join("violet"))
         .args(arguments)
@@ -184,7 +185,7 @@ fn run_node(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|error| format!("{}: {error}", release.join("violet").display()))?;
+        .with_context(|| release.join("violet").display().to_string())?;
     let readers = [
         log.follow("out", node.stdout.take().expect("it is piped")),
         log.follow("err", node.stderr.take().expect("it is piped")),
@@ -202,7 +203,7 @@ fn run_node(
         release: release.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         listen: listen.to_owned(),
     };
-    let written = serde_json::to_vec(&file).map_err(Failure::from);
+    let written = serde_json::to_vec(&file).map_err(anyhow::Error::from);
     if let Err(failure) = written.and_then(|text| write_private(&paths.pid_file(), &text)) {
         // Without its record the node could not be found again, so it must not run.
         drop(node.kill());

@@ -8,7 +8,6 @@ mod keeper;
 pub mod on_host;
 mod rolling;
 
-use crate::Failure;
 use crate::campaign::runs_script;
 use crate::deploy::force;
 use crate::inventory::{Host, Inventory, aligned, args, at_once, local_dir};
@@ -16,6 +15,7 @@ use crate::remote::{
     Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, owner, quoted,
     tell_failures,
 };
+use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use on_host::{StartRequest, Started, Status};
 use std::collections::BTreeMap;
@@ -114,11 +114,11 @@ fn node_args() -> [Arg; 3] {
 ///
 /// # Errors
 /// One line for bad input. Hosts that fail are named, and the status is 1.
-pub fn start(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn start(matches: &ArgMatches) -> Result<ExitCode> {
     let (plan, fleet) = (Plan::of(matches)?, Fleet::new()?);
     let results = fleet.on_all(&plan.inventory.all(), at_once(matches), |host| plan.start(&fleet, host));
     let list = local_dir(matches).join("servers.txt");
-    std::fs::write(&list, plan.addresses()).map_err(|error| format!("{}: {error}", list.display()))?;
+    std::fs::write(&list, plan.addresses()).with_context(|| list.display().to_string())?;
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
     // Settings with which no node starts would keep the next start from working, too.
     if failed < results.len() {
@@ -132,7 +132,7 @@ pub fn start(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// As [`start`].
-pub fn stop(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn stop(matches: &ArgMatches) -> Result<ExitCode> {
     let (inventory, fleet) = (Inventory::from_matches(matches)?, Fleet::new()?);
     let is_forced = matches.get_flag("force");
     let results = fleet.on_all(&inventory.all(), at_once(matches), |host| stop_node(&fleet, host, is_forced));
@@ -146,7 +146,7 @@ pub fn stop(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// As [`start`].
-pub fn restart(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn restart(matches: &ArgMatches) -> Result<ExitCode> {
     let (plan, fleet) = (Plan::of(matches)?, Fleet::new()?);
     if matches.get_flag("rolling") {
         let seconds = matches.get_one::<u64>("settle-seconds").expect("the flag has a default");
@@ -166,7 +166,7 @@ pub fn restart(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// As [`start`].
-pub fn status(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn status(matches: &ArgMatches) -> Result<ExitCode> {
     let (inventory, fleet) = (Inventory::from_matches(matches)?, Fleet::new()?);
     let results = statuses(&fleet, &inventory.all(), at_once(matches));
     if matches.get_flag("json") {
@@ -253,7 +253,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(matches: &ArgMatches) -> Result<Self, Failure> {
+    fn of(matches: &ArgMatches) -> Result<Self> {
         let inventory = Inventory::from_matches(matches)?;
         let whole = Inventory::read(&inventory.path)?;
         // A host whose name cannot be looked up is named when it is its turn; the others do not wait for it.
@@ -294,8 +294,8 @@ impl Plan {
 
     fn run(&self, fleet: &Fleet, host: &Host, name: &str) -> Result<Started, HostError> {
         let request = StartRequest {
-            listen: host.listen().map_err(HostError::Here)?,
-            advertise: host.node().map_err(HostError::Here)?,
+            listen: host.listen().map_err(|error| HostError::local(&error))?,
+            advertise: host.node().map_err(|error| HostError::local(&error))?,
             servers: self.servers.clone(),
             key: self.key.clone(),
             settings: self.settings.clone(),
@@ -328,18 +328,15 @@ struct Given {
 
 impl Given {
     /// The options given now. If there are none on a restart, or on a start of some hosts only, those given last.
-    fn of(matches: &ArgMatches) -> Result<Self, Failure> {
+    fn of(matches: &ArgMatches) -> Result<Self> {
         let mut given = Self { locked: matches.get_flag("locked"), ..Self::default() };
         for text in matches.get_many::<String>("set").into_iter().flatten() {
             let (name, value) = text
                 .split_once('=')
                 .filter(|(name, _)| !name.is_empty())
-                .ok_or_else(|| format!("--set: '{text}' is not allowed; allowed: name=value"))?;
+                .with_context(|| format!("--set: '{text}' is not allowed; allowed: name=value"))?;
             if OWN_SETTINGS.contains(&name) {
-                return Err(format!(
-                    "--set {name}: cannot be set here; the testbed derives it from the inventory"
-                )
-                .into());
+                bail!("--set {name}: cannot be set here; the testbed derives it from the inventory");
             }
             given.settings.insert(name.into(), value.into());
         }
@@ -364,34 +361,32 @@ impl Given {
     }
 
     /// Keeps it for the next time.
-    fn keep(&self, dir: &Path) -> Result<(), Failure> {
+    fn keep(&self, dir: &Path) -> Result<()> {
         keeper::write_private(&dir.join(GIVEN_FILE), &serde_json::to_vec(self)?)
     }
 
-    fn read(path: &Path) -> Result<Self, Failure> {
+    fn read(path: &Path) -> Result<Self> {
         match std::fs::read(path) {
-            Ok(text) => {
-                Ok(serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))?)
-            }
+            Ok(text) => Ok(serde_json::from_slice(&text).with_context(|| path.display().to_string())?),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(format!("{}: {error}", path.display()).into()),
+            Err(error) => Err(error).context(path.display().to_string()),
         }
     }
 }
 
 /// The cluster's key: made on the first start and kept.
-fn cluster_key(dir: &Path) -> Result<String, Failure> {
-    std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+fn cluster_key(dir: &Path) -> Result<String> {
+    std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let path = dir.join("cluster.key");
     match std::fs::read_to_string(&path) {
         Ok(key) if 16 <= key.len() && key.len() <= 4_096 => return Ok(key),
-        Ok(key) => return Err(format!("{}: {} bytes; allowed: 16 to 4096", path.display(), key.len()).into()),
+        Ok(key) => bail!("{}: {} bytes; allowed: 16 to 4096", path.display(), key.len()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(format!("{}: {error}", path.display()).into()),
+        Err(error) => return Err(error).context(path.display().to_string()),
     }
     let mut random = [0; 32];
     let source = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut random));
-    source.map_err(|error| format!("/dev/urandom: {error}"))?;
+    source.context("/dev/urandom")?;
     let key: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     keeper::write_private(&path, key.as_bytes())?;
     Ok(key)

@@ -4,7 +4,7 @@
 //! is told from a later one of the same number by its start time, and nothing is ever ended by name.
 
 use super::keeper::{Paths, PidFile, Process, keep, now, write_private};
-use crate::Failure;
+use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -121,10 +121,10 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// None; the host did it or says why not.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let (name, matches) = matches.subcommand().expect("clap demands a sub-command");
     let dir = matches.get_one::<PathBuf>("dir").expect("the argument is required");
-    let done = std::fs::canonicalize(dir).map_err(|error| format!("{}: {error}", dir.display()).into());
+    let done = std::fs::canonicalize(dir).with_context(|| dir.display().to_string());
     let done = done.and_then(|dir| match name {
         "start" => start(&dir, false).and_then(|started| print(&started)),
         "restart" => start(&dir, true).and_then(|started| print(&started)),
@@ -138,43 +138,40 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         }
     });
     if let Err(failure) = &done {
-        eprintln!("{failure}");
+        eprintln!("{failure:#}");
     }
     Ok(ExitCode::from(u8::from(done.is_err())))
 }
 
-fn print(value: &impl Serialize) -> Result<(), Failure> {
+fn print(value: &impl Serialize) -> Result<()> {
     println!("{}", serde_json::to_string(value)?);
     Ok(())
 }
 
 /// Starts the node. A restart first ends the one that runs, but only when everything that the new one needs is there.
-fn start(dir: &Path, is_restart: bool) -> Result<Started, Failure> {
+fn start(dir: &Path, is_restart: bool) -> Result<Started> {
     let mut text = Vec::new();
     std::io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut text)?;
-    let request: StartRequest = serde_json::from_slice(&text)
-        .map_err(|error| format!("incomplete request, so nothing was done: {error}"))?;
+    let request: StartRequest =
+        serde_json::from_slice(&text).context("incomplete request, so nothing was done")?;
     let paths = Paths::of(dir);
     if !is_restart && let Some(file) = PidFile::read(&paths)?.filter(|file| !file.alive().is_empty()) {
-        return Err(format!(
+        bail!(
             "already running: process {}, started by {} {:.0} s ago; 'stop' or 'restart' it",
             file.node.pid,
             file.owner,
             now() - file.since
-        )
-        .into());
+        );
     }
     let builder = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&paths.node);
-    builder.map_err(|error| format!("{}: {error}", paths.node.display()))?;
+    builder.with_context(|| paths.node.display().to_string())?;
     write_private(&paths.servers(), request.servers.as_bytes())?;
     write_private(&paths.key(), request.key.as_bytes())?;
     if is_restart {
         stop(dir)?;
     }
     let log = std::fs::OpenOptions::new().append(true).create(true).open(paths.log());
-    let before = log
-        .and_then(|file| file.metadata())
-        .map_err(|error| format!("{}: {error}", paths.log().display()))?;
+    let before = log.and_then(|file| file.metadata()).with_context(|| paths.log().display().to_string())?;
     let own = std::env::current_exe()?;
     let mut keeper = std::process::Command::new(own)
         .args(["on-host", "keep"])
@@ -186,7 +183,7 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started, Failure> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .map_err(|error| format!("supervisor: {error}"))?;
+        .context("supervisor")?;
     let port = request.listen.port();
     let notice = violet_cli_support::ports::notice(&(port..=port));
     await_ready(&paths, before.len(), &mut keeper).map(|started| Started { notice, ..started })
@@ -204,7 +201,7 @@ fn arguments(paths: &Paths, request: &StartRequest) -> Vec<String> {
 }
 
 /// Waits until the log tells that the node is ready, or that it has ended.
-fn await_ready(paths: &Paths, log_bytes: u64, keeper: &mut std::process::Child) -> Result<Started, Failure> {
+fn await_ready(paths: &Paths, log_bytes: u64, keeper: &mut std::process::Child) -> Result<Started> {
     let begun = Instant::now();
     loop {
         let has_ended = keeper.try_wait()?.is_some();
@@ -220,26 +217,19 @@ fn await_ready(paths: &Paths, log_bytes: u64, keeper: &mut std::process::Child) 
         }
         if has_ended {
             let why = lines.clone().rfind(|line| line.source == "err").or_else(|| lines.next_back());
-            return Err(why
-                .map_or("the supervisor exited with no output", |line| line.text)
-                .to_owned()
-                .into());
+            bail!("{}", why.map_or("the supervisor exited with no output", |line| line.text));
         }
         if READY_TIME_MAX < begun.elapsed() {
-            return Err(format!(
-                "the node is not ready after {} s; it was left running",
-                READY_TIME_MAX.as_secs()
-            )
-            .into());
+            bail!("the node is not ready after {} s; it was left running", READY_TIME_MAX.as_secs());
         }
         std::thread::sleep(WATCH_INTERVAL);
     }
 }
 
 /// The text of a file from a place on.
-fn read_from(path: &Path, from: u64) -> Result<String, Failure> {
+fn read_from(path: &Path, from: u64) -> Result<String> {
     let mut bytes = Vec::new();
-    let mut file = std::fs::File::open(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let mut file = std::fs::File::open(path).with_context(|| path.display().to_string())?;
     file.seek(SeekFrom::Start(from))?;
     file.read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -267,7 +257,7 @@ impl<'a> LogLine<'a> {
 }
 
 /// Ends the node; says whether there was one.
-fn stop(dir: &Path) -> Result<bool, Failure> {
+fn stop(dir: &Path) -> Result<bool> {
     let paths = Paths::of(dir);
     let Some(file) = PidFile::read(&paths)? else { return Ok(false) };
     let was_there = !file.alive().is_empty();
@@ -280,10 +270,9 @@ fn stop(dir: &Path) -> Result<bool, Failure> {
         await_end(&file, patience);
     }
     if let Some(Process { pid, .. }) = file.alive().first() {
-        return Err(format!("process {pid} did not exit").into());
+        bail!("process {pid} did not exit");
     }
-    std::fs::remove_file(paths.pid_file())
-        .map_err(|error| format!("{}: {error}", paths.pid_file().display()))?;
+    std::fs::remove_file(paths.pid_file()).with_context(|| paths.pid_file().display().to_string())?;
     Ok(was_there)
 }
 
@@ -294,7 +283,7 @@ fn await_end(file: &PidFile, patience: Duration) {
     }
 }
 
-fn status(dir: &Path) -> Result<Status, Failure> {
+fn status(dir: &Path) -> Result<Status> {
     let paths = Paths::of(dir);
     let version = std::process::Command::new(dir.join("current/violet")).arg("--version").output().ok();
     let version = version.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());

@@ -5,9 +5,9 @@
 //! on would take a second node away from a cluster that misses one.
 
 use super::{Plan, status_of, statuses};
-use crate::Failure;
 use crate::inventory::Host;
 use crate::remote::{Fleet, HostError, tell_failures};
+use anyhow::Result;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub fn restart(
     settle_time_max: Duration,
     at_once: usize,
     dir: &Path,
-) -> Result<ExitCode, Failure> {
+) -> Result<ExitCode> {
     let before = statuses(fleet, &plan.inventory.all(), at_once);
     if !tell_failures(&before) {
         eprintln!(

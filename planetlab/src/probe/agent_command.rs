@@ -1,5 +1,6 @@
 //! `probe-agent`: one plan in, one report out, then the end, whatever happens.
 
+use anyhow::{Context, Result, anyhow};
 use std::io::{self, Read, Write};
 use std::process::{self, ExitCode};
 use std::sync::mpsc;
@@ -8,7 +9,6 @@ use std::time::Duration;
 
 use super::agent;
 use super::record::AgentPlan;
-use crate::Failure;
 
 /// How long the plan may take to come.
 const PLAN_WAIT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ pub fn command() -> clap::Command {
 ///
 /// # Errors
 /// A plan that is none, or a port that cannot be had.
-pub fn run(_matches: &clap::ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(_matches: &clap::ArgMatches) -> Result<ExitCode> {
     let plan = read_plan()?;
     let limit = agent::time_limit(&plan);
     thread::spawn(move || {
@@ -49,7 +49,7 @@ pub fn run(_matches: &clap::ArgMatches) -> Result<ExitCode, Failure> {
 }
 
 /// The plan from standard input. A connection that stays open without sending it ends the agent as well.
-fn read_plan() -> Result<AgentPlan, Failure> {
+fn read_plan() -> Result<AgentPlan> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         let mut text = String::new();
@@ -59,9 +59,8 @@ fn read_plan() -> Result<AgentPlan, Failure> {
     });
     let text = receiver
         .recv_timeout(PLAN_WAIT)
-        .map_err(|_| format!("no plan received within {} s", PLAN_WAIT.as_secs()))??;
-    let plan: AgentPlan = serde_json::from_str(&text)
-        .map_err(|error| format!("standard input is not a valid plan: {error}"))?;
+        .map_err(|_| anyhow!("no plan received within {} s", PLAN_WAIT.as_secs()))??;
+    let plan: AgentPlan = serde_json::from_str(&text).context("standard input is not a valid plan")?;
     agent::check(&plan)?;
     Ok(plan)
 }

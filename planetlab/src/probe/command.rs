@@ -5,6 +5,7 @@ use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, value_parser};
 
 use super::agent;
@@ -13,7 +14,7 @@ use super::record::{AgentPlan, AgentReport};
 use super::{store, table};
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, HostError, quoted};
-use crate::{Failure, when};
+use crate::when;
 
 /// What starting a process by ssh may take beyond the agent's own limit.
 const START_MAX: Duration = Duration::from_secs(20);
@@ -67,21 +68,17 @@ const LARGE_PER_SECOND: f64 = 5.0;
 ///
 /// # Errors
 /// A wrong inventory or a file that cannot be written.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let inventory = Inventory::from_matches(matches)?;
     let pace = pace(matches)?;
     let (hosts, targets, unknown) = targets(&inventory, matches.get_one::<u16>("port").copied());
     if HOSTS_MAX < hosts.len() {
-        return Err(format!(
-            "cannot probe {} hosts, the limit is {HOSTS_MAX}; choose a subset with --only",
-            hosts.len()
-        )
-        .into());
+        bail!("cannot probe {} hosts, the limit is {HOSTS_MAX}; choose a subset with --only", hosts.len());
     }
-    unknown.iter().for_each(|failure| eprintln!("{failure}"));
+    unknown.iter().for_each(|failure| eprintln!("{failure:#}"));
     let plans = mesh::plans(&targets, pace, draw()?);
     if let Some(plan) = plans.first() {
-        agent::check(plan).map_err(|error| error.to_string())?;
+        agent::check(plan)?;
     }
     let started = when::now_unix_seconds();
     let program = matches.get_one::<String>("agent").expect("the flag has a default");
@@ -97,12 +94,12 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     Ok(ExitCode::from(u8::from(!(is_whole && unknown.is_empty()))))
 }
 
-fn pace(matches: &ArgMatches) -> Result<Pace, Failure> {
+fn pace(matches: &ArgMatches) -> Result<Pace> {
     let seconds = |name: &str| {
         let value = *matches.get_one::<f64>(name).expect("the flag has a default");
         match 0.0 < value && value <= 3_600.0 {
             true => Ok(value),
-            false => Err(format!("--{name} {value}: must be more than 0 and at most 3600 seconds")),
+            false => bail!("--{name} {value}: must be more than 0 and at most 3600 seconds"),
         }
     };
     Ok(Pace {
@@ -114,7 +111,7 @@ fn pace(matches: &ArgMatches) -> Result<Pace, Failure> {
 }
 
 /// The hosts whose addresses are known, what they are asked, and what is wrong with the others.
-fn targets(inventory: &Inventory, port: Option<u16>) -> (Vec<&Host>, Vec<Target>, Vec<String>) {
+fn targets(inventory: &Inventory, port: Option<u16>) -> (Vec<&Host>, Vec<Target>, Vec<anyhow::Error>) {
     let (mut hosts, mut targets, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for host in &inventory.hosts {
         match target(host, port) {
@@ -128,7 +125,7 @@ fn targets(inventory: &Inventory, port: Option<u16>) -> (Vec<&Host>, Vec<Target>
     (hosts, targets, unknown)
 }
 
-fn target(host: &Host, port: Option<u16>) -> Result<Target, String> {
+fn target(host: &Host, port: Option<u16>) -> Result<Target> {
     let (mut listen, mut address) = (host.listen()?, host.node()?);
     if let Some(port) = port {
         listen.set_port(port);
@@ -145,21 +142,17 @@ fn target(host: &Host, port: Option<u16>) -> Result<Target, String> {
 }
 
 /// A number that cannot be guessed: agents know each other by it.
-fn draw() -> Result<u64, Failure> {
+fn draw() -> Result<u64> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut bytes))
-        .map_err(|error| format!("cannot read /dev/urandom: {error}"))?;
+        .context("cannot read /dev/urandom")?;
     Ok(u64::from_le_bytes(bytes))
 }
 
 /// Runs the agents. All at once whatever `--at-once` says: an agent that starts after the others have gone sees none of
 /// them.
-fn ask_all(
-    hosts: &[&Host],
-    plans: &[AgentPlan],
-    program: &str,
-) -> Result<Vec<Result<AgentReport, String>>, Failure> {
+fn ask_all(hosts: &[&Host], plans: &[AgentPlan], program: &str) -> Result<Vec<Result<AgentReport, String>>> {
     let fleet = Fleet::new()?;
     let reports = fleet.on_all(hosts, hosts.len(), |host| {
         let at = hosts.iter().position(|other| other.name == host.name).expect("the host is one of them");

@@ -1,5 +1,6 @@
 //! Probes on disk: one JSON file each in `DIR/probes/`, named by the moment of its start.
 
+use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,16 +14,16 @@ const PROBES_READ_MAX: usize = 336;
 ///
 /// # Errors
 /// The file that could not be written.
-pub fn save(directory: &Path, probe: &Probe) -> Result<PathBuf, String> {
+pub fn save(directory: &Path, probe: &Probe) -> Result<PathBuf> {
     let folder = directory.join("probes");
-    fs::create_dir_all(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let file = folder.join(format!("{}.json", when::in_name(probe.started_unix_seconds)));
     // Under another name first: a reader never finds half a file.
     let half = file.with_extension("half");
     let text = serde_json::to_string(probe).expect("a probe has only text, numbers and lists");
     fs::write(&half, text)
         .and_then(|()| fs::rename(&half, &file))
-        .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        .with_context(|| format!("cannot write {}", file.display()))?;
     Ok(file)
 }
 
@@ -36,7 +37,7 @@ pub fn is_worth_keeping(probe: &Probe) -> bool {
 ///
 /// # Errors
 /// The file that cannot be read.
-pub fn load_all(directory: &Path) -> Result<Vec<Probe>, String> {
+pub fn load_all(directory: &Path) -> Result<Vec<Probe>> {
     let folder = directory.join("probes");
     let Ok(entries) = fs::read_dir(&folder) else { return Ok(Vec::new()) };
     let files = entries.flatten().map(|entry| entry.path());
@@ -49,18 +50,17 @@ pub fn load_all(directory: &Path) -> Result<Vec<Probe>, String> {
     Ok(probes)
 }
 
-fn load(file: &Path) -> Result<Probe, String> {
-    let text =
-        fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+fn load(file: &Path) -> Result<Probe> {
+    let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     let probe: Probe = serde_json::from_str(&text)
-        .map_err(|error| format!("{} is not a valid probe record: {error}", file.display()))?;
+        .with_context(|| format!("{} is not a valid probe record", file.display()))?;
     match probe.layout == LAYOUT {
         true => Ok(probe),
-        false => Err(format!(
+        false => bail!(
             "{} has format version {}; this program reads version {LAYOUT}",
             file.display(),
             probe.layout
-        )),
+        ),
     }
 }
 
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn probes_come_back_in_the_order_of_time() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(load_all(directory.path()), Ok(Vec::new()));
+        assert_eq!(load_all(directory.path()).unwrap(), Vec::new());
         let mut kept = Vec::new();
         for seconds in [2_000_000_000, 1_000_000_000] {
             let mut probe = probe(&[&[0.0, 1.0], &[1.0, 0.0]]);
@@ -80,7 +80,7 @@ mod tests {
             save(directory.path(), &probe).unwrap();
             kept.insert(0, probe);
         }
-        assert_eq!(load_all(directory.path()), Ok(kept));
+        assert_eq!(load_all(directory.path()).unwrap(), kept);
         let mut silent = probe(&[&[0.0, 1.0], &[1.0, 0.0]]);
         silent.started_unix_seconds = 2_100_000_000;
         silent.hosts.iter_mut().for_each(|host| host.report = None);
@@ -91,6 +91,7 @@ mod tests {
         assert!(
             load_all(directory.path())
                 .unwrap_err()
+                .to_string()
                 .contains("19990101-000000.json is not a valid probe record")
         );
     }

@@ -40,6 +40,11 @@ pub enum HostError {
 }
 
 impl HostError {
+    /// A local failure, with its causes.
+    pub fn local(error: &anyhow::Error) -> Self {
+        Self::Here(format!("{error:#}"))
+    }
+
     /// Reads an error from how `ssh` ended and what it and the script printed.
     pub(super) fn of(status: Option<i32>, output: &Output) -> Self {
         let said = String::from_utf8_lossy(&output.stderr);

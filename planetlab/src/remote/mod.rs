@@ -21,6 +21,7 @@ mod lock;
 mod process;
 
 use crate::inventory::Host;
+use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -80,9 +81,9 @@ impl Fleet {
     ///
     /// # Errors
     /// One line, when there is no `ssh` or the directory cannot be made.
-    pub fn new() -> Result<Self, crate::Failure> {
+    pub fn new() -> Result<Self> {
         if let Err(error) = Command::new("ssh").arg("-V").stderr(std::process::Stdio::null()).status() {
-            return Err(format!("ssh: {error}; install the OpenSSH client").into());
+            bail!("ssh: {error}; install the OpenSSH client");
         }
         let base = std::env::temp_dir();
         let is_short = base.as_os_str().len() + "/violet-XXXXXX".len() <= SOCKET_DIR_BYTES_MAX;
@@ -90,7 +91,7 @@ impl Fleet {
         // Such a directory is its owner's alone (mode 0700).
         let sockets =
             TemporaryDirectory::new(|| tempfile::Builder::new().prefix("violet-").tempdir_in(&base));
-        let sockets = sockets.map_err(|error| format!("{}: {error}", base.display()))?;
+        let sockets = sockets.with_context(|| base.display().to_string())?;
         Ok(Self { sockets, reached: Mutex::default() })
     }
 

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::{Report, html, markdown, results};
-use crate::Failure;
 use crate::campaign::record::{self, Run};
 use crate::probe::store;
 
@@ -37,16 +37,15 @@ pub fn command() -> Command {
 ///
 /// # Errors
 /// Nothing to report, an unknown run, or a file that cannot be read or written.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory = matches.get_one::<PathBuf>("dir").expect("it has a default");
     let probes = store::load_all(directory)?;
     let runs = chosen(directory, matches)?;
     if probes.is_empty() && runs.is_empty() {
-        return Err(format!(
+        bail!(
             "{} has no probes or runs; run 'violet-testbed probe' or 'violet-testbed run PLAN' first",
             directory.display()
-        )
-        .into());
+        );
     }
     let (measured, faults) = results::load(directory, &runs);
     let report = Report::new(&probes, &runs, &measured, faults);
@@ -59,19 +58,19 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn chosen(directory: &Path, matches: &ArgMatches) -> Result<Vec<Run>, Failure> {
+fn chosen(directory: &Path, matches: &ArgMatches) -> Result<Vec<Run>> {
     let mut runs = Run::load_all(directory)?;
     if let Some(names) = matches.get_many::<String>("run") {
         let names: Vec<&String> = names.collect();
         if let Some(name) = names.iter().find(|name| runs.iter().all(|run| run.id != ***name)) {
-            return Err(format!("--run {name}: {} has no such run", directory.display()).into());
+            bail!("--run {name}: {} has no such run", directory.display());
         }
         runs.retain(|run| names.contains(&&run.id));
     }
     Ok(runs)
 }
 
-fn write(file: &Path, text: &str) -> Result<(), Failure> {
+fn write(file: &Path, text: &str) -> Result<()> {
     record::write(file, text.as_bytes())?;
     println!("Written to {}", file.display());
     Ok(())

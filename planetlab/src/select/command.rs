@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::candidate::Field;
@@ -16,7 +17,7 @@ use super::search::{Score, Wish};
 use crate::inventory::{self, Inventory};
 use crate::probe::record::Probe;
 use crate::probe::{store, table};
-use crate::{Failure, when};
+use crate::when;
 
 /// Describes `rank`.
 pub fn rank_command() -> Command {
@@ -92,12 +93,12 @@ fn limit_args() -> Vec<Arg> {
     ]
 }
 
-fn limits(matches: &ArgMatches) -> Result<Limits, Failure> {
+fn limits(matches: &ArgMatches) -> Result<Limits> {
     let number = |name: &str| {
         let value = *matches.get_one::<f64>(name).expect("the flag has a default");
         match (0.0..=1e12).contains(&value) {
             true => Ok(value),
-            false => Err(format!("--{name} {value}: expected a non-negative number")),
+            false => bail!("--{name} {value}: expected a non-negative number"),
         }
     };
     Ok(Limits {
@@ -114,7 +115,7 @@ fn limits(matches: &ArgMatches) -> Result<Limits, Failure> {
 ///
 /// # Errors
 /// No probe, or wrong options.
-pub fn run_rank(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run_rank(matches: &ArgMatches) -> Result<ExitCode> {
     let (probes, _) = probes(matches)?;
     let field = Field::new(&probes);
     print!("{}{}", head(&probes), ranking(&field, &filter(&field, &limits(matches)?)));
@@ -125,7 +126,7 @@ pub fn run_rank(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// No probe, or wrong options.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let (probes, inventory) = probes(matches)?;
     let field = Field::new(&probes);
     let wish = wish(matches, &field)?;
@@ -146,12 +147,12 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 }
 
 /// The kept probes, with only the hosts of the inventory in the latest, and the inventory.
-fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory), Failure> {
+fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory)> {
     let inventory = Inventory::from_matches(matches)?;
     let directory = inventory::local_dir(matches);
     let probes = store::load_all(&directory)?;
     let Some(latest) = probes.last() else {
-        return Err(format!("{} has no probe; run 'violet-testbed probe' first", directory.display()).into());
+        bail!("{} has no probe; run 'violet-testbed probe' first", directory.display());
     };
     let unprobed =
         inventory.hosts.iter().filter(|host| latest.hosts.iter().all(|known| known.name != host.name));
@@ -168,29 +169,25 @@ fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory), Failure> {
     Ok((probes, inventory))
 }
 
-fn wish(matches: &ArgMatches, field: &Field) -> Result<Wish, Failure> {
+fn wish(matches: &ArgMatches, field: &Field) -> Result<Wish> {
     let count = usize::from(*matches.get_one::<u16>("count").expect("it is required"));
     let mut mix = BTreeMap::new();
     for text in matches.get_many::<String>("mix").into_iter().flatten() {
         let parsed =
             text.split_once('=').and_then(|(region, hosts)| Some((region, hosts.parse::<usize>().ok()?)));
         let (region, hosts) =
-            parsed.ok_or_else(|| format!("--mix {text}: expected region=hosts, such as eu=5"))?;
+            parsed.with_context(|| format!("--mix {text}: expected region=hosts, such as eu=5"))?;
         if field.hosts.iter().all(|host| host.region != region) {
             let mut known: Vec<&str> = field.hosts.iter().map(|host| host.region.as_str()).collect();
             known.sort_unstable();
             known.dedup();
-            return Err(format!(
-                "--mix {text}: no host is in region {region}; regions: {}",
-                known.join(", ")
-            )
-            .into());
+            bail!("--mix {text}: no host is in region {region}; regions: {}", known.join(", "));
         }
         mix.insert(region.to_owned(), hosts);
     }
     let sum: usize = mix.values().sum();
     if count < sum {
-        return Err(format!("--mix requests {sum} hosts, but the cluster has only {count}").into());
+        bail!("--mix requests {sum} hosts, but the cluster has only {count}");
     }
     Ok(Wish { count, mix, shares_sites: matches.get_flag("share-sites") })
 }
@@ -263,17 +260,12 @@ fn choice_text(field: &Field, choice: &Choice) -> String {
     text
 }
 
-fn write_inventory(
-    mut inventory: Inventory,
-    field: &Field,
-    choice: &Choice,
-    file: &Path,
-) -> Result<(), Failure> {
+fn write_inventory(mut inventory: Inventory, field: &Field, choice: &Choice, file: &Path) -> Result<()> {
     inventory.hosts.retain(|host| choice.taken.iter().any(|at| field.hosts[*at].name == host.name));
     inventory.gossip = Some(choice.gossip.to_owned());
     File::create_new(file)
         .and_then(|mut output| output.write_all(inventory.to_toml().as_bytes()))
-        .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        .with_context(|| format!("cannot write {}", file.display()))?;
     println!("Written to {}", file.display());
     Ok(())
 }

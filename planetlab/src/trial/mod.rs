@@ -11,7 +11,7 @@
 mod sshd;
 mod steps;
 
-use crate::Failure;
+use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use serde_json::Value;
 use std::fs;
@@ -61,22 +61,21 @@ struct Trial {
 }
 
 impl Trial {
-    fn from_matches(matches: &ArgMatches) -> Result<Self, Failure> {
-        let file = |name: &str| -> Result<PathBuf, Failure> {
+    fn from_matches(matches: &ArgMatches) -> Result<Self> {
+        let file = |name: &str| -> Result<PathBuf> {
             let path = matches.get_one::<PathBuf>(name).expect("required, or with a default");
-            path.canonicalize().map_err(|error| format!("--{name} {}: {error}", path.display()).into())
+            path.canonicalize().with_context(|| format!("--{name} {}", path.display()))
         };
         let dir = matches.get_one::<PathBuf>("dir").expect("with a default");
-        fs::create_dir_all(dir).map_err(|error| format!("--dir {}: {error}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("--dir {}", dir.display()))?;
         let number = |name: &str| *matches.get_one::<u32>(name).expect("with a default");
         let binaries: PathBuf = file("binaries")?;
         if !binaries.join("violet-testclient").is_file() {
-            return Err(format!(
+            bail!(
                 "--binaries {}: violet-testclient not found; 'make testbed-build' builds all binaries \
                  in target/release",
                 binaries.display()
-            )
-            .into());
+            );
         }
         Ok(Self {
             binaries,
@@ -100,7 +99,7 @@ impl Trial {
 ///
 /// # Errors
 /// One line, when the trial cannot even begin: a missing binary, no sshd, no root.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let trial = Trial::from_matches(matches)?;
     if matches.get_flag("inside") {
         return steps::run(&trial);
@@ -166,9 +165,9 @@ struct Node {
 }
 
 impl World {
-    fn read(dir: &Path) -> Result<Self, Failure> {
+    fn read(dir: &Path) -> Result<Self> {
         let file = dir.join(violet_world::DESCRIPTION);
-        let text = fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+        let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         let value: Value = serde_json::from_str(&text)?;
         let text = |value: &Value, name: &str| value[name].as_str().unwrap_or_default().to_owned();
         let nodes = value["nodes"].as_array().cloned().unwrap_or_default();

@@ -6,7 +6,7 @@
 //! the emulator's to end.
 
 use super::Node;
-use crate::Failure;
+use anyhow::{Context, Result, bail};
 use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -28,15 +28,15 @@ pub struct Servers {
 }
 
 /// Where sshd is.
-pub fn program() -> Result<PathBuf, Failure> {
+pub fn program() -> Result<PathBuf> {
     let places = ["/usr/sbin/sshd", "/usr/local/sbin/sshd", "/sbin/sshd"].map(PathBuf::from);
     let found = places.into_iter().find(|place| place.exists());
-    found.ok_or_else(|| "needs sshd: install the package openssh-server (its service need not run)".into())
+    found.context("needs sshd: install the package openssh-server (its service need not run)")
 }
 
 impl Servers {
     /// Starts one in each namespace and waits until all of them accept connections.
-    pub fn start(dir: &Path, nodes: &[Node]) -> Result<Self, Failure> {
+    pub fn start(dir: &Path, nodes: &[Node]) -> Result<Self> {
         let program = program()?;
         let dir = dir.join("sshd");
         // Keys of an earlier trial must not be taken for this one's.
@@ -61,7 +61,7 @@ impl Servers {
         Ok(servers)
     }
 
-    fn start_one(&self, program: &Path, dir: &Path, host_key: &Path, node: &Node) -> Result<Child, Failure> {
+    fn start_one(&self, program: &Path, dir: &Path, host_key: &Path, node: &Node) -> Result<Child> {
         let config = dir.join(format!("{}.conf", node.name));
         let text = format!(
             "ListenAddress {}:22\nHostKey {}\nAuthorizedKeysFile {}\nPidFile none\nUsePAM no\nStrictModes no\n\
@@ -83,21 +83,19 @@ impl Servers {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn();
-        child.map_err(|error| format!("nsenter (package util-linux): {error}").into())
+        child.context("nsenter (package util-linux)")
     }
 
-    fn wait(&mut self, nodes: &[Node]) -> Result<(), Failure> {
+    fn wait(&mut self, nodes: &[Node]) -> Result<()> {
         let until = Instant::now() + START_MAX;
         for (node, child) in nodes.iter().zip(&mut self.children) {
             let address = format!("{}:22", node.address).parse()?;
             while TcpStream::connect_timeout(&address, Duration::from_secs(2)).is_err() {
                 if let Some(status) = child.try_wait()? {
-                    return Err(
-                        format!("sshd on {} exited: {status}; see its log in sshd/", node.name).into()
-                    );
+                    bail!("sshd on {} exited: {status}; see its log in sshd/", node.name);
                 }
                 if until <= Instant::now() {
-                    return Err(format!("sshd on {} is not listening after {START_MAX:?}", node.name).into());
+                    bail!("sshd on {} is not listening after {START_MAX:?}", node.name);
                 }
                 thread::sleep(Duration::from_millis(100));
             }
@@ -116,11 +114,11 @@ impl Drop for Servers {
     }
 }
 
-fn make_key(path: &Path) -> Result<(), Failure> {
+fn make_key(path: &Path) -> Result<()> {
     let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path).status();
     match made {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("ssh-keygen: {status}").into()),
-        Err(error) => Err(format!("ssh-keygen: {error}; install the OpenSSH client").into()),
+        Ok(status) => bail!("ssh-keygen: {status}"),
+        Err(error) => bail!("ssh-keygen: {error}; install the OpenSSH client"),
     }
 }

@@ -5,7 +5,7 @@
 
 use super::sshd::Servers;
 use super::{Node, Trial, World};
-use crate::Failure;
+use anyhow::{Context, Result, anyhow, bail};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -97,7 +97,7 @@ struct Steps<'a> {
 }
 
 /// Runs all steps.
-pub fn run(trial: &Trial) -> Result<ExitCode, Failure> {
+pub fn run(trial: &Trial) -> Result<ExitCode> {
     let world = World::read(&trial.world())?;
     let names: String = world.nodes.iter().map(|node| node.namespace.clone() + "\n").collect();
     fs::write(trial.dir.join("namespaces.txt"), names)?;
@@ -110,7 +110,7 @@ pub fn run(trial: &Trial) -> Result<ExitCode, Failure> {
     fs::write(trial.dir.join("servers.txt"), addresses)?;
     if let Some((program, arguments)) = trial.words.split_first() {
         let status = Command::new(program).args(arguments).env("VIOLET_INVENTORY", &inventory).status();
-        let status = status.map_err(|error| format!("{program}: {error}"))?;
+        let status = status.with_context(|| program.to_string())?;
         return Ok(ExitCode::from(u8::from(!status.success())));
     }
     let logs = trial.dir.join("steps");
@@ -217,7 +217,7 @@ impl Steps<'_> {
             let ran = this.run_plan("region-cut", CUT_PLAN, |node| node.area != area);
             (ran, control.join())
         });
-        let control = control.unwrap_or_else(|_| Err("the fault injection thread panicked".into()));
+        let control = control.unwrap_or_else(|_| Err(anyhow!("the fault injection thread panicked")));
         self.tell(&name, ran.and_then(|said| control.map(|()| said)));
     }
 
@@ -231,14 +231,14 @@ impl Steps<'_> {
     }
 
     /// Runs a plan from the first host that may make the load, as a user would, so that the report has its result.
-    fn run_plan(&self, name: &str, text: &str, may_load: impl Fn(&Node) -> bool) -> Result<String, String> {
+    fn run_plan(&self, name: &str, text: &str, may_load: impl Fn(&Node) -> bool) -> Result<String> {
         let plan = self.trial.dir.join(format!("{name}.toml"));
-        fs::write(&plan, text).map_err(|error| error.to_string())?;
+        fs::write(&plan, text)?;
         let from = self.world.nodes.iter().find(|node| may_load(node)).unwrap_or(&self.world.nodes[0]);
         self.execute_testbed(name, &["run", &path(&plan), "--from", &from.name])
     }
 
-    fn control(&self, command: &str) -> Result<(), String> {
+    fn control(&self, command: &str) -> Result<()> {
         let control = path(&self.world.control);
         let mut arguments = vec!["control", "--control", &control];
         arguments.extend(command.split_whitespace());
@@ -251,18 +251,18 @@ impl Steps<'_> {
     }
 
     /// Runs a sub-command that takes the inventory.
-    fn execute_testbed(&self, name: &str, arguments: &[&str]) -> Result<String, String> {
+    fn execute_testbed(&self, name: &str, arguments: &[&str]) -> Result<String> {
         let (inventory, dir) = (path(&self.inventory), path(&self.trial.dir));
         let common = ["--inventory", &inventory, "--dir", &dir];
         let arguments: Vec<&str> = arguments.iter().copied().chain(common).collect();
         self.execute(name, &self.trial.testbed, &arguments)
     }
 
-    fn tell(&mut self, name: &str, said: Result<String, String>) -> bool {
+    fn tell(&mut self, name: &str, said: Result<String>) -> bool {
         match &said {
             Ok(how) => println!("✓ {name} ({how})"),
             Err(why) => {
-                println!("✗ {name}: {why}");
+                println!("✗ {name}: {why:#}");
                 self.failed.push(name.to_owned());
             }
         }
@@ -270,11 +270,11 @@ impl Steps<'_> {
     }
 
     /// Runs a program with its output in a file. How long it took, or its last lines.
-    fn execute(&self, name: &str, program: &Path, arguments: &[&str]) -> Result<String, String> {
+    fn execute(&self, name: &str, program: &Path, arguments: &[&str]) -> Result<String> {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
         let file = self.logs.join(name.chars().map(plain).collect::<String>() + ".txt");
-        let output = fs::File::create(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let errors = output.try_clone().map_err(|error| error.to_string())?;
+        let output = fs::File::create(&file).with_context(|| file.display().to_string())?;
+        let errors = output.try_clone()?;
         let began = Instant::now();
         let status = Command::new(program)
             .args(arguments)
@@ -282,14 +282,14 @@ impl Steps<'_> {
             .stdout(output)
             .stderr(errors)
             .status()
-            .map_err(|error| format!("{}: {error}", program.display()))?;
+            .with_context(|| program.display().to_string())?;
         if status.success() {
             return Ok(format!("{:.1} s", began.elapsed().as_secs_f64()));
         }
         let text = fs::read_to_string(&file).unwrap_or_default();
         let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
         let last = lines[lines.len().saturating_sub(6)..].join("\n    ");
-        Err(format!("{status} after {:.1} s; {}:\n    {last}", began.elapsed().as_secs_f64(), file.display()))
+        bail!("{status} after {:.1} s; {}:\n    {last}", began.elapsed().as_secs_f64(), file.display())
     }
 }
 

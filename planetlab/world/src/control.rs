@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -27,7 +28,7 @@ const CONNECTIONS_MAX: usize = 32;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// Does one command and says what came of it.
-pub type Doer = dyn Fn(&str) -> Result<Value, String> + Send + Sync;
+pub type Doer = dyn Fn(&str) -> Result<Value> + Send + Sync;
 
 /// A socket that a run has bound, told from whatever is at its path later by its inode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,25 +51,24 @@ impl Socket {
 
 /// Checks that a control socket can be made at a path: nothing is there, or a socket that a run has left and that no
 /// process answers any more. Returns whether there is such a socket.
-pub fn check(path: &Path) -> Result<bool, String> {
+pub fn check(path: &Path) -> Result<bool> {
     let place = path.display();
     if SOCKET_PATH_BYTES_MAX < path.as_os_str().len() {
-        return Err(format!(
-            "{place}: too long for a socket; --control must be at most {SOCKET_PATH_BYTES_MAX} bytes"
-        ));
+        bail!("{place}: too long for a socket; --control must be at most {SOCKET_PATH_BYTES_MAX} bytes");
     }
     let Ok(there) = fs::symlink_metadata(path) else { return Ok(false) };
-    if !there.file_type().is_socket() {
-        return Err(format!("{place} already exists and is not a socket; --control must be a new path"));
-    }
+    ensure!(
+        there.file_type().is_socket(),
+        "{place} already exists and is not a socket; --control must be a new path"
+    );
     match UnixStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(true),
-        Ok(_) | Err(_) => Err(format!("{place}: in use by another process; --control must be a new path")),
+        Ok(_) | Err(_) => bail!("{place}: in use by another process; --control must be a new path"),
     }
 }
 
 /// Starts to answer on a socket at `path`. The thread ends with the process.
-pub fn listen(path: &Path, doer: Arc<Doer>) -> Result<Socket, String> {
+pub fn listen(path: &Path, doer: Arc<Doer>) -> Result<Socket> {
     let is_left = check(path)?;
     let begin = || {
         if is_left {
@@ -77,9 +77,9 @@ pub fn listen(path: &Path, doer: Arc<Doer>) -> Result<Socket, String> {
         let listener = UnixListener::bind(path)?;
         let inode = fs::symlink_metadata(path)?.ino();
         answer_on(listener, doer)?;
-        Ok(Socket { path: path.to_owned(), inode })
+        io::Result::Ok(Socket { path: path.to_owned(), inode })
     };
-    begin().map_err(|error: io::Error| format!("{}: {error}", path.display()))
+    begin().with_context(|| path.display().to_string())
 }
 
 fn answer_on(listener: UnixListener, doer: Arc<Doer>) -> io::Result<()> {
@@ -131,15 +131,15 @@ fn answer(line: &str, doer: &Doer) -> Value {
             }
             json!({"ok": true, "answer": value})
         }
-        Err(error) => json!({"ok": false, "error": error}),
+        Err(error) => json!({"ok": false, "error": format!("{error:#}")}),
     }
 }
 
 /// Sends one command to the run behind a socket and returns its answer.
-pub fn ask(path: &Path, command: &str) -> Result<Value, String> {
+pub fn ask(path: &Path, command: &str) -> Result<Value> {
     let place = path.display();
     let connection = UnixStream::connect(path).map_err(|error| {
-        format!("{place}: {error}; it must be the control socket of a running `emulate` (see --dir)")
+        anyhow!("{place}: {error}; it must be the control socket of a running `emulate` (see --dir)")
     })?;
     let exchange = || -> io::Result<String> {
         connection.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -148,11 +148,11 @@ pub fn ask(path: &Path, command: &str) -> Result<Value, String> {
         BufReader::new(&connection).read_line(&mut line)?;
         Ok(line)
     };
-    let line = exchange().map_err(|error| format!("{place}: {error}"))?;
-    let answer: Value = serde_json::from_str(&line).map_err(|error| format!("{place}: {error}"))?;
+    let line = exchange().with_context(|| place.to_string())?;
+    let answer: Value = serde_json::from_str(&line).with_context(|| place.to_string())?;
     match answer.get("ok") {
         Some(Value::Bool(true)) => Ok(answer),
-        _ => Err(answer.get("error").and_then(Value::as_str).unwrap_or("no reason given").to_owned()),
+        _ => bail!("{}", answer.get("error").and_then(Value::as_str).unwrap_or("no reason given")),
     }
 }
 
@@ -166,7 +166,7 @@ mod tests {
         let doer = |command: &str| match command {
             "stats" => Ok(json!({"packets": 7})),
             "heal" => Ok(Value::Null),
-            other => Err(format!("`{other}` is not known")),
+            other => Err(anyhow!("no such command").context(format!("`{other}` is not known"))),
         };
         listen(&path, Arc::new(doer)).expect("bound");
         (directory, path)
@@ -175,9 +175,12 @@ mod tests {
     #[test]
     fn a_command_is_answered_and_an_error_comes_back_in_words() {
         let (_directory, path) = socket();
-        assert_eq!(ask(&path, "stats"), Ok(json!({"ok": true, "packets": 7})));
-        assert_eq!(ask(&path, " heal "), Ok(json!({"ok": true, "answer": null})));
-        assert_eq!(ask(&path, "explode"), Err("`explode` is not known".into()));
+        assert_eq!(ask(&path, "stats").unwrap(), json!({"ok": true, "packets": 7}));
+        assert_eq!(ask(&path, " heal ").unwrap(), json!({"ok": true, "answer": null}));
+        assert_eq!(
+            format!("{:#}", ask(&path, "explode").unwrap_err()),
+            "`explode` is not known: no such command"
+        );
     }
 
     #[test]
@@ -197,11 +200,11 @@ mod tests {
     fn only_a_socket_that_nobody_answers_on_is_replaced() {
         let (directory, path) = socket();
         let doer: Arc<Doer> = Arc::new(|_: &str| Ok(Value::Null));
-        let taken = listen(&path, Arc::clone(&doer)).expect_err("somebody answers");
+        let taken = format!("{:#}", listen(&path, Arc::clone(&doer)).expect_err("somebody answers"));
         assert!(taken.contains("--control") && ask(&path, "stats").is_ok(), "{taken}");
         let notes = directory.path().join("notes.txt");
         fs::write(&notes, "mine").expect("written");
-        let error = listen(&notes, Arc::clone(&doer)).expect_err("not a socket");
+        let error = format!("{:#}", listen(&notes, Arc::clone(&doer)).expect_err("not a socket"));
         assert!(
             error.contains("not a socket") && fs::read(&notes).is_ok_and(|text| text == b"mine"),
             "{error}"
@@ -209,13 +212,14 @@ mod tests {
         let left = directory.path().join("left");
         drop(UnixListener::bind(&left).expect("bound"));
         let socket = listen(&left, doer).expect("it is replaced");
-        assert_eq!(ask(&left, "heal"), Ok(json!({"ok": true, "answer": null})));
+        assert_eq!(ask(&left, "heal").unwrap(), json!({"ok": true, "answer": null}));
         assert!(socket.remove().is_ok_and(|was_there| was_there) && !left.exists());
     }
 
     #[test]
     fn a_socket_that_is_not_there_is_named() {
-        let error = ask(Path::new("/nonexistent/control"), "stats").expect_err("nobody listens");
+        let error =
+            format!("{:#}", ask(Path::new("/nonexistent/control"), "stats").expect_err("nobody listens"));
         assert!(error.starts_with("/nonexistent/control"), "{error}");
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use violet_cli_support::text;
 
@@ -34,28 +35,29 @@ pub struct Links {
 
 impl Links {
     /// Reads a scenario file; wishes count more than what it says.
-    pub fn from_file(file: &Path, wishes: &Wishes) -> Result<Self, String> {
-        let place = |error: String| format!("{}: {error}", file.display());
-        let text = text::read(file, SCENARIO_BYTES_MAX)?;
-        Self::new(&Scenario::parse_with(&text, wishes).map_err(place)?).map_err(place)
+    pub fn from_file(file: &Path, wishes: &Wishes) -> Result<Self> {
+        let place = || file.display().to_string();
+        let text = text::read(file, SCENARIO_BYTES_MAX).map_err(anyhow::Error::msg)?;
+        Self::new(&Scenario::parse_with(&text, wishes).with_context(place)?).with_context(place)
     }
 
     /// A preset in which nothing happens by itself.
-    pub fn from_preset(preset: &str, wishes: &Wishes) -> Result<Self, String> {
+    pub fn from_preset(preset: &str, wishes: &Wishes) -> Result<Self> {
         Self::new(&Scenario::of_preset(Preset::parse(preset)?, wishes)?)
     }
 
     /// Links that are all alike, and different from plain wires by one change.
-    pub fn uniform(nodes: usize, change: &str) -> Result<Self, String> {
+    pub fn uniform(nodes: usize, change: &str) -> Result<Self> {
         Self::new(&Scenario::parse(&format!("nodes = {nodes}\nlinks = [\"* * {change}\"]"))?)
     }
 
-    fn new(scenario: &Scenario) -> Result<Self, String> {
+    fn new(scenario: &Scenario) -> Result<Self> {
         let is_client = |entry: &&Entry| entry.end.is_client();
         let clients: Vec<_> = scenario.roster.entries.iter().filter(is_client).collect();
-        if clients.is_empty() {
-            return Err("clients = []; must name at least one site, because the command runs at c1".into());
-        }
+        ensure!(
+            !clients.is_empty(),
+            "clients = []; must name at least one site, because the command runs at c1"
+        );
         let places = scenario.roster.nodes().chain(clients);
         Ok(Self {
             network: scenario.network(),
@@ -126,8 +128,8 @@ impl Links {
     }
 
     /// Changes links.
-    pub fn apply(&mut self, control: &Control) -> Result<(), String> {
-        control.apply(&mut self.network)
+    pub fn apply(&mut self, control: &Control) -> Result<()> {
+        Ok(control.apply(&mut self.network)?)
     }
 
     /// What was changed, as commands, and what became of the packets of each link.
@@ -152,15 +154,15 @@ impl Links {
     }
 
     /// The place of one named end.
-    pub fn place_named(&self, name: &str) -> Result<usize, String> {
+    pub fn place_named(&self, name: &str) -> Result<usize> {
         let ends = self.roster.members(&self.roster.resolve(name)?);
         match ends[..] {
             [end] => self
                 .ends
                 .iter()
                 .position(|known| *known == end)
-                .ok_or_else(|| format!("'{name}' is not in this network")),
-            _ => Err(format!("'{name}' matches {} endpoints; must be exactly one, such as n1", ends.len())),
+                .with_context(|| format!("'{name}' is not in this network")),
+            _ => bail!("'{name}' matches {} endpoints; must be exactly one, such as n1", ends.len()),
         }
     }
 }
@@ -187,8 +189,8 @@ mod tests {
         assert_eq!(names, ["n1", "n2", "n3", "c1"]);
         assert!(links.entries().iter().all(|entry| !entry.site.is_empty()));
         assert_eq!(links.length(), None);
-        assert_eq!(links.place_named("c1"), Ok(3));
-        assert!(links.place_named("*").expect_err("all").contains("must be exactly one"));
+        assert_eq!(links.place_named("c1").unwrap(), 3);
+        assert!(format!("{:#}", links.place_named("*").expect_err("all")).contains("must be exactly one"));
     }
 
     #[test]
@@ -239,7 +241,7 @@ mod tests {
         ] {
             std::fs::write(&file, text).expect("written");
             for wishes in [Wishes::default(), wishes(3)] {
-                let error = Links::from_file(&file, &wishes).expect_err(text);
+                let error = format!("{:#}", Links::from_file(&file, &wishes).expect_err(text));
                 assert!(error.contains("s.toml") && error.contains(place), "{error}");
                 assert!(!error.contains('\n'), "{error}");
             }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Result, bail, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use violet_link::{Control, Endpoint};
@@ -42,24 +43,22 @@ impl Machines {
 
     /// Does such a command; says how many processes it reached. It takes as long as looking through all processes, so
     /// it is not for the router's thread.
-    pub fn obey(&self, control: &Control) -> Result<Value, String> {
+    pub fn obey(&self, control: &Control) -> Result<Value> {
         let (ends, signal) = match control {
             Control::Pause(ends) => (ends, Signal::SIGSTOP),
             Control::Resume(ends) => (ends, Signal::SIGCONT),
             Control::Crash(ends) => (ends, Signal::SIGKILL),
             _ => {
                 let name = self.0.first().map_or("…", |(_, namespace)| &namespace.name);
-                return Err(format!(
+                bail!(
                     "{control}: the emulator cannot restart processes; start them with `ip netns exec \
                      {name} COMMAND` or over SSH (use `resume` after a pause)"
-                ));
+                );
             }
         };
         let nodes = self.0.iter().filter(|(end, _)| ends.contains(end)).map(|(_, namespace)| namespace);
         let inodes: BTreeSet<u64> = nodes.filter_map(Namespace::inode_now).collect();
-        if inodes.is_empty() {
-            return Err(format!("{control}: must name nodes; clients cannot be paused or crashed"));
-        }
+        ensure!(!inodes.is_empty(), "{control}: must name nodes; clients cannot be paused or crashed");
         Ok(json!({"done": control.to_string(), "processes": signal_all(&inodes, signal)}))
     }
 }

@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result, anyhow};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
@@ -89,7 +90,7 @@ pub struct Made {
 
 impl Made {
     /// Reads the record in a directory; nothing if there is none.
-    pub fn read(directory: &Path) -> Result<Option<Self>, String> {
+    pub fn read(directory: &Path) -> Result<Option<Self>> {
         Self::read_file(&directory.join(RECORD))
     }
 
@@ -99,13 +100,13 @@ impl Made {
         files.filter_map(|file| Self::read_file(&file.path()).ok().flatten()).collect()
     }
 
-    fn read_file(path: &Path) -> Result<Option<Self>, String> {
+    fn read_file(path: &Path) -> Result<Option<Self>> {
         match fs::read_to_string(path) {
             Ok(text) => serde_json::from_str(&text).map(Some).map_err(|error| {
-                format!("{}: {error}; it must be the record that `emulate` wrote", path.display())
+                anyhow!("{}: {error}; it must be the record that `emulate` wrote", path.display())
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(format!("{}: {error}", path.display())),
+            Err(error) => Err(error).context(path.display().to_string()),
         }
     }
 
@@ -307,10 +308,10 @@ mod tests {
     #[test]
     fn a_record_is_read_back_as_it_was_written() {
         let directory = tempfile::tempdir().expect("a directory");
-        assert_eq!(Made::read(directory.path()), Ok(None));
+        assert_eq!(Made::read(directory.path()).unwrap(), None);
         let made = made(directory.path());
         made.write().expect("written");
-        assert_eq!(Made::read(directory.path()), Ok(Some(made.clone())));
+        assert_eq!(Made::read(directory.path()).unwrap(), Some(made.clone()));
         assert!(made.remove().failed.is_empty());
         assert!(!Made::copies().contains(&made));
     }
@@ -319,7 +320,7 @@ mod tests {
     fn a_garbled_record_is_named_and_nothing_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         fs::write(directory.path().join(RECORD), "{").expect("written");
-        let error = Made::read(directory.path()).expect_err("not a record");
+        let error = format!("{:#}", Made::read(directory.path()).expect_err("not a record"));
         assert!(error.contains(RECORD), "{error}");
         assert!(directory.path().join(RECORD).exists());
     }
@@ -328,13 +329,14 @@ mod tests {
     fn what_is_gone_already_is_no_failure_and_the_record_goes_last() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("control");
-        let control = control::listen(&path, std::sync::Arc::new(|_: &str| Err("no".into()))).expect("free");
+        let control =
+            control::listen(&path, std::sync::Arc::new(|_: &str| anyhow::bail!("no"))).expect("free");
         let made = Made { control: Some(control), ..made(directory.path()) };
         made.write().expect("written");
         let removal = made.remove();
         assert!(removal.failed.is_empty(), "{removal:?}");
         assert_eq!(removal.removed, [format!("socket {}", path.display())]);
-        assert_eq!(Made::read(directory.path()), Ok(None));
+        assert_eq!(Made::read(directory.path()).unwrap(), None);
         fs::write(&path, "notes").expect("written");
         assert!(
             made.remove().removed.is_empty() && path.exists(),

@@ -11,6 +11,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::thread;
 
+use anyhow::{Context, Result, anyhow};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -26,27 +27,26 @@ const QUEUE_PACKETS: u32 = 2_000;
 
 /// Makes what `made` names and returns the devices in the same order, nodes first, then the clients'. `made` must have
 /// been written; it is written again with what was found. On failure the caller removes by the record.
-pub fn build(made: &mut Made, places: Places, mtus: Vec<u32>) -> Result<Vec<File>, String> {
-    let alone = made::hold_names().map_err(|error| format!("/run: {error}"))?;
-    prepare_named_directory(made).map_err(|error| format!("{NAMED}: {error}"))?;
+pub fn build(made: &mut Made, places: Places, mtus: Vec<u32>) -> Result<Vec<File>> {
+    let alone = made::hold_names().context("/run")?;
+    prepare_named_directory(made).context(NAMED)?;
     reserve_names(made)?;
     drop(alone);
     made.names_taken = true;
-    let write = |made: &Made| made.write().map_err(|error| format!("{}: {error}", made.directory.display()));
+    let write = |made: &Made| made.write().with_context(|| made.directory.display().to_string());
     write(made)?;
     // The first client's namespace is this process's own. It comes first, so that nothing is ever outside.
     let home = places.nodes;
     let own = enter_new(&made.namespaces[home], places.address(home), mtus[home])?;
     let others: Vec<_> =
         made.namespaces.iter().cloned().enumerate().filter(|(place, _)| *place != home).collect();
-    let built = thread::spawn(move || -> Result<Vec<File>, String> {
+    let built = thread::spawn(move || -> Result<Vec<File>> {
         let enter = |(place, namespace): &(usize, Namespace)| {
             enter_new(namespace, places.address(*place), mtus[*place])
         };
         others.iter().map(enter).collect()
     });
-    let mut devices =
-        built.join().map_err(|_| "the thread that creates namespaces panicked".to_owned())??;
+    let mut devices = built.join().map_err(|_| anyhow!("the thread that creates namespaces panicked"))??;
     devices.insert(home, own);
     for namespace in &mut made.namespaces {
         namespace.inode = namespace.inode_now();
@@ -78,10 +78,10 @@ fn prepare_named_directory(made: &mut Made) -> io::Result<()> {
 
 /// Takes all names, or none if one is taken already. The record then names none, so that nothing of others is removed
 /// by it.
-fn reserve_names(made: &mut Made) -> Result<(), String> {
+fn reserve_names(made: &mut Made) -> Result<()> {
     for (count, namespace) in made.namespaces.iter().enumerate() {
         if let Err(error) = File::create_new(namespace.path()) {
-            let refused = format!("namespace {}: {error}; --run must be another name", namespace.name);
+            let refused = anyhow!("namespace {}: {error}; --run must be another name", namespace.name);
             for ours in &made.namespaces[..count] {
                 let _gone_already = fs::remove_file(ours.path());
             }
@@ -93,7 +93,7 @@ fn reserve_names(made: &mut Made) -> Result<(), String> {
 }
 
 /// Moves the calling thread into a new namespace, gives it a name and makes its device.
-fn enter_new(namespace: &Namespace, address: std::net::Ipv4Addr, mtu: u32) -> Result<File, String> {
+fn enter_new(namespace: &Namespace, address: std::net::Ipv4Addr, mtu: u32) -> Result<File> {
     let enter = || -> io::Result<File> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         mount(
@@ -111,7 +111,7 @@ fn enter_new(namespace: &Namespace, address: std::net::Ipv4Addr, mtu: u32) -> Re
         let device = Device { name: &namespace.device, address, netmask, mtu, queue_packets: QUEUE_PACKETS };
         system::open_tun(&device)
     };
-    enter().map_err(|error| format!("namespace {}: {error}", namespace.name))
+    enter().with_context(|| format!("namespace {}", namespace.name))
 }
 
 /// Settings of each namespace. Without them every device would send router solicitations. The kernel would throw away

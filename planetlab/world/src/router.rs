@@ -21,6 +21,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, TryRecvError, channel, sync_
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::resource::{UsageWho, getrusage};
@@ -65,7 +66,7 @@ enum Order {
     Stop,
 }
 
-type Answer = Result<Value, String>;
+type Answer = Result<Value>;
 
 /// Something that the timeline had for this moment.
 pub struct Event {
@@ -74,7 +75,7 @@ pub struct Event {
     /// What.
     pub control: Control,
     /// What came of it; nothing yet if it is about processes, which the receiver of this event has to do.
-    pub outcome: Option<Result<(), String>>,
+    pub outcome: Option<Result<()>>,
 }
 
 /// A running router.
@@ -126,9 +127,9 @@ impl Router {
     }
 
     /// Stops routing; the devices vanish. Returns the last report.
-    pub fn stop(self) -> Result<Report, String> {
+    pub fn stop(self) -> Result<Report> {
         let _answered_or_gone = self.remote().give(Order::Stop);
-        self.thread.join().map_err(|_| "the router panicked; see the message above".to_owned())
+        self.thread.join().map_err(|_| anyhow!("the router panicked; see the message above"))
     }
 }
 
@@ -154,10 +155,10 @@ impl Remote {
     }
 
     fn give(&self, order: Order) -> Answer {
-        let gone = || "the router has stopped".to_owned();
+        let gone = || anyhow!("the router has stopped");
         let (answer, answered) = sync_channel(1);
         self.orders.send((order, answer)).map_err(|_| gone())?;
-        self.bell.write(1).map_err(|error| error.to_string())?;
+        self.bell.write(1)?;
         answered.recv().map_err(|_| gone())?
     }
 }
@@ -419,7 +420,7 @@ impl Routing {
         }
     }
 
-    fn change(&mut self, control: &Control) -> Result<(), String> {
+    fn change(&mut self, control: &Control) -> Result<()> {
         self.links.apply(control)?;
         if control.may_change_rates() {
             self.wait_again();
@@ -465,11 +466,10 @@ impl Routing {
         match order {
             Order::Change(control) => self.change(&control).map(|()| json!({"done": control.to_string()})),
             Order::Show => Ok(self.links.show()),
-            Order::Report => serde_json::to_value(self.report()).map_err(|error| error.to_string()),
+            Order::Report => Ok(serde_json::to_value(self.report())?),
             Order::Capture(node, file) => {
                 let place = self.links.place_named(&node)?;
-                let capture =
-                    Capture::start(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+                let capture = Capture::start(&file).with_context(|| file.display().to_string())?;
                 self.captures[place] = Some(capture);
                 Ok(json!({"capturing": file}))
             }

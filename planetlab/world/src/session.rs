@@ -8,6 +8,7 @@ use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result, bail, ensure};
 use nix::sched::CloneFlags;
 use serde_json::{Value, json};
 use violet_link::roster::Entry;
@@ -40,32 +41,29 @@ pub struct Place {
 
 impl Place {
     /// Checks a place. Without a name the run gets one from its process and the time.
-    pub fn new(directory: &Path, control: Option<&PathBuf>, run: Option<&String>) -> Result<Self, String> {
+    pub fn new(directory: &Path, control: Option<&PathBuf>, run: Option<&String>) -> Result<Self> {
         let run = run.cloned().unwrap_or_else(any_name);
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         if run.is_empty() || RUN_NAME_BYTES_MAX < run.len() || !run.bytes().all(plain) {
-            return Err(format!(
-                "--run {run}: must be 1 to {RUN_NAME_BYTES_MAX} lowercase letters and digits"
-            ));
+            bail!("--run {run}: must be 1 to {RUN_NAME_BYTES_MAX} lowercase letters and digits");
         }
-        fs::create_dir_all(directory).map_err(|error| format!("--dir {}: {error}", directory.display()))?;
-        let directory =
-            directory.canonicalize().map_err(|error| format!("--dir {}: {error}", directory.display()))?;
+        fs::create_dir_all(directory).with_context(|| format!("--dir {}", directory.display()))?;
+        let directory = directory.canonicalize().with_context(|| format!("--dir {}", directory.display()))?;
         let control = control.cloned().unwrap_or_else(|| directory.join("control"));
         // `clean` may be called from elsewhere.
-        let control = std::path::absolute(&control).map_err(|error| format!("--control: {error}"))?;
+        let control = std::path::absolute(&control).context("--control")?;
         Ok(Self { directory, control, run })
     }
 
-    fn record(&self, names: &[String]) -> Result<Made, String> {
-        let pid = i32::try_from(std::process::id()).map_err(|error| error.to_string())?;
-        let emulator = Process::of(pid, false).ok_or("/proc must be mounted")?;
+    fn record(&self, names: &[String]) -> Result<Made> {
+        let pid = i32::try_from(std::process::id())?;
+        let emulator = Process::of(pid, false).context("/proc must be mounted")?;
         let name = |node: &str| format!("violet-{}-{node}", self.run);
         let namespace =
             |node: &str| Namespace { name: name(node), inode: None, device: namespaces::DEVICE.into() };
         let namespaces: Vec<_> = names.iter().map(|node| namespace(node)).collect();
         if let Some(taken) = namespaces.iter().find(|namespace| namespace.path().exists()) {
-            return Err(format!("namespace {} already exists; --run must be another name", taken.name));
+            bail!("namespace {} already exists; --run must be another name", taken.name);
         }
         Ok(Made {
             run: self.run.clone(),
@@ -82,26 +80,27 @@ impl Place {
     }
 
     /// Holds the directory for this process. Refuses one in which another run is, or has left things.
-    fn lock(&self) -> Result<File, String> {
+    fn lock(&self) -> Result<File> {
         let place = self.directory.display();
-        let lock = File::create(self.directory.join("lock")).map_err(|error| format!("{place}: {error}"))?;
+        let lock = File::create(self.directory.join("lock")).with_context(|| place.to_string())?;
         let locked = match lock.try_lock() {
             Ok(()) => true,
             Err(TryLockError::WouldBlock) => false,
-            Err(TryLockError::Error(error)) => return Err(format!("{place}: {error}")),
+            Err(TryLockError::Error(error)) => return Err(error).context(place.to_string()),
         };
         match (locked, Made::read(&self.directory)?) {
             (true, None) => Ok(lock),
-            (true, Some(left)) => Err(format!(
+            (true, Some(left)) => bail!(
                 "{place}: run {} exited without cleaning up; run `violet-testbed clean --dir {place}`",
                 left.run
-            )),
-            (false, Some(other)) => Err(format!(
+            ),
+            (false, Some(other)) => bail!(
                 "{place}: run {} is active, process {}; stop it first or use another --dir",
-                other.run, other.emulator.pid
-            )),
+                other.run,
+                other.emulator.pid
+            ),
             (false, None) => {
-                Err(format!("{place}: another run is starting or stopping there; use another --dir"))
+                bail!("{place}: another run is starting or stopping there; use another --dir")
             }
         }
     }
@@ -135,13 +134,13 @@ struct Running {
 
 impl Session {
     /// Makes everything and starts to route. If that fails, what was made is removed again.
-    pub fn open(place: Place, links: Links) -> Result<Self, String> {
-        needs_root()?;
+    pub fn open(place: Place, links: Links) -> Result<Self> {
+        needs_root().map_err(anyhow::Error::msg)?;
         let lock = place.lock()?;
         control::check(&place.control)?;
         let mut made =
             place.record(&links.entries().iter().map(|entry| entry.end.to_string()).collect::<Vec<_>>())?;
-        made.write().map_err(|error| format!("{}: {error}", place.directory.display()))?;
+        made.write().with_context(|| place.directory.display().to_string())?;
         let (nodes, roster, about) = (links.places().nodes, links.roster(), links.about());
         match Self::start(&place, &mut made, links) {
             Ok(running) => {
@@ -149,34 +148,30 @@ impl Session {
             }
             Err(error) => {
                 let failed = made.remove().failed;
-                let left = if failed.is_empty() {
-                    String::new()
-                } else {
-                    format!("; not removed: {}", failed.join("; "))
-                };
-                Err(error + &left)
+                ensure!(failed.is_empty(), "{error:#}; not removed: {}", failed.join("; "));
+                Err(error)
             }
         }
     }
 
-    fn start(place: &Place, made: &mut Made, mut links: Links) -> Result<Running, String> {
+    fn start(place: &Place, made: &mut Made, mut links: Links) -> Result<Running> {
         let (entries, roster) = (links.entries(), links.roster());
         let description = describe(place, made, links.places(), &entries);
         let mtus = (0..made.namespaces.len()).map(|place| links.device_mtu(place)).collect();
         let devices = namespaces::build(made, links.places(), mtus)?;
         let file = place.directory.join(DESCRIPTION);
         let text = format!("{description:#}\n");
-        fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;
+        fs::write(&file, text).with_context(|| file.display().to_string())?;
         let ends = entries.iter().map(|entry| entry.end).zip(made.namespaces.iter().cloned());
         let machines = Machines(ends.filter(|(end, _)| !end.is_client()).collect());
         let (events, happened) = channel();
-        let router = Router::start(devices, links, events).map_err(|error| format!("the router: {error}"))?;
+        let router = Router::start(devices, links, events).context("the router")?;
         let of_timeline = machines.clone();
-        let narrator = thread::spawn(move || happened.iter().for_each(|event| narrate(&event, &of_timeline)));
+        let narrator = thread::spawn(move || happened.iter().for_each(|event| narrate(event, &of_timeline)));
         let desk = Desk { remote: router.remote(), namespaces: made.namespaces.clone(), machines, roster };
         made.control =
             Some(control::listen(&place.control, Arc::new(move |command: &str| desk.obey(command)))?);
-        made.write().map_err(|error| format!("{}: {error}", place.directory.display()))?;
+        made.write().with_context(|| place.directory.display().to_string())?;
         Ok(Running { router, narrator })
     }
 
@@ -189,7 +184,7 @@ impl Session {
     ///
     /// # Errors
     /// It is no such command, or the router has ended.
-    pub fn change(&self, command: &str) -> Result<(), String> {
+    pub fn change(&self, command: &str) -> Result<()> {
         let control = Control::parse(command, &self.roster)?;
         self.router().remote().change(control).map(drop)
     }
@@ -215,19 +210,19 @@ impl Session {
     }
 
     /// Records the command that was started in the client's namespace.
-    pub fn record_command(&mut self, command: Process) -> Result<(), String> {
+    pub fn record_command(&mut self, command: Process) -> Result<()> {
         self.made.command = Some(command);
-        self.made.write().map_err(|error| format!("{}: {error}", self.place.directory.display()))
+        self.made.write().with_context(|| self.place.directory.display().to_string())
     }
 
     /// Ends whatever runs in the world, then the world.
-    pub fn close(mut self) -> (Removal, Result<Report, String>) {
+    pub fn close(mut self) -> (Removal, Result<Report>) {
         let running = self.running.take().expect("a run ends once");
         self.end(running)
     }
 
     /// The router runs on until processes had the chance to say goodbye.
-    fn end(&self, Running { router, narrator }: Running) -> (Removal, Result<Report, String>) {
+    fn end(&self, Running { router, narrator }: Running) -> (Removal, Result<Report>) {
         let device_drops = namespaces::device_drops(&self.made.namespaces);
         let removal = self.made.remove();
         let report = router.stop().map(|report| Report { device_drops, ..report });
@@ -244,7 +239,7 @@ impl Drop for Session {
     }
 }
 
-/// Says in one line what is missing to make a world here.
+/// Checks that this process can create a world. The error is the one-line reason that callers report for a skip.
 pub fn needs_root() -> Result<(), String> {
     if !nix::unistd::geteuid().is_root() {
         return Err("needs root: it creates network namespaces and TUN devices".into());
@@ -281,13 +276,12 @@ fn describe(place: &Place, made: &Made, places: Places, entries: &[Entry]) -> Va
 }
 
 /// Tells what the timeline did, and does what is about processes, for which the router has no time.
-fn narrate(event: &Event, machines: &Machines) {
+fn narrate(event: Event, machines: &Machines) {
     let Event { at, control, outcome } = event;
-    let outcome = match outcome {
-        Some(outcome) => outcome.clone(),
-        None => machines.obey(control).map(drop),
-    };
-    let said = violet_cli_support::text::shown(&outcome.map_or_else(|error| error, |()| control.to_string()));
+    let outcome = outcome.unwrap_or_else(|| machines.obey(&control).map(drop));
+    let said = violet_cli_support::text::shown(
+        &outcome.map_or_else(|error| format!("{error:#}"), |()| control.to_string()),
+    );
     eprintln!("violet-testbed: at {:.3} s: {said}", at.as_secs_f64());
 }
 
@@ -300,7 +294,7 @@ struct Desk {
 }
 
 impl Desk {
-    fn obey(&self, command: &str) -> Result<Value, String> {
+    fn obey(&self, command: &str) -> Result<Value> {
         let words: Vec<&str> = command.split_whitespace().collect();
         match words[..] {
             ["stats"] => {
@@ -310,14 +304,13 @@ impl Desk {
             }
             ["show"] => self.remote.show(),
             ["pcap", node, file] => {
-                if !file.starts_with('/') {
-                    return Err(format!(
-                        "`{file}`: must be an absolute path, because the emulator writes it"
-                    ));
-                }
+                ensure!(
+                    file.starts_with('/'),
+                    "`{file}`: must be an absolute path, because the emulator writes it"
+                );
                 self.remote.capture(node, file.into())
             }
-            ["pcap", ..] => Err("must be `pcap NODE FILE`".into()),
+            ["pcap", ..] => bail!("must be `pcap NODE FILE`"),
             _ => {
                 let control = Control::parse(command, &self.roster)?;
                 if Machines::are_meant_by(&control) {
@@ -340,7 +333,7 @@ mod tests {
         let place = |run: Option<&str>| Place::new(directory.path(), None, run.map(str::to_owned).as_ref());
         assert!(place(None).is_ok() && place(Some("a1")).is_ok());
         for bad in ["", "A", "a/b", "a-b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"] {
-            assert!(place(Some(bad)).expect_err(bad).contains("--run"), "{bad}");
+            assert!(format!("{:#}", place(Some(bad)).expect_err(bad)).contains("--run"), "{bad}");
         }
     }
 
@@ -348,7 +341,7 @@ mod tests {
     fn a_socket_path_that_the_kernel_would_refuse_is_refused_first() {
         let directory = tempfile::tempdir().expect("a directory");
         let control = directory.path().join("x".repeat(108));
-        let error = control::check(&control).expect_err("too long");
+        let error = format!("{:#}", control::check(&control).expect_err("too long"));
         assert!(error.contains("107"), "{error}");
     }
 
@@ -359,9 +352,9 @@ mod tests {
         let held = place.lock().expect("free");
         place.record(&["n1".into(), "c1".into()]).expect("a record").write().expect("written");
         let second = Place::new(directory.path(), None, Some(&"second".to_owned())).expect("a place");
-        assert!(second.lock().expect_err("held").contains("run first is active"));
+        assert!(format!("{:#}", second.lock().expect_err("held")).contains("run first is active"));
         drop(held);
-        assert!(second.lock().expect_err("left").contains("violet-testbed clean"));
+        assert!(format!("{:#}", second.lock().expect_err("left")).contains("violet-testbed clean"));
         assert!(Made::read(directory.path()).expect("a record").expect("there").remove().failed.is_empty());
     }
 }

@@ -41,7 +41,7 @@ fn in_world(change: &str, test: impl FnOnce(&Session, &Path) + Send + 'static) {
         assert!(removal.failed.is_empty(), "{removal:?}");
         report.expect("a report");
         assert!(names.iter().all(|name| !name.exists()), "left behind: {names:?}");
-        assert_eq!(Made::read(directory.path()), Ok(None));
+        assert_eq!(Made::read(directory.path()).unwrap(), None);
     };
     thread::spawn(run).join().expect("the test passes");
 }
@@ -202,9 +202,9 @@ fn a_node_is_paused_and_killed_by_its_processes_but_stays_reachable_by_ssh() {
         ask("crash n1").expect("done");
         assert_eq!(node.wait().expect("ended").signal(), Some(9));
         assert!(sshd.try_wait().expect("asked").is_none() && other.try_wait().expect("asked").is_none());
-        let error = ask("start n1").expect_err("nobody knows what to start");
+        let error = format!("{:#}", ask("start n1").expect_err("nobody knows what to start"));
         assert!(error.contains("ip netns exec"), "{error}");
-        assert!(ask("pause c1").expect_err("the client").contains("must name nodes"));
+        assert!(format!("{:#}", ask("pause c1").expect_err("the client")).contains("must name nodes"));
         [sshd, other].iter_mut().for_each(|child| drop((child.kill(), child.wait())));
     });
 }
@@ -250,7 +250,7 @@ fn a_world_whose_owner_panics_is_removed() {
     thread::spawn(run).join().expect_err("it panics");
     let names: Vec<PathBuf> = names.1.iter().collect();
     assert!(names.len() == 3 && !names.iter().any(|name| name.exists()), "{names:?}");
-    assert_eq!(Made::read(directory.path()), Ok(None));
+    assert_eq!(Made::read(directory.path()).unwrap(), None);
 }
 
 #[test]
@@ -266,7 +266,8 @@ fn a_partition_by_the_control_socket_holds_until_it_is_healed() {
         let stats = ask("stats");
         assert_eq!(stats["drops"]["cut"], 1, "{stats}");
         assert_eq!(stats["delivered"], 2, "{stats}");
-        let error = control::ask(&directory.join("control"), "isolate n9").expect_err("nobody");
+        let error =
+            format!("{:#}", control::ask(&directory.join("control"), "isolate n9").expect_err("nobody"));
         assert!(error.contains("n9"), "{error}");
     });
 }
@@ -326,8 +327,8 @@ fn a_run_with_anothers_name_is_refused_and_leaves_the_other_alone() {
             let directory = tempfile::tempdir().expect("a directory");
             let place = Place::new(directory.path(), None, Some(&run)).expect("a place");
             let refused = Session::open(place, Links::uniform(3, "delay=1ms").expect("links")).err();
-            assert!(refused.expect("the name is taken").contains("--run"));
-            assert_eq!(Made::read(directory.path()), Ok(None));
+            assert!(format!("{:#}", refused.expect("the name is taken")).contains("--run"));
+            assert_eq!(Made::read(directory.path()).unwrap(), None);
         };
         thread::spawn(attempt).join().expect("refused");
         let (first, second) = (socket(session, 0), socket(session, 1));

@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, reason = "the Linux versions are documented")]
 
+use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 
 const NEEDS_LINUX: &str = "needs Linux: it creates network namespaces and TUN devices";
@@ -13,23 +14,23 @@ pub fn needs_root() -> Result<(), String> {
 pub enum Links {}
 
 impl Links {
-    pub fn uniform(_nodes: usize, _change: &str) -> Result<Self, String> {
-        Err(NEEDS_LINUX.into())
+    pub fn uniform(_nodes: usize, _change: &str) -> Result<Self> {
+        bail!(NEEDS_LINUX)
     }
 }
 
 pub enum Place {}
 
 impl Place {
-    pub fn new(_directory: &Path, _control: Option<&PathBuf>, _run: Option<&String>) -> Result<Self, String> {
-        Err(NEEDS_LINUX.into())
+    pub fn new(_directory: &Path, _control: Option<&PathBuf>, _run: Option<&String>) -> Result<Self> {
+        bail!(NEEDS_LINUX)
     }
 }
 
 pub struct Session(Place);
 
 impl Session {
-    pub fn open(place: Place, _links: Links) -> Result<Self, String> {
+    pub fn open(place: Place, _links: Links) -> Result<Self> {
         match place {}
     }
 
@@ -37,7 +38,7 @@ impl Session {
         match self.0 {}
     }
 
-    pub fn change(&self, _command: &str) -> Result<(), String> {
+    pub fn change(&self, _command: &str) -> Result<()> {
         match self.0 {}
     }
 }

@@ -4,14 +4,15 @@
 
 use super::Machine;
 use crate::inventory::Host;
+use anyhow::{Result, bail};
 use std::collections::BTreeMap;
 
 type Attributes = BTreeMap<String, String>;
 
 /// The hosts of a manifest, with the login of `user` where there are several; `notes` gets where it has none.
-pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Result<Vec<Machine>, String> {
+pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
     if !text.contains("<rspec") && !text.contains(":rspec") {
-        return Err("not a manifest: no <rspec> element found".into());
+        bail!("not a manifest: no <rspec> element found");
     }
     let mut nodes: Vec<(Attributes, Vec<Attributes>)> = Vec::new();
     // What follows a comment's end is not part of it.

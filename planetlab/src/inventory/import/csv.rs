@@ -4,6 +4,7 @@
 
 use super::Machine;
 use crate::inventory::Host;
+use anyhow::{Context, Result, anyhow, bail};
 use std::net::IpAddr;
 
 /// Spreadsheets separate by ';' where the comma is in numbers.
@@ -21,7 +22,7 @@ struct Row {
 }
 
 /// The hosts of a table; `notes` gets what is left out.
-pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>, String> {
+pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     // One table at a time: a file may be long.
     let found = SEPARATORS.iter().find_map(|separator| {
@@ -42,7 +43,7 @@ pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>, Str
             let (line, name) = (header.line, &header.cells[column]);
             notes.push(format!("line {line}: ignored column '{name}': not an inventory key"));
         } else if is_key(key) && keys[..column].contains(key) {
-            return Err(format!("line {}: duplicate column '{key}'; remove one", header.line));
+            bail!("line {}: duplicate column '{key}'; remove one", header.line);
         }
     }
     // Some spreadsheets do not write the last cells when they are empty.
@@ -62,7 +63,7 @@ fn has(row: &Row, column: &str) -> bool {
 }
 
 /// An empty file has no hosts; in another the line that is most like a header lacks something.
-fn without_header(text: &str) -> Result<Vec<Machine>, String> {
+fn without_header(text: &str) -> Result<Vec<Machine>> {
     let mut nearest = None;
     for separator in SEPARATORS {
         let rows = rows(text, separator)?;
@@ -73,9 +74,7 @@ fn without_header(text: &str) -> Result<Vec<Machine>, String> {
         nearest = like.or(nearest).or(rows.first().map(|row| (row.line, "name")));
     }
     nearest.map_or(Ok(Vec::new()), |(line, missing)| {
-        Err(format!(
-            "line {line}: missing column '{missing}'; expected a header such as name,host,user,site,region"
-        ))
+        bail!("line {line}: missing column '{missing}'; expected a header such as name,host,user,site,region")
     })
 }
 
@@ -85,7 +84,7 @@ fn key_of(cell: &str) -> String {
 }
 
 /// Quotes hold separators and line ends together; two quotes within are one.
-fn rows(text: &str, separator: char) -> Result<Vec<Row>, String> {
+fn rows(text: &str, separator: char) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     let (mut line, mut row) = (1, Row { line: 1, cells: vec![String::new()] });
     let mut quoted_since = None;
@@ -116,22 +115,22 @@ fn rows(text: &str, separator: char) -> Result<Vec<Row>, String> {
         line += usize::from(c == '\n');
     }
     match quoted_since {
-        Some(line) => Err(format!("line {line}: unclosed quote; use \"…\", and \"\" for a literal quote")),
+        Some(line) => bail!("line {line}: unclosed quote; use \"…\", and \"\" for a literal quote"),
         None => Ok(rows),
     }
 }
 
-fn machine(keys: &[String], row: &Row) -> Result<Machine, String> {
+fn machine(keys: &[String], row: &Row) -> Result<Machine> {
     let Row { line, cells } = row;
     let cell_of = |key: &str| keys.iter().position(|known| known == key).and_then(|at| cells.get(at));
     let is_complete = NEEDED.iter().all(|column| cell_of(column).is_some());
     if !is_complete || cells.iter().skip(keys.len()).any(|cell| !cell.is_empty()) {
-        return Err(format!("line {line}: {} cells; the header has {}", cells.len(), keys.len()));
+        bail!("line {line}: {} cells; the header has {}", cells.len(), keys.len());
     }
     let mut host = Host::new("", "");
     let is_known = |cell: &str| !NOTHING.contains(&cell.to_lowercase().as_str());
     for (key, cell) in keys.iter().zip(cells).filter(|(_, cell)| is_known(cell)) {
-        set(&mut host, key, cell).map_err(|error| format!("line {line}: {key}: {error}"))?;
+        set(&mut host, key, cell).with_context(|| format!("line {line}: {key}"))?;
     }
     Ok(if host.host.is_empty() { Err(format!("line {line}: '{}'", host.name)) } else { Ok(host) })
 }
@@ -152,8 +151,8 @@ fn plain_number(cell: &str) -> String {
 }
 
 /// Sets a key; `false` if an inventory has none of that name.
-fn set(host: &mut Host, key: &str, cell: &str) -> Result<bool, String> {
-    let wrong = |right: &str| format!("'{cell}' is not allowed; expected {right}");
+fn set(host: &mut Host, key: &str, cell: &str) -> Result<bool> {
+    let wrong = |right: &str| anyhow!("'{cell}' is not allowed; expected {right}");
     let number = plain_number(cell);
     let port = || number.parse::<u16>().map_err(|_| wrong("a port, 1 to 65535"));
     let address = || cell.parse::<IpAddr>().map_err(|_| wrong("an IP address"));

@@ -11,6 +11,7 @@ mod terraform;
 
 use super::read::NAME_BYTES_MAX;
 use super::{Host, site_of};
+use anyhow::{Result, anyhow};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
@@ -39,7 +40,7 @@ type Machine = Result<Host, String>;
 ///
 /// # Errors
 /// One line without the file's name: a wrong value and its place.
-pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported, String> {
+pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported> {
     // A file that was joined from several may begin with more marks of its byte order than the one that reading takes.
     let text = text.trim_start_matches('\u{feff}');
     let mut notes = Vec::new();
@@ -48,7 +49,7 @@ pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported, St
         "cloudlab" => cloudlab::machines(text, user, &mut notes)?,
         _ => {
             let value = serde_json::from_str(text)
-                .map_err(|error| format!("invalid JSON: {error}; expected {}", source(kind)))?;
+                .map_err(|error| anyhow!("invalid JSON: {error}; expected {}", source(kind)))?;
             match kind {
                 "terraform" => terraform::machines(&value, &mut notes),
                 "kubectl" => lists::kubectl(&value, &mut notes),

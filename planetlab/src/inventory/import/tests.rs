@@ -1,10 +1,11 @@
 //! What other tools write, small, and the hosts in it.
 
 use super::*;
+use anyhow::{Result, ensure};
 use std::net::IpAddr;
 
 /// One host a line: name, ssh, node address, listen address, site, region, provider, cores, MiB.
-fn check(kind: &str, text: &str) -> Result<String, String> {
+fn check(kind: &str, text: &str) -> Result<String> {
     let line = |host: &Host| {
         let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
         let ip = |ip: Option<IpAddr>| ip.map_or("-".into(), |ip| ip.to_string());
@@ -18,11 +19,14 @@ fn check(kind: &str, text: &str) -> Result<String, String> {
         )
     };
     let imported = import(kind, text, Some("me"))?;
-    if imported.hosts.is_empty() {
-        return Err(format!("no hosts found: {}", wanted(kind)));
-    }
+    ensure!(!imported.hosts.is_empty(), "no hosts found: {}", wanted(kind));
     let left_out = imported.unreachable.iter().map(|name| format!("{name} has no address"));
     Ok(imported.hosts.iter().map(line).chain(left_out).collect::<Vec<_>>().join("\n"))
+}
+
+/// The error of a failed import, as the user sees it.
+fn rejection(kind: &str, text: &str) -> String {
+    format!("{:#}", check(kind, text).unwrap_err())
 }
 
 /// What was said of a file.
@@ -35,20 +39,20 @@ fn csv_columns_are_the_keys() {
     let text = "name,host,user,site,cores,labels\n# mine\na b,h1,me,\"Frankfurt, Main\",4,x;y\nc,h2,,,,\n";
     assert_eq!(check("csv", text).unwrap(), "a-b me@h1 - - Frankfurt,-Main - - 4 0\nc -@h2 - - - - - 0 0");
     assert_eq!(
-        check("csv", "name\na").unwrap_err(),
+        rejection("csv", "name\na"),
         "line 1: missing column 'host'; expected a header such as name,host,user,site,region"
     );
-    assert_eq!(check("csv", "name,host\na").unwrap_err(), "line 2: 1 cells; the header has 2");
+    assert_eq!(rejection("csv", "name,host\na"), "line 2: 1 cells; the header has 2");
     // As spreadsheets write numbers.
     assert_eq!(
         check("csv", "name,host,cores,memory_mib\na,b,4.0,1.6E+04").unwrap(),
         "a -@b - - - - - 4 16000"
     );
     assert_eq!(
-        check("csv", "name,host,cores\na,b,x").unwrap_err(),
+        rejection("csv", "name,host,cores\na,b,x"),
         "line 2: cores: 'x' is not allowed; expected a whole number"
     );
-    assert_eq!(check("csv", "name,host").unwrap_err(), "no hosts found: no line below the header");
+    assert_eq!(rejection("csv", "name,host"), "no hosts found: no line below the header");
     assert_eq!(check("csv", "\u{feff}name,host\r\na,b\r\n").unwrap(), "a -@b - - - - - 0 0");
 }
 
@@ -71,10 +75,8 @@ fn terraform_in_both_of_its_forms() {
         check("terraform", state).unwrap(),
         "d -@5.5.5.5 5.5.5.5 - fra1 fra1 digitalocean 2 0\nd-2 -@5.5.5.6 5.5.5.6 - fra1 fra1 digitalocean 2 0"
     );
-    assert!(
-        check("terraform", "{}").unwrap_err().starts_with("no hosts found: no resource with a public_ip")
-    );
-    assert!(check("terraform", "{").unwrap_err().starts_with("invalid JSON: "));
+    assert!(rejection("terraform", "{}").starts_with("no hosts found: no resource with a public_ip"));
+    assert!(rejection("terraform", "{").starts_with("invalid JSON: "));
 }
 
 #[test]
@@ -136,7 +138,7 @@ fn a_table_is_read_as_spreadsheets_write_it() {
     );
     let logins = "name,host,user\na,me@h1,\nb,me@h2,you\n";
     assert_eq!(check("csv", logins).unwrap(), "a me@h1 - - - - - 0 0\nb you@h2 - - - - - 0 0");
-    let error = |text: &str| check("csv", text).unwrap_err();
+    let error = |text: &str| rejection("csv", text);
     assert!(error("name,host\n\"a,h\n").starts_with("line 2: unclosed quote"));
     assert_eq!(error("name,host,host\na,b,c"), "line 1: duplicate column 'host'; remove one");
 }
@@ -288,6 +290,6 @@ fn outputs_of_terraform_are_addresses() {
 #[test]
 fn pods_are_no_hosts() {
     let pods = r#"{"items":[{"kind":"Pod","metadata":{"name":"p"},"status":{"podIP":"10.0.0.1"}}]}"#;
-    assert!(check("kubectl", pods).unwrap_err().starts_with("no hosts found: no item of kind Node"));
+    assert!(rejection("kubectl", pods).starts_with("no hosts found: no item of kind Node"));
     assert!(notes("kubectl", pods).starts_with("skipped items of kind Pod; only nodes are imported"));
 }
