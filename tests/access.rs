@@ -1,11 +1,11 @@
 //! Access control on real nodes, through the client library.
 
-mod ports;
+mod fixture;
 
+use fixture::{Process, TIMEOUT, free_address, serve};
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
-use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use violet_cli_support::signals::uninterrupted;
@@ -13,26 +13,24 @@ use violet_client::members::key;
 use violet_client::wire::batch::split_reply_id;
 use violet_client::{AccessKey, Client, Error, Exchange, Format, Operation, Refusal, Request, RetryPolicy};
 
-/// Reached only when something is broken.
-const PATIENCE: Duration = Duration::from_secs(60);
 const KEYS: [&str; 3] = ["the current client key", "the previous client key", "an unrelated client key"];
 
 struct Node {
-    child: Child,
+    process: Process,
     address: SocketAddr,
     directory: TempDir,
 }
 
 impl Node {
     fn start(flags: &str) -> Self {
-        let (directory, address) = (TempDir::new().unwrap(), ([127, 0, 0, 1], ports::free(1)).into());
+        let (directory, address) = (TempDir::new().unwrap(), free_address());
         fs::write(directory.path().join("current.key"), KEYS[0]).unwrap();
         fs::write(directory.path().join("previous.key"), KEYS[1]).unwrap();
         let log = fs::File::create(directory.path().join("log")).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-        command.args(["serve", "--listen", &format!("{address}")]).args(flags.split_whitespace());
+        let mut command = serve(address);
+        command.args(flags.split_whitespace());
         command.current_dir(directory.path()).stdout(log.try_clone().unwrap()).stderr(log);
-        let node = Self { child: command.spawn().unwrap(), address, directory };
+        let node = Self { process: Process::spawn(&mut command), address, directory };
         node.await_log("violet: ready");
         node
     }
@@ -44,7 +42,7 @@ impl Node {
     fn await_log(&self, text: &str) {
         let begun = Instant::now();
         while !fs::read_to_string(self.log()).unwrap().contains(text) {
-            assert!(begun.elapsed() < PATIENCE, "no {text:?} in {}", fs::read_to_string(self.log()).unwrap());
+            assert!(begun.elapsed() < TIMEOUT, "no {text:?} in {}", fs::read_to_string(self.log()).unwrap());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -64,14 +62,6 @@ impl Node {
     fn count(&self, metric: &str) -> u64 {
         let stats: serde_json::Value = self.operator().stats(self.address).unwrap().parse().unwrap();
         stats["ledger"]["lost"][metric].as_u64().unwrap()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only if it has exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -99,7 +89,7 @@ fn administrative_commands_need_the_cluster_key_and_are_logged() {
     }
     assert!(2 <= node.count("refused_wrong_key") && 6 <= node.count("refused_admin"));
     node.operator().shutdown(node.address).unwrap();
-    assert!(node.child.wait().unwrap().success());
+    assert!(node.process.wait().success());
     for line in [
         "refused Leave from 127.0.0.1:",
         "accepted WIPEOUT from 127.0.0.1:",
@@ -144,11 +134,11 @@ fn sources_outside_the_allow_list_are_refused_and_listed_ones_need_no_cookie() {
     assert!(1 <= node.count("refused_not_allowed"));
     node.await_log("not in allow-clients");
     let socket = UdpSocket::bind("127.0.0.3:0").unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The statistics arrive in parts that fit the smallest datagram.
     let request =
         Request { format: Format::Protobuf, id: split_reply_id(512, 1), operation: Operation::GetStats };
-    let (mut exchange, mut buffer) = (Exchange::new(&request, &RetryPolicy::once(PATIENCE)), [0; 2_000]);
+    let (mut exchange, mut buffer) = (Exchange::new(&request, &RetryPolicy::once(TIMEOUT)), [0; 2_000]);
     exchange.poll(Duration::ZERO);
     socket.send_to(exchange.datagram(), node.address).unwrap();
     while exchange.outcome().is_none() {

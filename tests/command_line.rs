@@ -1,22 +1,14 @@
 //! The binary's exit codes and messages: a bad start is status 2 and one line, a good one says so.
 
-mod ports;
+mod fixture;
 #[path = "command_line/settings.rs"]
 mod settings;
 
-use std::io::{BufRead, BufReader, Read};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use fixture::{Process, free_address, refusal_of, serve, violet};
+use rustix::process::Signal;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-
-fn violet(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(arguments).stdin(Stdio::null());
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("VIOLET_")) {
-        command.env_remove(name);
-    }
-    command
-}
+use std::process::{Command, Output, Stdio};
 
 fn output(arguments: &[&str]) -> Output {
     violet(arguments).output().expect("the binary runs")
@@ -24,17 +16,7 @@ fn output(arguments: &[&str]) -> Output {
 
 /// The one line that a bad start prints.
 fn refusal(arguments: &[&str]) -> String {
-    let output = output(arguments);
-    let errors = String::from_utf8(output.stderr).expect("text");
-    assert_eq!(output.status.code(), Some(2), "{arguments:?}: {errors}");
-    assert_eq!(errors.lines().count(), 1, "{arguments:?}: {errors}");
-    assert!(output.stdout.is_empty(), "{arguments:?}");
-    errors.trim_end().to_owned()
-}
-
-/// An address that nobody else is given.
-fn free_address() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, ports::free(1)).into()
+    refusal_of(&mut violet(arguments))
 }
 
 fn path_text(path: &Path) -> &str {
@@ -252,37 +234,20 @@ fn a_node_that_dies_at_once_is_shown_with_its_log() {
     assert_eq!(list, free.to_string());
 }
 
-/// Ends a child even when the test fails.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn a_node_says_when_it_is_ready_and_leaves_on_sigterm() {
     for lanes in ["steered", "shared"] {
         let mut command = violet(&["serve", "--listen", "127.0.0.1:0", "--lanes", lanes, "--workers", "2"]);
         command.env("VIOLET_REPLICS", "2");
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let mut node = Node(child);
-        let mut line = String::new();
-        let stdout = node.0.stdout.take().expect("piped");
-        BufReader::new(stdout).read_line(&mut line).expect("a line");
-        let pid = node.0.id();
+        let mut node = Process::start(command.stderr(Stdio::piped()));
+        let line = &node.startup[0];
+        let pid = node.child.id();
         assert!(line.starts_with("violet: ready on 127.0.0.1:"), "{line}");
         assert!(line.contains(&format!(", pid {pid}, 1 member listed, receive buffers ")), "{line}");
         assert!(line.contains(" bytes granted, 2 workers"), "{line}");
         assert_eq!(line.contains("one shared lane"), lanes == "shared" || cfg!(not(target_os = "linux")));
-        let process = rustix::process::Pid::from_child(&node.0);
-        rustix::process::kill_process(process, rustix::process::Signal::TERM).expect("it runs");
-        assert!(node.0.wait().expect("it ends").success());
-        let mut errors = String::new();
-        node.0.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
+        node.stop();
+        let errors = node.read_stderr();
         // Warnings about socket buffers and memory limits depend on the machine.
         let errors: String = errors.split_inclusive('\n').filter(|line| !line.contains("warning:")).collect();
         assert_eq!(
@@ -305,15 +270,11 @@ fn a_node_that_its_list_does_not_name_says_so() {
         let text = if is_listed { format!("{other}\n{own}\n") } else { format!("{other}\n") };
         std::fs::write(&list, text).expect("a file");
         let mut command = violet(&["serve", "--listen", &own.to_string(), "--servers", path_text(&list)]);
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let mut node = Node(child);
-        let mut line = String::new();
-        let stdout = node.0.stdout.take().expect("piped");
-        BufReader::new(stdout).read_line(&mut line).expect("a line");
+        let mut node = Process::start(command.stderr(Stdio::piped()));
+        let line = &node.startup[0];
         assert!(line.contains(members), "{line}");
-        node.0.kill().expect("it runs");
-        let mut errors = String::new();
-        node.0.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
+        node.kill();
+        let errors = node.read_stderr();
         let notice =
             format!("violet: {own} is not in {}; it joins the 1 member listed there", list.display());
         let notices = errors.lines().filter(|line| line.contains("is not in")).collect::<Vec<_>>();
@@ -322,8 +283,8 @@ fn a_node_that_its_list_does_not_name_says_so() {
 }
 
 /// Starts a node, and waits until it answers a client.
-fn serving(command: &mut Command, address: SocketAddr) -> Node {
-    let node = Node(command.spawn().expect("the binary runs"));
+fn serving(command: &mut Command, address: SocketAddr) -> Process {
+    let node = Process::spawn(command);
     let mut client = violet_client::Client::new(vec![address]).expect("a client");
     assert!((0..20).any(|_| client.put(b"key", b"value", 0).is_ok()), "{address} does not answer");
     node
@@ -335,9 +296,7 @@ fn a_node_serves_although_nobody_can_take_what_it_says() {
     let full = || std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     let mut command = violet(&["serve", "--listen", &address.to_string(), "--log-requests", "on"]);
     let mut node = serving(command.stdout(full()).stderr(full()), address);
-    let process = rustix::process::Pid::from_child(&node.0);
-    rustix::process::kill_process(process, rustix::process::Signal::TERM).expect("it runs");
-    assert!(node.0.wait().expect("it ends").success());
+    node.stop();
 }
 
 #[test]
@@ -360,13 +319,13 @@ fn a_node_that_was_started_to_ignore_sigint_does() {
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' INT; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_violet"), "serve", "--listen"]);
     let node = serving(command.arg(address.to_string()).stdout(Stdio::null()), address);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.0.id())).expect("Linux has it");
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.child.id())).expect("Linux has it");
     let mask = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("a mask");
         u64::from_str_radix(line.trim(), 16).expect("a number")
     };
-    let bit = |signal: rustix::process::Signal| 1 << (signal.as_raw() - 1);
-    let (int, term) = (bit(rustix::process::Signal::INT), bit(rustix::process::Signal::TERM));
+    let bit = |signal: Signal| 1 << (signal.as_raw() - 1);
+    let (int, term) = (bit(Signal::INT), bit(Signal::TERM));
     assert_eq!((mask("SigIgn:") & int, mask("SigCgt:") & (int | term)), (int, term));
 }
 
@@ -384,12 +343,10 @@ fn a_node_that_is_not_ready_yet_reads_its_settings_again() {
     command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_violet"), "serve", "--listen", &listen]);
     command.args(["--advertise", &elsewhere, "--servers", path_text(&list)]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut node = Node(command.spawn().expect("the binary runs"));
-    let errors = BufReader::new(node.0.stderr.take().expect("piped"));
-    let mut lines = errors.lines().map_while(Result::ok);
+    let mut node = Process::spawn(&mut command);
+    let mut lines = node.stderr_lines();
     assert!(lines.any(|line| line.ends_with("it joins the 1 member listed there")));
-    let process = rustix::process::Pid::from_child(&node.0);
-    rustix::process::kill_process(process, rustix::process::Signal::HUP).expect("it runs");
+    node.signal(Signal::HUP);
     assert!(lines.any(|line| line.starts_with("violet: settings reloaded: ")), "it has ended");
 }
 
@@ -397,14 +354,12 @@ fn a_node_that_is_not_ready_yet_reads_its_settings_again() {
 fn servers_are_a_file_or_a_list_for_nodes_as_for_clients() {
     let (first, second) = (free_address(), free_address());
     let mut started = [first, second].map(|own| {
-        let mut command = violet(&["serve", "--listen", &own.to_string()]);
+        let mut command = serve(own);
         command.env("VIOLET_SERVERS", format!("{first},{second}")).stdout(Stdio::piped());
-        Node(command.spawn().expect("the binary runs"))
+        Process::spawn(&mut command)
     });
     for node in &mut started {
-        let mut line = String::new();
-        let stdout = node.0.stdout.take().expect("piped");
-        BufReader::new(stdout).read_line(&mut line).expect("a line");
+        let line = node.stdout_lines().next().expect("a line");
         assert!(line.contains("2 members listed"), "{line}");
     }
     assert!(refusal(&["serve", "--servers", "127.0.0.1:1,what"]).contains("\"what\": no port"));
@@ -418,8 +373,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
         let common = ["sim", "--seconds", "1", "--nodes", "3", "--record", path_text(&file)];
         violet(&[&common, arguments].concat())
     };
-    let many = run(&["--profile", "calm", "--seeds", "100000"]).stdout(Stdio::null()).spawn();
-    let mut many = Node(many.expect("the binary runs"));
+    let mut many = Process::spawn(run(&["--profile", "calm", "--seeds", "100000"]).stdout(Stdio::null()));
     let text = || std::fs::read_to_string(&file).unwrap_or_default();
     let has_begun = (0..3_000).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(20));
@@ -433,8 +387,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
     };
     let (status, refused) = said(&mut run(&["--profile", "calm"]));
     assert!(status == Some(2) && refused.contains("in use by another simulation"), "{refused}");
-    many.0.kill().expect("it runs");
-    many.0.wait().expect("it ends");
+    many.kill();
     let stopped = text();
     let (status, again) = said(&mut run(&["--profile", "calm"]));
     assert!(status == Some(0) && again.starts_with("1 of 1 seeds are done"), "{again}");
@@ -463,11 +416,10 @@ fn a_node_that_does_not_fit_is_refused_and_both_say_why() {
     let start = |listen: SocketAddr, more: &[&str]| {
         let mut command = violet(&["serve", "--listen", &listen.to_string(), "--servers", path_text(&list)]);
         command.args(more).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Node(command.spawn().expect("the binary runs"))
+        Process::spawn(&mut command)
     };
-    let await_line = |pipe: &mut dyn Read, text: &str| {
-        let mut lines = BufReader::new(pipe).lines().map_while(Result::ok);
-        lines.find(|line| line.contains(text)).unwrap_or_else(|| panic!("it ended without '{text}'"))
+    let await_line = |mut lines: &mut dyn Iterator<Item = String>, text: &str| {
+        (&mut lines).find(|line| line.contains(text)).unwrap_or_else(|| panic!("it ended without '{text}'"))
     };
     for (more, why) in [
         (["--cluster-key-file", path_text(&key)], "cluster-key-file: the cluster keys differ"),
@@ -475,15 +427,13 @@ fn a_node_that_does_not_fit_is_refused_and_both_say_why() {
         (["--advertise", &nobodys.to_string()], &format!("advertise: it does not answer at {nobodys}")),
     ] {
         let mut member = start(one, &[]);
-        await_line(&mut member.0.stdout.take().expect("piped"), "ready on ");
+        await_line(&mut member.stdout_lines(), "ready on ");
         let mut stranger = start(two, &more);
-        let line = await_line(&mut member.0.stderr.take().expect("piped"), "refuse each other");
+        let line = await_line(&mut member.stderr_lines(), "refuse each other");
         assert_eq!(line, format!("violet: {two} and this node refuse each other: {why}"));
-        let line = await_line(&mut stranger.0.stderr.take().expect("piped"), "refuse each other");
+        let line = await_line(&mut stranger.stderr_lines(), "refuse each other");
         assert!(line.starts_with(&format!("violet: {one} and this node refuse each other: ")), "{line}");
-        stranger.0.kill().expect("it runs");
-        let mut said = String::new();
-        stranger.0.stdout.take().expect("piped").read_to_string(&mut said).expect("text");
-        assert_eq!(said, "", "it is not ready");
+        stranger.kill();
+        assert_eq!(stranger.stdout_lines().next(), None, "it is not ready");
     }
 }

@@ -2,14 +2,14 @@
 //! The property tests in `fuzz/` check that the parsers of all formats withstand malformed input.
 #![cfg(target_os = "linux")]
 
+mod fixture;
 mod fuzz;
-mod ports;
 
+use fixture::{Process, free_address, serve};
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use violet_client::{Client, Format};
 
 /// Bytes of a slot in format 1.
@@ -29,34 +29,19 @@ fn restore(recorded: &str, directory: &Path) {
     }
 }
 
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Starts a node on a recorded directory, and returns it with its address.
-fn start(fixture: &str, directory: &Path, flags: &[&str]) -> (Node, String) {
+fn start(fixture: &str, directory: &Path, flags: &[&str]) -> (Process, SocketAddr) {
     let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats").join(fixture);
     restore(&fs::read_to_string(recorded).expect("the record"), directory);
-    let address = format!("127.0.0.1:{}", ports::free(1));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(["serve", "--listen", &address, "--data"]).arg(directory).args(flags).stdout(Stdio::piped());
-    let mut node = Node(command.spawn().expect("the binary runs"));
-    let lines = BufReader::new(node.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
-    assert!(lines.into_iter().any(|line| line.starts_with("violet: ready on")), "it starts");
-    (node, address)
+    let address = free_address();
+    (Process::start(serve(address).arg("--data").arg(directory).args(flags)), address)
 }
 
 #[test]
 fn strict_data_of_format_1_opens_whole() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_node, address) = start("log-1-strict.txt", directory.path(), &["--consistency", "strict"]);
-    let mut client = Client::new(vec![address.parse().expect("an address")]).expect("a client");
+    let mut client = Client::new(vec![address]).expect("a client");
     let mut get = |key: &[u8]| client.get(key).expect("it answers").map(|stored| stored.bytes);
     assert_eq!((get(b"color"), get(b"gone")), (Some(b"violet".to_vec()), None));
 }
@@ -65,7 +50,7 @@ fn strict_data_of_format_1_opens_whole() {
 fn items_of_record_format_2_open_whole() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_node, address) = start("log-1-items.txt", directory.path(), &[]);
-    let mut client = Client::new(vec![address.parse().expect("an address")]).expect("a client");
+    let mut client = Client::new(vec![address]).expect("a client");
     let mut get = |key: &[u8]| {
         client.get_item(key).expect("it answers").map(|item| (item.value, item.flags, item.ttl.is_some()))
     };
@@ -79,7 +64,7 @@ fn items_of_record_format_2_open_whole() {
 fn data_of_format_1_opens_whole() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_node, address) = start("log-1.txt", directory.path(), &[]);
-    let new_client = || Client::new(vec![address.parse().expect("an address")]).expect("a client");
+    let new_client = || Client::new(vec![address]).expect("a client");
     let mut client = new_client();
     let mut get =
         |key: &[u8]| client.get(key).expect("it answers").map(|stored| (stored.bytes, stored.version));

@@ -1,20 +1,20 @@
 //! A node with a data directory: what the next process finds there, and what is said when the directory cannot be used.
 #![cfg(target_os = "linux")]
 
+mod fixture;
 #[path = "kept_data/identity.rs"]
 mod identity;
-mod ports;
 #[path = "kept_data/slow_replay.rs"]
 mod slow_replay;
 #[path = "kept_data/values_on_disk.rs"]
 mod values_on_disk;
 
+use fixture::{Process, free_address, refusal_of, violet};
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use violet_cli_support::signals::uninterrupted;
 use violet_client::Client;
@@ -23,59 +23,26 @@ use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Stat
 /// What was acknowledged so long before a kill must be there: 10 ms and a busy machine.
 const PROMISED_AFTER: Duration = Duration::from_millis(150);
 
-/// A node that is killed at the end.
-struct Node {
-    process: Child,
-    /// The line about its data.
-    restored: String,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 fn serve(data: &Path, address: SocketAddr) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(["serve", "--listen", &address.to_string(), "--memory-mib", "64", "--data"]).arg(data);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut command = fixture::serve(address);
+    command.args(["--memory-mib", "64", "--data"]).arg(data).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-fn start(data: &Path, address: SocketAddr) -> Node {
+fn start(data: &Path, address: SocketAddr) -> Process {
     start_command(serve(data, address))
 }
 
-fn start_command(mut command: Command) -> Node {
-    let mut process = command.spawn().expect("the binary runs");
-    let mut lines = BufReader::new(process.stdout.take().expect("piped")).lines();
-    let mut line = || lines.next().and_then(Result::ok).unwrap_or_default();
-    let restored = line();
-    if !line().starts_with("violet: ready on") {
-        let mut errors = String::new();
-        process.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
-        panic!("it does not start: {errors}");
-    }
-    Node { process, restored }
+/// Starts a node with data. Its first line, `startup[0]`, reports what it restored.
+fn start_command(mut command: Command) -> Process {
+    let node = Process::start(&mut command);
+    assert_eq!(node.startup.len(), 2, "{:?}", node.startup);
+    node
 }
 
 /// The one line of a node that does not start.
 fn refusal(data: &Path, address: SocketAddr) -> String {
-    refusal_of(serve(data, address))
-}
-
-fn refusal_of(mut command: Command) -> String {
-    let output = command.output().expect("the binary runs");
-    let errors = String::from_utf8(output.stderr).expect("text");
-    assert_eq!((output.status.code(), errors.lines().count()), (Some(2), 1), "{errors}");
-    errors.trim_end().to_owned()
-}
-
-fn free_address() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, ports::free(1)).into()
+    refusal_of(&mut serve(data, address))
 }
 
 fn client(address: SocketAddr) -> Client {
@@ -112,7 +79,7 @@ fn what_was_acknowledged_outlives_every_kill() {
             }
             written.entry(key).or_default().push((Instant::now(), value));
         }
-        node.process.kill().expect("it runs");
+        node.child.kill().expect("it runs");
         let killed = Instant::now();
         drop(node);
         let node = start(directory.path(), address);
@@ -138,7 +105,7 @@ fn a_wipe_out_and_the_end_by_command_are_kept_and_repeats_are_known() {
     let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address());
     let mut client = client(address);
     let node = start(directory.path(), address);
-    assert_eq!(node.restored, "violet: data: 0 keys restored, the log takes 8 MiB");
+    assert_eq!(node.startup[0], "violet: data: 0 keys restored, the log takes 8 MiB");
     client.put(b"before", b"1", 0).expect("stored");
     // A request by hand, and one that replaces what it wrote. The raw format has keys of this length.
     let key = [b'k'; 32];
@@ -170,7 +137,7 @@ fn a_wipe_out_and_the_end_by_command_are_kept_and_repeats_are_known() {
     assert!(status == 0 && said.lines().count() == 1 && said.contains("a value of 1 bytes"), "{said}");
 
     let node = start(directory.path(), address);
-    assert!(node.restored.starts_with("violet: data: 2 keys restored"), "{}", node.restored);
+    assert!(node.startup[0].starts_with("violet: data: 2 keys restored"), "{}", node.startup[0]);
     assert_eq!((get(&mut client, "before"), get(&mut client, "after")), (None, Some(b"2".to_vec())));
     ask(put(b"old"), 1);
     ask(Operation::Wipeout, 3);
@@ -180,8 +147,7 @@ fn a_wipe_out_and_the_end_by_command_are_kept_and_repeats_are_known() {
 
 /// The exit status of `violet log`, and what it says.
 fn log_command(data: &Path, options: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    let output = command.arg("log").arg(data).args(options).output().expect("the binary runs");
+    let output = violet(&["log"]).arg(data).args(options).output().expect("the binary runs");
     let said = [output.stdout, output.stderr].concat();
     (output.status.code().unwrap_or(-1), String::from_utf8(said).expect("text"))
 }
@@ -226,9 +192,7 @@ fn an_orderly_end_loses_nothing() {
     let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address());
     let mut node = start(directory.path(), address);
     client(address).put(b"last", b"value", 0).expect("stored");
-    let process = rustix::process::Pid::from_child(&node.process);
-    rustix::process::kill_process(process, rustix::process::Signal::TERM).expect("it runs");
-    assert!(node.process.wait().expect("it ends").success());
+    node.stop();
     let node = start(directory.path(), address);
     assert_eq!(get(&mut client(address), "last"), Some(b"value".to_vec()));
     drop(node);
@@ -238,22 +202,15 @@ fn an_orderly_end_loses_nothing() {
 fn a_node_whose_disk_fails_ends_although_nobody_reads_what_it_says() {
     let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address());
     let data = directory.path().join("data");
-    let process = serve(&data, address).args(["--log-requests", "on"]).spawn().expect("the binary runs");
-    let (mut node, mut client) = (Node { process, restored: String::new() }, client(address));
+    let mut node = Process::spawn(serve(&data, address).args(["--log-requests", "on"]));
+    let mut client = client(address);
     assert!((0..20).any(|_| client.put(b"key", b"value", 0).is_ok()), "it does not answer");
     // Each is written down by a hundred bytes at least, and a pipe takes 64 KiB.
     for _ in 0..2_000 {
         client.put(b"key", b"value", 0).expect("it is taken");
     }
     std::fs::remove_dir_all(&data).expect("it is ours");
-    let until = Instant::now() + Duration::from_secs(60);
-    let status = loop {
-        if let Some(status) = node.process.try_wait().expect("a child") {
-            break status;
-        }
-        assert!(Instant::now() < until, "it goes on without a disk");
-        std::thread::sleep(Duration::from_millis(20));
-    };
+    let status = node.wait();
     assert_eq!(status.code(), Some(5));
 }
 
@@ -319,7 +276,7 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
         }
     }
     let line = refusal(data, free_address());
-    assert!(line.ends_with(&format!("belongs to the running process {}", node.process.id())), "{line}");
+    assert!(line.ends_with(&format!("belongs to the running process {}", node.child.id())), "{line}");
     let (status, said) = log_command(data, &[]);
     assert!(status == 2 && said.contains("belongs to the running process"), "{said}");
     client.shutdown(address).expect("it says that it ends");
@@ -386,7 +343,11 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
         "{said}"
     );
     let node = start(&new, address);
-    assert!(node.restored.starts_with(&format!("violet: data: {values} keys restored")), "{}", node.restored);
+    assert!(
+        node.startup[0].starts_with(&format!("violet: data: {values} keys restored")),
+        "{}",
+        node.startup[0]
+    );
     drop(node);
 
     let file = data.join("0001.slot");
@@ -397,17 +358,13 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
 fn a_node_with_data_and_one_without_are_members_of_one_cluster() {
     let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address());
     let _node = start(directory.path(), address);
-    let other = free_address();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(["serve", "--listen", &other.to_string(), "--servers", &address.to_string()]);
-    let mut joining = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary runs");
+    let mut command = fixture::serve(free_address());
+    command.args(["--servers", &address.to_string()]);
+    let _joining = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
     let mut client = client(address);
     let is_joined = |_| {
         std::thread::sleep(Duration::from_millis(100));
         matches!(client.membership_count(address), Ok(2))
     };
-    let is_joined = (0..200).any(is_joined);
-    joining.kill().expect("it runs");
-    joining.wait().expect("it ends");
-    assert!(is_joined);
+    assert!((0..200).any(is_joined));
 }

@@ -1,12 +1,12 @@
 //! `violet cluster`: real processes that find each other, run a command and leave nothing behind.
 
-mod ports;
+mod fixture;
 
+use fixture::{Process, ports};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use violet_client::wire::{self, Format, MessageId, REQUEST_BYTES_MAX};
 use violet_client::{Client, Key, Operation, Request, Status, Value};
@@ -14,10 +14,7 @@ use violet_client::{Client, Key, Operation, Request, Status, Value};
 const NODES: u16 = 3;
 
 fn violet(directory: &Path) -> Command {
-    let mut violet = Command::new(env!("CARGO_BIN_EXE_violet"));
-    violet.args(["cluster", "--nodes", &NODES.to_string(), "--port", &ports::free(NODES).to_string()]);
-    violet.arg("--dir").arg(directory);
-    violet
+    fixture::cluster(NODES, ports::free(NODES), directory)
 }
 
 fn cluster(directory: &Path, command: &[&str]) -> (Option<i32>, String) {
@@ -55,21 +52,17 @@ fn when_a_node_and_the_command_are_killed_the_rest_is_stopped() {
 }
 
 /// A cluster without a command; it is stopped even when the test fails.
-struct Standing(Child);
+struct Standing(Process);
 
 impl Standing {
     fn start(violet: &mut Command) -> Self {
-        let child = violet.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let mut cluster = Self(child);
-        let mut lines = BufReader::new(cluster.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.ends_with("Ctrl-C stops it")), "{}", cluster.errors());
-        cluster
+        Self(Process::start_cluster(violet.stderr(Stdio::piped())))
     }
 
     /// Its exit code; it must end.
     fn status(&mut self) -> Option<i32> {
         for _ in 0..600 {
-            if let Some(status) = self.0.try_wait().expect("a child") {
+            if let Some(status) = self.0.child.try_wait().expect("a child") {
                 return status.code();
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -79,23 +72,8 @@ impl Standing {
 
     /// Ends it in order, also where Ctrl-C is ignored, as behind `nohup` and `&`.
     fn stop(mut self) {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("it runs");
+        self.0.signal(Signal::TERM);
         self.status();
-    }
-
-    /// What it wrote to stderr, once it has ended.
-    fn errors(&mut self) -> String {
-        let mut errors = String::new();
-        self.0.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
-        errors
-    }
-}
-
-impl Drop for Standing {
-    fn drop(&mut self) {
-        // Both fail only when it has ended; its nodes notice that it is gone.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -107,7 +85,7 @@ fn a_cluster_without_nodes_ends_by_itself() {
         kill_process(process, Signal::KILL).expect("it runs");
     }
     let status = cluster.status();
-    let errors = cluster.errors();
+    let errors = cluster.0.read_stderr();
     assert_eq!(status, Some(1), "{errors}");
     assert!(errors.ends_with("\nviolet: all nodes have exited; stopping\n"), "{errors}");
 }

@@ -1,17 +1,16 @@
 //! The memcached port of real processes: large values, counters, limits, and clients that misbehave.
 
-#[path = "ports/mod.rs"]
-mod ports;
+mod fixture;
 
+use fixture::{Process, cluster, ports};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
 struct Cluster {
-    child: Child,
+    _process: Process,
     port: u16,
     _directory: tempfile::TempDir,
 }
@@ -19,14 +18,9 @@ struct Cluster {
 impl Cluster {
     fn start(nodes: u16, flags: &[&str]) -> Self {
         let (port, directory) = (ports::free(2 * nodes), tempfile::tempdir().unwrap());
-        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-        command.args(["cluster", "--nodes", &nodes.to_string(), "--port", &port.to_string()]).args(flags);
-        command.arg(format!("--set=memcached=127.0.0.1:{}", port + nodes)).arg("--dir").arg(directory.path());
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let cluster = Self { child, port: port + nodes, _directory: directory };
-        assert!(lines.map_while(Result::ok).any(|line| line.ends_with("Ctrl-C stops it")), "it starts");
-        cluster
+        let mut command = cluster(nodes, port, directory.path());
+        command.args(flags).arg(format!("--set=memcached=127.0.0.1:{}", port + nodes));
+        Self { _process: Process::start_cluster(&mut command), port: port + nodes, _directory: directory }
     }
 
     fn connect(&self, node: u16) -> Client {
@@ -34,14 +28,6 @@ impl Cluster {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream.set_nodelay(true).unwrap();
         Client(BufReader::new(stream))
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // Its nodes notice that it is gone.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -1,28 +1,21 @@
 //! What an installation needs: files that the program prints, packages that are named after its version, and a node
 //! that tells its service manager how it stands.
 
-mod ports;
+mod fixture;
 
+use fixture::{Process, free_address, violet};
+use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use violet_cli_support::signals::uninterrupted;
 
 /// The longest wait for a message that is due.
 const PATIENCE: Duration = Duration::from_secs(20);
-
-fn violet(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(arguments).stdin(Stdio::null());
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("VIOLET_")) {
-        command.env_remove(name);
-    }
-    command
-}
 
 fn text(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -82,17 +75,6 @@ fn the_unit_waits_for_ready_and_confines_the_node() {
     assert!(settings.contains("data = \"/var/lib/violet\""), "{settings}");
 }
 
-/// Ends a child even when the test fails.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The notifications that a service manager receives.
 fn messages(manager: &UnixDatagram) -> impl Iterator<Item = String> {
     manager.set_read_timeout(Some(PATIENCE)).expect("a socket");
@@ -111,13 +93,13 @@ fn a_service_manager_hears_why_a_node_is_not_ready() {
         let manager = UnixDatagram::bind(file(name)).expect("a socket");
         let mut command = violet(&[&["serve"], flags].concat());
         command.env("NOTIFY_SOCKET", file(name)).stdout(Stdio::null()).stderr(Stdio::null());
-        (Node(command.spawn().expect("the binary runs")), manager)
+        (Process::spawn(&mut command), manager)
     };
     let first = |manager, text: &str| {
         let found = messages(manager).take(60).find(|message| message.contains(text) || message == "READY=1");
         found.filter(|message| message.contains(text)).unwrap_or_else(|| panic!("no '{text}'"))
     };
-    let [seed, awaiting, refused] = [(); 3].map(|()| format!("127.0.0.1:{}", ports::free(1)));
+    let [seed, awaiting, refused] = [(); 3].map(|()| free_address().to_string());
     // Held, so that nobody answers there.
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
     let silent = silent.local_addr().expect("bound").to_string();
@@ -163,16 +145,15 @@ fn node_tells(manager: &UnixDatagram, name: &str) {
     fs::write(&key, "sixteen letters and more").expect("a file");
     let mut command = violet(&["serve", "--config", &settings, "--listen", "127.0.0.1:0", "--servers", ""]);
     command.args(["--cluster-key-file", &key, "--data", &data]).env("NOTIFY_SOCKET", name);
-    let mut node = Node(command.stdout(Stdio::null()).spawn().expect("the binary runs"));
+    let mut node = Process::spawn(command.stdout(Stdio::null()));
     let next = || {
         // A slow start also reports its progress.
         messages(manager).find(|message| !message.starts_with("STATUS=")).expect("the iterator is endless")
     };
     assert_eq!(next(), "READY=1");
-    let process = rustix::process::Pid::from_child(&node.0);
-    rustix::process::kill_process(process, rustix::process::Signal::TERM).expect("it runs");
+    node.signal(Signal::TERM);
     assert_eq!(next(), "STOPPING=1");
-    assert!(node.0.wait().expect("it ends").success());
+    assert!(node.wait().success());
 }
 
 #[test]

@@ -2,16 +2,17 @@
 //!
 //! The browser is any Chromium on the path; without one that test says that it was skipped.
 
-mod ports;
+mod fixture;
 
+use fixture::{Process, cluster, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const NODES: u16 = 3;
@@ -22,7 +23,7 @@ const CLIENT_KEY: &str = "0123456789abcdef0123456789abcdef";
 
 /// Nodes with admin servers, stopped at the end.
 struct Cluster {
-    process: Child,
+    _process: Process,
     port: u16,
     directory: tempfile::TempDir,
 }
@@ -49,17 +50,10 @@ impl Cluster {
 
     fn start_with(directory: tempfile::TempDir, settings: &[&str]) -> Self {
         let port = ports::free(2 * NODES);
-        let mut violet = Command::new(env!("CARGO_BIN_EXE_violet"));
-        violet.args(["cluster", "--nodes", &NODES.to_string(), "--port", &port.to_string()]);
-        violet.args(["--admin-port", &(port + NODES).to_string(), "--set", &format!("site={SITE}"), "--dir"]);
-        violet.arg(directory.path()).args(settings.iter().flat_map(|setting| ["--set", setting]));
-        violet.stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut process = violet.spawn().expect("the binary runs");
-        let output = process.stdout.take().expect("piped");
-        let cluster = Self { process, port, directory };
-        let mut lines = BufReader::new(output).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.ends_with("Ctrl-C stops it")), "it starts");
-        cluster
+        let mut command = cluster(NODES, port, directory.path());
+        command.args(["--admin-port", &(port + NODES).to_string(), "--set", &format!("site={SITE}")]);
+        command.args(settings.iter().flat_map(|setting| ["--set", setting])).stderr(Stdio::null());
+        Self { _process: Process::start_cluster(&mut command), port, directory }
     }
 
     fn admin(&self, node: u16) -> (Ipv4Addr, u16) {
@@ -97,14 +91,6 @@ impl Cluster {
             std::thread::sleep(Duration::from_millis(200));
         }
         panic!("it never is: {:#}", self.look(node));
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // Its nodes notice that it is gone, and both fail only when it has ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

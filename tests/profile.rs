@@ -1,24 +1,14 @@
 //! A profile shows what a node does, wherever its program lies.
 
-mod ports;
+mod fixture;
 
+use fixture::{Process, ports};
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream, UdpSocket};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-/// Ends with the test.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 #[test]
 fn a_folder_that_is_named_like_a_library_hides_nothing() {
@@ -33,10 +23,8 @@ fn a_folder_that_is_named_like_a_library_hides_nothing() {
     let [listen, admin] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
     let mut command = Command::new(&program);
     command.args(["serve", "--memory-mib", "32", "--listen", &listen, "--admin", &admin]);
-    let mut node = Node(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts"));
-    let mut line = String::new();
-    BufReader::new(node.0.stdout.take().expect("piped")).read_line(&mut line).expect("a line");
-    assert!(line.starts_with("violet: ready on "), "{line}");
+    let node = Process::start(command.stderr(Stdio::null()));
+    assert_eq!(node.startup.len(), 1, "{:?}", node.startup);
 
     let is_over = AtomicBool::new(false);
     let profile = std::thread::scope(|scope| {

@@ -4,9 +4,9 @@
 //! Power cuts, a disk that fails and an old copy of a directory are in `make endure` and the simulator.
 #![cfg(target_os = "linux")]
 
+mod fixture;
 #[path = "../testclient/src/endure/held_back.rs"]
 mod held_back;
-mod ports;
 #[path = "reports/read_only.rs"]
 mod read_only;
 #[path = "reports/snapshots.rs"]
@@ -14,21 +14,18 @@ mod snapshots;
 #[path = "reports/sync.rs"]
 mod sync;
 
+use fixture::{Process, TIMEOUT, free_address, serve, violet, wait_until};
 use held_back::HeldBack;
-use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Read;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 use violet_client::{Client, Error, Operation, RetryPolicy, Status};
 
-/// Reached only when something is broken.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Bytes of a slot, and of a page of it.
 const SLOT_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
@@ -41,19 +38,13 @@ struct Node {
     data: PathBuf,
     options: Vec<String>,
     environment: Vec<(&'static str, OsString)>,
-    process: Option<Child>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
+    process: Option<Process>,
 }
 
 impl Node {
     fn new(data: &Path, options: &[&str]) -> Self {
         Self {
-            address: ([127, 0, 0, 1], ports::free(1)).into(),
+            address: free_address(),
             data: data.to_owned(),
             options: options.iter().map(ToString::to_string).collect(),
             environment: Vec::new(),
@@ -69,26 +60,24 @@ impl Node {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-        command.args(["serve", "--listen", &self.address.to_string(), "--memory-mib", "64", "--data"]);
+        let mut command = serve(self.address);
+        command.args(["--memory-mib", "64", "--data"]);
         command.arg(&self.data).args(&self.options).envs(self.environment.iter().cloned());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
         command
     }
 
     /// Starts its process, which takes requests a little later.
     fn begin(&mut self) {
-        self.process = Some(self.command().spawn().expect("the binary runs"));
+        self.process = Some(Process::spawn(&mut self.command()));
     }
 
     fn await_ready(&mut self) {
         let mut client = client(&[self.address], Duration::from_millis(100));
         let process = self.process.as_mut().expect("it was begun");
         wait_until("the node is ready", || {
-            if let Some(status) = process.try_wait().expect("a child") {
-                let mut errors = String::new();
-                process.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
-                panic!("it has ended, {status}: {errors}");
+            if let Some(status) = process.child.try_wait().expect("a child") {
+                panic!("the node exited, {status}: {}", process.read_stderr());
             }
             client.alive(self.address).is_ok()
         });
@@ -101,15 +90,11 @@ impl Node {
     }
 
     fn client(&self) -> Client {
-        client(&[self.address], PATIENCE)
+        client(&[self.address], TIMEOUT)
     }
 
     fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // Both fail only when it has ended.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.process = None;
     }
 
     /// Kills it when everything is written that it has acknowledged: what is younger may be lost.
@@ -120,9 +105,13 @@ impl Node {
 
     /// Ends it in order.
     fn end(&mut self) {
-        let mut process = self.process.take().expect("it runs");
-        kill_process(Pid::from_child(&process), Signal::TERM).expect("it runs");
-        assert!(process.wait().expect("a child").success());
+        self.process.take().expect("it runs").stop();
+    }
+
+    /// Waits for its process to exit, and returns the exit code and stderr.
+    fn await_exit(&mut self) -> (Option<i32>, String) {
+        let mut process = self.process.take().expect("it was started");
+        (process.wait().code(), process.read_stderr())
     }
 
     fn await_stats(&self, expected: &str) {
@@ -134,20 +123,15 @@ impl Node {
     fn refusal(&mut self) -> String {
         let before = slots(&self.data);
         self.begin();
-        let process = self.process.as_mut().expect("it was begun");
-        wait_until("the node has refused to start", || process.try_wait().expect("a child").is_some());
-        let mut errors = String::new();
-        process.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
-        let status = process.wait().expect("a child").code();
+        let (status, errors) = self.await_exit();
         assert_eq!((status, errors.lines().count()), (Some(2), 1), "{errors}");
         assert!(slots(&self.data) == before, "a slot was changed: {errors}");
-        self.kill();
         errors.replace(&self.data.display().to_string(), "DIR").trim_end().to_owned()
     }
 
     /// The number of the oldest segment of its log. It does not run.
     fn oldest_segment(&self) -> u64 {
-        let output = Command::new(env!("CARGO_BIN_EXE_violet")).arg("log").arg(&self.data).output();
+        let output = violet(&["log"]).arg(&self.data).output();
         let said = String::from_utf8(output.expect("the binary runs").stdout).expect("text");
         let segments = said.lines().find_map(|line| line.strip_prefix("segments: ")).expect("the segments");
         segments.split(' ').next().and_then(|number| number.parse().ok()).expect("a number")
@@ -160,14 +144,6 @@ fn client(servers: &[SocketAddr], patience: Duration) -> Client {
     let waits = vec![wait; (patience.as_millis() / wait.as_millis()) as usize];
     let policy = RetryPolicy { waits, ..RetryPolicy::course_2019() };
     Client::new(servers.to_vec()).expect("a client").with_policy(policy)
-}
-
-fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "not yet: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 fn key(number: u32) -> [u8; 4] {
@@ -327,7 +303,7 @@ fn what_was_removed_elsewhere_does_not_come_back_with_its_old_owner() {
     });
     client.ask(nodes[3].address, Operation::Leave).expect("it answers");
     let mut gone = nodes.pop().and_then(|mut node| node.process.take()).expect("it ran");
-    assert!(gone.wait().expect("a child").success());
+    assert!(gone.wait().success());
     nodes.iter_mut().for_each(Node::kill_when_written);
     start_all(&mut nodes);
     for node in &nodes {
@@ -514,7 +490,7 @@ fn a_node_whose_clock_was_set_back_replaces_what_it_wrote_before() {
     node.environment = clocks.environment();
     clocks.by(Duration::from_secs(60)).expect("written");
     let mut client = node.start();
-    let process = Pid::from_child(node.process.as_ref().expect("it runs"));
+    let process = node.process.as_ref().expect("it runs").pid();
     assert!(clocks.reach(process), "or nothing is shown here");
     put(&mut client, 0..10, b"new");
     (10..20).for_each(|number| assert!(client.remove(&key(number)).expect("it answers")));
@@ -541,7 +517,7 @@ fn a_full_node_starts_again_within_its_memory() {
     node.kill_when_written();
     client = node.start();
     assert_eq!(count(&mut client, 0..keys, Some(&[2; VALUE_BYTES])), keys as usize);
-    let process = node.process.as_ref().expect("it runs").id();
+    let process = node.process.as_ref().expect("it runs").child.id();
     let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
     let peak =
         status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).expect("a line");

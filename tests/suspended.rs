@@ -3,16 +3,17 @@
 //! `make endure SCENARIO=machine-stops` shows more of it.
 #![cfg(target_os = "linux")]
 
+mod fixture;
 #[path = "../testclient/src/endure/held_back.rs"]
 mod held_back;
-mod ports;
 
+use fixture::{Process, ports, serve, wait_until};
 use held_back::HeldBack;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use violet_client::Client;
 
@@ -22,36 +23,22 @@ const KEYS: usize = 100;
 /// Longer than a node may be away without asking the others, and than a frame may be on its way.
 const SLEEP: Duration = Duration::from_secs(4);
 
-/// Nodes that end with the test.
-struct Nodes(Vec<Child>);
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for node in &mut self.0 {
-            // It fails only where the node has ended by itself.
-            let _ = node.kill();
-            let _ = node.wait();
-        }
-    }
-}
-
-fn start(directory: &Path, addresses: &[SocketAddr], clocks: &HeldBack) -> Nodes {
+fn start(directory: &Path, addresses: &[SocketAddr], clocks: &HeldBack) -> Vec<Process> {
     let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let servers = directory.join("servers.txt");
     fs::write(&servers, list.join("\n")).expect("a file");
     let start = |(index, address): (usize, &SocketAddr)| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-        command.args(["serve", "--memory-mib", "32", "--listen", &address.to_string(), "--servers"]);
+        let mut command = serve(*address);
+        command.args(["--memory-mib", "32", "--servers"]).arg(&servers);
         if index == SLEEPER {
             command.envs(clocks.environment());
         }
-        command.arg(&servers).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts")
+        Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))
     };
-    Nodes(addresses.iter().enumerate().map(start).collect())
+    addresses.iter().enumerate().map(start).collect()
 }
 
 fn await_healthy(addresses: &[SocketAddr]) {
-    let begun = Instant::now();
     let mut client = Client::new(addresses.to_vec()).expect("a client");
     let mut is_healthy = |address: &SocketAddr| {
         let Ok(stats) = client.stats(*address) else { return false };
@@ -59,10 +46,7 @@ fn await_healthy(addresses: &[SocketAddr]) {
             && stats.contains("\"catching_up\":false")
             && stats.contains("\"unsettled\":0")
     };
-    while !addresses.iter().all(&mut is_healthy) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the cluster does not come to rest");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("a healthy cluster", || addresses.iter().all(&mut is_healthy));
 }
 
 #[test]
@@ -78,14 +62,14 @@ fn who_slept_serves_nothing_old_and_is_heard_again() {
     let key = |number: usize| format!("key {number}").into_bytes();
     (0..KEYS).for_each(|number| others.put(&key(number), b"old", 0).expect("stored"));
 
-    let sleeper = Pid::from_child(&nodes.0[SLEEPER]);
-    assert!(clocks.reach(sleeper), "or nothing is shown here");
-    kill_process(sleeper, Signal::STOP).expect("it runs");
+    let sleeper = &nodes[SLEEPER];
+    assert!(clocks.reach(sleeper.pid()), "or nothing is shown here");
+    sleeper.signal(Signal::STOP);
     let begun = Instant::now();
     (0..KEYS).for_each(|number| others.put(&key(number), b"new", 0).expect("stored"));
     std::thread::sleep(SLEEP.saturating_sub(begun.elapsed()));
     clocks.by(begun.elapsed()).expect("written");
-    kill_process(sleeper, Signal::CONT).expect("it is there");
+    sleeper.signal(Signal::CONT);
 
     let mut client = Client::new(vec![addresses[SLEEPER]]).expect("a client");
     let read = |number: usize| client.get(&key(number)).expect("answered").expect("a value").bytes;

@@ -1,9 +1,9 @@
 //! What programs with the cluster's key can watch.
 #![cfg(target_os = "linux")]
 
-mod cluster;
+mod fixture;
 
-use cluster::Cluster;
+use fixture::{Process, cluster, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -20,7 +20,7 @@ use violet_client::{Client, servers};
 #[test]
 fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
     let directory = tempfile::tempdir().expect("a directory");
-    let _cluster = Cluster::start(directory.path());
+    let _cluster = Process::start_cluster(&mut cluster(3, ports::free(3), directory.path()));
     let list = directory.path().join("servers.txt");
     let servers = servers::load(list.to_str().expect("text")).expect("a list");
     let cluster_key = key::read(&directory.path().join("cluster.key")).expect("a key");
@@ -55,7 +55,7 @@ fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
 #[test]
 fn follow_prints_its_pending_steps_before_a_signal_ends_it() {
     let directory = tempfile::tempdir().expect("a directory");
-    let _cluster = Cluster::start(directory.path());
+    let _cluster = Process::start_cluster(&mut cluster(3, ports::free(3), directory.path()));
     let list = directory.path().join("servers.txt");
     let servers = servers::load(list.to_str().expect("text")).expect("a list");
     let mut client = Client::new(servers.iter().map(|server| server.address).collect()).expect("a client");

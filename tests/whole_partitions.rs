@@ -1,10 +1,10 @@
 //! What `violet-client dump` and `load` stand on: whole partitions, read from a cluster of real processes and brought back.
 #![cfg(target_os = "linux")]
 
-mod cluster;
 mod dump_and_load;
+mod fixture;
 
-use cluster::Cluster;
+use fixture::{Process, cluster, ports};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_client::members::questions::{Copied, Kept};
@@ -35,7 +35,7 @@ fn read_all(members: &mut Members, partitions: usize) -> BTreeMap<Vec<u8>, Read>
 #[test]
 fn what_was_read_comes_back_and_replaces_nothing_newer() {
     let directory = tempfile::tempdir().expect("a directory");
-    let _cluster = Cluster::start(directory.path());
+    let _cluster = Process::start_cluster(&mut cluster(3, ports::free(3), directory.path()));
     let list = directory.path().join("servers.txt");
     let servers = servers::load(list.to_str().expect("text")).expect("a list");
     let addresses: Vec<_> = servers.iter().map(|server| server.address).collect();

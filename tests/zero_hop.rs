@@ -1,12 +1,12 @@
 //! A client that asks the right member first goes on while members die, come back and join: real processes, and
 //! nothing acknowledged is ever missing.
 
-mod ports;
+mod fixture;
 
-use std::io::{BufRead, BufReader};
+use fixture::{Process, ports, serve};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use violet_client::{Client, Placement, RetryPolicy};
 
@@ -21,30 +21,11 @@ fn free_addresses() -> Vec<SocketAddr> {
     (first..=first + MEMBERS as u16).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect()
 }
 
-/// A node; it ends with the test.
-struct Process(Child);
-
-impl Process {
-    /// Starts a node and waits until it is ready.
-    fn start(address: SocketAddr, list: &Path) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-        command.args(["serve", "--listen", &address.to_string(), "--servers"]).arg(list);
-        command.args(["--forget-after-ms", "3000"]).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().expect("the binary runs");
-        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let process = Self(child);
-        let is_ready = lines.map_while(Result::ok).any(|line| line.starts_with("violet: ready"));
-        assert!(is_ready, "{address} does not start");
-        process
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a node and waits until it is ready.
+fn start(address: SocketAddr, list: &Path) -> Process {
+    let mut command = serve(address);
+    command.args(["--forget-after-ms", "3000", "--servers"]).arg(list);
+    Process::start(command.stderr(Stdio::null()))
 }
 
 fn write_list(path: PathBuf, addresses: &[SocketAddr]) -> PathBuf {
@@ -118,7 +99,7 @@ fn a_client_that_knows_the_table_goes_on_while_members_die_and_join() {
     let addresses = free_addresses();
     let (first, newcomer) = (&addresses[..MEMBERS], addresses[MEMBERS]);
     let list = write_list(directory.path().join("servers.txt"), first);
-    let mut processes: Vec<Process> = first.iter().map(|address| Process::start(*address, &list)).collect();
+    let mut processes: Vec<Process> = first.iter().map(|address| start(*address, &list)).collect();
     // The client's list has two of them: it must find its way when these are not the ones that live.
     let mut traffic = Traffic::new(&first[..2]);
     traffic.until("five members", |placement| placement.members().len() == MEMBERS);
@@ -141,11 +122,11 @@ fn a_client_that_knows_the_table_goes_on_while_members_die_and_join() {
 
     drop(processes.remove(0));
     traffic.until("the first is gone", |placement| is_alive(placement, first[0]) != Some(true));
-    processes.push(Process::start(first[0], &list));
+    processes.push(start(first[0], &list));
     traffic.until("the first is back", |placement| is_alive(placement, first[0]) == Some(true));
 
     let list = write_list(directory.path().join("newcomer.txt"), &[newcomer, first[2]]);
-    processes.push(Process::start(newcomer, &list));
+    processes.push(start(newcomer, &list));
     traffic.until("the newcomer holds keys", |placement| {
         (0..KEYS).any(|key| placement.holders(&key.to_le_bytes()).any(|holder| holder == newcomer))
     });

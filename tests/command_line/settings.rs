@@ -1,21 +1,16 @@
 //! Settings as users write them: access control, `~`, host names, foreign variables and control characters.
 
-use super::{Node, free_address, path_text, refusal, violet};
+use super::{Process, free_address, path_text, refusal, violet};
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Starts a node and stops it once it is ready. Returns the ready line and stderr.
 fn start_and_stop(command: &mut Command) -> (String, String) {
-    let mut node =
-        Node(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs"));
-    let mut lines = BufReader::new(node.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
-    let ready = lines.find(|line| line.contains("ready on"));
-    node.0.kill().expect("it is ours");
-    let mut errors = String::new();
-    node.0.stderr.take().expect("piped").read_to_string(&mut errors).expect("text");
-    (ready.unwrap_or_else(|| panic!("not ready: {errors}")), errors)
+    let mut node = Process::start(command.stderr(Stdio::piped()));
+    node.kill();
+    (node.startup.pop().expect("the ready line"), node.read_stderr())
 }
 
 fn write(directory: &Path, name: &str, text: &str) -> String {
@@ -147,7 +142,9 @@ fn a_node_exits_when_its_terminal_hangs_up() {
     let mut script = Command::new("script");
     script.args(["-qc", serve, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::null());
     script.env("SHELL", "/bin/sh").env("PROGRAM", env!("CARGO_BIN_EXE_violet")).env("LOG", &log);
-    let Ok(terminal) = script.spawn().map(Node) else { return println!("skipped: there is no script(1)") };
+    let Ok(terminal) = script.spawn().map(Process::from) else {
+        return println!("skipped: there is no script(1)");
+    };
     let mut lines = BufReader::new(fs::File::open(&log).expect("a pipe")).lines().map_while(Result::ok);
     let ready = lines.find(|line| line.contains("ready on")).expect("it starts");
     let pid = ready.split(", ").find_map(|part| part.strip_prefix("pid ")).expect("a pid");

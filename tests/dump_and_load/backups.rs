@@ -2,7 +2,7 @@
 
 use super::snapshots::scratch;
 use super::strict::fill;
-use super::{Nodes, finish, lines, wait_until};
+use super::{Nodes, Process, finish, lines, wait_until};
 use rustix::process::Signal;
 use std::process::{Command, Stdio};
 
@@ -44,7 +44,8 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
     assert_eq!(nodes.dump().matches("loaded").count(), 200);
 
     nodes.stop_all(Signal::KILL);
-    nodes.processes = nodes.addresses.iter().map(|address| nodes.serve(*address).spawn().unwrap()).collect();
+    nodes.processes =
+        nodes.addresses.iter().map(|address| Process::spawn(&mut nodes.serve(*address))).collect();
     wait_until(|| nodes.strict(0, "lost_partitions") == 64);
     assert!(nodes.strict(0, "backups")["missing"].as_str().unwrap().contains(".segment"));
     nodes.check("recover --accept-loss", "", 0, "");

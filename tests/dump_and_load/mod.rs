@@ -11,7 +11,7 @@ mod snapshots;
 mod snapshots_under_load;
 mod strict;
 
-use crate::cluster::ports;
+use crate::fixture::{Process, free_address, serve};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Nodes that can be added and killed one by one.
 struct Nodes {
-    processes: Vec<Child>,
+    processes: Vec<Process>,
     addresses: Vec<SocketAddr>,
     replicas: u8,
     settings: &'static str,
@@ -63,7 +63,7 @@ impl Nodes {
     /// Starts the nodes that have no process yet, and waits until the cluster has settled.
     fn spawn(&mut self) {
         for address in &self.addresses[self.processes.len()..] {
-            self.processes.push(self.serve(*address).spawn().unwrap());
+            self.processes.push(Process::spawn(&mut self.serve(*address)));
         }
         let is_settled = |client: &mut Client, node| {
             let stats: serde_json::Value = serde_json::from_str(&client.stats(node).ok()?).ok()?;
@@ -81,8 +81,8 @@ impl Nodes {
 
     /// The command that runs a node.
     fn serve(&self, address: SocketAddr) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-        command.args(["serve", "--listen", &address.to_string(), "--servers", &self.list()]);
+        let mut command = serve(address);
+        command.args(["--servers", &self.list()]);
         command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
         command.args(self.settings.split_whitespace());
         if let Some(data) = &self.data {
@@ -93,8 +93,7 @@ impl Nodes {
     }
 
     fn kill(&mut self, index: usize) {
-        self.processes[index].kill().unwrap();
-        self.processes[index].wait().unwrap();
+        self.processes[index].kill();
     }
 
     fn list(&self) -> String {
@@ -134,12 +133,6 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        (0..self.processes.len()).for_each(|index| self.kill(index));
-    }
-}
-
 fn feed(command: &mut Child, input: &str) {
     // A command that fails early closes its input. Its exit code tells.
     let _ = std::io::Write::write_all(command.stdin.as_mut().unwrap(), input.as_bytes());
@@ -157,10 +150,6 @@ fn finish(mut command: Child, input: &str, code: i32, message: &str) -> String {
 
 fn lines(numbers: impl IntoIterator<Item = usize>, value: &str) -> String {
     numbers.into_iter().map(|number| format!("{{\"key\":\"k{number}\",\"value\":\"{value}\"}}\n")).collect()
-}
-
-fn free_address() -> SocketAddr {
-    ([127, 0, 0, 1], ports::free(1)).into()
 }
 
 #[track_caller]

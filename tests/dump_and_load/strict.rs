@@ -1,8 +1,8 @@
 //! Clusters with `consistency=strict`: the data tools, changing modes, and restarts of all nodes.
 
 use super::snapshots::scratch;
-use super::{Nodes, feed, finish, lines, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use super::{Nodes, Process, feed, finish, lines, wait_until};
+use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::process::Stdio;
 use violet_client::members::import::{self, Outcome};
@@ -14,14 +14,10 @@ use violet_client::{Client, Key, Value};
 const STRICT: &str = "--consistency strict";
 
 impl Nodes {
-    fn signal(&self, index: usize, signal: Signal) {
-        kill_process(Pid::from_child(&self.processes[index]), signal).unwrap();
-    }
-
     /// Ends all nodes at once.
     pub(super) fn stop_all(&mut self, signal: Signal) {
-        (0..self.processes.len()).for_each(|index| self.signal(index, signal));
-        self.processes.drain(..).for_each(|mut process| _ = process.wait().unwrap());
+        self.processes.iter().for_each(|process| process.signal(signal));
+        self.processes.drain(..).for_each(|mut process| _ = process.child.wait().unwrap());
     }
 
     /// A field of a node's strict status.
@@ -140,7 +136,7 @@ fn the_tools_follow_the_chains_through_a_crash_and_a_return() {
     assert!(removed.iter().all(Result::is_ok), "{removed:?}");
 
     // It returns with the deleted keys, and without the new ones.
-    nodes.processes[2] = nodes.serve(nodes.addresses[2]).spawn().unwrap();
+    nodes.processes[2] = Process::spawn(&mut nodes.serve(nodes.addresses[2]));
     wait_until(|| nodes.strict(2, "quorum") == true);
     let dump = nodes.command("dump");
     nodes.check(&format!("snapshot {path}"), "", 0, "2,900 keys");
@@ -172,7 +168,8 @@ fn keys_survive_a_clean_stop_but_are_unavailable_after_a_crash_of_all_nodes() {
     check(&mut nodes);
 
     nodes.stop_all(Signal::KILL);
-    nodes.processes = nodes.addresses.iter().map(|address| nodes.serve(*address).spawn().unwrap()).collect();
+    nodes.processes =
+        nodes.addresses.iter().map(|address| Process::spawn(&mut nodes.serve(*address))).collect();
     wait_until(|| nodes.strict(0, "lost_partitions") == 64);
     std::thread::scope(|scope| {
         for (node, key) in nodes.addresses.iter().zip(["k0", "k1", "never written"]) {

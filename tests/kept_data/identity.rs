@@ -1,22 +1,20 @@
 //! Member IDs with real processes: moves, clones, `forget`, and the settings for orchestrators.
 
 use super::{client, free_address, get, refusal, serve};
+use crate::fixture::{Process, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::process::Stdio;
+use std::time::SystemTime;
 use violet_client::members::key;
 use violet_client::members::line::Line;
 use violet_client::members::operations::{FORGET, forget};
 
-/// Only a hung test takes this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 pub struct Node {
-    pub process: Child,
+    pub process: Process,
     pub address: SocketAddr,
     admin: SocketAddr,
 }
@@ -25,7 +23,7 @@ impl Node {
     pub fn start(data: &Path, address: SocketAddr, flags: &str) -> Self {
         let (mut command, admin) = (serve(data, address), free_address());
         command.args(["--admin", &admin.to_string()]).args(flags.split_whitespace());
-        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary runs");
+        let process = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
         Self { process, address, admin }
     }
 
@@ -58,31 +56,13 @@ impl Node {
     }
 
     pub fn stop(mut self) {
-        let pid = rustix::process::Pid::from_child(&self.process);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
-        assert!(self.process.wait().expect("it ends").success());
+        self.process.stop();
     }
 
     /// Asks as every release of the client does: under the ID that derives from the address.
     fn forget(&self, member: &str) -> u8 {
         let mut line = Line::open(self.address, &key::development()).expect("it accepts the ID");
         line.ask(&[&[FORGET], member.as_bytes()].concat()).expect("it answers")[0]
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Both fail only when it has ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < TIMEOUT, "timed out waiting for: {what}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::identity::{Node, start_cluster};
 use super::{client, free_address, get};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::net::UdpSocket;
 use std::time::Duration;
 use violet_cli_support::signals::uninterrupted;
@@ -29,17 +29,17 @@ fn a_node_that_replays_slowly_is_not_evicted() {
     seed.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
     let seeds = format!("{},{}", peer.address, seed.local_addr().expect("an address"));
     let slow = Node::start(&directories[1], address, &format!("{FLAGS} --servers {seeds}"));
-    let signal = |signal| kill_process(Pid::from_child(&slow.process), signal).expect("it runs");
+
     let (mut heartbeats, mut datagram) = (0, [0; 2_000]);
     while heartbeats < PAUSES {
         let length = uninterrupted(|| seed.recv(&mut datagram)).expect("a datagram");
         let contains = |line: &str| datagram[..length].windows(line.len()).any(|it| it == line.as_bytes());
         if contains("\nheartbeat ") {
-            signal(Signal::STOP);
+            slow.process.signal(Signal::STOP);
             heartbeats += 1;
             std::thread::sleep(PAUSE);
             assert_eq!(peer.stats()["repair"]["layout"], layout, "after {heartbeats} heartbeats");
-            signal(Signal::CONT);
+            slow.process.signal(Signal::CONT);
         } else if !contains("\nclaim 1") {
             // It gossips, so the replay is over.
             break;

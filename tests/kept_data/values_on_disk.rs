@@ -7,10 +7,10 @@ const KEYS: usize = 3_000;
 const ON_DISK: [&str; 4] = ["--values", "disk", "--memory-mib", "32"];
 
 fn serve_with(data: Option<&Path>, address: SocketAddr, settings: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));
-    command.args(["serve", "--listen", &address.to_string()]).args(settings);
+    let mut command = fixture::serve(address);
+    command.args(settings);
     command.args(data.iter().flat_map(|data| ["--data".as_ref(), data.as_os_str()]));
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
@@ -24,37 +24,33 @@ fn slots(data: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     slots.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
 }
 
-/// The node has written everything when it has ended.
-fn stop(mut node: Node) {
-    assert!(Command::new("kill").arg(node.process.id().to_string()).status().unwrap().success());
-    assert!(node.process.wait().unwrap().success());
-}
-
 #[test]
 fn data_larger_than_memory_opens_in_the_modes_that_it_fits() {
     let (root, address) = (tempfile::tempdir().unwrap(), free_address());
     let (data, mut client) = (Some(root.path()), client(address));
     let has = |client: &mut Client, keys| (0..keys).all(|at| get(client, &at.to_string()) == Some(value(at)));
-    let node = start_command(serve_with(data, address, &ON_DISK));
+    let mut node = start_command(serve_with(data, address, &ON_DISK));
     (0..KEYS).for_each(|number| client.put(number.to_string().as_bytes(), &value(number), 0).unwrap());
     assert!(has(&mut client, KEYS));
-    stop(node);
+    node.stop();
 
     let before = slots(root.path());
     let too_small =
         [(&ON_DISK[2..], "memory-mib"), (&[&ON_DISK[..], &["--disk-mib", "80"]].concat(), "disk-mib")];
     for (settings, limit) in too_small {
-        assert!(refusal_of(serve_with(data, address, settings)).contains(&format!("than {limit} allows")));
+        assert!(
+            refusal_of(&mut serve_with(data, address, settings)).contains(&format!("than {limit} allows"))
+        );
     }
     assert!(before == slots(root.path()));
 
-    let node = start_command(serve_with(data, address, &["--memory-mib", "80"]));
+    let mut node = start_command(serve_with(data, address, &["--memory-mib", "80"]));
     assert!(has(&mut client, KEYS));
     (100..KEYS).for_each(|number| _ = client.remove(number.to_string().as_bytes()).unwrap());
-    stop(node);
-    let node = start_command(serve_with(data, address, &ON_DISK[2..]));
+    node.stop();
+    let mut node = start_command(serve_with(data, address, &ON_DISK[2..]));
     assert!(has(&mut client, 100) && get(&mut client, "100").is_none());
-    stop(node);
+    node.stop();
 
     let _node = start_command(serve_with(data, address, &ON_DISK));
     for (path, bytes) in slots(root.path()) {
@@ -100,7 +96,7 @@ fn storage_settings_that_do_not_fit_together_are_refused() {
         ),
     ];
     for (data, settings, message) in cases {
-        let refusal = refusal_of(serve_with(data, free_address(), settings));
+        let refusal = refusal_of(&mut serve_with(data, free_address(), settings));
         assert!(refusal.contains(message), "{refusal}");
     }
     assert!(!data.exists());

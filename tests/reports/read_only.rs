@@ -1,6 +1,7 @@
 //! A node that cannot write its log serves reads, refuses writes and resumes when it can.
 
 use super::*;
+use rustix::process::Signal;
 
 fn await_read_only(client: &mut Client) {
     wait_until("overwrites are refused", || {
@@ -55,9 +56,7 @@ fn a_missing_data_directory_makes_the_node_read_only() {
     node.end();
     assert_eq!(count(&mut node.start(), 0..101, Some(b"value")), 101);
     fs::remove_file(data.join("0001.slot")).expect("removed");
-    let process = node.process.take().expect("it runs");
-    kill_process(Pid::from_child(&process), Signal::TERM).expect("it runs");
-    let output = process.wait_with_output().expect("a child");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(5) && errors.contains("0001.slot was deleted"), "{errors}");
+    node.process.as_ref().expect("it runs").signal(Signal::TERM);
+    let (code, errors) = node.await_exit();
+    assert!(code == Some(5) && errors.contains("0001.slot was deleted"), "{errors}");
 }

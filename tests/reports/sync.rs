@@ -71,9 +71,8 @@ fn answers_after_fsync(fails: bool) -> (usize, usize) {
     fs::remove_file(&block).expect("removed");
     let bulk = asking.into_iter().map(|thread| usize::from(thread.join().expect("no panic"))).sum();
     if fails {
-        let output = node.process.take().expect("it ran").wait_with_output().expect("a child");
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(5) && errors.contains("Input/output error"), "{errors}");
+        let (code, errors) = node.await_exit();
+        assert!(code == Some(5) && errors.contains("Input/output error"), "{errors}");
     } else {
         node.end();
     }
