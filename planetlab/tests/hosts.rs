@@ -15,6 +15,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use violet_cli_support::process::Status;
 
 const SSHD: &str = "/usr/sbin/sshd";
 const TESTBED: &str = env!("CARGO_BIN_EXE_violet-testbed");
@@ -324,8 +325,7 @@ fn keeping_masters(world: &World, programs: &str) {
 fn locking(world: &World, programs: &str) {
     // Held by a process that lives: this one.
     let pid = std::process::id();
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let start = stat.rsplit_once(") ").unwrap().1.split(' ').nth(19).unwrap().to_owned();
+    let start = Status::of(pid as i32).unwrap().start_ticks;
     let lock = world.at("hosts/good2/lock");
     fs::write(&lock, format!("{pid} {start} ann@box since then (deploy)\n")).unwrap();
     fs::remove_file(Path::new(programs).join("violet-testclient")).unwrap();
@@ -500,8 +500,8 @@ fn stopping(world: &World) {
     has(&world.good(&["stop"]), &["3 nodes stopped, 0 were not running"]);
     has(&world.good(&["stop"]), &["0 nodes stopped, 3 were not running"]);
     for pid in pids {
-        let state = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_else(|_| "(x) Z".into());
-        assert!(state.contains(") Z"), "process {pid} is still there: {state}");
+        let status = Status::of(pid as i32);
+        assert!(status.is_none_or(|status| status.has_ended()), "process {pid} is still there: {status:?}");
     }
     assert!(world.statuses().iter().all(|status| status["state"] == "stopped"));
 }

@@ -247,6 +247,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+    use violet_cli_support::process::Status;
 
     fn sh(script: &str, input: &[u8]) -> (i32, Vec<u8>) {
         let command =
@@ -307,11 +308,8 @@ mod tests {
         let process = directory.path().join("runs/1-it_s/process");
         let record = std::fs::read_to_string(&process).unwrap();
         // A record of another process with the same number: nothing is ended.
-        let pid = record.split(' ').next().unwrap();
-        let is_there = || {
-            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-            stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
-        };
+        let pid = record.split(' ').next().unwrap().parse().unwrap();
+        let is_there = || Status::of(pid).is_some_and(|status| !status.has_ended());
         let soon = |script: String| sh(&script.replace("-lt 20", "-lt 0"), b"");
         std::fs::write(&process, format!("{pid} 1 me\n")).unwrap();
         assert_eq!(sh(&end_script(&host, &order.id, "x"), b""), (0, Vec::new()));

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
+use violet_cli_support::process::Status;
 use violet_cli_support::signals::uninterrupted;
 
 use nix::sched::{CloneFlags, setns};
@@ -174,8 +175,7 @@ fn patient_program(directory: &Path, name: &str) -> PathBuf {
 }
 
 fn is_stopped(child: &Child) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", child.id())).expect("it runs");
-    stat.rsplit_once(") ").expect("a state").1.starts_with('T')
+    Status::of(child.id() as i32).expect("it runs").state == 'T'
 }
 
 #[test]
