@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::Result;
 use violet_client::{Format, Status};
 
 use crate::batch;
@@ -19,7 +20,7 @@ const AGAIN_WAITS: [Duration; 1] = [Duration::from_millis(250)];
 ///
 /// # Errors
 /// Sockets that cannot be opened.
-pub fn still_alive(servers: &[SocketAddr], before: &[bool], format: Format) -> Result<Vec<bool>, String> {
+pub fn still_alive(servers: &[SocketAddr], before: &[bool], format: Format) -> Result<Vec<bool>> {
     let mut now = vec![false; servers.len()];
     for (was_alive, waits) in [(true, LIFE_WAITS.as_slice()), (false, AGAIN_WAITS.as_slice())] {
         let places: Vec<usize> = (0..servers.len()).filter(|&place| before[place] == was_alive).collect();
@@ -36,11 +37,11 @@ pub fn still_alive(servers: &[SocketAddr], before: &[bool], format: Format) -> R
 ///
 /// # Errors
 /// Sockets that cannot be opened.
-pub fn alive(servers: &[SocketAddr], format: Format) -> Result<Vec<bool>, String> {
+pub fn alive(servers: &[SocketAddr], format: Format) -> Result<Vec<bool>> {
     alive_within(servers, format, &LIFE_WAITS)
 }
 
-fn alive_within(servers: &[SocketAddr], format: Format, waits: &[Duration]) -> Result<Vec<bool>, String> {
+fn alive_within(servers: &[SocketAddr], format: Format, waits: &[Duration]) -> Result<Vec<bool>> {
     let mut alive = vec![false; servers.len()];
     let mut queue = 0..servers.len();
     let next = |_: &mut Vec<u8>| queue.next().map(|server| (Call { server, ask: Ask::IsAlive }, server));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, anyhow, bail};
 use serde::Serialize;
 use violet_client::{Format, Operation};
 
@@ -78,7 +79,7 @@ struct CheckRecord {
 ///
 /// # Errors
 /// Wrong usage, or servers whose access control refuses this host, in one sentence.
-pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
+pub fn run(arguments: &CheckArguments) -> Result<bool> {
     let chosen = chosen_stages(arguments)?;
     if arguments.list {
         print_list(&chosen);
@@ -113,7 +114,7 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
 }
 
 /// The formats to check: the one given, or else those in which a server answers.
-fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Format>, String> {
+fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Format>> {
     if let Some(format) = cluster.options.common.run.format.map(Format::from) {
         is_spoken(cluster, format)?;
         return Ok(vec![format]);
@@ -141,14 +142,14 @@ fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Form
 }
 
 /// Whether any server answers in this format. A refusal by access control is an error.
-fn is_spoken(cluster: &Cluster, format: Format) -> Result<bool, String> {
+fn is_spoken(cluster: &Cluster, format: Format) -> Result<bool> {
     let lives = cluster.watch.probe(&cluster.live(), format, DETECTION_PATIENCE)?;
     let is_spoken = lives.iter().any(|life| matches!(life, Life::Answers(_)));
-    watch::refusal(cluster.servers.iter().copied().zip(lives)).map_or(Ok(is_spoken), Err)
+    watch::refusal(cluster.servers.iter().copied().zip(lives)).map_or(Ok(is_spoken), |why| Err(anyhow!(why)))
 }
 
 /// Finds out whether the servers may be wiped.
-fn learn_wiping(cluster: &Cluster) -> Result<Wiping, String> {
+fn learn_wiping(cluster: &Cluster) -> Result<Wiping> {
     let is_allowed = cluster.options.wiping.wipe || cluster.options.destructive;
     if !is_allowed {
         // Most servers do not know this command, and it may kill them.
@@ -160,7 +161,7 @@ fn learn_wiping(cluster: &Cluster) -> Result<Wiping, String> {
 }
 
 /// Removes the run's keys, unless they are on servers that were wiped anyway. Returns how many may remain.
-fn clean_up(cluster: &mut Cluster, format: Format) -> Result<usize, String> {
+fn clean_up(cluster: &mut Cluster, format: Format) -> Result<usize> {
     let is_done = match cluster.wiping {
         Wiping::Allowed => !cluster.is_admin_refused.get(),
         // Servers that do not answer have been reported by a stage.
@@ -177,10 +178,10 @@ pub fn still_there(left: usize) -> Option<String> {
     (0 < left).then(|| format!("{left} test keys may remain on the servers: their REMOVEs got no reply"))
 }
 
-fn chosen_stages(arguments: &CheckArguments) -> Result<Vec<&'static Stage>, String> {
+fn chosen_stages(arguments: &CheckArguments) -> Result<Vec<&'static Stage>> {
     let wanted: Vec<&str> = arguments.stages.iter().map(|name| name.trim()).collect();
     if let Some(unknown) = wanted.iter().find(|name| STAGES.iter().all(|stage| stage.name != **name)) {
-        return Err(format!("--stages: unknown stage {unknown:?}; see --list"));
+        bail!("--stages: unknown stage {unknown:?}; see --list");
     }
     Ok(STAGES.iter().filter(|stage| wanted.is_empty() || wanted.contains(&stage.name)).collect())
 }

@@ -10,6 +10,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
 use violet_client::{Format, Key, MessageId, Operation, Refusal, Reply, Request, Status, Value};
 
@@ -41,6 +42,20 @@ pub enum Finding {
     Undecided(String),
     /// The stage cannot or shall not be run here.
     Skip(String),
+}
+
+impl Finding {
+    /// Skips a stage because its setup failed.
+    pub fn skip(error: impl std::fmt::Display) -> Self {
+        Self::Skip(format!("{error:#}"))
+    }
+}
+
+/// An error of the test client itself says nothing about the servers.
+impl From<anyhow::Error> for Finding {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Undecided(format!("{error:#}"))
+    }
 }
 
 /// What a stage returns.
@@ -153,7 +168,7 @@ impl Cluster {
     ///
     /// # Errors
     /// A sentence, when no socket can be opened.
-    pub fn remove_written(&mut self) -> Result<usize, String> {
+    pub fn remove_written(&mut self) -> Result<usize> {
         let servers: Vec<SocketAddr> = self.live().into_iter().map(|server| self.servers[server]).collect();
         batch::remove_written(&servers, std::mem::take(&mut self.written).into_iter())
     }

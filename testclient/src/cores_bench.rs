@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use violet_measure::bench::clients::{
@@ -77,11 +78,9 @@ fn worker_counts(processors: usize) -> Vec<usize> {
 ///
 /// # Errors
 /// One sentence about what is wrong with the command line, or keeps a node from being measured.
-pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
+pub fn run(arguments: &BenchArguments) -> Result<bool> {
     if let Some(setting) = arguments.settings.iter().find(|setting| setting.starts_with("workers=")) {
-        return Err(format!(
-            "--set {setting} conflicts with --cores, which varies the worker count; remove one of them"
-        ));
+        bail!("--set {setting} conflicts with --cores, which varies the worker count; remove one of them");
     }
     check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
     let (rounds, sample) = arguments.effort((ROUNDS, SAMPLE), (ROUNDS_QUICK, SAMPLE_QUICK));
@@ -104,7 +103,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
                     .show(&format!("round {round}/{rounds}: {clients} clients, {} workers", workers[index]));
                 let taken = bench.sample(&nodes[index], workers[index], clients, round, sample)?;
                 if let Some(why) = nodes[index].nodes.dead_by_themselves().pop() {
-                    return Err(format!("{} workers: {why}", workers[index]));
+                    bail!("{} workers: {why}", workers[index]);
                 }
                 // Round 0 warms what is cold.
                 samples.extend(Some(taken).filter(|_| 0 < round));
@@ -121,11 +120,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
 }
 
 /// A node for each number of workers.
-fn start(
-    arguments: &BenchArguments,
-    workers: &[usize],
-    progress: &mut Progress,
-) -> Result<Vec<OwnCluster>, String> {
+fn start(arguments: &BenchArguments, workers: &[usize], progress: &mut Progress) -> Result<Vec<OwnCluster>> {
     let violet = arguments.program()?;
     let parent = arguments.directory()?;
     let start_one = |(index, workers): (usize, &usize)| {
@@ -133,7 +128,7 @@ fn start(
         let port = arguments
             .port
             .checked_add(index as u16)
-            .ok_or("--port: too few ports above it; use a lower port")?;
+            .context("--port: too few ports above it; use a lower port")?;
         let directory = parent.join(format!("workers-{workers}"));
         let settings = arguments.settings.iter().cloned().chain([format!("workers={workers}")]).collect();
         let home =
@@ -160,10 +155,10 @@ impl Bench {
         Clients::new(Box::new(speaker), count, mix, self.seed.wrapping_add(u64::from(self.loads)))
     }
 
-    fn fill(&mut self, server: SocketAddr) -> Result<(), String> {
+    fn fill(&mut self, server: SocketAddr) -> Result<()> {
         let clients = self.clients(server, FILL_CLIENTS, Mix::fill(KEYS));
-        let filled = clients.map_err(|error| error.to_string()).and_then(|mut clients| clients.fill());
-        filled.map_err(|error| format!("clients of {server}: {error}"))
+        let filled = clients.map_err(Into::into).and_then(|mut clients| clients.fill());
+        filled.with_context(|| format!("clients of {server}"))
     }
 
     fn sample(
@@ -173,9 +168,9 @@ impl Bench {
         clients: usize,
         round: u32,
         sample: Duration,
-    ) -> Result<Sample, String> {
+    ) -> Result<Sample> {
         let (server, pids) = (node.servers[0], node.pids());
-        let cannot = |error: io::Error| format!("clients of {server}: {error}");
+        let cannot = || format!("clients of {server}");
         let threads = self.threads.min(clients);
         let shares = (0..threads).map(|thread| clients / threads + usize::from(thread < clients % threads));
         let shares: io::Result<Vec<Clients>> = shares.map(|share| self.clients(server, share, MIX)).collect();
@@ -185,7 +180,7 @@ impl Bench {
             clients.drain(&mut counts)?;
             Ok(counts)
         };
-        let shares = shares.map_err(cannot)?;
+        let shares = shares.with_context(cannot)?;
         let (counts, processors_used) = thread::scope(|scope| {
             let started: Vec<_> =
                 shares.into_iter().map(|clients| scope.spawn(move || run(clients))).collect();
@@ -199,7 +194,7 @@ impl Bench {
                 started.into_iter().map(|thread| thread.join().expect("its panics end this program"));
             (counts.collect::<io::Result<Vec<Counts>>>(), used)
         });
-        let counts = counts.map_err(cannot)?;
+        let counts = counts.with_context(cannot)?;
         let mut latency = Histogram::<u64>::new(3).expect("three digits are legal");
         for count in &counts {
             latency.add(&count.latency).expect("it grows as needed");

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use serde::Serialize;
 use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX};
@@ -101,7 +102,7 @@ struct OverloadRecord {
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
-pub fn run(arguments: &GridArguments) -> Result<bool, String> {
+pub fn run(arguments: &GridArguments) -> Result<bool> {
     let servers = arguments.common.servers()?;
     violet_results::result_file::check_writable(&arguments.common.run.json)?;
     let mut plan = plan(arguments, servers)?;
@@ -144,23 +145,23 @@ pub fn run(arguments: &GridArguments) -> Result<bool, String> {
     Ok(!failed)
 }
 
-fn plan(arguments: &GridArguments, servers: Vec<SocketAddr>) -> Result<GridPlan, String> {
+fn plan(arguments: &GridArguments, servers: Vec<SocketAddr>) -> Result<GridPlan> {
     let format = arguments.common.run.format.map_or(Format::Protobuf, Format::from);
     if !(0.0 < arguments.seconds && arguments.seconds <= SECONDS_MAX) {
-        return Err(format!("--seconds {}: must be above 0 and at most {SECONDS_MAX}", arguments.seconds));
+        bail!("--seconds {}: must be above 0 and at most {SECONDS_MAX}", arguments.seconds);
     }
     if !(1..=THREADS_MAX).contains(&arguments.threads) {
-        return Err(format!("--threads {}: must be 1 to {THREADS_MAX}", arguments.threads));
+        bail!("--threads {}: must be 1 to {THREADS_MAX}", arguments.threads);
     }
     let bytes_max = match format {
         Format::Raw => RAW_VALUE_BYTES_MAX,
         Format::Protobuf => PROTOBUF_VALUE_BYTES_MAX,
     };
     if let Some(bytes) = arguments.value_bytes.filter(|bytes| !(1..=bytes_max).contains(bytes)) {
-        return Err(format!("--value-bytes {bytes}: must be 1 to {bytes_max}"));
+        bail!("--value-bytes {bytes}: must be 1 to {bytes_max}");
     }
     let waits = match &arguments.waits_ms {
-        Some(waits_ms) => waits(waits_ms).map_err(|right| format!("--waits-ms {right}"))?,
+        Some(waits_ms) => waits(waits_ms).map_err(|right| anyhow!("--waits-ms {right}"))?,
         None => crate::load::course_policy(format).waits,
     };
     let seed = arguments.common.run.seed.unwrap_or_else(Random::fresh_seed);
@@ -179,20 +180,20 @@ fn plan(arguments: &GridArguments, servers: Vec<SocketAddr>) -> Result<GridPlan,
 }
 
 /// The cells that were asked for; with `--zero-hop` a Z cell behind them for each R cell.
-fn cells(arguments: &GridArguments) -> Result<Vec<Cell>, String> {
+fn cells(arguments: &GridArguments) -> Result<Vec<Cell>> {
     let mut cells = named_cells(arguments)?;
     if arguments.zero_hop {
         let random = cells.iter().filter(|cell| cell.asked == Asked::Random);
         let beside: Vec<Cell> = random.map(|cell| Cell { asked: Asked::Holder, ..*cell }).collect();
         if beside.is_empty() {
-            return Err("--zero-hop needs an R cell; add one, or list Z cells in --cells".into());
+            bail!("--zero-hop needs an R cell; add one, or list Z cells in --cells");
         }
         cells.extend(beside);
     }
     Ok(cells)
 }
 
-fn named_cells(arguments: &GridArguments) -> Result<Vec<Cell>, String> {
+fn named_cells(arguments: &GridArguments) -> Result<Vec<Cell>> {
     if !arguments.clients.is_empty() {
         let names = ['S', 'R']
             .into_iter()
@@ -206,7 +207,7 @@ fn named_cells(arguments: &GridArguments) -> Result<Vec<Cell>, String> {
 }
 
 /// Wipes the servers. If their access control refuses that, cells remove their own keys from now on.
-fn wipe(plan: &mut GridPlan, when: &str, progress: &mut Progress) -> Result<(), String> {
+fn wipe(plan: &mut GridPlan, when: &str, progress: &mut Progress) -> Result<()> {
     progress.show(&format!("{when}: wiping"));
     let everyone: Vec<usize> = (0..plan.servers.len()).collect();
     for (server, status) in batch::failed_wipes(&plan.servers, &everyone, plan.format)? {
@@ -222,7 +223,7 @@ fn wipe(plan: &mut GridPlan, when: &str, progress: &mut Progress) -> Result<(), 
 }
 
 /// Runs a cell, on an empty cluster unless others have keys there.
-fn run_wiped(plan: &mut GridPlan, cell: Cell, progress: &mut Progress) -> Result<CellResult, String> {
+fn run_wiped(plan: &mut GridPlan, cell: Cell, progress: &mut Progress) -> Result<CellResult> {
     if !plan.removes_keys {
         wipe(plan, &cell.name(), progress)?;
     }
@@ -255,7 +256,7 @@ fn find_overload(
     plan: &mut GridPlan,
     results: &mut Vec<CellResult>,
     progress: &mut Progress,
-) -> Result<OverloadRecord, String> {
+) -> Result<OverloadRecord> {
     let goodput = |result: &CellResult| result.ran.tally.goodput();
     let mut clients = 1;
     let mut best = 0.0_f64;

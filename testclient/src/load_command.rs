@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use violet_cli_support::text;
 use violet_client::Format;
@@ -152,7 +153,7 @@ impl From<ArrivalsChoice> for Arrivals {
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
-pub fn run(arguments: &LoadArguments) -> Result<bool, String> {
+pub fn run(arguments: &LoadArguments) -> Result<bool> {
     let servers = arguments.common.servers()?;
     check_writable(&arguments.common.run.json)?;
     let format = arguments.common.run.format.map_or(Format::Protobuf, Format::from);
@@ -161,10 +162,7 @@ pub fn run(arguments: &LoadArguments) -> Result<bool, String> {
     plans.fill.as_ref().map_or(Ok(()), PhasePlan::check)?;
     plans.main.as_ref().map_or(Ok(()), Main::check)?;
     if let Some(clients) = arguments.clients.filter(|&clients| clients < arguments.threads) {
-        return Err(format!(
-            "--clients {clients} is less than --threads {}; each thread needs a client",
-            arguments.threads
-        ));
+        bail!("--clients {clients} is less than --threads {}; each thread needs a client", arguments.threads);
     }
     let contents = contents(arguments, format, seed)?;
     let target = Target { servers: servers.clone(), others: Vec::new(), format };
@@ -174,7 +172,7 @@ pub fn run(arguments: &LoadArguments) -> Result<bool, String> {
         result: begin_result(arguments, &servers, seed, format),
         progress: Progress::begin(),
         ticks: host::ticks(),
-        interrupted: Stop::on_signals().map_err(|error| format!("cannot catch signals: {error}"))?,
+        interrupted: Stop::on_signals().context("cannot catch signals")?,
         living: Vec::new(),
         is_right: true,
     };
@@ -182,7 +180,7 @@ pub fn run(arguments: &LoadArguments) -> Result<bool, String> {
     let alive = alive::alive(&servers, format)?;
     let silence = alive::silence_text(&servers, &alive, format);
     if !alive.contains(&true) {
-        return Err(format!("{}; start them, or correct the list", silence.unwrap_or_default()));
+        bail!("{}; start them, or correct the list", silence.unwrap_or_default());
     }
     let preamble = Preamble::new(seed, &servers);
     run.progress.line(&format!("load, {}: {}", format_name(format), preamble.summary()));
@@ -206,7 +204,7 @@ enum Main {
 }
 
 impl Main {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<()> {
         match self {
             Self::Phase(plan) => plan.check(),
             Self::Search(plan) => plan.check(),
@@ -254,26 +252,23 @@ fn plans(arguments: &LoadArguments) -> Plans {
     Plans { fill: (!arguments.no_fill).then_some(fill), main: (!arguments.fill_only).then_some(main) }
 }
 
-fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Contents, String> {
+fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Contents> {
     let sizes = arguments.value_bytes.load()?;
     let bytes_max = match format {
         Format::Raw => RAW_VALUE_BYTES_MAX,
         Format::Protobuf => PROTOBUF_VALUE_BYTES_MAX,
     };
-    let sizes = sizes.up_to(bytes_max).ok_or_else(|| {
+    let sizes = sizes.up_to(bytes_max).with_context(|| {
         let asked = &arguments.value_bytes;
         format!("--value-bytes {asked}: {} supports values of up to {bytes_max} bytes", format_name(format))
     })?;
     let contents = Contents::new(seed, sizes);
     let Some(path) = &arguments.value_text else { return Ok(contents) };
     let text = text::read_bytes(path, VALUE_TEXT_BYTES_MAX)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        .with_context(|| format!("cannot read {}", path.display()))?;
     if text.len() < sizes.bytes_max() {
         let (have, need) = (text.len(), sizes.bytes_max());
-        return Err(format!(
-            "{} has {have} bytes, but values need up to {need}; use a larger file",
-            path.display()
-        ));
+        bail!("{} has {have} bytes, but values need up to {need}; use a larger file", path.display());
     }
     Ok(contents.cut_from(Vec::leak(text)))
 }
@@ -330,7 +325,7 @@ impl Run {
         !self.interrupted.is_set()
     }
 
-    fn phases(&mut self, arguments: &LoadArguments, plans: &Plans) -> Result<(), String> {
+    fn phases(&mut self, arguments: &LoadArguments, plans: &Plans) -> Result<()> {
         if let Some(fill) = &plans.fill {
             self.phase(fill)?;
         }
@@ -349,7 +344,7 @@ impl Run {
         Ok(())
     }
 
-    fn phase(&mut self, plan: &PhasePlan) -> Result<(), String> {
+    fn phase(&mut self, plan: &PhasePlan) -> Result<()> {
         let (progress, interrupted) = (&mut self.progress, &self.interrupted);
         let all = self.keys.target.servers.clone();
         if plan.work != Work::Mix {
@@ -374,7 +369,7 @@ impl Run {
         Ok(())
     }
 
-    fn search(&mut self, plan: &SearchPlan) -> Result<(), String> {
+    fn search(&mut self, plan: &SearchPlan) -> Result<()> {
         let (progress, interrupted) = (&mut self.progress, &self.interrupted);
         let found = search::search(plan, &mut self.keys, interrupted, &mut |glimpse| {
             show(progress, interrupted, &plan.step.name, glimpse)
@@ -427,14 +422,9 @@ impl Run {
     }
 
     /// Writes the result, and removes the keys if it is told how long to wait for that, whatever else went wrong.
-    fn end(
-        mut self,
-        done: Result<(), String>,
-        json: Option<&PathBuf>,
-        waits_ms: Option<&Vec<u64>>,
-    ) -> Result<bool, String> {
+    fn end(mut self, done: Result<()>, json: Option<&PathBuf>, waits_ms: Option<&Vec<u64>>) -> Result<bool> {
         let was_interrupted = !self.goes_on();
-        self.result.incomplete = done.clone().err();
+        self.result.incomplete = done.as_ref().err().map(|error| format!("{error:#}"));
         if was_interrupted {
             self.result.incomplete = Some("interrupted by a signal".to_owned());
             self.progress.line("incomplete: interrupted by a signal");

@@ -66,7 +66,7 @@ fn main() -> ExitCode {
         Command::Agent(arguments) => agents::run(&arguments),
         Command::Report(arguments) => reports::report(&arguments),
         Command::Compare(arguments) => reports::compare(&arguments),
-        Command::Print(print) => print.run(Arguments::command()).map(|()| true),
+        Command::Print(print) => print.run(Arguments::command()).map(|()| true).map_err(anyhow::Error::msg),
         #[cfg(target_os = "linux")]
         Command::Bench(arguments) if arguments.cluster => cluster_bench::run(&arguments),
         #[cfg(target_os = "linux")]
@@ -87,8 +87,8 @@ fn main() -> ExitCode {
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(reason) => {
-            eprintln!("violet-testclient: {reason}");
+        Err(error) => {
+            eprintln!("violet-testclient: {error:#}");
             ExitCode::from(usage::WRONG_USAGE)
         }
     }

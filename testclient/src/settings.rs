@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
 use violet_client::{Format, servers};
 use violet_measure::wiping::WipeArguments;
@@ -102,21 +103,22 @@ impl CommonArguments {
     ///
     /// # Errors
     /// One sentence that says what is wrong and where.
-    pub fn servers(&self) -> Result<Vec<SocketAddr>, String> {
-        let text = self.servers.as_deref().ok_or("specify the servers with --servers or VIOLET_SERVERS")?;
+    pub fn servers(&self) -> Result<Vec<SocketAddr>> {
+        let text = self.servers.as_deref().context("specify the servers with --servers or VIOLET_SERVERS")?;
         parse_servers(text)
     }
 }
 
 /// Reads a server list, each server once: a server that is named twice would be asked, wiped and
 /// counted twice.
-pub fn parse_servers(text: &str) -> Result<Vec<SocketAddr>, String> {
-    let servers::Found { servers, unknown } = servers::find(text).map_err(|error| error.to_string())?;
+pub fn parse_servers(text: &str) -> Result<Vec<SocketAddr>> {
+    // The message already includes its cause.
+    let servers::Found { servers, unknown } = servers::find(text).map_err(|error| anyhow!("{error}"))?;
     unknown.iter().for_each(|error| eprintln!("violet-testclient: {error}; skipping this server"));
     let mut sorted: Vec<SocketAddr> = servers.iter().map(|server| server.address).collect();
     sorted.sort();
     match sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(format!("the server list {text} names {} twice", pair[0])),
+        Some(pair) => Err(anyhow!("the server list {text} names {} twice", pair[0])),
         None => Ok(servers.into_iter().map(|server| server.address).collect()),
     }
 }
@@ -131,7 +133,7 @@ mod tests {
         assert_eq!(list.iter().map(SocketAddr::port).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(list.iter().all(SocketAddr::is_ipv4));
         let check = |text: &str, expected: &str| {
-            let error = parse_servers(text).unwrap_err();
+            let error = parse_servers(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
             assert_eq!(error.lines().count(), 1);
         };

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use violet_client::{Format, Key, Refusal, Status};
 
 use crate::access;
@@ -56,7 +57,7 @@ pub fn run<W>(
     clients: usize,
     next: impl FnMut(&mut Vec<u8>) -> Option<(Call, W)>,
     on_end: impl FnMut(W, End<'_>),
-) -> Result<Tally, String> {
+) -> Result<Tally> {
     let plan = Plan {
         servers: servers.to_vec(),
         format,
@@ -69,8 +70,7 @@ pub fn run<W>(
         seed: 0,
     };
     let mut batch = Batch { next, on_end, under_way: (0..clients).map(|_| None).collect() };
-    load::run(&plan, &mut batch, &Signals::default())
-        .map_err(|error| format!("cannot send requests: {error}"))
+    load::run(&plan, &mut batch, &Signals::default()).context("cannot send requests")
 }
 
 /// Removes keys through random servers, and returns how many may still be there.
@@ -82,7 +82,7 @@ pub fn remove(
     format: Format,
     waits: &[Duration],
     mut keys: impl Iterator<Item = Key>,
-) -> Result<usize, String> {
+) -> Result<usize> {
     if servers.is_empty() {
         return Ok(keys.count());
     }
@@ -105,7 +105,7 @@ pub fn remove(
 pub fn remove_written(
     servers: &[SocketAddr],
     written: impl Iterator<Item = (Format, Key)> + Clone,
-) -> Result<usize, String> {
+) -> Result<usize> {
     let mut left = 0;
     for format in [Format::Protobuf, Format::Raw] {
         let mut keys = written.clone().filter(|(of, _)| *of == format).map(|(_, key)| key).peekable();
@@ -120,11 +120,7 @@ pub fn remove_written(
 ///
 /// # Errors
 /// Sockets that cannot be opened.
-pub fn wipe_out(
-    servers: &[SocketAddr],
-    chosen: &[usize],
-    format: Format,
-) -> Result<Vec<(usize, String)>, String> {
+pub fn wipe_out(servers: &[SocketAddr], chosen: &[usize], format: Format) -> Result<Vec<(usize, String)>> {
     let failed = failed_wipes(servers, chosen, format)?;
     Ok(failed.into_iter().map(|(server, status)| (server, failure_text(status))).collect())
 }
@@ -146,7 +142,7 @@ pub fn failed_wipes(
     servers: &[SocketAddr],
     chosen: &[usize],
     format: Format,
-) -> Result<Vec<(usize, Option<Status>)>, String> {
+) -> Result<Vec<(usize, Option<Status>)>> {
     // The 2016 graders give this command a fourth attempt; a wipe-out can take a while.
     let mut waits = crate::load::course_policy(format).waits;
     waits.push(Duration::from_secs(4));

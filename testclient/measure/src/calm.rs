@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, anyhow};
 use violet_client::{Format, Key};
 
 use crate::batch;
@@ -36,7 +37,7 @@ impl Calm {
     ///
     /// # Errors
     /// Sockets that cannot be opened.
-    pub fn new(servers: &[SocketAddr], format: Format) -> Result<Self, String> {
+    pub fn new(servers: &[SocketAddr], format: Format) -> Result<Self> {
         let (answered, normal_ms) = probe(servers, format)?;
         Ok(Self { servers: answered, format, normal_ms })
     }
@@ -45,7 +46,7 @@ impl Calm {
     ///
     /// # Errors
     /// Sockets that cannot be opened.
-    pub fn wait(&self, stop: &Stop) -> Result<(), String> {
+    pub fn wait(&self, stop: &Stop) -> Result<()> {
         let began = Instant::now();
         while began.elapsed() < LIMIT && !stop.is_set() {
             let (answered, slowest_ms) = probe(&self.servers, self.format)?;
@@ -60,8 +61,8 @@ impl Calm {
 }
 
 /// Asks each server once: which ones answered, and how long the slowest of them took, in milliseconds.
-fn probe(servers: &[SocketAddr], format: Format) -> Result<(Vec<SocketAddr>, f64), String> {
-    let key = Key::parse(b"a key of nobody").map_err(|status| format!("cannot probe: {status}"))?;
+fn probe(servers: &[SocketAddr], format: Format) -> Result<(Vec<SocketAddr>, f64)> {
+    let key = Key::parse(b"a key of nobody").map_err(|status| anyhow!("cannot probe: {status}"))?;
     let mut answered = Vec::new();
     let mut queue = 0..servers.len();
     let tally = batch::run(

@@ -10,6 +10,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_client::wire::MESSAGE_BYTES_MAX;
 use violet_client::{Format, Key, Status};
@@ -307,7 +308,7 @@ impl Workload for PutGetLoop<'_> {
 ///
 /// # Errors
 /// Sockets that cannot be opened; for a Z cell, servers that tell no table.
-pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<CellResult, String> {
+pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<CellResult> {
     let threads = plan.threads.min(cell.clients);
     let routes = match cell.asked {
         Asked::Holder => Some(Routes::learn(&plan.servers, plan.format)?),
@@ -320,7 +321,7 @@ pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<C
     let conducts: Vec<Conduct> =
         (0..threads).map(|thread| conduct(plan, cell, clients(thread), thread)).collect();
     let ran = run_threads(&conducts, &mut loops, observer);
-    let ran = ran.map_err(|error| format!("cannot run {}: {error}", cell.name()))?;
+    let ran = ran.with_context(|| format!("cannot run {}", cell.name()))?;
     let left = if plan.removes_keys { remove_written(plan, &loops)? } else { 0 };
     let mut values = ValueFaults::default();
     loops.into_iter().for_each(|one| values.add(one.faults));
@@ -328,7 +329,7 @@ pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<C
 }
 
 /// Removes all keys of a cell; how many may still be there.
-fn remove_written(plan: &GridPlan, loops: &[PutGetLoop<'_>]) -> Result<usize, String> {
+fn remove_written(plan: &GridPlan, loops: &[PutGetLoop<'_>]) -> Result<usize> {
     let numbers_of = |(first, one): (u64, &PutGetLoop<'_>)| {
         (first..one.next_key_number).step_by(usize::try_from(one.key_step).unwrap_or(usize::MAX))
     };

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, kill_process};
 use violet_cli_support::process::Status;
 
@@ -94,18 +95,14 @@ fn udp_inodes(port: u16) -> Vec<String> {
 ///
 /// # Errors
 /// A sentence that says why the signal was not sent.
-pub fn signal(pid: i32, server: SocketAddr, signal: Signal) -> Result<(), String> {
-    if !server.ip().is_loopback() {
-        return Err(format!("{server} is not on loopback"));
-    }
+pub fn signal(pid: i32, server: SocketAddr, signal: Signal) -> Result<()> {
+    ensure!(server.ip().is_loopback(), "{server} is not on loopback");
     if pid <= 1 || pid.unsigned_abs() == std::process::id() {
-        return Err(format!("{server} reports process {pid}, which cannot be a server"));
+        bail!("{server} reports process {pid}, which cannot be a server");
     }
-    if !owns_udp_port(pid, server) {
-        return Err(format!("process {pid} does not own the port of {server}"));
-    }
-    let Some(process) = Pid::from_raw(pid) else { return Err(format!("there is no process {pid}")) };
-    kill_process(process, signal).map_err(|error| format!("cannot signal process {pid} of {server}: {error}"))
+    ensure!(owns_udp_port(pid, server), "process {pid} does not own the port of {server}");
+    let Some(process) = Pid::from_raw(pid) else { bail!("there is no process {pid}") };
+    kill_process(process, signal).with_context(|| format!("cannot signal process {pid} of {server}"))
 }
 
 /// Sees to it that stopped processes go on even if this program is killed: a shell that waits for the
@@ -120,14 +117,12 @@ impl ResumeWatch {
     ///
     /// # Errors
     /// A sentence, when there is no shell.
-    pub fn start(pids: &[i32]) -> Result<Self, String> {
+    pub fn start(pids: &[i32]) -> Result<Self> {
         let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
         // The terminal's Ctrl-C goes to the shell too; it must outlive that.
         let script = format!("trap '' INT TERM HUP; read line; kill -CONT {} 2>/dev/null", pids.join(" "));
         let shell = Command::new("sh").args(["-c", &script]).stdin(Stdio::piped()).spawn();
-        shell
-            .map(|shell| Self { shell })
-            .map_err(|error| format!("cannot start the watchdog that resumes paused processes: {error}"))
+        shell.map(|shell| Self { shell }).context("cannot start the watchdog that resumes paused processes")
     }
 }
 
@@ -151,7 +146,7 @@ impl Stopped {
     ///
     /// # Errors
     /// A sentence, when one cannot be stopped.
-    pub fn stop(processes: Vec<(i32, SocketAddr)>) -> Result<Self, String> {
+    pub fn stop(processes: Vec<(i32, SocketAddr)>) -> Result<Self> {
         let pids: Vec<i32> = processes.iter().map(|&(pid, _)| pid).collect();
         let stopped = Self { processes, _watch: ResumeWatch::start(&pids)? };
         stopped.processes.iter().try_for_each(|&(pid, place)| signal(pid, place, Signal::STOP))?;
@@ -162,7 +157,7 @@ impl Stopped {
     ///
     /// # Errors
     /// A sentence, when one is gone.
-    pub fn resume(self) -> Result<(), String> {
+    pub fn resume(self) -> Result<()> {
         let results = self.processes.iter().map(|&(pid, place)| signal(pid, place, Signal::CONT));
         // All are tried before the first error counts.
         results.collect::<Vec<_>>().into_iter().collect()
@@ -182,7 +177,7 @@ impl HalfStopped {
     ///
     /// # Errors
     /// There is no shell to resume it if this program is killed.
-    pub fn start(pid: Pid) -> Result<Self, String> {
+    pub fn start(pid: Pid) -> Result<Self> {
         let watch = ResumeWatch::start(&[pid.as_raw_nonzero().get()])?;
         let over = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&over);
@@ -240,8 +235,13 @@ mod tests {
         let refused = signal(stranger.id() as i32, address, Signal::KILL);
         stranger.kill().unwrap();
         stranger.wait().unwrap();
-        assert!(refused.unwrap_err().contains("does not own the port"));
-        assert!(signal(own, "192.0.2.1:1".parse().unwrap(), Signal::STOP).unwrap_err().contains("loopback"));
+        assert!(refused.unwrap_err().to_string().contains("does not own the port"));
+        assert!(
+            signal(own, "192.0.2.1:1".parse().unwrap(), Signal::STOP)
+                .unwrap_err()
+                .to_string()
+                .contains("loopback")
+        );
     }
 
     #[test]

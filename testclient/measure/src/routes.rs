@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 
+use anyhow::{Result, anyhow};
 use violet_client::placement::{Placement, stored_key};
 use violet_client::{Client, Format, Key};
 
@@ -25,8 +26,8 @@ impl Routes {
     ///
     /// # Errors
     /// One sentence, when none does.
-    pub fn learn(servers: &[SocketAddr], format: Format) -> Result<Self, String> {
-        let client = Client::new(servers.to_vec()).map_err(|error| error.to_string())?;
+    pub fn learn(servers: &[SocketAddr], format: Format) -> Result<Self> {
+        let client = Client::new(servers.to_vec())?;
         let mut client = client.with_format(format);
         let mut refused = String::from("the server list is empty");
         for &server in servers {
@@ -39,7 +40,7 @@ impl Routes {
                 Err(error) => refused = error.to_string(),
             }
         }
-        Err(format!(
+        Err(anyhow!(
             "no server returned the routing table (command 0x28) that zero-hop (Z) cells need; last \
              error: {refused}"
         ))

@@ -8,6 +8,7 @@
 //! A step that was not served well says something about the servers only if the generator did its part. One that it
 //! spoiled is made once more; if it does so again, the search ends, since what lies beyond would be its own limit.
 
+use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::calm::Calm;
@@ -67,12 +68,7 @@ pub struct Found {
 ///
 /// # Errors
 /// One sentence about what is wrong with the plan, or that there are no sockets.
-pub fn search(
-    plan: &SearchPlan,
-    keys: &mut Keys,
-    stop: &Stop,
-    observer: Observer<'_>,
-) -> Result<Found, String> {
+pub fn search(plan: &SearchPlan, keys: &mut Keys, stop: &Stop, observer: Observer<'_>) -> Result<Found> {
     let calm = Calm::new(&keys.target.servers, keys.target.format)?;
     let make = &mut |step: &PhasePlan| {
         let mut is_stopped = false;
@@ -87,15 +83,15 @@ pub fn search(
 }
 
 /// Makes a step of a search; whether it was stopped early, which ends the search.
-type Make<'a> = &'a mut dyn FnMut(&PhasePlan) -> Result<(Phase, bool), String>;
+type Make<'a> = &'a mut dyn FnMut(&PhasePlan) -> Result<(Phase, bool)>;
 /// Waits until the servers have worked off what is left of a step.
-type Settle<'a> = &'a mut dyn FnMut() -> Result<(), String>;
+type Settle<'a> = &'a mut dyn FnMut() -> Result<()>;
 
 /// Searches with steps that the caller makes.
 ///
 /// # Errors
 /// One sentence about what is wrong with the plan, or why a step could not be made.
-pub fn search_with(plan: &SearchPlan, make: Make<'_>, settle: Settle<'_>) -> Result<Found, String> {
+pub fn search_with(plan: &SearchPlan, make: Make<'_>, settle: Settle<'_>) -> Result<Found> {
     plan.check()?;
     let mut search = Search {
         plan,
@@ -150,7 +146,7 @@ enum Judgement {
 
 impl Search<'_> {
     /// Raises the rate until it is too much.
-    fn climb(&mut self) -> Result<(), String> {
+    fn climb(&mut self) -> Result<()> {
         let mut rate = self.plan.from_rate.max(self.served_up_to * self.plan.factor);
         while self.too_much.is_empty() && self.found.unfinished.is_none() {
             if self.plan.to_rate < rate {
@@ -167,7 +163,7 @@ impl Search<'_> {
     }
 
     /// Makes a step, once more if it was spoiled; why it says nothing, if it does not.
-    fn step(&mut self, rate: f64) -> Result<Option<String>, String> {
+    fn step(&mut self, rate: f64) -> Result<Option<String>> {
         let mut spoiled = None;
         for _ in 0..2 {
             if self.found.unfinished.is_some() {
@@ -257,17 +253,17 @@ impl SearchPlan {
     ///
     /// # Errors
     /// One sentence that names the field and what would be right.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<()> {
         let place = &self.step.name;
         if !(1.01..=10.0).contains(&self.factor) {
-            return Err(format!("{place}: factor {} must be 1.01 to 10", self.factor));
+            bail!("{place}: factor {} must be 1.01 to 10", self.factor);
         }
         if !(0.0 < self.from_rate && self.from_rate <= self.to_rate && self.to_rate <= 1e7) {
             let (from, to) = (self.from_rate, self.to_rate);
-            return Err(format!(
+            bail!(
                 "{place}: from-rate {from} and to-rate {to} must be in ascending order, above 0 and \
                  at most 10000000"
-            ));
+            );
         }
         self.at(self.from_rate).check()
     }

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
 use serde_json::Value;
 use violet_client::{Client, Format, Operation, Reply, RetryPolicy, Status, servers};
@@ -43,7 +44,7 @@ impl Wiping {
     ///
     /// # Errors
     /// A sentence, when no socket can be opened.
-    pub fn learn(servers: &[SocketAddr], format: Format, is_allowed: bool) -> Result<Self, String> {
+    pub fn learn(servers: &[SocketAddr], format: Format, is_allowed: bool) -> Result<Self> {
         if is_allowed || end_with_this_command(servers) {
             return Ok(Self::Allowed);
         }
@@ -51,7 +52,7 @@ impl Wiping {
             RetryPolicy { waits: WAITS.to_vec(), overload_wait_max: Duration::ZERO, overload_rounds_max: 1 };
         // A server of one generation does not answer the other.
         for format in [format, if format == Format::Raw { Format::Protobuf } else { Format::Raw }] {
-            let client = Client::new(servers.to_vec()).map_err(|error| error.to_string())?;
+            let client = Client::new(servers.to_vec())?;
             let mut client = client.with_format(format).with_policy(policy.clone());
             let replies = client.ask_each(servers, Operation::GetStats);
             let answers: Vec<Reply> = replies.into_iter().filter_map(Result::ok).collect();

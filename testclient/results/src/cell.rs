@@ -1,5 +1,7 @@
 //! The cells of the grid that the course's graders ran, by name, with what the original reached in them.
 
+use anyhow::{Result, anyhow};
+
 /// Requests per second of the original of 2015 on its own machines; R256 "ran out of buffers".
 const ORIGINAL_2015: [(&str, u32); 8] = [
     ("S1", 1190),
@@ -41,9 +43,9 @@ impl Cell {
     ///
     /// # Errors
     /// One sentence.
-    pub fn parse(name: &str) -> Result<Self, String> {
+    pub fn parse(name: &str) -> Result<Self> {
         let wrong = || {
-            format!(
+            anyhow!(
                 "invalid cell {name:?}: expected S, R or Z followed by 1 to {CLIENTS_MAX} clients, such as R64"
             )
         };
@@ -88,7 +90,7 @@ mod tests {
         assert_eq!(Cell::parse("S16").unwrap().original(), Some(3020));
         assert_eq!(Cell::parse("R256").unwrap().original(), None);
         for name in ["", "S", "S0", "T4", "R1x", "R-1", "é4", "R65537"] {
-            assert!(Cell::parse(name).unwrap_err().contains("invalid cell"), "{name}");
+            assert!(Cell::parse(name).unwrap_err().to_string().contains("invalid cell"), "{name}");
         }
     }
 }

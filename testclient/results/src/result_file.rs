@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use violet_cli_support::text;
 
@@ -59,7 +60,7 @@ pub fn read(path: &Path) -> Result<RunResult, String> {
 ///
 /// # Errors
 /// One sentence that names the file.
-pub fn check_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<(), String> {
+pub fn check_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<()> {
     for path in paths {
         let is_new = !path.exists();
         // To open a pipe would tell its reader of an end.
@@ -67,7 +68,7 @@ pub fn check_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Resul
             continue;
         }
         let opened = fs::OpenOptions::new().create(true).append(true).open(path);
-        opened.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        opened.with_context(|| format!("cannot write {}", path.display()))?;
         if is_new {
             let _ = fs::remove_file(path);
         }
@@ -79,10 +80,9 @@ pub fn check_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Resul
 ///
 /// # Errors
 /// One sentence that names the file.
-pub fn write_json(path: &Path, record: &impl Serialize) -> Result<(), String> {
-    let text =
-        serde_json::to_string_pretty(record).map_err(|error| format!("cannot encode results: {error}"))?;
-    fs::write(path, text + "\n").map_err(|error| format!("cannot write {}: {error}", path.display()))
+pub fn write_json(path: &Path, record: &impl Serialize) -> Result<()> {
+    let text = serde_json::to_string_pretty(record).context("cannot encode results")?;
+    fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
@@ -98,6 +98,9 @@ mod tests {
         assert_eq!((fs::read_to_string(&there).unwrap(), new.exists()), ("text".to_owned(), false));
         fs::remove_file(&there).unwrap();
         let nowhere = PathBuf::from("/nonexistent/x");
-        assert!(check_writable([&nowhere]).unwrap_err().starts_with("cannot write /nonexistent/x: "));
+        assert!(
+            format!("{:#}", check_writable([&nowhere]).unwrap_err())
+                .starts_with("cannot write /nonexistent/x: ")
+        );
     }
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use violet_cli_support::text;
 
@@ -54,13 +55,13 @@ pub struct AgentArguments {
 ///
 /// # Errors
 /// A sentence that names the file.
-pub fn read_token(path: &Path) -> Result<String, String> {
-    let text = text::read(path, TOKEN_FILE_BYTES_MAX).map_err(|why| format!("--token-file {why}"))?;
+pub fn read_token(path: &Path) -> Result<String> {
+    let text = text::read(path, TOKEN_FILE_BYTES_MAX).map_err(|why| anyhow!("--token-file {why}"))?;
     let token = text.trim();
     if (8..=TOKEN_BYTES_MAX).contains(&token.len()) {
         Ok(token.to_owned())
     } else {
-        Err(format!(
+        Err(anyhow!(
             "--token-file {}: the token must be 8 to {TOKEN_BYTES_MAX} bytes long, not {}",
             path.display(),
             token.len()
@@ -72,20 +73,20 @@ pub fn read_token(path: &Path) -> Result<String, String> {
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
-pub fn run(arguments: &AgentArguments) -> Result<bool, String> {
+pub fn run(arguments: &AgentArguments) -> Result<bool> {
     let token = arguments.token_file.as_deref().map(read_token).transpose()?;
     let listen = arguments.listen;
     if !listen.ip().is_loopback() && token.is_none() {
-        return Err(format!(
+        bail!(
             "--listen {listen}: a non-loopback address needs --token-file; without it, any peer could \
              direct load at any host"
-        ));
+        );
     }
-    let listener = TcpListener::bind(listen).map_err(|error| format!("--listen {listen}: {error}"))?;
-    let address = listener.local_addr().map_err(|error| error.to_string())?;
-    let stop = Stop::on_signals().map_err(|error| format!("cannot catch signals: {error}"))?;
+    let listener = TcpListener::bind(listen).with_context(|| format!("--listen {listen}"))?;
+    let address = listener.local_addr()?;
+    let stop = Stop::on_signals().context("cannot catch signals")?;
     println!("agent ready at {address}{}", if token.is_some() { ", with a token" } else { "" });
-    serve(&listener, token.as_deref(), &stop).map_err(|error| format!("--listen {listen}: {error}"))?;
+    serve(&listener, token.as_deref(), &stop).with_context(|| format!("--listen {listen}"))?;
     Ok(true)
 }
 
@@ -237,7 +238,7 @@ fn work(stream: &TcpStream, agent_stop: &Stop) -> io::Result<()> {
     match loader.remove_written() {
         Ok(0) => {}
         Ok(left) => println!("{left} test keys may remain on the servers: their REMOVEs got no reply"),
-        Err(why) => println!("cannot remove the test keys: {why}"),
+        Err(why) => println!("cannot remove the test keys: {why:#}"),
     }
     done
 }
@@ -288,7 +289,7 @@ fn carry_out(loader: &mut OwnLoader, queue: &Receiver<Task>, writer: &Writer, st
                     // A connection that is gone is noticed by the thread that reads it.
                     let _ = say(writer, &FromAgent::Stage { checked });
                 });
-                say(writer, &FromAgent::StagesDone { why: outcome.err() })?;
+                say(writer, &FromAgent::StagesDone { why: outcome.err().map(|error| format!("{error:#}")) })?;
             }
             Task::Run(order, at_unix_nanos) => {
                 let wait = Duration::from_nanos(at_unix_nanos.saturating_sub(clock::unix_nanos()));
@@ -308,7 +309,7 @@ fn carry_out(loader: &mut OwnLoader, queue: &Receiver<Task>, writer: &Writer, st
                 let outcome = loader.load(&order, stop, &mut watch);
                 let message = match outcome {
                     Ok(phase) => FromAgent::Done { phase: Box::new(phase), faults: loader.faults() },
-                    Err(why) => FromAgent::Failed { why },
+                    Err(error) => FromAgent::Failed { why: format!("{error:#}") },
                 };
                 say(writer, &message)?;
             }
@@ -333,9 +334,14 @@ mod tests {
     #[test]
     fn beyond_loopback_there_must_be_a_token() {
         let listen = "0.0.0.0:0".parse().unwrap();
-        let refused = run(&AgentArguments { listen, token_file: None }).unwrap_err();
+        let refused = run(&AgentArguments { listen, token_file: None }).unwrap_err().to_string();
         assert!(refused.contains("needs --token-file"), "{refused}");
-        assert!(read_token(Path::new("/no/token")).unwrap_err().starts_with("--token-file /no/token: "));
+        assert!(
+            read_token(Path::new("/no/token"))
+                .unwrap_err()
+                .to_string()
+                .starts_with("--token-file /no/token: ")
+        );
     }
 
     #[test]

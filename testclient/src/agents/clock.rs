@@ -5,6 +5,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use anyhow::{Result, bail};
+
 /// So many questions are asked.
 pub const QUESTIONS: usize = 16;
 /// Loads that shall start together must not be further apart than this: beyond it, an agent is refused.
@@ -50,14 +52,14 @@ impl Offset {
     ///
     /// # Errors
     /// Why the agent cannot take part.
-    pub fn judge(&self, agent: &str) -> Result<Option<String>, String> {
+    pub fn judge(&self, agent: &str) -> Result<Option<String>> {
         let (ms, error_ms) = (self.nanos as f64 / 1e6, self.error.as_secs_f64() * 1e3);
         if ERROR_MAX < self.error {
-            return Err(format!(
+            bail!(
                 "agent {agent}: clock offset is only known to ±{error_ms:.0} ms (best of {QUESTIONS} \
                  round trips); a synchronized start needs ±{} ms",
                 ERROR_MAX.as_millis()
-            ));
+            );
         }
         let is_notable = OFFSET_NOTABLE.as_nanos() < self.nanos.unsigned_abs();
         Ok(is_notable.then(|| {
@@ -94,10 +96,10 @@ mod tests {
     #[test]
     fn clocks_that_cannot_be_read_are_refused_and_far_ones_named() {
         let of = |nanos, error| Offset { nanos, error }.judge("a:1");
-        assert_eq!(of(3_000_000, Duration::from_millis(1)), Ok(None));
+        assert_eq!(of(3_000_000, Duration::from_millis(1)).unwrap(), None);
         let far = of(-2_000_000_000, Duration::from_millis(2)).unwrap().unwrap();
         assert!(far.contains("agent a:1: clock offset is -2000 ms (±2.0 ms)"), "{far}");
-        let vague = of(0, Duration::from_millis(400)).unwrap_err();
+        let vague = of(0, Duration::from_millis(400)).unwrap_err().to_string();
         assert!(vague.contains("agent a:1: clock offset is only known to ±400 ms"), "{vague}");
     }
 }

@@ -13,6 +13,7 @@ use super::share::share;
 use crate::interrupt::Stop;
 use crate::load::Glimpse;
 use crate::orders::{CheckOrder, Checked, Loader, Order, Work};
+use anyhow::{Context, Result, anyhow, bail};
 use violet_results::result::{Machine, Phase};
 
 /// How long a connection and a greeting may take.
@@ -58,7 +59,7 @@ impl Crew {
     ///
     /// # Errors
     /// One sentence that names the agent and what would be right: a run with fewer agents is another run.
-    pub fn meet(names: &[String], token: Option<&str>) -> Result<Met, String> {
+    pub fn meet(names: &[String], token: Option<&str>) -> Result<Met> {
         let mut met = Met {
             crew: Self { members: Vec::new(), losses: Vec::new(), faults: Vec::new() },
             machines: Vec::new(),
@@ -66,14 +67,14 @@ impl Crew {
         };
         for name in names {
             if met.crew.members.iter().any(|member| member.name == *name) {
-                return Err(format!("--agents names {name} twice"));
+                bail!("--agents names {name} twice");
             }
             let mut stream = connect(name)?;
             met.machines.push(greet(name, &mut stream, token)?);
             let offset = read_clock(&mut stream)
-                .map_err(|error| format!("agent {name}: cannot measure the clock offset: {error}"))?;
+                .with_context(|| format!("agent {name}: cannot measure the clock offset"))?;
             met.warnings.extend(offset.judge(name)?);
-            stream.set_read_timeout(None).map_err(|error| format!("agent {name}: {error}"))?;
+            stream.set_read_timeout(None).with_context(|| format!("agent {name}"))?;
             met.crew.members.push(Member { name: name.clone(), stream, offset, is_lost: false });
         }
         Ok(met)
@@ -118,12 +119,12 @@ impl Crew {
 }
 
 impl Loader for Crew {
-    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase, String> {
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase> {
         let ordered = self.give_orders(order);
         let (sender, news) = mpsc::channel();
         for &place in &ordered {
             let stream = self.members[place].stream.try_clone();
-            let stream = stream.map_err(|error| format!("agent {}: {error}", self.members[place].name))?;
+            let stream = stream.with_context(|| format!("agent {}", self.members[place].name))?;
             let sender = sender.clone();
             thread::spawn(move || hear(place, stream, &sender));
         }
@@ -141,17 +142,12 @@ impl Loader for Crew {
         };
         let failure = gathering.gather(self, &news, limit, stop, watch);
         if let Some(why) = failure {
-            return Err(why);
+            bail!(why);
         }
-        merge(gathering.parts).ok_or_else(|| "all agents were lost".to_owned())
+        merge(gathering.parts).context("all agents were lost")
     }
 
-    fn check(
-        &mut self,
-        order: &CheckOrder,
-        stop: &Stop,
-        tell: &mut dyn FnMut(Checked),
-    ) -> Result<(), String> {
+    fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
         self.check_by_one(order, stop, tell)
     }
 
@@ -160,7 +156,7 @@ impl Loader for Crew {
         self.tell(&present, &ToAgent::Forget);
     }
 
-    fn remove_written(&mut self) -> Result<usize, String> {
+    fn remove_written(&mut self) -> Result<usize> {
         // Each agent does that when its connection ends.
         Ok(0)
     }
@@ -274,13 +270,13 @@ fn sum_of(glimpses: &[Glimpse]) -> Glimpse {
     sum
 }
 
-fn connect(name: &str) -> Result<TcpStream, String> {
+fn connect(name: &str) -> Result<TcpStream> {
     let wrong = |error: &dyn std::fmt::Display| {
-        format!("agent {name}: {error}; is `violet-testclient agent --listen {name}` running there?")
+        anyhow!("agent {name}: {error}; is `violet-testclient agent --listen {name}` running there?")
     };
     let mut addresses =
-        name.to_socket_addrs().map_err(|error| format!("--agents {name}: {error}; expected HOST:PORT"))?;
-    let address = addresses.next().ok_or_else(|| format!("--agents {name}: cannot resolve the host"))?;
+        name.to_socket_addrs().map_err(|error| anyhow!("--agents {name}: {error}; expected HOST:PORT"))?;
+    let address = addresses.next().with_context(|| format!("--agents {name}: cannot resolve the host"))?;
     let stream = TcpStream::connect_timeout(&address, GREETING_MAX).map_err(|error| wrong(&error))?;
     let prepare = || {
         stream.set_nodelay(true)?;
@@ -291,7 +287,7 @@ fn connect(name: &str) -> Result<TcpStream, String> {
     Ok(stream)
 }
 
-fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Machine, String> {
+fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Machine> {
     let hello = ToAgent::Hello {
         protocol: PROTOCOL,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -300,14 +296,14 @@ fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Mach
     let answer = send(stream, &hello).and_then(|()| receive::<FromAgent>(stream));
     match answer {
         Ok(FromAgent::Welcome { protocol: PROTOCOL, machine, .. }) => Ok(machine),
-        Ok(FromAgent::Welcome { protocol, version, .. }) => Err(format!(
+        Ok(FromAgent::Welcome { protocol, version, .. }) => Err(anyhow!(
             "agent {name} uses protocol version {protocol} (release {version}), not {PROTOCOL}; run \
              the same release on every machine"
         )),
-        Ok(FromAgent::Refused { why }) => Err(format!("agent {name} refused the connection: {why}")),
-        Ok(other) => Err(format!("agent {name}: unexpected handshake reply {other:?}")),
+        Ok(FromAgent::Refused { why }) => Err(anyhow!("agent {name} refused the connection: {why}")),
+        Ok(other) => Err(anyhow!("agent {name}: unexpected handshake reply {other:?}")),
         Err(error) => {
-            Err(format!("agent {name}: handshake failed: {error}; check that this is an agent's address"))
+            Err(anyhow!("agent {name}: handshake failed: {error}; check that this is an agent's address"))
         }
     }
 }
@@ -390,7 +386,7 @@ mod tests {
     #[test]
     fn what_is_no_agent_is_named_with_what_would_be_right() {
         let check = |name: &str, expected: &str| {
-            let message = Crew::meet(&[name.to_owned()], None).err().unwrap();
+            let message = Crew::meet(&[name.to_owned()], None).err().unwrap().to_string();
             assert!(message.contains(expected), "{message}");
         };
         check("nowhere", "expected HOST:PORT");

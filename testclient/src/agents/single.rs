@@ -9,6 +9,7 @@ use super::crew::{Crew, GREETING_MAX, LOOK, hear};
 use super::message::{FromAgent, ToAgent, receive, send};
 use crate::interrupt::Stop;
 use crate::orders::{CheckOrder, Checked};
+use anyhow::{Context, Result, anyhow};
 use violet_results::result::Machine;
 
 /// Without word for so long, an agent that runs stages is lost: filling a cluster takes minutes.
@@ -21,16 +22,16 @@ impl Crew {
         order: &CheckOrder,
         stop: &Stop,
         tell: &mut dyn FnMut(Checked),
-    ) -> Result<(), String> {
-        let place = *self.present().first().ok_or("all agents were lost")?;
+    ) -> Result<()> {
+        let place = *self.present().first().context("all agents were lost")?;
         let who = format!("agent {}", self.members[place].name);
         let lost = |crew: &mut Self, why: &str| {
             crew.lose(place, why);
-            Err(format!("{who} was lost: {why}"))
+            Err(anyhow!("{who} was lost: {why}"))
         };
         tell(Checked::By { who: who.clone() });
         self.tell(&[place], &ToAgent::Check { order: Box::new(order.clone()) });
-        let stream = self.members[place].stream.try_clone().map_err(|error| format!("{who}: {error}"))?;
+        let stream = self.members[place].stream.try_clone().with_context(|| who.to_string())?;
         let (sender, news) = mpsc::channel();
         thread::spawn(move || hear(place, stream, &sender));
         let (mut heard, mut is_stopping) = (Instant::now(), false);
@@ -44,7 +45,7 @@ impl Crew {
                     tell(checked);
                 }
                 Ok((_, Ok(FromAgent::StagesDone { why }))) => {
-                    return why.map_or(Ok(()), |why| Err(format!("{who}: {why}")));
+                    return why.map_or(Ok(()), |why| Err(anyhow!("{who}: {why}")));
                 }
                 Ok((_, Ok(other))) => {
                     return lost(self, &format!("unexpected message during a check: {other:?}"));

@@ -12,6 +12,7 @@ pub mod subjects;
 use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_client::Format;
 use violet_measure::bench::clients::{
@@ -141,15 +142,15 @@ struct Clusters {
 }
 
 impl Clusters {
-    fn start(arguments: &BenchArguments, progress: &mut Progress) -> Result<Self, String> {
+    fn start(arguments: &BenchArguments, progress: &mut Progress) -> Result<Self> {
         let violet = arguments.program()?;
         let directory = &arguments.directory()?;
         let mut port = arguments.port;
         let mut next = |name: &str| {
             progress.show(&format!("starting {name}"));
             let own = port;
-            port = port.checked_add(PORTS).ok_or("--port: too few ports above it; use a lower port")?;
-            Ok::<_, String>(own)
+            port = port.checked_add(PORTS).context("--port: too few ports above it; use a lower port")?;
+            anyhow::Ok(own)
         };
         let peer = |peer: Peer, port| {
             peer.find().ok().map(|_| subjects::peer(peer, directory, port, NODES, &[])).transpose()
@@ -173,7 +174,7 @@ impl Clusters {
     }
 
     /// Whether all processes are still there: figures of a cluster without one of its nodes would be another's.
-    fn check(&mut self) -> Result<(), String> {
+    fn check(&mut self) -> Result<()> {
         let all = [
             Some(&mut self.violet),
             Some(&mut self.relay),
@@ -181,7 +182,7 @@ impl Clusters {
             self.valkey.as_mut(),
             self.etcd.as_mut(),
         ];
-        all.into_iter().flatten().find_map(Running::loss).map_or(Ok(()), Err)
+        all.into_iter().flatten().try_for_each(Running::check)
     }
 
     fn of(&self, subject: Subject) -> Option<&Running> {
@@ -231,13 +232,13 @@ impl Bench {
         Data { seed: self.seed, value_bytes: VALUE_BYTES, run: self.loads }
     }
 
-    fn fill(&mut self, subject: Subject) -> Result<(), String> {
+    fn fill(&mut self, subject: Subject) -> Result<()> {
         let data = self.data();
         let Some(cluster) = self.clusters.of(subject) else { return Ok(()) };
         let cell = Cell { name: "fill", clients: FILL_CLIENTS, asks_first: false };
         let clients = clients(subject, cluster, cell, data, Mix::fill(KEYS));
-        let filled = clients.map_err(|error| error.to_string()).and_then(|mut clients| clients.fill());
-        filled.map_err(|error| format!("{}: {error}", subject.name()))
+        let filled = clients.map_err(Into::into).and_then(|mut clients| clients.fill());
+        filled.context(subject.name())
     }
 
     /// Loads a cluster; what was counted in this time, and what it cost.
@@ -246,7 +247,7 @@ impl Bench {
         subject: Subject,
         cell: Cell,
         look: impl Fn(&Running) -> T,
-    ) -> Result<Option<(Counts, T, T)>, String> {
+    ) -> Result<Option<(Counts, T, T)>> {
         let data = self.data();
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
         let run = || {
@@ -256,12 +257,12 @@ impl Bench {
             let mut counts = clients.run(self.sample)?;
             let after = look(cluster);
             clients.drain(&mut counts)?;
-            Ok((counts, before, after))
+            anyhow::Ok((counts, before, after))
         };
-        run().map(Some).map_err(|error: io::Error| format!("{}: {error}", subject.name()))
+        run().map(Some).context(subject.name())
     }
 
-    fn sample(&mut self, subject: Subject, cell: Cell, round: usize) -> Result<Option<Sample>, String> {
+    fn sample(&mut self, subject: Subject, cell: Cell, round: usize) -> Result<Option<Sample>> {
         let found = self.load(subject, cell, |cluster| Counters::look(&cluster.pids))?;
         Ok(found.map(|(counts, before, after)| {
             let each = |count: u64| count as f64 / counts.answered.max(1) as f64;
@@ -284,7 +285,7 @@ impl Bench {
         }))
     }
 
-    fn calls(&mut self, subject: Subject, cell: Cell) -> Result<Option<Calls>, String> {
+    fn calls(&mut self, subject: Subject, cell: Cell) -> Result<Option<Calls>> {
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
         // It counts a little longer than requests are: the warm-up and the load are alike.
         let time = WARM_UP + self.sample;
@@ -321,7 +322,7 @@ struct Record {
 ///
 /// # Errors
 /// One sentence about what is wrong with the command line, or keeps a cluster from being measured.
-pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
+pub fn run(arguments: &BenchArguments) -> Result<bool> {
     check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
     let begun = Instant::now();
     let (rounds, sample) = arguments.effort((ROUNDS, SAMPLE), (ROUNDS_QUICK, SAMPLE_QUICK));

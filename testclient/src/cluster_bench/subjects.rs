@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use violet_cli_support::child;
 use violet_measure::bench::speakers::slots_of;
 use violet_measure::bench::{Peer, find_program, watch_over};
@@ -36,12 +37,13 @@ pub struct Running {
 }
 
 impl Running {
-    /// Says so if one of its processes has ended.
-    pub fn loss(&mut self) -> Option<String> {
-        match &mut self.processes {
+    /// Fails if one of its processes has exited.
+    pub fn check(&mut self) -> Result<()> {
+        let loss = match &mut self.processes {
             Processes::Own(cluster) => cluster.nodes.dead_by_themselves().pop(),
             Processes::Others(children) => children.loss(),
-        }
+        };
+        loss.map_or(Ok(()), |loss| Err(anyhow!(loss)))
     }
 }
 
@@ -75,15 +77,15 @@ impl Drop for Children {
 }
 
 impl Children {
-    fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Self, String> {
+    fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Self> {
         let mut started =
             Self { children: Vec::new(), logs: Vec::new(), watch: None, directories: Vec::new() };
         for (index, mut command) in commands.into_iter().enumerate() {
             let log = directory.join(format!("{name}-{index}.log"));
-            let output = File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
-            let errors = output.try_clone().map_err(|error| format!("{}: {error}", log.display()))?;
+            let output = File::create(&log).with_context(|| log.display().to_string())?;
+            let errors = output.try_clone().with_context(|| log.display().to_string())?;
             let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
-            started.children.push(child.map_err(|error| format!("cannot start {name}: {error}"))?);
+            started.children.push(child.with_context(|| format!("cannot start {name}"))?);
             started.logs.push(log);
         }
         started.watch = Some(watch_over(&started.pids())?);
@@ -100,14 +102,14 @@ impl Children {
     }
 
     /// Waits until a question about the cluster is answered with yes.
-    fn await_ready(&mut self, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<(), String> {
+    fn await_ready(&mut self, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<()> {
         let since = Instant::now();
         while !is_ready() {
             if let Some(why) = self.loss() {
-                return Err(format!("{name} did not start: {why}"));
+                bail!("{name} did not start: {why}");
             }
             if START_MAX < since.elapsed() {
-                return Err(format!("{name} is not ready after {} s", START_MAX.as_secs()));
+                bail!("{name} is not ready after {} s", START_MAX.as_secs());
             }
             std::thread::sleep(START_LOOK);
         }
@@ -133,7 +135,7 @@ pub fn violet(
     directory: &Path,
     port: u16,
     nodes: usize,
-) -> Result<Running, String> {
+) -> Result<Running> {
     let home = Home {
         violet: violet.to_owned(),
         directory: directory.join("violet"),
@@ -149,7 +151,7 @@ pub fn violet(
 ///
 /// # Errors
 /// If the nodes do not start.
-pub fn violet_at(home: &Home, nodes: usize) -> Result<Running, String> {
+pub fn violet_at(home: &Home, nodes: usize) -> Result<Running> {
     let cluster = OwnCluster::start(home, nodes, &Stop::default())?;
     let (servers, pids) = (cluster.servers.clone(), cluster.pids());
     Ok(Running { servers, pids, processes: Processes::Own(cluster) })
@@ -159,9 +161,9 @@ pub fn violet_at(home: &Home, nodes: usize) -> Result<Running, String> {
 ///
 /// # Errors
 /// If the port is taken or the server does not start.
-pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running, String> {
+pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running> {
     let servers = ports(port, 1);
-    TcpListener::bind(servers[0]).map_err(|error| format!("port {port} for {name}: {error}; see --port"))?;
+    TcpListener::bind(servers[0]).map_err(|error| anyhow!("port {port} for {name}: {error}; see --port"))?;
     let mut children = Children::start(vec![command], directory, name)?;
     children.await_ready(name, || TcpStream::connect(servers[0]).is_ok())?;
     Ok(running(servers, children))
@@ -171,8 +173,8 @@ pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> 
 ///
 /// # Errors
 /// One sentence.
-pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
-    let own = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
+pub fn relay(directory: &Path, port: u16) -> Result<Running> {
+    let own = std::env::current_exe().context("cannot locate this executable")?;
     let command = |node: usize| {
         let mut command = child::command(&own);
         command.arg("bench-relay").args([port.to_string(), NODES.to_string(), node.to_string()]);
@@ -190,16 +192,10 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
 ///
 /// # Errors
 /// If a port is taken or the nodes do not become ready.
-pub fn peer(
-    peer: Peer,
-    directory: &Path,
-    port: u16,
-    count: usize,
-    options: &[&str],
-) -> Result<Running, String> {
+pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize, options: &[&str]) -> Result<Running> {
     let (name, addresses) = (peer.name(), ports(port, 2 * count));
     for address in &addresses {
-        TcpListener::bind(address).map_err(|error| format!("{address} for {name}: {error}; see --port"))?;
+        TcpListener::bind(address).map_err(|error| anyhow!("{address} for {name}: {error}; see --port"))?;
     }
     let (nodes, buses) = addresses.split_at(count);
     let masters = &nodes[..count.div_ceil(1 + REPLICAS)];
@@ -208,7 +204,7 @@ pub fn peer(
         let home = directory.join(format!("{name}-{}", node.port()));
         // An earlier run may have left one.
         let _ = fs::remove_dir_all(&home);
-        fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
+        fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
         let mut command = peer.command(node.port(), &home)?;
         command.args(["--repl-diskless-sync-delay", "0"]).args(options);
         if 1 < masters.len() {
@@ -231,12 +227,7 @@ pub fn peer(
     Ok(running(masters.to_vec(), children))
 }
 
-fn form_cluster(
-    children: &mut Children,
-    name: &str,
-    nodes: &[SocketAddr],
-    masters: usize,
-) -> Result<(), String> {
+fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], masters: usize) -> Result<()> {
     for (master, &node) in nodes[..masters].iter().enumerate() {
         let (from, to) = slots_of(master, masters);
         tell(node, &format!("CLUSTER ADDSLOTSRANGE {from} {}", to - 1))?;
@@ -258,7 +249,7 @@ fn form_cluster(
 }
 
 /// Gives Redis a command on a line; its answer without the length.
-fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
+fn tell(node: SocketAddr, command: &str) -> Result<String> {
     let exchange = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(node)?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -267,10 +258,10 @@ fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
         stream.read_to_string(&mut answer)?;
         Ok(answer)
     };
-    let answer = exchange().map_err(|error| format!("redis, {command}: {error}"))?;
+    let answer = exchange().with_context(|| format!("redis, {command}"))?;
     let answer = answer.strip_suffix("+OK\r\n").unwrap_or(&answer);
     match answer.as_bytes().first() {
-        Some(b'-') => Err(format!("redis, {command}: {}", answer.trim())),
+        Some(b'-') => Err(anyhow!("redis, {command}: {}", answer.trim())),
         Some(b'$') => Ok(answer.split_once('\n').map_or("", |(_, rest)| rest).to_owned()),
         _ => Ok(answer.to_owned()),
     }
@@ -280,7 +271,7 @@ fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// One sentence.
-pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>, String> {
+pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>> {
     let parent = if Path::new(MEMORY).is_dir() { Path::new(MEMORY) } else { directory };
     is_installed("etcd").then(|| etcd_at(parent, directory, port)).transpose()
 }
@@ -289,9 +280,9 @@ pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>, String> {
 ///
 /// # Errors
 /// If a port is taken or the members do not start.
-pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running, String> {
+pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running> {
     for address in ports(port, 2 * MEMBERS) {
-        TcpListener::bind(address).map_err(|error| format!("{address} for etcd: {error}; see --port"))?;
+        TcpListener::bind(address).map_err(|error| anyhow!("{address} for etcd: {error}; see --port"))?;
     }
     let clients = ports(port, MEMBERS);
     let peers = ports(port + MEMBERS as u16, MEMBERS);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
+use crate::cluster::StageResult;
 
 /// Load before the fault.
 const LOAD_BEFORE: Duration = Duration::from_secs(2);
@@ -35,12 +35,12 @@ fn stand_still(trial: &mut Trial, tolerance: Tolerance) -> StageResult {
     let others: Vec<usize> = everyone.iter().copied().filter(|node| !victims.contains(node)).collect();
     let pause = trial.seconds_or(90);
     traffic.ask_via(&others);
-    trial.nodes.stop(&victims).map_err(Finding::Undecided)?;
+    trial.nodes.stop(&victims)?;
     let stopped = Instant::now();
     trial.say(&format!("nodes {victims:?} paused for {} s", pause.as_secs()));
     trial.await_counts("while stopped", &others, COUNTS_MAX.min(pause));
     std::thread::sleep(pause.saturating_sub(stopped.elapsed()));
-    trial.nodes.resume(&victims).map_err(Finding::Undecided)?;
+    trial.nodes.resume(&victims)?;
     let resumed = Instant::now();
     trial.await_counts("after the resume", &everyone, COUNTS_MAX);
     traffic.ask_via(&everyone);

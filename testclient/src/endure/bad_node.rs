@@ -143,7 +143,7 @@ fn measure(trial: &mut Trial, subject: &Subject, name: &str, warm_up: Duration) 
     };
     let before = trial.load_of(&kind)?;
     thread::sleep(warm_up);
-    before.stop().map_err(Finding::Undecided)?;
+    before.stop()?;
     SHARES.iter().for_each(|&share| drop(subject.split.take(share)));
     kind.seed = trial.random.next();
     trial.say(&format!("{name}:"));
@@ -178,7 +178,7 @@ fn measure_way(trial: &mut Trial, subject: &Subject, way: Way) -> Result<(Run, O
             run
         }
         Way::HalfStopped => {
-            let half_stopped = HalfStopped::start(pid).map_err(Finding::Undecided)?;
+            let half_stopped = HalfStopped::start(pid)?;
             let run = bad(trial);
             drop(half_stopped);
             trial.await_healed("the node stops no more", &subject.everyone);
@@ -209,7 +209,7 @@ fn restart(trial: &mut Trial, subject: &Subject, settings: &[&str]) -> StageResu
     let node = subject.node;
     trial.nodes.set(node, settings);
     trial.nodes.kill(&[node]);
-    trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+    trial.nodes.start_again(node)?;
     trial.await_healed(&format!("node {node} restarted with {settings:?}"), &subject.everyone);
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, anyhow};
 use violet_client::{Client, Operation, Status};
 
 use super::trial::{Tolerance, Trial};
@@ -75,7 +76,7 @@ pub(super) fn join(
     let since = Instant::now();
     for &newcomer in newcomers {
         let known = living[trial.random.below(living.len())];
-        trial.nodes.start(newcomer, &[newcomer, known]).map_err(Finding::Undecided)?;
+        trial.nodes.start(newcomer, &[newcomer, known])?;
     }
     living.extend(newcomers);
     let when = format!("{} nodes after {newcomers:?} joined", living.len());
@@ -96,12 +97,12 @@ pub(super) fn leave(
     for &leaver in leavers {
         if let Err(why) = ask_to_leave(trial, leaver) {
             refused.insert(leaver);
-            trial.break_claim(why);
+            trial.break_claim(format!("{why:#}"));
         }
     }
     for &leaver in leavers {
         let ended = match refused.contains(&leaver) {
-            true => Err("killing it instead".to_owned()),
+            true => Err(anyhow!("killing it instead")),
             false => trial.nodes.await_end(leaver, DRAIN_MAX),
         };
         match ended {
@@ -110,7 +111,7 @@ pub(super) fn leave(
                 trial.claim(status.success(), || format!("node {leaver} left, but exited with {status}"));
             }
             Err(why) => {
-                trial.break_claim(format!("node {leaver} did not leave: {why}"));
+                trial.break_claim(format!("node {leaver} did not leave: {why:#}"));
                 trial.nodes.kill(&[leaver]);
             }
         }
@@ -135,13 +136,13 @@ pub(super) fn step(
     Ok(())
 }
 
-fn ask_to_leave(trial: &Trial, node: usize) -> Result<(), String> {
+fn ask_to_leave(trial: &Trial, node: usize) -> Result<()> {
     let address = trial.addresses(&[node])[0];
-    let mut client = Client::new(vec![address]).map_err(|error| error.to_string())?;
+    let mut client = Client::new(vec![address])?;
     match client.ask(address, Operation::Unknown(LEAVE)) {
         Ok(reply) if reply.status == Status::Success => Ok(()),
-        Ok(reply) => Err(format!("node {node} answers `leave` (0x24) with {}", reply.status)),
-        Err(error) => Err(format!("node {node} does not answer `leave` (0x24): {error}")),
+        Ok(reply) => Err(anyhow!("node {node} answers `leave` (0x24) with {}", reply.status)),
+        Err(error) => Err(anyhow!("node {node} does not answer `leave` (0x24): {error}")),
     }
 }
 

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Context, Result, ensure};
 use rustix::process::Pid;
 
 const SOURCE: &str = include_str!("held_back.c");
@@ -18,17 +19,15 @@ const SOURCE: &str = include_str!("held_back.c");
 ///
 /// # Errors
 /// What is missing here.
-pub fn build(directory: &Path, name: &str, source: &str) -> Result<PathBuf, String> {
-    fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-    let directory = directory.canonicalize().map_err(|error| format!("{}: {error}", directory.display()))?;
+pub fn build(directory: &Path, name: &str, source: &str) -> Result<PathBuf> {
+    fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    let directory = directory.canonicalize().with_context(|| directory.display().to_string())?;
     let (code, library) = (directory.join(format!("{name}.c")), directory.join(format!("{name}.so")));
-    fs::write(&code, source).map_err(|error| format!("{}: {error}", code.display()))?;
+    fs::write(&code, source).with_context(|| code.display().to_string())?;
     let mut compiler = Command::new("cc");
     let built = compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&code).arg("-ldl").output();
-    let built = built.map_err(|error| format!("needs a C compiler (cc): {error}"))?;
-    if !built.status.success() {
-        return Err(format!("cc: {}", String::from_utf8_lossy(&built.stderr).trim()));
-    }
+    let built = built.context("needs a C compiler (cc)")?;
+    ensure!(built.status.success(), "cc: {}", String::from_utf8_lossy(&built.stderr).trim());
     Ok(library)
 }
 
@@ -46,10 +45,10 @@ impl HeldBack {
     ///
     /// # Errors
     /// What is missing here.
-    pub fn new(directory: &Path, are_all: bool) -> Result<Self, String> {
+    pub fn new(directory: &Path, are_all: bool) -> Result<Self> {
         let library = build(directory, "held_back", SOURCE)?;
         let file = library.with_file_name("stood_still");
-        fs::write(&file, [0; 8]).map_err(|error| format!("{}: {error}", file.display()))?;
+        fs::write(&file, [0; 8]).with_context(|| file.display().to_string())?;
         Ok(Self { library, file, are_all })
     }
 
@@ -72,9 +71,8 @@ impl HeldBack {
     ///
     /// # Errors
     /// A sentence, when the file cannot be written.
-    pub fn by(&self, time: Duration) -> Result<(), String> {
+    pub fn by(&self, time: Duration) -> Result<()> {
         let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-        fs::write(&self.file, nanos.to_le_bytes())
-            .map_err(|error| format!("{}: {error}", self.file.display()))
+        fs::write(&self.file, nanos.to_le_bytes()).with_context(|| self.file.display().to_string())
     }
 }

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
+
 use super::power_loss::PowerLoss;
 use super::trial::{Tolerance, Trial};
 use crate::cluster::{Finding, StageResult};
@@ -61,14 +63,14 @@ pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Pre
     let mut machines = Vec::new();
     for &node in &everyone {
         let directory = trial.nodes.directory().join(format!("power-{node}"));
-        let machine = PowerLoss::new(&directory).map_err(Finding::Skip)?;
+        let machine = PowerLoss::new(&directory).map_err(Finding::skip)?;
         trial.nodes.set_environment(node, machine.environment());
         machines.push(machine);
     }
     let mut pages = 0;
     end_all_again_and_again(trial, &everyone, grace, prepare, |trial| {
         for (machine, data) in machines.iter().zip(&directories) {
-            pages += machine.strike(data, &mut trial.random).map_err(Finding::Undecided)?;
+            pages += machine.strike(data, &mut trial.random)?;
         }
         Ok(())
     })?;
@@ -105,7 +107,7 @@ fn end_all_again_and_again(
         for node in trial.shuffled(everyone) {
             let pause = trial.random.below(2 * BACK_WITHIN_MILLIS / everyone.len());
             std::thread::sleep(Duration::from_millis(pause as u64));
-            trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+            trial.nodes.start_again(node)?;
         }
         trial.await_healed(&when, everyone);
         trial.sweep(&when, everyone, since, Tolerance::None)?;
@@ -127,17 +129,17 @@ pub fn old_copy(trial: &mut Trial) -> StageResult {
         let node = trial.random.below(everyone.len());
         let copy = trial.nodes.directory().join("copy");
         end(trial, node)?;
-        copy_directory(&directories[node], &copy).map_err(Finding::Undecided)?;
-        trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+        copy_directory(&directories[node], &copy)?;
+        trial.nodes.start_again(node)?;
         trial.await_healed(&format!("{when}, copied"), &everyone);
         let busy = trial.busy();
         let removed = (0..busy).filter(|number| number % 2 == 0);
         trial.settle_all(&everyone, OperationKind::Put, 0..busy)?;
         trial.settle_all(&everyone, OperationKind::Remove, removed)?;
         end(trial, node)?;
-        copy_directory(&copy, &directories[node]).map_err(Finding::Undecided)?;
+        copy_directory(&copy, &directories[node])?;
         let since = Instant::now();
-        trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+        trial.nodes.start_again(node)?;
         trial.await_healed(&when, &everyone);
         trial.sweep(&when, &everyone, since, Tolerance::None)?;
         trial.check_processes();
@@ -147,10 +149,10 @@ pub fn old_copy(trial: &mut Trial) -> StageResult {
 }
 
 fn end(trial: &mut Trial, node: usize) -> StageResult {
-    trial.nodes.terminate(node).map(drop).map_err(Finding::Undecided)
+    trial.nodes.terminate(node).map(drop).map_err(Finding::from)
 }
 
-fn copy_directory(from: &Path, to: &Path) -> Result<(), String> {
+fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     // There may be none.
     let _ = fs::remove_dir_all(to);
     let copied = fs::create_dir_all(to).and_then(|()| {
@@ -160,5 +162,5 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), String> {
         }
         Ok(())
     });
-    copied.map_err(|error| format!("{}: {error}", to.display()))
+    copied.with_context(|| to.display().to_string())
 }

@@ -23,7 +23,7 @@ pub fn stand_still(trial: &mut Trial) -> StageResult {
     };
     let directory = trial.nodes.directory().to_owned();
     let clocks_of = |node: usize, are_all| {
-        HeldBack::new(&directory.join(format!("clocks-{node}")), are_all).map_err(Finding::Skip)
+        HeldBack::new(&directory.join(format!("clocks-{node}")), are_all).map_err(Finding::skip)
     };
     let (suspended, unaware) = (clocks_of(machine, false)?, clocks_of(guest, true)?);
     trial.nodes.set_environment(machine, suspended.environment());
@@ -64,13 +64,13 @@ fn stop_for_a_while(
     others: &[usize],
 ) -> Result<Instant, Finding> {
     let pause = trial.seconds_or(8);
-    trial.nodes.stop(&[node]).map_err(Finding::Undecided)?;
+    trial.nodes.stop(&[node])?;
     let stopped = Instant::now();
     trial.say(&format!("node {node} paused with frozen clocks for {} s", pause.as_secs()));
     write_all(trial, others)?;
     std::thread::sleep(pause.saturating_sub(stopped.elapsed()));
-    clocks.by(stopped.elapsed()).map_err(Finding::Undecided)?;
-    trial.nodes.resume(&[node]).map_err(Finding::Undecided)?;
+    clocks.by(stopped.elapsed())?;
+    trial.nodes.resume(&[node])?;
     Ok(Instant::now())
 }
 

@@ -29,6 +29,7 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Instant;
 
+use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 
 pub use self::arguments::EndureArguments;
@@ -286,7 +287,7 @@ struct EndureRecord {
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
-pub fn run(arguments: &EndureArguments) -> Result<bool, String> {
+pub fn run(arguments: &EndureArguments) -> Result<bool> {
     if arguments.list {
         print_list();
         return Ok(true);
@@ -301,7 +302,7 @@ pub fn run(arguments: &EndureArguments) -> Result<bool, String> {
         println!("\n{}: {}; seed {seed}", scenario.name, scenario.about);
         // An emulated network takes the thread that makes it in.
         let record = thread::scope(|scope| scope.spawn(|| run_one(scenario, arguments, seed)).join());
-        let record = record.unwrap_or_else(|_| Err(format!("{} panicked", scenario.name)))?;
+        let record = record.unwrap_or_else(|_| Err(anyhow!("{} panicked", scenario.name)))?;
         print(&record);
         records.push(record);
     }
@@ -318,10 +319,10 @@ pub fn run(arguments: &EndureArguments) -> Result<bool, String> {
     Ok(all_well)
 }
 
-fn chosen(arguments: &EndureArguments) -> Result<Vec<&'static Scenario>, String> {
+fn chosen(arguments: &EndureArguments) -> Result<Vec<&'static Scenario>> {
     let names: Vec<&str> = arguments.scenarios.iter().map(String::as_str).collect();
     if names.is_empty() {
-        return Err("specify a scenario, or all; see --list".to_owned());
+        bail!("specify a scenario, or all; see --list");
     }
     if names == ["all"] {
         // That scenario needs gigabytes of memory and disk, so it runs only by name.
@@ -329,7 +330,7 @@ fn chosen(arguments: &EndureArguments) -> Result<Vec<&'static Scenario>, String>
     }
     let find = |name: &&str| {
         let found = SCENARIOS.iter().find(|scenario| scenario.name == *name);
-        found.ok_or_else(|| format!("unknown scenario {name:?}; see --list"))
+        found.with_context(|| format!("unknown scenario {name:?}; see --list"))
     };
     names.iter().map(find).collect()
 }
@@ -348,7 +349,7 @@ fn print_list() {
 }
 
 /// Runs one scenario on fresh processes, which are gone when this returns.
-fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Result<Record, String> {
+fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Result<Record> {
     let started = Instant::now();
     let count = arguments.nodes.unwrap_or(scenario.nodes);
     let obstacle = if scenario.layout == Layout::Loopback { None } else { violet_world::needs_root().err() };
@@ -357,9 +358,9 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
     }
     let is_emulated = scenario.layout != Layout::Loopback && obstacle.is_none();
     let addresses = network::addresses(scenario.layout, is_emulated, arguments.port, count)?;
-    let program = arguments.violet.clone().ok_or("specify the violet binary with --violet")?;
+    let program = arguments.violet.clone().context("specify the violet binary with --violet")?;
     // A relative path would be looked for in the search path.
-    let whole = |path: &PathBuf| path.canonicalize().map_err(|error| format!("{}: {error}", path.display()));
+    let whole = |path: &PathBuf| path.canonicalize().with_context(|| path.display().to_string());
     let recipe = Recipe {
         program: whole(&program)?,
         other: arguments.other.as_ref().map(whole).transpose()?,

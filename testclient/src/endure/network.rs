@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use anyhow::{Context, Error, Result, anyhow};
 use violet_world::packet::{client_address, node_address};
 use violet_world::{Links, Place, Session, made};
 
@@ -43,14 +44,9 @@ pub fn apart(count: usize) -> usize {
 ///
 /// # Errors
 /// A sentence, when there are not as many ports.
-pub fn addresses(
-    layout: Layout,
-    is_emulated: bool,
-    port: u16,
-    count: usize,
-) -> Result<Vec<SocketAddr>, String> {
+pub fn addresses(layout: Layout, is_emulated: bool, port: u16, count: usize) -> Result<Vec<SocketAddr>> {
     let address = |(node, place): (usize, usize)| {
-        let port = u16::try_from(usize::from(port) + node).map_err(|_| format!("port {port} + {node}"))?;
+        let port = u16::try_from(usize::from(port) + node).map_err(|_| anyhow!("port {port} + {node}"))?;
         let host = match place {
             _ if !is_emulated => Ipv4Addr::LOCALHOST,
             0 => client_address(0),
@@ -72,11 +68,12 @@ impl Network {
     ///
     /// # Errors
     /// A sentence that names what failed.
-    pub fn enter(layout: Layout) -> Result<Self, String> {
-        made::keep_private().map_err(|error| format!("cannot set up a mount namespace: {error}"))?;
-        let place = Place::new(&Path::new(made::COPIES).join("endure"), None, None)?;
+    pub fn enter(layout: Layout) -> Result<Self> {
+        made::keep_private().context("cannot set up a mount namespace")?;
+        let place = Place::new(&Path::new(made::COPIES).join("endure"), None, None).map_err(Error::msg)?;
         let places = layout.places(usize::from(u8::MAX)).into_iter().max().unwrap_or_default();
-        let session = Session::open(place, Links::uniform(places, "delay=0ms")?)?;
+        let links = Links::uniform(places, "delay=0ms").map_err(Error::msg)?;
+        let session = Session::open(place, links).map_err(Error::msg)?;
         Ok(Self { layout, session })
     }
 
@@ -92,8 +89,8 @@ impl Network {
     ///
     /// # Errors
     /// The router has ended.
-    pub fn change(&self, command: &str) -> Result<(), String> {
-        self.session.change(command)
+    pub fn change(&self, command: &str) -> Result<()> {
+        self.session.change(command).map_err(Error::msg)
     }
 }
 

@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result};
+
 use super::held_back::build;
 use crate::values::Random;
 
@@ -29,7 +31,7 @@ impl PowerLoss {
     ///
     /// # Errors
     /// What is missing here.
-    pub fn new(directory: &Path) -> Result<Self, String> {
+    pub fn new(directory: &Path) -> Result<Self> {
         let library = build(directory, "power_loss", SOURCE)?;
         Ok(Self { journal: library.with_file_name("journal"), library })
     }
@@ -43,9 +45,8 @@ impl PowerLoss {
     ///
     /// # Errors
     /// A sentence, when a file cannot be read or written.
-    pub fn strike(&self, data: &Path, random: &mut Random) -> Result<usize, String> {
-        let journal =
-            fs::read(&self.journal).map_err(|error| format!("{}: {error}", self.journal.display()))?;
+    pub fn strike(&self, data: &Path, random: &mut Random) -> Result<usize> {
+        let journal = fs::read(&self.journal).with_context(|| self.journal.display().to_string())?;
         let unsafe_pages = unsafe_pages(&journal);
         for ((slot, at), old) in &unsafe_pages {
             let path = data.join(format!("{slot:04}.slot"));
@@ -56,7 +57,7 @@ impl PowerLoss {
             };
             let file = File::options().write(true).open(&path);
             let written = file.and_then(|file| file.write_all_at(&old[..torn], *at as u64));
-            written.map_err(|error| format!("{}: {error}", path.display()))?;
+            written.with_context(|| path.display().to_string())?;
         }
         Ok(unsafe_pages.len())
     }

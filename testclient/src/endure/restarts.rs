@@ -34,7 +34,7 @@ pub fn restart_empty(trial: &mut Trial) -> StageResult {
         trial.nodes.kill(group);
         let since = Instant::now();
         for &node in group {
-            trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+            trial.nodes.start_again(node)?;
         }
         trial.await_healed(&when, &everyone);
         trial.sweep(&when, &everyone, since, Tolerance::None)?;
@@ -100,7 +100,7 @@ pub(super) fn roll(trial: &mut Trial, everyone: &[usize], ways: &[(&str, Down)])
             traffic.ask_via(&others);
             let since = Instant::now();
             take_down(trial, node, &when);
-            trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+            trial.nodes.start_again(node)?;
             trial.await_healed(&when, everyone);
             traffic.ask_via(everyone);
             trial.sweep(&when, everyone, since, Tolerance::None)?;
@@ -117,7 +117,7 @@ pub(super) fn end(trial: &mut Trial, node: usize, when: &str) {
     match trial.nodes.terminate(node) {
         Ok(took) => trial.figure(format!("{when}: ended after"), took.as_secs_f64(), "s"),
         Err(why) => {
-            trial.break_claim(why);
+            trial.break_claim(format!("{why:#}"));
             trial.nodes.kill(&[node]);
         }
     }
@@ -164,7 +164,7 @@ pub fn mass_restart(trial: &mut Trial) -> StageResult {
 fn all_at_once(trial: &mut Trial, everyone: &[usize]) -> StageResult {
     trial.nodes.kill(everyone);
     trial.judge.forget_all();
-    everyone.iter().try_for_each(|&node| trial.nodes.start_again(node).map_err(Finding::Undecided))
+    everyone.iter().try_for_each(|&node| trial.nodes.start_again(node).map_err(Finding::from))
 }
 
 /// Some data may pass from those that are killed later to those that were started before; if it does, it must
@@ -174,7 +174,7 @@ fn all_in_turn(trial: &mut Trial, everyone: &[usize]) -> StageResult {
     trial.judge.excuse_loss(0..trial.judge.keys.count);
     for node in trial.shuffled(everyone) {
         trial.nodes.kill(&[node]);
-        trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+        trial.nodes.start_again(node)?;
         std::thread::sleep(pause);
     }
     Ok(())

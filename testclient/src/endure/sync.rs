@@ -39,7 +39,7 @@ pub fn slow_disk(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     give_directories(trial, &everyone)?;
     let library =
-        build(trial.nodes.directory(), "slow_disk", include_str!("slow_disk.c")).map_err(Finding::Skip)?;
+        build(trial.nodes.directory(), "slow_disk", include_str!("slow_disk.c")).map_err(Finding::skip)?;
     let flag = library.with_file_name("disk-is-slow");
     // Of the last run; there may be none.
     let _ = fs::remove_file(&flag);

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use violet_client::{Format, Status};
 
@@ -110,7 +111,7 @@ impl Trial {
         options: &EndureArguments,
         seed: u64,
         key_count: u64,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let format = options.run.format.map_or(Format::Protobuf, Format::from);
         let servers = nodes.addresses();
         let mut random = Random::new(seed);
@@ -177,8 +178,8 @@ impl Trial {
     /// # Errors
     /// A finding, when there is none, or it has ended.
     pub fn change_network(&self, command: &str) -> StageResult {
-        let network = self.network.as_ref().ok_or("this scenario has no emulated network".to_owned());
-        network.and_then(|network| network.change(command)).map_err(Finding::Undecided)
+        let network = self.network.as_ref().context("this scenario has no emulated network")?;
+        Ok(network.change(command)?)
     }
 
     /// The length of the fault: as asked for, or the scenario's own.
@@ -208,7 +209,7 @@ impl Trial {
     /// Starts these nodes with one list of all of them, and waits until they count each other.
     pub fn start_cluster(&mut self, nodes: &[usize]) -> Result<(), Finding> {
         for &node in nodes {
-            self.nodes.start(node, nodes).map_err(Finding::Undecided)?;
+            self.nodes.start(node, nodes)?;
         }
         let since = Instant::now();
         while let Err(why) = self.poller.await_counts(&self.addresses(nodes), START_LOOK) {
@@ -217,7 +218,7 @@ impl Trial {
                 return Err(Finding::Undecided(format!("the cluster did not start: {dead}")));
             }
             if START_MAX < since.elapsed() {
-                return Err(Finding::Undecided(format!("the cluster did not start: {why}")));
+                return Err(Finding::Undecided(format!("the cluster did not start: {why:#}")));
             }
         }
         let counted = since.elapsed();
@@ -275,8 +276,7 @@ impl Trial {
         numbers: impl IntoIterator<Item = u64>,
     ) -> Result<Vec<(u64, Option<Status>)>, Finding> {
         let via = Via { servers: &self.servers, format: self.format, nodes: via };
-        writes::write_once(&via, &self.judge, &mut self.random, operation, numbers)
-            .map_err(Finding::Undecided)
+        writes::write_once(&via, &self.judge, &mut self.random, operation, numbers).map_err(Finding::from)
     }
 
     fn plan(&self, seed: u64) -> Plan {
@@ -310,7 +310,7 @@ impl Trial {
 
     /// A load of another kind.
     pub fn load_of(&mut self, kind: &Kind) -> Result<Traffic, Finding> {
-        Traffic::start(self.plan(kind.seed), &self.judge, kind).map_err(Finding::Undecided)
+        Traffic::start(self.plan(kind.seed), &self.judge, kind).map_err(Finding::from)
     }
 
     /// The first keys, which the ordinary load writes.
@@ -320,7 +320,7 @@ impl Trial {
 
     /// Stops a load and notes its figures.
     pub fn end_load(&mut self, traffic: Traffic) -> Result<Tally, Finding> {
-        let tally = traffic.stop().map_err(Finding::Undecided)?;
+        let tally = traffic.stop()?;
         self.say(&format!(
             "load: {:.0} requests/s, {} total, {} unanswered, errors by code {:?}, p99 {:.1} ms, max {:.0} ms",
             tally.throughput(),
@@ -372,7 +372,7 @@ impl Trial {
                 took
             }
             Err(why) => {
-                self.break_claim(format!("{when}: member counts: {why}"));
+                self.break_claim(format!("{when}: member counts: {why:#}"));
                 limit
             }
         }
@@ -387,7 +387,7 @@ impl Trial {
                 self.figure(format!("{when}: healed after"), (counted + took).as_secs_f64(), "s");
                 self.say(&format!("{when}: repair finished {:.1} s later", took.as_secs_f64()));
             }
-            Err(why) => self.break_claim(format!("{when}: repair did not finish: {why}")),
+            Err(why) => self.break_claim(format!("{when}: repair did not finish: {why:#}")),
         }
     }
 
@@ -440,7 +440,7 @@ impl Trial {
             // Even when healing took longer: late and lost are different things.
             limit: limit.max(since.elapsed() + CONVERGED_MAX_BROKEN),
         };
-        let swept = sweep::until_right(&task, &self.judge).map_err(Finding::Undecided)?;
+        let swept = sweep::until_right(&task, &self.judge)?;
         self.report_sweep(when, &swept, limit, tolerance);
         let lost: BTreeSet<u64> = swept.lasting.faults.keys.values().flatten().copied().collect();
         if !lost.is_empty() {

@@ -100,7 +100,7 @@ impl Run<'_> {
         self.trial.nodes.kill(&[victim]);
         thread::sleep(self.trial.seconds_or(DOWN_SECONDS));
         let since = Instant::now();
-        self.trial.nodes.start_again(victim).map_err(Finding::Undecided)?;
+        self.trial.nodes.start_again(victim)?;
         growth::step(self.trial, &loads.cold, &self.living, "after kill -9", since)?;
         let cold_reads = self.least(|account| account.cold_reads);
         self.trial.claim(0 < cold_reads, || "a node read no value from its log".to_owned());
@@ -132,11 +132,11 @@ impl Run<'_> {
 
     fn restart_all(&mut self, when: &str) -> StageResult {
         for &node in &self.living {
-            self.trial.nodes.terminate(node).map_err(Finding::Undecided)?;
+            self.trial.nodes.terminate(node)?;
         }
         let since = Instant::now();
         for &node in &self.living {
-            self.trial.nodes.start_again(node).map_err(Finding::Undecided)?;
+            self.trial.nodes.start_again(node)?;
         }
         self.trial.await_healed(when, &self.living);
         self.trial.sweep(when, &self.living, since, Tolerance::None)?;

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use anyhow::Result;
 use clap::Args;
 
 use super::episodes::{Episode, SINGLE, Side};
@@ -59,7 +60,7 @@ const RUN: Episode = Episode {
 ///
 /// # Errors
 /// One sentence, when nothing could be sampled.
-pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
+pub fn run(arguments: &CheckArguments) -> Result<bool> {
     let (sampler, note) = arguments.how.sampler.settle()?;
     if let Some(why) = note {
         println!("flame check SKIPPED: {why}");
@@ -92,7 +93,7 @@ pub fn run(arguments: &CheckArguments) -> Result<bool, String> {
 }
 
 /// Samples of as many runs as are needed; it does not matter how well the machine kept up.
-fn gather(side: Side, how: &HowArguments, sampler: Sampler) -> Result<Stacks, String> {
+fn gather(side: Side, how: &HowArguments, sampler: Sampler) -> Result<Stacks> {
     let mut stacks = Stacks::default();
     for _ in 0..RUNS_MAX {
         stacks.add_all(take::try_to_take("check", &RUN, side, how, sampler, None)?.stacks);

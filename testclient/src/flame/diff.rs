@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use super::groups;
@@ -46,7 +47,7 @@ pub struct DiffArguments {
 ///
 /// # Errors
 /// One sentence.
-pub fn run(arguments: &DiffArguments) -> Result<bool, String> {
+pub fn run(arguments: &DiffArguments) -> Result<bool> {
     let find = |named: &Path| {
         let inside = arguments.out.join(named);
         if inside.is_dir() { inside } else { named.to_owned() }
@@ -68,14 +69,11 @@ struct Side {
 }
 
 impl Side {
-    fn read(folder: &Path) -> Result<Self, String> {
+    fn read(folder: &Path) -> Result<Self> {
         let meta = Meta::read(folder)?;
         let stacks = Stacks::read(&folder.join(STACKS_FILE))?;
         let Some(us) = meta.result.cpu_us_per_request else {
-            return Err(format!(
-                "{}: the profile has no CPU time per request; record it again",
-                folder.display()
-            ));
+            bail!("{}: the profile has no CPU time per request; record it again", folder.display());
         };
         Ok(Self { us_per_sample: us / stacks.samples() as f64, meta, stacks })
     }
@@ -98,18 +96,19 @@ impl Side {
 ///
 /// # Errors
 /// One sentence.
-pub fn write(before: &Path, after: &Path, folder: &Path) -> Result<String, String> {
+pub fn write(before: &Path, after: &Path, folder: &Path) -> Result<String> {
     let (before, after) = (Side::read(before)?, Side::read(after)?);
     if before.meta.load != after.meta.load {
-        return Err(format!(
+        bail!(
             "{} and {} were taken under different loads, so they cannot be compared",
-            before.meta.name, after.meta.name
-        ));
+            before.meta.name,
+            after.meta.name
+        );
     }
-    let cannot = |error: std::io::Error| format!("cannot write {}: {error}", folder.display());
-    fs::create_dir_all(folder).map_err(cannot)?;
+    let cannot = || format!("cannot write {}", folder.display());
+    fs::create_dir_all(folder).with_context(cannot)?;
     let text = tables(&before, &after);
-    fs::write(folder.join(TABLE_FILE), &text).map_err(cannot)?;
+    fs::write(folder.join(TABLE_FILE), &text).with_context(cannot)?;
     let (old, new) = (before.scaled(), after.scaled());
     let colours = "CPU time per request; red: increased, blue: decreased";
     let title = |shape: &Meta| {

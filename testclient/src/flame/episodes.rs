@@ -5,6 +5,7 @@
 //! an episode get the same load: the same nodes, requests and offered rate, which the slower side must
 //! be able to serve, since graphs of different amounts of work cannot be compared.
 
+use anyhow::{Result, anyhow};
 use violet_client::Format;
 use violet_measure::load::IdKind;
 use violet_measure::pace::Entry;
@@ -310,13 +311,13 @@ pub const EPISODES: &[Episode] = &[
 ///
 /// # Errors
 /// A sentence that lists what there is.
-pub fn find(wanted: &str) -> Result<(usize, &'static Episode), String> {
+pub fn find(wanted: &str) -> Result<(usize, &'static Episode)> {
     let is_it =
         |(index, episode): &(usize, &Episode)| wanted == episode.name || wanted.parse() == Ok(index + 1);
     let found = EPISODES.iter().enumerate().find(is_it).map(|(index, episode)| (index + 1, episode));
     found.ok_or_else(|| {
         let names: Vec<&str> = EPISODES.iter().map(|episode| episode.name).collect();
-        format!("unknown episode '{wanted}'; use 1 to {} or one of {}", names.len(), names.join(", "))
+        anyhow!("unknown episode '{wanted}'; use 1 to {} or one of {}", names.len(), names.join(", "))
     })
 }
 
@@ -324,12 +325,12 @@ pub fn find(wanted: &str) -> Result<(usize, &'static Episode), String> {
 ///
 /// # Errors
 /// A sentence that lists what there is.
-pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side), String> {
+pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side)> {
     let sides = || EPISODES.iter().flat_map(|episode| [(episode, episode.before), (episode, episode.after)]);
     sides().find(|(_, side)| side.config == wanted).ok_or_else(|| {
         let mut names: Vec<&str> = sides().map(|(_, side)| side.config).collect();
         names.dedup();
-        format!("unknown configuration '{wanted}'; use one of {}", names.join(", "))
+        anyhow!("unknown configuration '{wanted}'; use one of {}", names.join(", "))
     })
 }
 
@@ -344,13 +345,16 @@ mod tests {
 
     #[test]
     fn episodes_and_configurations_are_found_or_what_there_is_is_said() {
-        assert_eq!(find("2").map(|(number, episode)| (number, episode.name)), Ok((2, "replication-sockets")));
-        assert_eq!(find("lanes").map(|(number, _)| number), Ok(11));
-        let error = find("12x").expect_err("there is none");
+        assert_eq!(
+            find("2").map(|(number, episode)| (number, episode.name)).unwrap(),
+            (2, "replication-sockets")
+        );
+        assert_eq!(find("lanes").unwrap().0, 11);
+        let error = find("12x").expect_err("there is none").to_string();
         assert!(error.starts_with("unknown episode '12x'; use 1 to 14 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
-        assert!(find_config("x").expect_err("there is none").contains("batch-32"));
+        assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use super::diff::{BACKWARD_FILE, FORWARD_FILE, TABLE_FILE};
 use super::episodes::{self, EPISODES, Episode};
 use super::groups::Group;
 use super::record::{FLAME_FILE, Meta};
+use anyhow::{Context, Result, bail};
 use violet_results::escape::html as escape;
 use violet_results::page::Page;
 use violet_results::words::milliseconds;
@@ -32,7 +33,7 @@ second uses the before profile's, so it shows removed frames. <a href="README.md
 ///
 /// # Errors
 /// One sentence.
-pub fn write(out: &Path) -> Result<(), String> {
+pub fn write(out: &Path) -> Result<()> {
     let mut taken = Vec::new();
     for (index, episode) in EPISODES.iter().enumerate() {
         if let Some(pair) = Pair::read(out, index + 1, episode)? {
@@ -40,10 +41,10 @@ pub fn write(out: &Path) -> Result<(), String> {
         }
     }
     if taken.is_empty() {
-        return Err(format!("{}: no episodes found; record one with flame take --episode", out.display()));
+        bail!("{}: no episodes found; record one with flame take --episode", out.display());
     }
     let path = out.join("index.html");
-    fs::write(&path, page(&taken)).map_err(|error| format!("cannot write {}: {error}", path.display()))
+    fs::write(&path, page(&taken)).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Both sides of an episode.
@@ -56,7 +57,7 @@ struct Pair {
 
 impl Pair {
     /// `None` when it has not been taken.
-    fn read(out: &Path, number: usize, episode: &'static Episode) -> Result<Option<Self>, String> {
+    fn read(out: &Path, number: usize, episode: &'static Episode) -> Result<Option<Self>> {
         let folder = |what| out.join(episodes::folder(number, episode, what));
         if !folder("before").is_dir() || !folder("after").is_dir() {
             return Ok(None);

@@ -20,6 +20,7 @@ mod take;
 
 use std::path::PathBuf;
 
+use anyhow::Result;
 use clap::{Args, Subcommand};
 
 use violet_results::table::Table;
@@ -72,7 +73,7 @@ pub struct IndexArguments {
 ///
 /// # Errors
 /// Wrong usage or a missing means, in one sentence.
-pub fn run(arguments: &FlameArguments) -> Result<bool, String> {
+pub fn run(arguments: &FlameArguments) -> Result<bool> {
     match &arguments.command {
         FlameCommand::List => {
             println!("{}", list().text());
@@ -86,7 +87,7 @@ pub fn run(arguments: &FlameArguments) -> Result<bool, String> {
     }
 }
 
-fn all(arguments: &AllArguments) -> Result<bool, String> {
+fn all(arguments: &AllArguments) -> Result<bool> {
     for (index, episode) in episodes::EPISODES.iter().enumerate() {
         take::take_episode(index + 1, episode, &arguments.how, &arguments.out)?;
     }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use anyhow::{Context, Result};
 use inferno::differential;
 use inferno::flamegraph::color::{MultiPalette, Palette};
 use inferno::flamegraph::{self, Options};
@@ -16,7 +17,7 @@ const WIDTH_PERCENT_MIN: f64 = 0.1;
 ///
 /// # Errors
 /// One sentence.
-pub fn draw(stacks: &Stacks, title: &str, subtitle: &str, path: &Path) -> Result<(), String> {
+pub fn draw(stacks: &Stacks, title: &str, subtitle: &str, path: &Path) -> Result<()> {
     let mut options = options(title, subtitle, "samples");
     options.colors = Palette::Multi(MultiPalette::Rust);
     write(&mut options, stacks.text().as_bytes(), path)
@@ -35,11 +36,11 @@ pub fn draw_difference(
     title: &str,
     subtitle: &str,
     path: &Path,
-) -> Result<(), String> {
+) -> Result<()> {
     let mut lines = Vec::new();
     let plain = differential::Options::default();
     differential::from_readers(plain, from.text().as_bytes(), to.text().as_bytes(), &mut lines)
-        .map_err(|error| format!("cannot compare: {error}"))?;
+        .context("cannot compare")?;
     let mut options = options(title, subtitle, "ns per request");
     options.negate_differentials = is_reversed;
     write(&mut options, &lines, path)
@@ -57,11 +58,11 @@ fn options(title: &str, subtitle: &str, count_name: &str) -> Options<'static> {
     options
 }
 
-fn write(options: &mut Options<'_>, folded: &[u8], path: &Path) -> Result<(), String> {
+fn write(options: &mut Options<'_>, folded: &[u8], path: &Path) -> Result<()> {
     let mut svg = Vec::new();
     flamegraph::from_reader(options, folded, &mut svg)
-        .map_err(|error| format!("cannot draw {}: {error}", path.display()))?;
-    fs::write(path, svg).map_err(|error| format!("cannot write {}: {error}", path.display()))
+        .with_context(|| format!("cannot draw {}", path.display()))?;
+    fs::write(path, svg).with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use addr2line::Loader;
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::ValueEnum;
 use object::{Object, ObjectSegment};
 
@@ -40,11 +41,11 @@ impl Sampler {
     ///
     /// # Errors
     /// A sentence, when perf was demanded and cannot be had.
-    pub fn settle(self) -> Result<(Self, Option<String>), String> {
+    pub fn settle(self) -> Result<(Self, Option<String>)> {
         match (self, perf_obstacle()) {
             (Self::Pprof, _) => Ok((Self::Pprof, None)),
             (Self::Perf | Self::Auto, None) => Ok((Self::Perf, None)),
-            (Self::Perf, Some(why)) => Err(why),
+            (Self::Perf, Some(why)) => Err(anyhow!(why)),
             (Self::Auto, Some(why)) => Ok((Self::Pprof, Some(why))),
         }
     }
@@ -105,7 +106,7 @@ pub struct Target<'a> {
 ///
 /// # Errors
 /// One sentence.
-pub fn record(sampler: Sampler, target: &Target<'_>) -> Result<Recording, String> {
+pub fn record(sampler: Sampler, target: &Target<'_>) -> Result<Recording> {
     match sampler {
         Sampler::Perf | Sampler::Auto => record_with_perf(target).map(Recording::Perf),
         Sampler::Pprof => record_with_pprof(target).map(Recording::Pprof),
@@ -126,7 +127,7 @@ impl Recording {
     ///
     /// # Errors
     /// One sentence.
-    pub fn stacks(self, target: &Target<'_>) -> Result<Stacks, String> {
+    pub fn stacks(self, target: &Target<'_>) -> Result<Stacks> {
         match self {
             Self::Perf(path) => {
                 let arguments = ["script", "-F", "comm,pid,ip,sym,dso", "--no-inline", "-i"];
@@ -135,7 +136,7 @@ impl Recording {
                 // It is large, and everything in it is in the stacks.
                 let _ = std::fs::remove_file(path);
                 let binary = std::fs::canonicalize(target.binary)
-                    .map_err(|error| format!("cannot find {}: {error}", target.binary.display()))?;
+                    .with_context(|| format!("cannot find {}", target.binary.display()))?;
                 Ok(Script::new(&binary, target.pids)?.read(&text))
             }
             Self::Pprof(parts) => parts.iter().try_fold(Stacks::default(), |mut all, part| {
@@ -146,7 +147,7 @@ impl Recording {
     }
 }
 
-fn record_with_perf(target: &Target<'_>) -> Result<PathBuf, String> {
+fn record_with_perf(target: &Target<'_>) -> Result<PathBuf> {
     let path = target.directory.join("perf.data");
     let mut perf = Command::new("perf");
     perf.args(["record", "-q", "-a", "-e", "cpu-clock", "--call-graph", "fp", "-F", &target.hz.to_string()]);
@@ -155,11 +156,9 @@ fn record_with_perf(target: &Target<'_>) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-fn text_of(what: &str, output: std::io::Result<Output>) -> Result<String, String> {
-    let output = output.map_err(|error| format!("cannot run {what}: {error}"))?;
-    if !output.status.success() {
-        return Err(format!("{what} failed: {}", first_line(&output.stderr)));
-    }
+fn text_of(what: &str, output: std::io::Result<Output>) -> Result<String> {
+    let output = output.with_context(|| format!("cannot run {what}"))?;
+    ensure!(output.status.success(), "{what} failed: {}", first_line(&output.stderr));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -179,8 +178,10 @@ struct Script<'a> {
 }
 
 impl<'a> Script<'a> {
-    fn new(binary: &'a Path, pids: &'a [u32]) -> Result<Self, String> {
-        let loader = Loader::new(binary).map_err(|error| format!("{}: {error}", binary.display()))?;
+    fn new(binary: &'a Path, pids: &'a [u32]) -> Result<Self> {
+        let loader = Loader::new(binary)
+            .map_err(|error| anyhow!("{error}"))
+            .with_context(|| binary.display().to_string())?;
         let code = CodeSegment::of(binary)?;
         Ok(Self { pids, binary, loader, code, known: HashMap::new() })
     }
@@ -244,17 +245,18 @@ struct CodeSegment {
 }
 
 impl CodeSegment {
-    fn of(binary: &Path) -> Result<Self, String> {
-        let cannot = |why: &dyn std::fmt::Display| format!("{}: {why}", binary.display());
-        let bytes = std::fs::read(binary).map_err(|error| cannot(&error))?;
-        let file = object::File::parse(&*bytes).map_err(|error| cannot(&error))?;
+    fn of(binary: &Path) -> Result<Self> {
+        let path = || binary.display().to_string();
+        let bytes = std::fs::read(binary).with_context(path)?;
+        let file = object::File::parse(&*bytes).with_context(path)?;
         let entry = file.entry();
         let holds_entry =
             |part: &object::Segment<'_, '_>| (part.address()..part.address() + part.size()).contains(&entry);
         let part = file
             .segments()
             .find(holds_entry)
-            .ok_or_else(|| cannot(&"no segment contains the entry point"))?;
+            .context("no segment contains the entry point")
+            .with_context(path)?;
         let (file_offset, bytes) = part.file_range();
         Ok(Self { address: part.address(), file_offset, bytes })
     }
@@ -278,7 +280,7 @@ fn inlined_names(loader: &Loader, address: u64) -> Option<Vec<String>> {
     if found == [UNKNOWN] { None } else { Some(found) }
 }
 
-fn record_with_pprof(target: &Target<'_>) -> Result<Vec<String>, String> {
+fn record_with_pprof(target: &Target<'_>) -> Result<Vec<String>> {
     std::thread::scope(|scope| {
         let ask = |admin: &SocketAddr| {
             let admin = *admin;
@@ -290,7 +292,7 @@ fn record_with_pprof(target: &Target<'_>) -> Result<Vec<String>, String> {
 }
 
 /// Asks one node for a profile with system calls.
-fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<String, String> {
+fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<String> {
     let talk = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(admin)?;
         stream.set_read_timeout(Some(Duration::from_secs(seconds) + ANSWER_TIME_MAX))?;
@@ -303,23 +305,24 @@ fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<String, String> {
         stream.read_to_end(&mut response)?;
         Ok(String::from_utf8_lossy(&response).into_owned())
     };
-    let response = talk().map_err(|error| format!("{admin}: {error}"))?;
+    let response = talk().with_context(|| format!("{admin}"))?;
     let (head, body) = response
         .split_once("\r\n\r\n")
-        .ok_or(format!("{admin}: invalid HTTP response from the admin port"))?;
+        .with_context(|| format!("{admin}: invalid HTTP response from the admin port"))?;
     if head.starts_with("HTTP/1.1 200 ") {
         Ok(body.to_owned())
     } else {
-        Err(format!("{admin}: {}", body.trim()))
+        Err(anyhow!("{admin}: {}", body.trim()))
     }
 }
 
 /// A node's own profile with our names. A node that did nothing has an empty one.
-fn shortened(folded: &str) -> Result<Stacks, String> {
+fn shortened(folded: &str) -> Result<Stacks> {
     let mut stacks = Stacks::default();
     for line in folded.lines().filter(|line| !line.is_empty()) {
         let parts = line.rsplit_once(' ').and_then(|(stack, count)| Some((stack, count.parse().ok()?)));
-        let (stack, samples) = parts.ok_or_else(|| format!("invalid line in a node's profile: '{line}'"))?;
+        let (stack, samples) =
+            parts.with_context(|| format!("invalid line in a node's profile: '{line}'"))?;
         let mut frames = stack.split(';');
         let thread = frames.next().unwrap_or_default().to_owned();
         let below = frames.filter(|frame| !is_profilers_own(frame)).filter_map(shorten_pprof);
@@ -386,6 +389,6 @@ mod tests {
         let text = "v-listener;__clone3;std::thread::x;violet::server::job::Runner::run_batch;__sendmmsg 7\n";
         let stacks = shortened(text).expect("a profile");
         assert_eq!(stacks.text(), "v-listener;server::Runner::run_batch;sendmmsg 7\n");
-        assert_eq!(shortened("x\n"), Err("invalid line in a node's profile: 'x'".into()));
+        assert_eq!(shortened("x\n").unwrap_err().to_string(), "invalid line in a node's profile: 'x'");
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
+use anyhow::{Context, Result, anyhow, bail};
 use violet_cli_support::text;
 
 use super::names::UNKNOWN;
@@ -42,27 +43,27 @@ impl Stacks {
     ///
     /// # Errors
     /// One sentence that names the file and what is wrong.
-    pub fn read(path: &Path) -> Result<Self, String> {
-        let text = text::read(path, BYTES_MAX).map_err(|why| format!("cannot read {why}"))?;
-        Self::parse(&text).map_err(|why| format!("{}: {why}", path.display()))
+    pub fn read(path: &Path) -> Result<Self> {
+        let text = text::read(path, BYTES_MAX).map_err(|why| anyhow!("cannot read {why}"))?;
+        Self::parse(&text).with_context(|| path.display().to_string())
     }
 
     /// Reads folded lines.
     ///
     /// # Errors
     /// A sentence that names the line.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         let mut stacks = Self::default();
         for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
             let parts = line.rsplit_once(' ').filter(|(stack, _)| !stack.is_empty());
             let parsed = parts.and_then(|(stack, count)| Some((stack, count.parse::<u64>().ok()?)));
             let Some((stack, samples)) = parsed else {
-                return Err(format!("line {} is not a stack followed by a count", index + 1));
+                bail!("line {} is not a stack followed by a count", index + 1);
             };
             *stacks.counts.entry(stack.to_owned()).or_default() += samples;
         }
         if stacks.counts.is_empty() {
-            return Err("the profile contains no stacks".into());
+            bail!("the profile contains no stacks");
         }
         Ok(stacks)
     }
@@ -164,7 +165,7 @@ mod tests {
         assert_eq!((stacks.samples(), stacks.unknown_share()), (8, 0.5));
         assert_eq!(stacks.by_frame()["a"], Weight { with_callees: 4, alone: 0 });
         assert_eq!(stacks.by_frame()["b"], Weight { with_callees: 3, alone: 3 });
-        let error = |text: &str| Stacks::parse(text).expect_err("no stacks");
+        let error = |text: &str| Stacks::parse(text).expect_err("no stacks").to_string();
         assert_eq!(error("a;b 3\na;b c\n"), "line 2 is not a stack followed by a count");
         assert_eq!(error("\n"), "the profile contains no stacks");
     }

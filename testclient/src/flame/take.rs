@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 
 use super::episodes::{self, Episode, Side, Traffic};
@@ -109,23 +110,23 @@ pub struct Profile {
 ///
 /// # Errors
 /// One sentence.
-pub fn run(arguments: &TakeArguments) -> Result<bool, String> {
+pub fn run(arguments: &TakeArguments) -> Result<bool> {
     let config = match (&arguments.episode, &arguments.config) {
         (Some(wanted), None) => {
             if arguments.name.is_some() {
-                return Err("--name works only with --config: an episode has fixed directory names".into());
+                bail!("--name works only with --config: an episode has fixed directory names");
             }
             let (number, episode) = episodes::find(wanted)?;
             take_episode(number, episode, &arguments.how, &arguments.out)?;
             return super::index::write(&arguments.out).map(|()| true);
         }
         (None, Some(config)) => config,
-        _ => return Err("specify either --episode or --config; see 'flame list'".into()),
+        _ => bail!("specify either --episode or --config; see 'flame list'"),
     };
     let (episode, side) = episodes::find_config(config)?;
     let name = arguments.name.as_ref().unwrap_or(config);
     if name.is_empty() || name.contains(['/', '.']) {
-        return Err(format!("--name '{name}': must be a directory name without '/' or '.'"));
+        bail!("--name '{name}': must be a directory name without '/' or '.'");
     }
     let how = &arguments.how;
     let rounds = (0..how.rounds).map(|_| take(name, episode, side, how)).collect::<Result<_, _>>()?;
@@ -137,7 +138,7 @@ pub fn run(arguments: &TakeArguments) -> Result<bool, String> {
 ///
 /// # Errors
 /// One sentence.
-pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &Path) -> Result<(), String> {
+pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &Path) -> Result<()> {
     println!("episode {number}, {}: {}", episode.name, episode.title);
     let folder = |what| episodes::folder(number, episode, what);
     let mut sides = [("before", episode.before, Vec::new()), ("after", episode.after, Vec::new())];
@@ -159,7 +160,7 @@ pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &
 ///
 /// # Errors
 /// One sentence.
-pub fn take(name: &str, episode: &Episode, side: Side, how: &HowArguments) -> Result<Profile, String> {
+pub fn take(name: &str, episode: &Episode, side: Side, how: &HowArguments) -> Result<Profile> {
     let (sampler, note) = how.sampler.settle()?;
     if let Some(note) = &note {
         println!("{name}: {note}; falling back to the built-in profiler, which shows no kernel frames");
@@ -189,13 +190,15 @@ pub fn try_to_take(
     how: &HowArguments,
     sampler: Sampler,
     note: Option<String>,
-) -> Result<Profile, String> {
+) -> Result<Profile> {
     let machine = MachineRecord::here();
     let own = episode.common.iter().chain(side.settings).map(|(name, value)| format!("{name}={value}"));
     let settings: Vec<String> = own.chain(how.settings.iter().cloned()).collect();
     let load = load(episode, how);
-    let admin_port =
-        how.port.checked_add(ADMIN_PORT_OFFSET).ok_or("--port: too few ports above it; use a lower port")?;
+    let admin_port = how
+        .port
+        .checked_add(ADMIN_PORT_OFFSET)
+        .context("--port: too few ports above it; use a lower port")?;
     let home = Home {
         violet: how.violet.clone(),
         directory: how.dir.clone(),
@@ -250,7 +253,7 @@ fn load(episode: &Episode, how: &HowArguments) -> LoadRecord {
 }
 
 /// Puts every key once, so that every GET finds one.
-fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> Result<(), String> {
+fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> Result<()> {
     let mut number = 0;
     let mut failed = 0;
     let next = |value: &mut Vec<u8>| {
@@ -263,7 +266,7 @@ fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> 
         failed += usize::from(end.status() != Some(violet_client::Status::Success));
     };
     batch::run(servers, format, &STORING_WAITS, STORING_CLIENTS, next, on_end)?;
-    if failed == 0 { Ok(()) } else { Err(format!("cannot preload {failed} of {keys} keys")) }
+    if failed == 0 { Ok(()) } else { Err(anyhow!("cannot preload {failed} of {keys} keys")) }
 }
 
 struct Measured {
@@ -280,7 +283,7 @@ fn measure(
     servers: &[SocketAddr],
     sampler: Sampler,
     target: &Target<'_>,
-) -> Result<Measured, String> {
+) -> Result<Measured> {
     let (warm_up, window) = (Duration::from_secs(load.warm_up_seconds), Duration::from_secs(load.seconds));
     let pace = Pace {
         servers: servers.to_vec(),
@@ -309,7 +312,7 @@ fn measure(
             watch.stop.store(true, Ordering::Relaxed);
         }
         let paced = loading.join().expect("the generator does not panic");
-        let paced = paced.map_err(|error| format!("cannot generate load: {error}"))?;
+        let paced = paced.context("cannot generate load")?;
         let answers = answers_after - answers_before;
         let nanos = cpu_before.zip(cpu_after).map(|(before, after)| after.saturating_sub(before));
         let cpu_us_per_request =
@@ -365,12 +368,12 @@ impl Profile {
     ///
     /// # Errors
     /// One sentence.
-    pub fn write(&self, out: &Path) -> Result<(), String> {
+    pub fn write(&self, out: &Path) -> Result<()> {
         let folder = out.join(&self.meta.name);
-        let cannot = |error: std::io::Error| format!("cannot write {}: {error}", folder.display());
-        fs::create_dir_all(&folder).map_err(cannot)?;
+        let cannot = || format!("cannot write {}", folder.display());
+        fs::create_dir_all(&folder).with_context(cannot)?;
         let stacks = self.stacks.pruned();
-        fs::write(folder.join(STACKS_FILE), stacks.text()).map_err(cannot)?;
+        fs::write(folder.join(STACKS_FILE), stacks.text()).with_context(cannot)?;
         violet_results::result_file::write_json(&folder.join(META_FILE), &self.meta)?;
         let settings =
             if self.meta.settings.is_empty() { "defaults".into() } else { self.meta.settings.join(", ") };

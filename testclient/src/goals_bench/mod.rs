@@ -14,6 +14,7 @@ mod strict;
 
 use std::time::Instant;
 
+use anyhow::Result;
 use violet_measure::bench::{BenchArguments, Machine, Peer};
 use violet_results::result_file::check_writable;
 
@@ -26,7 +27,7 @@ use crate::report::Preamble;
 ///
 /// # Errors
 /// If the arguments are invalid or the results cannot be written.
-pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
+pub fn run(arguments: &BenchArguments) -> Result<bool> {
     let rows = rows::select(&arguments.only)?;
     if arguments.list {
         rows.iter().for_each(|row| println!("{:<26}{}", row.name, row.what));

@@ -1,8 +1,9 @@
 //! Reduces a row's samples to its figure and verdict. Ratios are taken within a round, so drift cancels.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::fmt;
 
+use anyhow::{Result, anyhow};
 use serde::Serialize;
 use violet_measure::bench::Peer;
 use violet_results::statistics::Estimate;
@@ -14,7 +15,7 @@ use super::sample::{
 use crate::load::IdKind;
 
 /// The samples of a row, and a note on its setup.
-pub type Measured = io::Result<(Vec<Sample>, String)>;
+pub type Measured = Result<(Vec<Sample>, String)>;
 
 /// The median and range of some figures.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -64,8 +65,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub fn unmeasured(row: Row, verdict: Verdict, reason: String) -> Self {
-        Self { verdict, notes: vec![reason], ..Self::of(row, Vec::new()) }
+    pub fn unmeasured(row: Row, verdict: Verdict, reason: &anyhow::Error) -> Self {
+        Self { verdict, notes: vec![format!("{reason:#}")], ..Self::of(row, Vec::new()) }
     }
 
     /// An error from [`skip`] skips the row; any other fails it.
@@ -76,10 +77,8 @@ impl Outcome {
                 outcome.notes.push(note);
                 outcome
             }
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                Self::unmeasured(row, Verdict::Skipped, error.to_string())
-            }
-            Err(error) => Self::unmeasured(row, Verdict::Failed, error.to_string()),
+            Err(error) if error.is::<Skip>() => Self::unmeasured(row, Verdict::Skipped, &error),
+            Err(error) => Self::unmeasured(row, Verdict::Failed, &error),
         }
     }
 
@@ -126,9 +125,19 @@ impl Outcome {
     }
 }
 
+/// Why this machine cannot measure a row.
+#[derive(Debug)]
+struct Skip(String);
+
+impl fmt::Display for Skip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
 /// The error for a row that this machine cannot measure.
-pub fn skip(reason: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, reason.into())
+pub fn skip(reason: impl Into<String>) -> anyhow::Error {
+    anyhow!(Skip(reason.into()))
 }
 
 /// The names of all series, in report order.

@@ -1,5 +1,6 @@
 //! The rows of the benchmark: what each measures and the figure it must reach.
 
+use anyhow::{Result, bail};
 use serde::Serialize;
 use violet_client::Format;
 
@@ -281,14 +282,14 @@ pub const ROWS: &[Row] = &[
 ];
 
 /// The named rows, or all of them.
-pub fn select(names: &[String]) -> Result<Vec<Row>, String> {
+pub fn select(names: &[String]) -> Result<Vec<Row>> {
     let mut rows = if names.is_empty() { ROWS.to_vec() } else { Vec::new() };
     for name in names {
         let is_named =
             |row: &&Row| row.name == name || (name == STORAGE && matches!(row.method, Method::Storage(_)));
         if !ROWS.iter().any(|row| is_named(&row)) {
             let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
-            return Err(format!("unknown row \"{name}\"; choose from {}, or {STORAGE}", known.join(", ")));
+            bail!("unknown row \"{name}\"; choose from {}, or {STORAGE}", known.join(", "));
         }
         rows.extend(ROWS.iter().filter(is_named));
     }

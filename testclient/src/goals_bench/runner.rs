@@ -1,10 +1,10 @@
 //! Starts the servers of a row, loads them and collects the samples.
 
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Error, Result, anyhow, bail};
 use violet_cli_support::child;
 use violet_client::Format;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
@@ -52,7 +52,7 @@ struct Subject {
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(arguments: &'a BenchArguments) -> Result<Self, String> {
+    pub fn new(arguments: &'a BenchArguments) -> Result<Self> {
         arguments.check_ports(3 * PORTS)?;
         let (rounds, sample) = arguments.effort((7, SECOND), (3, Duration::from_millis(400)));
         Ok(Self {
@@ -77,7 +77,7 @@ impl<'a> Runner<'a> {
             Method::Compare(comparison @ Comparison { mtu: Some(mtu), .. }) => {
                 match with_loopback_mtu(mtu, || self.compare(comparison)) {
                     Ok(samples) => samples,
-                    Err(reason) => return Outcome::unmeasured(row, Verdict::Skipped, reason),
+                    Err(reason) => return Outcome::unmeasured(row, Verdict::Skipped, &reason),
                 }
             }
             Method::Compare(comparison) => self.compare(comparison),
@@ -88,7 +88,7 @@ impl<'a> Runner<'a> {
         };
         match samples {
             Ok(samples) => Outcome::of(row, samples),
-            Err(error) => Outcome::unmeasured(row, Verdict::Failed, error.to_string()),
+            Err(error) => Outcome::unmeasured(row, Verdict::Failed, &error),
         }
     }
 
@@ -104,9 +104,9 @@ impl<'a> Runner<'a> {
     }
 
     /// Starts servers, which inherit this thread's affinity, then moves this thread to the generator's CPUs.
-    pub fn pinned<T>(&self, pinning: Pinning, start: impl FnOnce() -> Result<T, String>) -> io::Result<T> {
+    pub fn pinned<T>(&self, pinning: Pinning, start: impl FnOnce() -> Result<T>) -> Result<T> {
         let cluster = pin_this_thread(self.processors.of_server(pinning)).and_then(|()| start());
-        pin_this_thread(self.processors.of_client(pinning)).and(cluster).map_err(io::Error::other)
+        pin_this_thread(self.processors.of_client(pinning)).and(cluster)
     }
 
     fn start_violet(
@@ -115,7 +115,7 @@ impl<'a> Runner<'a> {
         protocol: Protocol,
         pinning: Pinning,
         extra: &[String],
-    ) -> io::Result<Subject> {
+    ) -> Result<Subject> {
         let mut settings = [&self.arguments.settings, extra].concat();
         let is_set = settings.iter().any(|setting| setting.starts_with("cut-frames="));
         if matches!(protocol, Protocol::VioletSplit(_)) && !is_set {
@@ -126,7 +126,7 @@ impl<'a> Runner<'a> {
         Ok(Subject { name: VIOLET, protocol, cluster: self.pinned(pinning, start)? })
     }
 
-    fn start_all(&self, nodes: usize, protocol: Protocol, is_sync: bool) -> io::Result<Vec<Subject>> {
+    fn start_all(&self, nodes: usize, protocol: Protocol, is_sync: bool) -> Result<Vec<Subject>> {
         let pinning = if nodes == 1 { Pinning::Apart } else { Pinning::Free };
         let (mut settings, mut options) = (Vec::new(), [].as_slice());
         if is_sync {
@@ -150,7 +150,7 @@ impl<'a> Runner<'a> {
         Ok(all)
     }
 
-    fn preloaded_node(&self) -> io::Result<Subject> {
+    fn preloaded_node(&self) -> Result<Subject> {
         let mut node = self.start_violet(1, SESSIONS, Pinning::Apart, &[])?;
         node.preload(self.workload(0))?;
         Ok(node)
@@ -161,18 +161,15 @@ impl<'a> Runner<'a> {
         series: &'static str,
         load: &mut dyn Stream,
         cluster: &Running,
-    ) -> io::Result<Vec<Sample>> {
+    ) -> Result<Vec<Sample>> {
         sample::take(series, load, &cluster.pids, self.sample / 6, self.sample, 1)
     }
 
-    fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> io::Result<Vec<Sample>> {
+    fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> Result<Vec<Sample>> {
         sample::take(VIOLET, load, &cluster.pids, Duration::ZERO, SECOND, self.sustained_seconds)
     }
 
-    fn compare(
-        &self,
-        Comparison { nodes, clients, depth, mtu, is_sync }: Comparison,
-    ) -> io::Result<Vec<Sample>> {
+    fn compare(&self, Comparison { nodes, clients, depth, mtu, is_sync }: Comparison) -> Result<Vec<Sample>> {
         let mut all = self.start_all(
             nodes,
             mtu.map_or(SESSIONS, |mtu| Protocol::VioletSplit(mtu - HEADER_BYTES)),
@@ -201,7 +198,7 @@ impl<'a> Runner<'a> {
         Ok(samples)
     }
 
-    fn sustained_open(&self, rate: f64) -> io::Result<Vec<Sample>> {
+    fn sustained_open(&self, rate: f64) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let pace = Pace::Open { rate };
             with_bursts(node.servers[0], Format::Raw, self.workload(0), pace, 0, |load| {
@@ -210,7 +207,7 @@ impl<'a> Runner<'a> {
         })
     }
 
-    fn sustained_batches(&self, ids: IdKind) -> io::Result<Vec<Sample>> {
+    fn sustained_batches(&self, ids: IdKind) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let protocol = Protocol::Violet(Format::Raw, ids);
             self.take_seconds(&mut Pipelined::new(protocol, &node.servers, self.workload(0), 0)?, node)
@@ -218,7 +215,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Alternates a saturating closed loop with an open loop at a multiple of its median rate so far.
-    fn overload(&self, format: Format) -> io::Result<Vec<Sample>> {
+    fn overload(&self, format: Format) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let workload = self.workload(50);
             let take = |series, pace, run| {
@@ -240,7 +237,7 @@ impl<'a> Runner<'a> {
         })
     }
 
-    fn memory(&self) -> io::Result<Vec<Sample>> {
+    fn memory(&self) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for _ in 0..self.rounds.min(MEMORY_ROUNDS_MAX) {
             for mut subject in self.start_all(1, SESSIONS, false)? {
@@ -261,7 +258,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs `load` as a user would, without pinning. CPU use is averaged over the whole command.
-    fn load_command(&self) -> io::Result<Vec<Sample>> {
+    fn load_command(&self) -> Result<Vec<Sample>> {
         self.start_violet(1, SESSIONS, Pinning::Free, &[])?.run(|node| {
             let (path, seconds) = (self.directory.join("load.json"), self.sustained_seconds);
             let mut command = child::command(std::env::current_exe()?);
@@ -276,10 +273,10 @@ impl<'a> Runner<'a> {
             if !output.status.success() {
                 let log = self.directory.join("load.log");
                 std::fs::write(&log, [output.stdout, output.stderr].concat())?;
-                return Err(io::Error::other(format!("load failed; see {}", log.display())));
+                bail!("load failed; see {}", log.display());
             }
-            let result = result_file::read(&path).map_err(io::Error::other)?;
-            let phase = result.phases.last().ok_or_else(|| io::Error::other("load recorded no phase"))?;
+            let result = result_file::read(&path).map_err(Error::msg)?;
+            let phase = result.phases.last().context("load recorded no phase")?;
             let cpu_us = |cores: f64| cores * 1e6 * phase.window_seconds / phase.counts.good as f64;
             let empty = Sample {
                 series: VIOLET,
@@ -303,27 +300,22 @@ impl<'a> Runner<'a> {
 
 impl Subject {
     /// Runs `work`, checks that no process exited meanwhile, and names the subject in errors.
-    fn run<T>(&mut self, work: impl FnOnce(&Running) -> io::Result<T>) -> io::Result<T> {
-        let result = work(&self.cluster).map_err(|error| error.to_string());
-        self.cluster
-            .loss()
-            .map_or(result, Err)
-            .map_err(|error| io::Error::other(format!("{}: {error}", self.name)))
+    fn run<T>(&mut self, work: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
+        let result = work(&self.cluster);
+        self.cluster.check().and(result).context(self.name)
     }
 
-    fn preload(&mut self, workload: Workload) -> io::Result<()> {
+    fn preload(&mut self, workload: Workload) -> Result<()> {
         let protocol = self.protocol;
-        self.run(|cluster| Pipelined::new(protocol, &cluster.servers, workload, 0)?.preload())
+        self.run(|cluster| Ok(Pipelined::new(protocol, &cluster.servers, workload, 0)?.preload()?))
     }
 }
 
 /// Discards round 0, but not its wrong replies.
-pub fn unless_warm_up(round: u32, samples: Vec<Sample>) -> io::Result<Vec<Sample>> {
+pub fn unless_warm_up(round: u32, samples: Vec<Sample>) -> Result<Vec<Sample>> {
     match samples.iter().find(|sample| 0 < sample.wrong) {
         _ if 0 < round => Ok(samples),
-        Some(Sample { series, wrong, .. }) => {
-            Err(io::Error::other(format!("{series}: {wrong} wrong replies")))
-        }
+        Some(Sample { series, wrong, .. }) => Err(anyhow!("{series}: {wrong} wrong replies")),
         None => Ok(Vec::new()),
     }
 }

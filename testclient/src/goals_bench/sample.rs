@@ -1,8 +1,8 @@
 //! Rates, errors and costs of one server over one interval.
 
-use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_measure::bench::Stream;
 
@@ -63,7 +63,7 @@ pub fn take(
     warm_up: Duration,
     interval: Duration,
     count: u32,
-) -> io::Result<Vec<Sample>> {
+) -> Result<Vec<Sample>> {
     let own_nanos = || processor_nanos(&[std::process::id()]).unwrap_or(0);
     let read = || (Instant::now(), own_nanos(), Counters::look(pids));
     stream.run(warm_up)?;
@@ -101,7 +101,7 @@ pub fn take(
 }
 
 /// A process's resident set size.
-pub fn rss_bytes(pid: u32) -> io::Result<f64> {
+pub fn rss_bytes(pid: u32) -> Result<f64> {
     let kib = proc_number(&format!("/proc/{pid}/status"), "VmRSS:");
-    kib.map(|kib| kib as f64 * 1_024.0).ok_or_else(|| io::Error::other(format!("process {pid} has no RSS")))
+    kib.map(|kib| kib as f64 * 1_024.0).with_context(|| format!("process {pid} has no RSS"))
 }

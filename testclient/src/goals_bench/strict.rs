@@ -3,10 +3,10 @@
 //! Both clusters of a row run throughout and take turns. Strict mode is sampled only with complete chains, because
 //! shorter ones would be faster. See "Strict mode goals" in `docs/benchmarks.md`.
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use violet_client::overview::{self, Strict as Status};
 use violet_client::{Client, Format};
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
@@ -84,7 +84,7 @@ fn against_etcd(runner: &Runner<'_>) -> Measured {
     Ok((alternate(runner, [(violet, violet_load), (etcd, etcd_load)])?, note))
 }
 
-fn alternate(runner: &Runner<'_>, mut subjects: [(Subject, Load); 2]) -> io::Result<Vec<Sample>> {
+fn alternate(runner: &Runner<'_>, mut subjects: [(Subject, Load); 2]) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
     for round in 0..=runner.rounds {
         for (subject, load) in &mut subjects {
@@ -107,7 +107,7 @@ impl Subject {
         index: u16,
         nodes: usize,
         settings: &[&str],
-    ) -> io::Result<Self> {
+    ) -> Result<Self> {
         let own = settings.iter().map(ToString::to_string);
         let home = Home {
             violet: runner.violet.clone(),
@@ -121,20 +121,20 @@ impl Subject {
             Self { series, cluster: runner.pinned(Pinning::Free, || subjects::violet_at(&home, nodes))? };
         subject.run(|subject| {
             subject.await_complete_chains()?;
-            Pipelined::new(SESSIONS, &subject.cluster.servers, workload(runner, 16, 16), 0)?.preload()
+            Ok(Pipelined::new(SESSIONS, &subject.cluster.servers, workload(runner, 16, 16), 0)?.preload()?)
         })?;
         Ok(subject)
     }
 
-    fn etcd(runner: &Runner<'_>, scratch: &Scratch) -> io::Result<Self> {
+    fn etcd(runner: &Runner<'_>, scratch: &Scratch) -> Result<Self> {
         let start = || subjects::etcd_at(&scratch.join(""), &runner.directory, runner.arguments.port + PORTS);
         let mut subject = Self { series: ETCD, cluster: runner.pinned(Pinning::Free, start)? };
-        subject.run(|subject| EtcdLoad::preload(&subject.cluster.servers, workload(runner, 256, 1)))?;
+        subject.run(|subject| Ok(EtcdLoad::preload(&subject.cluster.servers, workload(runner, 256, 1))?))?;
         Ok(subject)
     }
 
     /// The load with the highest median rate. These samples are not reported, because a maximum is biased.
-    fn best(&mut self, runner: &Runner<'_>, loads: &[Load]) -> io::Result<Load> {
+    fn best(&mut self, runner: &Runner<'_>, loads: &[Load]) -> Result<Load> {
         let mut rates = vec![Vec::new(); loads.len()];
         for trial in 0..TRIALS.min(runner.rounds) {
             for (load, rates) in loads.iter().zip(&mut rates) {
@@ -151,7 +151,7 @@ impl Subject {
         Ok(*tried.max_by(|a, b| a.1.total_cmp(&b.1)).expect("the callers list several loads").0)
     }
 
-    fn sample(&mut self, runner: &Runner<'_>, load: Load, round: u32) -> io::Result<Vec<Sample>> {
+    fn sample(&mut self, runner: &Runner<'_>, load: Load, round: u32) -> Result<Vec<Sample>> {
         self.run(|subject| {
             subject.await_complete_chains()?;
             let mut stream = load.open(runner, &subject.cluster.servers, round)?;
@@ -162,22 +162,19 @@ impl Subject {
     }
 
     /// Returns at once for the baselines, which have no chains.
-    fn await_complete_chains(&self) -> io::Result<()> {
+    fn await_complete_chains(&self) -> Result<()> {
         if self.series != VIOLET {
             return Ok(());
         }
         let (servers, since) = (&self.cluster.servers, Instant::now());
-        let mut client = Client::new(servers.clone()).map_err(io::Error::other)?;
+        let mut client = Client::new(servers.clone())?;
         let is_complete = |answer: Option<overview::Answer>| {
             let stats = answer.and_then(|answer| serde_json::from_str(&answer.stats).ok());
             stats.and_then(|stats| Status::parse(&stats)).is_some_and(|status| status.is_fully_replicated())
         };
         while !overview::ask(&mut client, servers).into_iter().all(is_complete) {
             if SETTLE_TIME_MAX < since.elapsed() {
-                return Err(io::Error::other(format!(
-                    "chains are incomplete after {} s",
-                    SETTLE_TIME_MAX.as_secs()
-                )));
+                bail!("chains are incomplete after {} s", SETTLE_TIME_MAX.as_secs());
             }
             std::thread::sleep(SETTLE_POLL);
         }
@@ -185,17 +182,14 @@ impl Subject {
     }
 
     /// Runs `work`, checks that no process exited meanwhile, and names the series in errors.
-    fn run<T>(&mut self, work: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
-        let result = work(self).map_err(|error| error.to_string());
-        self.cluster
-            .loss()
-            .map_or(result, Err)
-            .map_err(|error| io::Error::other(format!("{}: {error}", self.series)))
+    fn run<T>(&mut self, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let result = work(self);
+        self.cluster.check().and(result).context(self.series)
     }
 }
 
 impl Load {
-    fn open(self, runner: &Runner<'_>, servers: &[SocketAddr], round: u32) -> io::Result<Box<dyn Stream>> {
+    fn open(self, runner: &Runner<'_>, servers: &[SocketAddr], round: u32) -> Result<Box<dyn Stream>> {
         Ok(match self {
             Self::Course { clients } => {
                 let protocol = Protocol::Violet(Format::Raw, IdKind::Course);
@@ -223,14 +217,14 @@ impl std::fmt::Display for Load {
     }
 }
 
-fn leader(members: &[SocketAddr]) -> io::Result<SocketAddr> {
+fn leader(members: &[SocketAddr]) -> Result<SocketAddr> {
     let is_leader =
         |member: &SocketAddr| metric(*member, "etcd_server_is_leader ").is_ok_and(|value| value == "1");
-    members.iter().copied().find(is_leader).ok_or_else(|| io::Error::other("there is no leader"))
+    members.iter().copied().find(is_leader).context("there is no leader")
 }
 
 /// The rest of the line of an etcd member's `/metrics` that starts with `prefix`.
-fn metric(member: SocketAddr, prefix: &str) -> io::Result<String> {
+fn metric(member: SocketAddr, prefix: &str) -> Result<String> {
     let page = subjects::http_get(member, "/metrics")?;
     Ok(page.lines().find_map(|line| line.strip_prefix(prefix)).unwrap_or("unknown").to_owned())
 }

@@ -4,6 +4,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use anyhow::Result;
+
 use super::writes::Via;
 use super::{Found, Judge, Observations, OperationKind};
 use crate::load::Call;
@@ -39,7 +41,7 @@ pub fn read_once(
     judge: &Judge,
     pairs: impl IntoIterator<Item = Pair>,
     waits: &[Duration],
-) -> Result<Pass, String> {
+) -> Result<Pass> {
     let (mut queue, pass) = (pairs.into_iter(), RefCell::new(Pass::default()));
     let silent: RefCell<BTreeMap<usize, usize>> = RefCell::default();
     let mut answers: BTreeMap<u64, (Found, bool)> = BTreeMap::new();

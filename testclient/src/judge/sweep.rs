@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use violet_client::Format;
 
 use super::reads::{self, Pair};
@@ -63,7 +64,7 @@ pub struct Task<'a> {
 ///
 /// # Errors
 /// A sentence, when sockets cannot be opened.
-pub fn until_right(task: &Task<'_>, judge: &Judge) -> Result<Swept, String> {
+pub fn until_right(task: &Task<'_>, judge: &Judge) -> Result<Swept> {
     let numbers = judge.readable();
     let all = || numbers.clone().flat_map(|number| task.via.iter().map(move |&via| (via, number)));
     let via = Via { servers: task.servers, format: task.format, nodes: task.via };

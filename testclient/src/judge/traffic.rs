@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use hdrhistogram::Histogram;
 
 use super::{Asked, Judge, OperationKind};
@@ -111,13 +112,10 @@ impl Traffic {
     ///
     /// # Errors
     /// A sentence, when a client would have no key, or there is no thread to be had.
-    pub fn start(plan: Plan, judge: &Arc<Judge>, kind: &Kind) -> Result<Self, String> {
+    pub fn start(plan: Plan, judge: &Arc<Judge>, kind: &Kind) -> Result<Self> {
         let keys = kind.numbers.clone().chain(kind.more.clone()).count();
         if keys < kind.clients {
-            return Err(format!(
-                "{} clients need at least one key each, but there are only {keys} keys",
-                kind.clients
-            ));
+            bail!("{} clients need at least one key each, but there are only {keys} keys", kind.clients);
         }
         let signals = Arc::new(Signals::default());
         let via = Arc::new(Mutex::new(kind.via.clone()));
@@ -134,9 +132,7 @@ impl Traffic {
         let (plan, stop) = (Plan { clients: kind.clients, rest: kind.rest, ..plan }, Arc::clone(&signals));
         let body = move || load::run(&plan, &mut clients, &stop);
         let thread = std::thread::Builder::new().name("load".to_owned()).spawn(body);
-        thread
-            .map(|thread| Self { signals, via, thread })
-            .map_err(|error| format!("cannot start a thread: {error}"))
+        thread.map(|thread| Self { signals, via, thread }).context("cannot start a thread")
     }
 
     /// From now on these nodes are asked.
@@ -148,12 +144,12 @@ impl Traffic {
     ///
     /// # Errors
     /// A sentence, when the load could not run.
-    pub fn stop(self) -> Result<Tally, String> {
+    pub fn stop(self) -> Result<Tally> {
         self.signals.stop.store(true, Ordering::Relaxed);
         match self.thread.join() {
             Ok(Ok(tally)) => Ok(tally),
-            Ok(Err(error)) => Err(format!("the load could not run: {error}")),
-            Err(_) => Err("the load thread panicked".to_owned()),
+            Ok(Err(error)) => Err(error).context("the load could not run"),
+            Err(_) => Err(anyhow!("the load thread panicked")),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use anyhow::Result;
 use violet_client::{Format, Status};
 
 use super::{Asked, Judge, Observations, OperationKind};
@@ -34,7 +35,7 @@ pub fn write_once(
     random: &mut Random,
     operation: OperationKind,
     numbers: impl IntoIterator<Item = u64>,
-) -> Result<Vec<(u64, Option<Status>)>, String> {
+) -> Result<Vec<(u64, Option<Status>)>> {
     let (mut queue, mut refused) = (numbers.into_iter(), Vec::new());
     let next = |value: &mut Vec<u8>| {
         let (asked, ask) = judge.ask(operation, queue.next()?, value);

@@ -9,6 +9,7 @@ mod stages;
 
 use std::net::SocketAddr;
 
+use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use self::settings::{FormatName, Settings};
@@ -111,14 +112,13 @@ pub trait Loader {
     ///
     /// # Errors
     /// One sentence, when it could not be made.
-    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase, String>;
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase>;
 
     /// Runs stages of `check`, one after the other and from one place only: what one client sees is their subject.
     ///
     /// # Errors
     /// One sentence, when they could not be run to the end.
-    fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
-    -> Result<(), String>;
+    fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()>;
 
     /// The servers were emptied: nothing that was written is there any more.
     fn forget(&mut self);
@@ -127,7 +127,7 @@ pub trait Loader {
     ///
     /// # Errors
     /// One sentence, when no server could be asked.
-    fn remove_written(&mut self) -> Result<usize, String>;
+    fn remove_written(&mut self) -> Result<usize>;
 
     /// What was wrong with answers of the last phase, one sentence each.
     fn faults(&mut self) -> Vec<String> {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use violet_client::Format;
 
 use super::{CheckOrder, Checked, Loader, Order, Work, stages};
@@ -38,10 +39,10 @@ pub struct OwnLoader {
 
 impl OwnLoader {
     /// The keys that an order is about.
-    fn keys(&mut self, order: &Order) -> Result<&mut Keys, String> {
+    fn keys(&mut self, order: &Order) -> Result<&mut Keys> {
         let settings = &order.settings;
         let count =
-            usize::try_from(settings.keys).map_err(|_| format!("keys {}: too many", settings.keys))?;
+            usize::try_from(settings.keys).map_err(|_| anyhow!("keys {}: too many", settings.keys))?;
         let threads = settings.threads.min(count);
         let name = format!(
             "{} {} {count} {} {} {} {threads}",
@@ -77,9 +78,9 @@ impl OwnLoader {
     }
 
     /// The graders' loop, or this process's share of it.
-    fn put_get(&mut self, order: &Order, same_key: bool, observer: Observer<'_>) -> Result<Phase, String> {
+    fn put_get(&mut self, order: &Order, same_key: bool, observer: Observer<'_>) -> Result<Phase> {
         let Loop::Closed { clients } = order.timing else {
-            return Err(format!("{}: the graders' workload requires a closed loop", order.name));
+            bail!("{}: the graders' workload requires a closed loop", order.name);
         };
         let settings = &order.settings;
         let plan = GridPlan {
@@ -107,7 +108,7 @@ impl OwnLoader {
 }
 
 impl Loader for OwnLoader {
-    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase, String> {
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase> {
         let mut observer = |glimpse: &Glimpse| {
             watch(glimpse);
             if stop.is_set() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -122,12 +123,7 @@ impl Loader for OwnLoader {
         Ok(phase)
     }
 
-    fn check(
-        &mut self,
-        order: &CheckOrder,
-        stop: &Stop,
-        tell: &mut dyn FnMut(Checked),
-    ) -> Result<(), String> {
+    fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
         stages::carry_out(order, stop, tell)
     }
 
@@ -136,7 +132,7 @@ impl Loader for OwnLoader {
         self.generation += 1;
     }
 
-    fn remove_written(&mut self) -> Result<usize, String> {
+    fn remove_written(&mut self) -> Result<usize> {
         let written = std::mem::take(&mut self.written);
         let keys_of = |&(format, names, count): &(Format, KeyNames, u64)| {
             (0..count).map(move |number| (format, names.key(number)))

@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::interrupt::Stop;
 use crate::settings::{CheckArguments, CommonArguments, FormatChoice, KillMode, RunArguments};
 use crate::stages::{Runner, STAGES};
+use anyhow::{Result, anyhow};
 use violet_measure::wiping::{WipeArguments, Wiping};
 use violet_results::result::Check;
 
@@ -13,7 +14,7 @@ use violet_results::result::Check;
 ///
 /// # Errors
 /// One sentence, when they were not run to the end.
-pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<(), String> {
+pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
     let format = order.format.format();
     let options = CheckArguments {
         common: CommonArguments {
@@ -40,7 +41,7 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
     // One after the other, so that a run can be interrupted between two.
     for stage in chosen {
         if stop.is_set() {
-            outcome = Err(format!("before stage {}", stage.name));
+            outcome = Err(anyhow!("before stage {}", stage.name));
             break;
         }
         check_command::run_all(&mut runner, &mut cluster, &[stage], &[format], &mut |sign| match sign {

@@ -7,6 +7,7 @@
 
 use std::net::SocketAddr;
 
+use anyhow::Result;
 use violet_client::{Client, Format, Key};
 
 use crate::names::{KEY_BYTES_MAX, KeyNames, Mark};
@@ -23,7 +24,7 @@ impl CanaryKeys {
     ///
     /// # Errors
     /// A sentence, when no socket can be opened.
-    pub fn leave(servers: &[SocketAddr], format: Format, mark: Mark, seed: u64) -> Result<Self, String> {
+    pub fn leave(servers: &[SocketAddr], format: Format, mark: Mark, seed: u64) -> Result<Self> {
         let names = KeyNames::new(mark, seed, KEY_BYTES_MAX);
         let mut client = client(servers, format)?;
         let mut stored = |key: &Key| client.put(key.as_bytes(), b"a mark", 1).is_ok();
@@ -50,7 +51,7 @@ impl CanaryKeys {
     }
 }
 
-fn client(servers: &[SocketAddr], format: Format) -> Result<Client, String> {
-    let client = Client::new(servers.to_vec()).map_err(|error| error.to_string())?;
+fn client(servers: &[SocketAddr], format: Format) -> Result<Client> {
+    let client = Client::new(servers.to_vec())?;
     Ok(client.with_format(format).with_policy(crate::load::course_policy(format)))
 }

@@ -4,10 +4,11 @@ use super::course::Course;
 use super::step::{self, Step};
 use crate::orders::{CheckOrder, Checked};
 use crate::stages::{Needs, STAGES, Stage};
+use anyhow::Result;
 use violet_results::result::Check;
 
 /// Runs stages. Those that do harm belong to other steps.
-pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Result<(), String> {
+pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Result<()> {
     let chosen: Vec<&'static Stage> = STAGES
         .iter()
         .filter(|stage| match kind.stages.is_empty() {
@@ -20,7 +21,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Re
 }
 
 /// Fills the cluster until it says that it is full, and looks what still works then.
-pub fn capacity(course: &mut Course<'_>, step: &Step, kind: &step::Capacity) -> Result<(), String> {
+pub fn capacity(course: &mut Course<'_>, step: &Step, kind: &step::Capacity) -> Result<()> {
     let chosen: Vec<&'static Stage> = STAGES.iter().filter(|stage| stage.name == "capacity").collect();
     run_stages(course, step, &chosen, kind.mib_max)
 }
@@ -30,7 +31,7 @@ fn run_stages(
     step: &Step,
     chosen: &[&'static Stage],
     capacity_mib: u64,
-) -> Result<(), String> {
+) -> Result<()> {
     // What is left out was said when the run began.
     let may_run = |stage: &&&'static Stage| !stage.wipes || course.wiping.is_allowed();
     let chosen: Vec<&'static Stage> = chosen.iter().filter(may_run).copied().collect();

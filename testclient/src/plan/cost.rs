@@ -7,6 +7,7 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use anyhow::Result;
 use serde_json::Value;
 use violet_client::{Client, Format, Operation, RetryPolicy, Status};
 
@@ -36,8 +37,8 @@ impl Meter {
     ///
     /// # Errors
     /// A sentence, when no socket can be opened.
-    pub fn new(servers: &[SocketAddr], format: Format, pids: Option<Vec<u32>>) -> Result<Self, String> {
-        let client = Client::new(servers.to_vec()).map_err(|error| error.to_string())?;
+    pub fn new(servers: &[SocketAddr], format: Format, pids: Option<Vec<u32>>) -> Result<Self> {
+        let client = Client::new(servers.to_vec())?;
         // A server that does not know the question answers at once; a dead one must not cost seconds.
         let waits = [200, 400].map(std::time::Duration::from_millis).to_vec();
         let policy =

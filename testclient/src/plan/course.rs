@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use violet_client::{Format, Key};
 
 use super::canary_keys::CanaryKeys;
@@ -153,7 +154,8 @@ impl<'a> Course<'a> {
             let outcome = self.step(step);
             if self.stop.is_set() {
                 let cut = self.result.phases[first..].iter().filter_map(Phase::cut_text);
-                let reasons: Vec<String> = cut.chain(outcome.err()).collect();
+                let reasons: Vec<String> =
+                    cut.chain(outcome.err().map(|error| format!("{error:#}"))).collect();
                 // Else the step was done, and the next one has not begun.
                 if !reasons.is_empty() {
                     let reasons = reasons.join("; ");
@@ -162,7 +164,7 @@ impl<'a> Course<'a> {
                     break;
                 }
             } else if let Err(reason) = outcome {
-                self.check(&step.name, None, format!("{}: {reason}", step.place));
+                self.check(&step.name, None, format!("{}: {reason:#}", step.place));
                 if self.is_groundless {
                     self.break_off(format!(
                         "no nodes available: the plan stopped in step {} of {count}",
@@ -201,7 +203,7 @@ impl<'a> Course<'a> {
         match left.map(still_there) {
             Ok(None) => {}
             Ok(Some(text)) => self.say(&text),
-            Err(why) => self.say(&format!("cannot remove the test keys: {why}")),
+            Err(why) => self.say(&format!("cannot remove the test keys: {why:#}")),
         }
     }
 
@@ -223,7 +225,7 @@ impl<'a> Course<'a> {
         self.losses_noted = losses.len();
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), String> {
+    fn step(&mut self, step: &Step) -> Result<()> {
         if !matches!(step.kind, Kind::Scaling(_) | Kind::Pause(_)) {
             self.prepare(step.settings.format.format())?;
         }
@@ -245,9 +247,9 @@ impl<'a> Course<'a> {
     }
 
     /// Sees to it that there are servers, and looks which of them live.
-    fn prepare(&mut self, format: Format) -> Result<(), String> {
+    fn prepare(&mut self, format: Format) -> Result<()> {
         if self.targets.is_none() {
-            let home = self.home.clone().ok_or("no servers: specify --servers or --violet")?;
+            let home = self.home.clone().context("no servers: specify --servers or --violet")?;
             let nodes = self.plan.cluster.nodes;
             self.say(&format!("starting {nodes} nodes of {}", home.violet.display()));
             let started = OwnCluster::start(&home, nodes, &self.stop);
@@ -272,21 +274,15 @@ impl<'a> Course<'a> {
                 let other = if format == Format::Raw { Format::Protobuf } else { Format::Raw };
                 if alive::alive(&servers, other)?.contains(&true) {
                     let word = format!("{other:?}").to_lowercase();
-                    return Err(format!(
-                        "{text}; they use the other wire format, so pass --set format={word}"
-                    ));
+                    bail!("{text}; they use the other wire format, so pass --set format={word}");
                 }
                 self.alive = alive;
-                return Err(format!("{text}; start them, or correct the list"));
+                bail!("{text}; start them, or correct the list");
             }
             self.say("continuing with the remaining servers");
         }
         self.alive = alive;
-        if self.alive.contains(&true) {
-            Ok(())
-        } else {
-            Err("all servers have stopped responding".to_owned())
-        }
+        if self.alive.contains(&true) { Ok(()) } else { Err(anyhow!("all servers have stopped responding")) }
     }
 
     /// Notes the servers in the result.
@@ -323,7 +319,7 @@ impl<'a> Course<'a> {
     }
 
     /// Wipes all living servers, unless they hold keys of others.
-    pub fn wipe(&mut self, format: Format) -> Result<(), String> {
+    pub fn wipe(&mut self, format: Format) -> Result<()> {
         if self.is_guest() {
             return Ok(());
         }
@@ -333,7 +329,7 @@ impl<'a> Course<'a> {
         self.forget();
         match failed.first() {
             None => Ok(()),
-            Some((server, what)) => Err(format!(
+            Some((server, what)) => Err(anyhow!(
                 "{} of {} servers were not wiped; {} {what}",
                 failed.len(),
                 servers.len(),
@@ -369,7 +365,7 @@ impl<'a> Course<'a> {
     ///
     /// # Errors
     /// One sentence, when it could not be made.
-    pub fn load(&mut self, order: &Order) -> Result<Phase, String> {
+    pub fn load(&mut self, order: &Order) -> Result<Phase> {
         let pids = self.targets.as_ref().and_then(TargetServers::own_pids);
         let format = order.settings.format.format();
         if self.canaries.is_none() {
@@ -379,7 +375,7 @@ impl<'a> Course<'a> {
         }
         self.warm_up(order)?;
         if self.stop.is_set() {
-            return Err(format!("before {}", order.name));
+            bail!("before {}", order.name);
         }
         let order = &Order { settings: Settings { warm_up: 0.0, ..order.settings.clone() }, ..order.clone() };
         let mut meter = Meter::new(&order.servers, format, pids)?;
@@ -409,7 +405,7 @@ impl<'a> Course<'a> {
     }
 
     /// The warm-up is a phase of its own whose figures are dropped, so that the meters do not run in it.
-    fn warm_up(&mut self, order: &Order) -> Result<(), String> {
+    fn warm_up(&mut self, order: &Order) -> Result<()> {
         if order.settings.warm_up == 0.0 || order.work != Work::Mixed {
             return Ok(());
         }
@@ -422,7 +418,7 @@ impl<'a> Course<'a> {
     }
 
     /// Has a phase made, and shows it to the person who watches.
-    fn make(&mut self, order: &Order) -> Result<Phase, String> {
+    fn make(&mut self, order: &Order) -> Result<Phase> {
         self.progress.clear();
         let mut live = None;
         let (number, steps, stop) = (self.step_number, &self.plan.steps, &self.stop);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use rustix::process::Pid;
 use violet_client::{Client, Format};
 
@@ -35,7 +36,7 @@ impl<'a> FaultInjector<'a> {
         victims: &[usize],
         format: Format,
         by_signal: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let servers = match targets {
             TargetServers::Own(cluster) => return Ok(Self::Own(&mut cluster.nodes)),
             TargetServers::Given(servers) => servers.clone(),
@@ -43,11 +44,10 @@ impl<'a> FaultInjector<'a> {
         let mut pids = BTreeMap::new();
         if by_signal {
             let theirs: Vec<SocketAddr> = victims.iter().map(|&victim| servers[victim]).collect();
-            let mut client =
-                Client::new(theirs.clone()).map_err(|error| error.to_string())?.with_format(format);
+            let mut client = Client::new(theirs.clone())?.with_format(format);
             let found = reported_pids(&mut client, &theirs).ok_or_else(|| {
                 let names: Vec<String> = theirs.iter().map(ToString::to_string).collect();
-                format!(
+                anyhow!(
                     "cannot signal all of {}: each must be on loopback and report its own pid for \
                      GETPID. Use fault = \"shutdown\", or let the plan start its own nodes with \
                      --violet",
@@ -64,13 +64,13 @@ impl<'a> FaultInjector<'a> {
     ///
     /// # Errors
     /// A sentence, when one cannot be killed or goes on.
-    pub fn kill(&mut self, victims: &[usize]) -> Result<(), String> {
+    pub fn kill(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => {
                 nodes.kill(victims);
                 Ok(())
             }
-            Self::Given(servers) => servers.kill(victims).map_err(|why| why.to_string()),
+            Self::Given(servers) => servers.kill(victims).map_err(Into::into),
         }
     }
 
@@ -78,15 +78,15 @@ impl<'a> FaultInjector<'a> {
     ///
     /// # Errors
     /// A sentence, when one refuses or goes on.
-    pub fn shut_down(&mut self, victims: &[usize], format: Format) -> Result<(), String> {
+    pub fn shut_down(&mut self, victims: &[usize], format: Format) -> Result<()> {
         match self {
             Self::Own(nodes) => {
                 let addresses = nodes.addresses();
                 let theirs: Vec<SocketAddr> = victims.iter().map(|&victim| addresses[victim]).collect();
-                given::shut_down(&theirs, format).map_err(|why| why.to_string())?;
+                given::shut_down(&theirs, format)?;
                 victims.iter().try_for_each(|&victim| nodes.await_end(victim, DEATH_MAX).map(drop))
             }
-            Self::Given(servers) => servers.shut_down(victims).map_err(|why| why.to_string()),
+            Self::Given(servers) => servers.shut_down(victims).map_err(Into::into),
         }
     }
 
@@ -94,10 +94,10 @@ impl<'a> FaultInjector<'a> {
     ///
     /// # Errors
     /// A sentence, when one cannot be stopped.
-    pub fn stop(&mut self, victims: &[usize]) -> Result<(), String> {
+    pub fn stop(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => nodes.stop(victims),
-            Self::Given(servers) => servers.stop(victims).map_err(|why| why.to_string()),
+            Self::Given(servers) => servers.stop(victims).map_err(Into::into),
         }
     }
 
@@ -105,7 +105,7 @@ impl<'a> FaultInjector<'a> {
     ///
     /// # Errors
     /// A sentence, when one is gone.
-    pub fn resume(&mut self, victims: &[usize]) -> Result<(), String> {
+    pub fn resume(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => nodes.resume(victims),
             Self::Given(servers) => servers.resume(),
@@ -116,11 +116,11 @@ impl<'a> FaultInjector<'a> {
     ///
     /// # Errors
     /// A sentence, when they are not ours.
-    pub fn start_again(&mut self, victims: &[usize]) -> Result<(), String> {
+    pub fn start_again(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => victims.iter().try_for_each(|&victim| nodes.start_again(victim)),
             Self::Given(_) => {
-                Err("cannot restart external servers; use --violet instead of --servers".to_owned())
+                Err(anyhow!("cannot restart external servers; use --violet instead of --servers"))
             }
         }
     }
@@ -129,12 +129,12 @@ impl<'a> FaultInjector<'a> {
     ///
     /// # Errors
     /// A sentence, when its process is not known.
-    pub fn half_stop(&mut self, victim: usize) -> Result<HalfStopped, String> {
+    pub fn half_stop(&mut self, victim: usize) -> Result<HalfStopped> {
         let pid = match self {
             Self::Own(nodes) => nodes.pid(victim),
             Self::Given(servers) => servers.pid(victim).and_then(Pid::from_raw),
         };
-        HalfStopped::start(pid.ok_or_else(|| format!("node {victim} is not running"))?)
+        HalfStopped::start(pid.with_context(|| format!("node {victim} is not running"))?)
     }
 
     /// Nodes of ours that died without being told to.

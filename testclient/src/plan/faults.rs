@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use violet_client::Format;
 
 use super::course::Course;
@@ -61,7 +62,7 @@ struct Script<'a> {
 }
 
 /// Runs the step.
-pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<(), String> {
+pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<()> {
     let format = step.settings.format.format();
     let servers = course.all_servers();
     let victims = draw_victims(course, kind)?;
@@ -71,13 +72,11 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<
     let starts_again = kind.restart || kind.fault == Fault::Rolling;
     if starts_again && course.targets.as_ref().is_some_and(|targets| targets.own_pids().is_none()) {
         let what = if kind.restart { "restart = true" } else { "fault = \"rolling\"" };
-        return Err(format!(
-            "{what} needs nodes that the plan has started; use --violet instead of --servers"
-        ));
+        bail!("{what} needs nodes that the plan has started; use --violet instead of --servers");
     }
     let by_signal = kind.fault != Fault::Shutdown;
     // The thread of the fault has the servers meanwhile, the load needs no more than their addresses.
-    let mut targets = course.targets.take().ok_or("there are no servers")?;
+    let mut targets = course.targets.take().context("there are no servers")?;
     course.event_log = EventLog::default();
     let outcome = FaultInjector::over(&mut targets, &victims, format, by_signal).and_then(|mut injector| {
         let script = Script {
@@ -108,14 +107,14 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<
 }
 
 /// Servers that shall fail: any but the first, which graders never touch.
-fn draw_victims(course: &mut Course<'_>, kind: &step::Faults) -> Result<Vec<usize>, String> {
+fn draw_victims(course: &mut Course<'_>, kind: &step::Faults) -> Result<Vec<usize>> {
     let mut candidates: Vec<usize> = (1..course.alive.len()).filter(|&server| course.alive[server]).collect();
     if candidates.len() < kind.nodes {
-        return Err(format!(
+        bail!(
             "nodes = {} needs that many servers besides the first, but there are {}",
             kind.nodes,
             candidates.len()
-        ));
+        );
     }
     for index in 0..kind.nodes {
         let other = index + course.random.below(candidates.len() - index);
@@ -130,7 +129,7 @@ fn drill(
     step: &Step,
     script: &Script<'_>,
     injector: &mut FaultInjector<'_>,
-) -> Result<(), String> {
+) -> Result<()> {
     let judge = witness_keys(course, &step.settings)?;
     let everyone = [script.survivors, script.victims].concat();
     fill(course, script, &judge, &everyone)?;
@@ -146,7 +145,7 @@ fn drill(
         (course.forgives, course.is_crowded) = (!script.kind.strict, true);
         let phase = course.load(&order);
         (course.forgives, course.is_crowded) = (false, false);
-        let events = fault.join().unwrap_or_else(|_| Err("the fault injection thread panicked".to_owned()));
+        let events = fault.join().unwrap_or_else(|_| Err(anyhow!("the fault injection thread panicked")));
         (events, phase)
     });
     let tally = traffic.stop()?;
@@ -154,7 +153,7 @@ fn drill(
     let phase = phase?;
     faults?;
     if course.stop.is_set() {
-        return Err("the results were not verified".to_owned());
+        bail!("the results were not verified");
     }
     course.say(&format!(
         "verification load: {} requests, {} unanswered",
@@ -180,7 +179,7 @@ fn drill(
     Ok(())
 }
 
-fn witness_keys(course: &mut Course<'_>, settings: &Settings) -> Result<Arc<Judge>, String> {
+fn witness_keys(course: &mut Course<'_>, settings: &Settings) -> Result<Arc<Judge>> {
     let sizes = settings.value_bytes.load()?;
     let count = settings.keys.clamp(WITNESSES as u64, LEDGER_KEYS_MAX);
     let tag = course.mark.random(course.random.next()).next() as u32;
@@ -189,7 +188,7 @@ fn witness_keys(course: &mut Course<'_>, settings: &Settings) -> Result<Arc<Judg
     Ok(Arc::new(Judge::new(keys, settings.format.format())))
 }
 
-fn fill(course: &mut Course<'_>, script: &Script<'_>, judge: &Judge, nodes: &[usize]) -> Result<(), String> {
+fn fill(course: &mut Course<'_>, script: &Script<'_>, judge: &Judge, nodes: &[usize]) -> Result<()> {
     let via = Via { servers: script.servers, format: script.format, nodes };
     let mut left: Vec<u64> = judge.readable().collect();
     for _ in 0..FILL_ROUNDS_MAX {
@@ -199,14 +198,10 @@ fn fill(course: &mut Course<'_>, script: &Script<'_>, judge: &Judge, nodes: &[us
         }
         left = refused.into_iter().map(|(number, _)| number).collect();
     }
-    Err(format!("{} keys were not acknowledged in {FILL_ROUNDS_MAX} rounds before the fault", left.len()))
+    Err(anyhow!("{} keys were not acknowledged in {FILL_ROUNDS_MAX} rounds before the fault", left.len()))
 }
 
-fn start_witnesses(
-    course: &mut Course<'_>,
-    script: &Script<'_>,
-    judge: &Arc<Judge>,
-) -> Result<Traffic, String> {
+fn start_witnesses(course: &mut Course<'_>, script: &Script<'_>, judge: &Arc<Judge>) -> Result<Traffic> {
     let plan = Plan {
         servers: script.servers.to_vec(),
         format: script.format,
@@ -239,7 +234,7 @@ impl Script<'_> {
     }
 
     /// Does it, at its times; what was done.
-    fn play(&self, injector: &mut FaultInjector<'_>) -> Result<Vec<Event>, String> {
+    fn play(&self, injector: &mut FaultInjector<'_>) -> Result<Vec<Event>> {
         let down = Duration::from_secs_f64(self.kind.seconds_down);
         if !self.stop.sleep(Duration::from_secs_f64(self.kind.seconds_before)) {
             return Ok(Vec::new());
@@ -279,7 +274,7 @@ impl Script<'_> {
     }
 
     /// Each victim is killed, away, started again, and has as long to come back.
-    fn roll(&self, injector: &mut FaultInjector<'_>, down: Duration) -> Result<Vec<Event>, String> {
+    fn roll(&self, injector: &mut FaultInjector<'_>, down: Duration) -> Result<Vec<Event>> {
         let mut events = Vec::new();
         for victim in self.victims {
             let one = std::slice::from_ref(victim);
@@ -294,7 +289,7 @@ impl Script<'_> {
             if let Some(event) = events.last_mut() {
                 event.outcome = match healed {
                     Ok(took) => format!("repair finished {:.1} s later", took.as_secs_f64()),
-                    Err(why) => why,
+                    Err(why) => format!("{why:#}"),
                 };
                 self.event_log.tell(event.outcome.clone());
             }
@@ -334,16 +329,16 @@ impl Script<'_> {
         events: &mut Vec<Event>,
         kind: &str,
         victims: &[usize],
-        mut action: impl FnMut() -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut action: impl FnMut() -> Result<()>,
+    ) -> Result<()> {
         let at_seconds = self.now();
         self.tell(kind, victims, "");
         let outcome = action();
         if let Err(why) = &outcome {
-            self.tell(kind, victims, &format!(" failed: {why}"));
+            self.tell(kind, victims, &format!(" failed: {why:#}"));
         }
-        let text = outcome.as_ref().err().map_or("done", String::as_str);
-        let mut event = self.event(kind, victims, at_seconds, text);
+        let text = outcome.as_ref().err().map_or("done".to_owned(), |error| format!("{error:#}"));
+        let mut event = self.event(kind, victims, at_seconds, &text);
         event.for_seconds = 0.0;
         events.push(event);
         outcome
@@ -362,7 +357,7 @@ impl Script<'_> {
                     survivors.len(),
                     took.as_secs_f64()
                 ),
-                Err(why) => format!("member counts: {why}"),
+                Err(why) => format!("member counts: {why:#}"),
             };
             self.event_log.tell(event.outcome.clone());
         }

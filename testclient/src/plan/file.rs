@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use anyhow::{Context, Result, anyhow};
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use toml::Spanned;
@@ -39,8 +40,8 @@ impl Change {
     ///
     /// # Errors
     /// What would be right.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let (name, value) = text.split_once('=').ok_or_else(|| {
+    pub fn parse(text: &str) -> Result<Self> {
+        let (name, value) = text.split_once('=').with_context(|| {
             format!("--set {text}: must be NAME=VALUE or STEP.NAME=VALUE, as in seconds=2 or R16.clients=32")
         })?;
         Ok(Self { name: name.trim().to_owned(), value: value.trim().to_owned() })
@@ -60,7 +61,7 @@ type Table<'a> = DeTable<'a>;
 ///
 /// # Errors
 /// One line, which names the place and what would be right.
-pub fn parse(file: &str, text: &str, changes: &[Change]) -> Result<Plan, String> {
+pub fn parse(file: &str, text: &str, changes: &[Change]) -> Result<Plan> {
     let source = Source { file, text, changes };
     let parsed = DeTable::parse(text).map_err(|error| {
         // The second line of a message says what was expected; both fit into one.
@@ -86,7 +87,7 @@ struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    fn take(source: &Source<'_>, head: &mut Table<'a>) -> Result<Self, String> {
+    fn take(source: &Source<'_>, head: &mut Table<'a>) -> Result<Self> {
         let mut table = |word: &str| match remove(head, word) {
             None => Ok(Table::new()),
             Some(value) => {
@@ -120,7 +121,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Puts a change where it belongs: a default also into every step that has a word of its own for it.
-    fn change(&mut self, source: &Source<'a>, index: usize, change: &'a Change) -> Result<(), String> {
+    fn change(&mut self, source: &Source<'a>, index: usize, change: &'a Change) -> Result<()> {
         // A place behind the text stands for a place on the command line.
         let place = source.text.len() + 1 + index;
         let value = || {
@@ -178,7 +179,7 @@ impl<'a> Parts<'a> {
         Err(source.say(Some(place..place), &format!("this plan has no setting {word:?}; {instead}")))
     }
 
-    fn into_plan(self, source: &Source<'a>, whole: Range<usize>) -> Result<Plan, String> {
+    fn into_plan(self, source: &Source<'a>, whole: Range<usize>) -> Result<Plan> {
         let Self { head, cluster, defaults, steps } = self;
         let head: Head = source.read(whole.clone(), head, &TABLES)?;
         let nodes = cluster.iter().find(|(key, _)| key.get_ref() == "nodes").map(|(key, _)| key.span());
@@ -224,17 +225,12 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn say(&self, span: Option<Range<usize>>, message: &str) -> String {
-        format!("{}: {message}", self.place(span))
+    fn say(&self, span: Option<Range<usize>>, message: &str) -> anyhow::Error {
+        anyhow!("{}: {message}", self.place(span))
     }
 
     /// Reads a table as a type; `more` are the words that are allowed beside the type's own.
-    fn read<T: Deserialize<'a>>(
-        &self,
-        span: Range<usize>,
-        table: Table<'a>,
-        more: &[&str],
-    ) -> Result<T, String> {
+    fn read<T: Deserialize<'a>>(&self, span: Range<usize>, table: Table<'a>, more: &[&str]) -> Result<T> {
         let places: Vec<(String, Range<usize>, Range<usize>)> =
             table.iter().map(|(key, value)| (key.get_ref().to_string(), key.span(), value.span())).collect();
         let whole = Spanned::new(span.clone(), DeValue::Table(table));
@@ -264,7 +260,7 @@ impl<'a> Source<'a> {
         })
     }
 
-    fn settings(&self, span: Range<usize>, table: Table<'a>) -> Result<Settings, String> {
+    fn settings(&self, span: Range<usize>, table: Table<'a>) -> Result<Settings> {
         let places: Vec<(String, Range<usize>)> =
             table.iter().map(|(key, _)| (key.get_ref().to_string(), key.span())).collect();
         let settings: Settings = self.read(span, table, &[])?;
@@ -276,7 +272,7 @@ impl<'a> Source<'a> {
     }
 
     /// Takes a step apart into what its load is and what is its own.
-    fn step(&self, span: Range<usize>, mut own: Table<'a>, defaults: &Table<'a>) -> Result<Step, String> {
+    fn step(&self, span: Range<usize>, mut own: Table<'a>, defaults: &Table<'a>) -> Result<Step> {
         let mut text = |word: &str| match remove(&mut own, word) {
             None => Ok(None),
             Some(value) => match value.get_ref().as_str() {
@@ -317,7 +313,7 @@ impl<'a> Source<'a> {
         Ok(Step { name, place: self.place(Some(span)), kind, settings })
     }
 
-    fn kind(&self, word: &str, span: Range<usize>, own: Table<'a>, more: &[&str]) -> Result<Kind, String> {
+    fn kind(&self, word: &str, span: Range<usize>, own: Table<'a>, more: &[&str]) -> Result<Kind> {
         Ok(match word {
             "conformance" => Kind::Conformance(self.read(span, own, more)?),
             "load" => Kind::Load(self.read(span, own, more)?),
@@ -533,7 +529,7 @@ pause-seconds = 0.5
     /// Replaces a part of the plan and looks for the whole message.
     fn check(part: &str, by: &str, expected: &str) {
         assert!(PLAN.contains(part), "{part}");
-        let message = parse("mine.toml", &PLAN.replacen(part, by, 1), &[]).unwrap_err();
+        let message = parse("mine.toml", &PLAN.replacen(part, by, 1), &[]).unwrap_err().to_string();
         assert_eq!(message, expected);
     }
 
@@ -601,16 +597,16 @@ pause-seconds = 0.5
 
     #[test]
     fn a_plan_without_steps_is_none() {
-        let message = parse("x", "name = \"a\"\ndescription = \"b\"\n", &[]).unwrap_err();
+        let message = parse("x", "name = \"a\"\ndescription = \"b\"\n", &[]).unwrap_err().to_string();
         assert_eq!(message, "x: a plan needs at least one [[step]]");
-        let message = parse("x", "description = \"b\"\n", &[]).unwrap_err();
+        let message = parse("x", "description = \"b\"\n", &[]).unwrap_err().to_string();
         assert_eq!(message, "x:1: \"name\" is missing");
     }
 
     #[test]
     fn wrong_changes_are_named_as_they_stand_on_the_command_line() {
         let check = |change: &str, expected: &str| {
-            let message = parse("mine.toml", PLAN, &changes(&[change])).unwrap_err();
+            let message = parse("mine.toml", PLAN, &changes(&[change])).unwrap_err().to_string();
             assert_eq!(message, expected);
         };
         check("secnds=3", "--set secnds=3: this plan has no setting \"secnds\"; did you mean \"seconds\"?");
@@ -622,6 +618,6 @@ pause-seconds = 0.5
             "--set steady.cells=1: unknown key \"cells\"; allowed: rates, clients, fill, scan, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, in-flight-max, batch, threads, do, name",
         );
         check("nodes=0", "--set nodes=0: \"nodes\" of [cluster] must be 1 to 256, not 0");
-        assert!(Change::parse("seconds").unwrap_err().contains("must be NAME=VALUE"));
+        assert!(Change::parse("seconds").unwrap_err().to_string().contains("must be NAME=VALUE"));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Error, Result, bail};
 use violet_client::Format;
 
 use super::course::Course;
@@ -19,16 +20,20 @@ const REST_FROM_CLIENTS: [usize; 3] = [64, 128, 256];
 const MIB: f64 = 1_048_576.0;
 
 /// Writes the whole data set, as fast as the clients get their answers.
-pub fn bulk(course: &mut Course<'_>, step: &Step, kind: &step::Bulk) -> Result<(), String> {
+pub fn bulk(course: &mut Course<'_>, step: &Step, kind: &step::Bulk) -> Result<()> {
     let mut settings = step.settings.clone();
     if let Some(multiple) = kind.memory_multiple {
         settings.keys = keys_of(&settings, multiple * kind.of_memory_mib as f64 * MIB)?;
     }
     settings.warm_up = 0.0;
-    let reading = Settings { mix: "get:1".parse()?, key_order: KeyOrder::Sequential, ..settings.clone() };
+    let reading = Settings {
+        mix: "get:1".parse().map_err(Error::msg)?,
+        key_order: KeyOrder::Sequential,
+        ..settings.clone()
+    };
     for repeat in 0..settings.repeats {
         if course.stop.is_set() {
-            return Err(format!("before repeat {} of {}", repeat + 1, settings.repeats));
+            bail!("before repeat {} of {}", repeat + 1, settings.repeats);
         }
         if 0 < repeat {
             // To write over a data set is other work than to store it.
@@ -45,19 +50,19 @@ pub fn bulk(course: &mut Course<'_>, step: &Step, kind: &step::Bulk) -> Result<(
 }
 
 /// How many keys make so many bytes of keys and values.
-fn keys_of(settings: &Settings, bytes: f64) -> Result<u64, String> {
+fn keys_of(settings: &Settings, bytes: f64) -> Result<u64> {
     let mean = crate::orders::settings::mean_bytes(&settings.value_bytes);
-    let mean = mean.ok_or("memory-multiple needs value-bytes whose mean is known, not a file")?;
+    let mean = mean.context("memory-multiple needs value-bytes whose mean is known, not a file")?;
     Ok((bytes / mean).ceil().max(1.0) as u64)
 }
 
-fn fill(course: &mut Course<'_>, name: &str, settings: &Settings, kind: &step::Bulk) -> Result<(), String> {
+fn fill(course: &mut Course<'_>, name: &str, settings: &Settings, kind: &step::Bulk) -> Result<()> {
     let clients = kind.clients.min(usize::try_from(settings.keys).unwrap_or(usize::MAX));
     let mut order = course.order(name, name, Loop::Closed { clients }, settings);
     order.work = Work::Fill;
     let phase = course.load(&order)?;
     if phase.cut_short.is_some() {
-        return Err("the stored data was not verified".to_owned());
+        bail!("the stored data was not verified");
     }
     let seconds = phase.window_seconds.max(f64::MIN_POSITIVE);
     let stored = phase.counts.good;
@@ -80,7 +85,7 @@ fn fill(course: &mut Course<'_>, name: &str, settings: &Settings, kind: &step::B
 
 /// One phase for each rate and each number of clients, in turns, so that the repeats of one do not all fall
 /// into the same minute of the machine.
-pub fn load(course: &mut Course<'_>, step: &Step, kind: &step::Load) -> Result<(), String> {
+pub fn load(course: &mut Course<'_>, step: &Step, kind: &step::Load) -> Result<()> {
     if kind.fill {
         fill(course, &format!("{} fill", step.name), &step.settings, &step::Bulk::default())?;
     }
@@ -92,7 +97,7 @@ pub fn load(course: &mut Course<'_>, step: &Step, kind: &step::Load) -> Result<(
     for _ in 0..step.settings.repeats {
         for (word, timing) in &timings {
             if course.stop.is_set() {
-                return Err(format!("before {word}"));
+                bail!("before {word}");
             }
             let name = if is_alone { step.name.clone() } else { format!("{} {word}", step.name) };
             let order = course.order(&name, &name, *timing, &step.settings);
@@ -107,11 +112,11 @@ pub fn load(course: &mut Course<'_>, step: &Step, kind: &step::Load) -> Result<(
 }
 
 /// Reads every key once. A key without a correct reply fails the check.
-fn scan(course: &mut Course<'_>, order: Order) -> Result<(), String> {
+fn scan(course: &mut Course<'_>, order: Order) -> Result<()> {
     let keys = order.settings.keys;
     let phase = course.load(&Order { work: Work::Scan, ..order })?;
     if phase.cut_short.is_some() {
-        return Err("the scan is incomplete".to_owned());
+        bail!("the scan is incomplete");
     }
     let (good, seconds) = (phase.counts.good, phase.window_seconds);
     let megabytes = phase.counts.value_bytes as f64 / 1e6;
@@ -121,12 +126,12 @@ fn scan(course: &mut Course<'_>, order: Order) -> Result<(), String> {
 }
 
 /// The graders' closed loops, each on an empty cluster.
-pub fn grid(course: &mut Course<'_>, step: &Step, kind: &step::Grid) -> Result<(), String> {
+pub fn grid(course: &mut Course<'_>, step: &Step, kind: &step::Grid) -> Result<()> {
     for _ in 0..step.settings.repeats {
         for cell in &kind.cells {
             let cell = cell.0;
             if course.stop.is_set() {
-                return Err(format!("before {}", cell.name()));
+                bail!("before {}", cell.name());
             }
             course.wipe(step.settings.format.format())?;
             let route = match cell.asked {
@@ -194,8 +199,8 @@ mod tests {
     #[test]
     fn a_data_set_is_as_large_as_asked_for() {
         let settings = Settings { value_bytes: ValueBytes::Fixed(1_024), ..Settings::default() };
-        assert_eq!(keys_of(&settings, 4.0 * MIB), Ok(4_096));
+        assert_eq!(keys_of(&settings, 4.0 * MIB).unwrap(), 4_096);
         let settings = Settings { value_bytes: ValueBytes::File("x".to_owned()), ..settings };
-        assert!(keys_of(&settings, 1.0).unwrap_err().contains("whose mean is known"));
+        assert!(keys_of(&settings, 1.0).unwrap_err().to_string().contains("whose mean is known"));
     }
 }

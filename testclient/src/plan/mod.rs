@@ -28,6 +28,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use violet_cli_support::text;
@@ -64,12 +65,12 @@ use violet_results::words as figures;
 ///
 /// # Errors
 /// Wrong usage or a wrong plan, in one sentence.
-pub fn run(arguments: &RunPlanArguments) -> Result<bool, String> {
+pub fn run(arguments: &RunPlanArguments) -> Result<bool> {
     if arguments.list {
         print_list();
         return Ok(true);
     }
-    let name = arguments.plan.as_deref().ok_or("specify a built-in plan or a plan file; see run --list")?;
+    let name = arguments.plan.as_deref().context("specify a built-in plan or a plan file; see run --list")?;
     let (file, text) = find(name)?;
     if arguments.show {
         // Tabs are kept, so that the output is still a valid plan.
@@ -98,14 +99,15 @@ fn print_list() {
     let mut table = Table::new(&["plan", "what it does"], 2);
     for (name, text) in SHIPPED {
         let plan = file::parse(name, text, &[]);
-        let about = plan.map_or_else(|error| error, |plan| plan.description.replace('\n', " "));
+        let about =
+            plan.map_or_else(|error| format!("{error:#}"), |plan| plan.description.replace('\n', " "));
         table.row(vec![name.to_owned(), about]);
     }
     println!("{}", table.text());
 }
 
 /// The plan of this name: a shipped one, or a file. A name with a dot or a slash is a file's.
-fn find(name: &str) -> Result<(String, String), String> {
+fn find(name: &str) -> Result<(String, String)> {
     let is_path = name.contains(['/', '.']);
     if let Some(text) = shipped::text(name).filter(|_| !is_path) {
         return Ok((shipped::file_name(name), text.to_owned()));
@@ -113,35 +115,34 @@ fn find(name: &str) -> Result<(String, String), String> {
     text::read(Path::new(name), PLAN_BYTES_MAX).map(|text| (name.to_owned(), text)).map_err(|error| {
         let names = SHIPPED.iter().map(|(name, _)| *name);
         match is_path || Path::new(name).exists() {
-            true => format!("cannot read the plan {error}"),
+            true => anyhow!("cannot read the plan {error}"),
             false => {
-                format!("{name:?} is neither a built-in plan nor a file; {}", words::instead(name, names))
+                anyhow!("{name:?} is neither a built-in plan nor a file; {}", words::instead(name, names))
             }
         }
     })
 }
 
-fn changes(arguments: &RunPlanArguments) -> Result<Vec<Change>, String> {
+fn changes(arguments: &RunPlanArguments) -> Result<Vec<Change>> {
     let given = arguments.changes.iter().map(|text| Change::parse(text));
     let nodes = arguments.nodes.map(|nodes| Change { name: "nodes".to_owned(), value: nodes.to_string() });
     given.chain(nodes.map(Ok)).collect()
 }
 
 /// The thresholds of the plan and of the command line.
-fn thresholds(file: &str, plan: &Plan, arguments: &RunPlanArguments) -> Result<Vec<Threshold>, String> {
+fn thresholds(file: &str, plan: &Plan, arguments: &RunPlanArguments) -> Result<Vec<Threshold>> {
     let of_plan = thresholds::parse_all(&plan.thresholds);
-    let mut all = of_plan.map_err(|error| format!("{file}: thresholds: {error}"))?;
+    let mut all = of_plan.with_context(|| format!("{file}: thresholds"))?;
     all.extend(thresholds::parse_all(&arguments.thresholds)?);
     for threshold in &all {
         if let Some(load) = threshold.load() {
-            plan.check_load(load)
-                .map_err(|error| format!("{file}: threshold {:?}: {error}", threshold.text()))?;
+            plan.check_load(load).with_context(|| format!("{file}: threshold {:?}", threshold.text()))?;
         }
     }
     Ok(all)
 }
 
-fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) -> Result<bool, String> {
+fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) -> Result<bool> {
     violet_results::result_file::check_writable(&arguments.json)?;
     arguments.outputs.check()?;
     let home = home(arguments, plan)?;
@@ -152,7 +153,7 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
         let format = plan.steps.first().map_or(Format::Protobuf, |step| step.settings.format.format());
         crate::watch::check_access(servers, format)?;
     }
-    let stop = Stop::on_signals().map_err(|error| format!("cannot catch signals: {error}"))?;
+    let stop = Stop::on_signals().context("cannot catch signals")?;
     let token = arguments.token_file.as_deref().map(crate::agents::read_token).transpose()?;
     let mut own = OwnLoader::default();
     let mut crew = None;
@@ -205,7 +206,7 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
 }
 
 /// Sends WIPEOUT once to each server, and describes the first refusal by access control.
-fn wipe_refusal(servers: &[SocketAddr]) -> Result<Option<String>, String> {
+fn wipe_refusal(servers: &[SocketAddr]) -> Result<Option<String>> {
     let (mut queue, mut refusal) = (0..servers.len(), None);
     let next = |_: &mut Vec<u8>| queue.next().map(|server| (Call { server, ask: Ask::Wipeout }, server));
     batch::run(servers, Format::Protobuf, &[Duration::from_secs(1)], servers.len(), next, |server, end| {
@@ -218,10 +219,10 @@ fn wipe_refusal(servers: &[SocketAddr]) -> Result<Option<String>, String> {
 }
 
 /// How own nodes are started, if the binary is named.
-fn home(arguments: &RunPlanArguments, plan: &Plan) -> Result<Option<Home>, String> {
+fn home(arguments: &RunPlanArguments, plan: &Plan) -> Result<Option<Home>> {
     let Some(violet) = &arguments.violet else { return Ok(None) };
     // A relative path would be looked for in the search path.
-    let whole = violet.canonicalize().map_err(|error| format!("--violet {}: {error}", violet.display()))?;
+    let whole = violet.canonicalize().with_context(|| format!("--violet {}", violet.display()))?;
     Ok(Some(Home {
         violet: whole,
         directory: arguments.dir.join(&plan.name),
@@ -233,12 +234,12 @@ fn home(arguments: &RunPlanArguments, plan: &Plan) -> Result<Option<Home>, Strin
 }
 
 /// Files with the lengths of values are read long after the start, and must be there then.
-fn check_files(plan: &Plan) -> Result<(), String> {
+fn check_files(plan: &Plan) -> Result<()> {
     let mut checked: Vec<&ValueBytes> = Vec::new();
     for step in &plan.steps {
         let value_bytes = &step.settings.value_bytes;
         if matches!(value_bytes, ValueBytes::File(_)) && !checked.contains(&value_bytes) {
-            value_bytes.load().map_err(|error| format!("{}: value-bytes: {error}", step.place))?;
+            value_bytes.load().with_context(|| format!("{}: value-bytes", step.place))?;
             checked.push(value_bytes);
         }
     }
@@ -246,34 +247,33 @@ fn check_files(plan: &Plan) -> Result<(), String> {
 }
 
 /// Drills on own nodes leave the first alone, so they need one more than they have victims.
-fn check_victims(plan: &Plan) -> Result<(), String> {
+fn check_victims(plan: &Plan) -> Result<()> {
     for step in &plan.steps {
         if let Kind::Faults(kind) = &step.kind
             && plan.cluster.nodes <= kind.nodes
         {
-            return Err(format!(
+            bail!(
                 "{}: nodes = {} needs that many nodes besides the first, but the cluster has {}",
-                step.place, kind.nodes, plan.cluster.nodes
-            ));
+                step.place,
+                kind.nodes,
+                plan.cluster.nodes
+            );
         }
     }
     Ok(())
 }
 
 /// What a plan needs is known before anything is started.
-fn check_needs(plan: &Plan, has_servers: bool, has_binary: bool) -> Result<(), String> {
+fn check_needs(plan: &Plan, has_servers: bool, has_binary: bool) -> Result<()> {
     if !has_servers && !has_binary {
-        return Err(
-            "specify the servers with --servers or VIOLET_SERVERS, or the violet binary with --violet"
-                .to_owned(),
-        );
+        bail!("specify the servers with --servers or VIOLET_SERVERS, or the violet binary with --violet");
     }
     if !has_servers {
         check_victims(plan)?;
     }
     let needs_binary = plan.steps.iter().find(|step| matches!(step.kind, Kind::Scaling(_)));
     match needs_binary {
-        Some(step) if !has_binary => Err(format!(
+        Some(step) if !has_binary => Err(anyhow!(
             "{}: scaling starts its own clusters; specify the violet binary with --violet",
             step.place
         )),
@@ -306,8 +306,8 @@ fn first_result(
 }
 
 /// What tells one build of the binary from another.
-fn fingerprint(binary: &Path) -> Result<String, String> {
-    let bytes = fs::read(binary).map_err(|error| format!("--violet {}: {error}", binary.display()))?;
+fn fingerprint(binary: &Path) -> Result<String> {
+    let bytes = fs::read(binary).with_context(|| format!("--violet {}", binary.display()))?;
     let digest = Sha256::digest(bytes);
     Ok(format!("sha256 {}", digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>()))
 }
@@ -339,11 +339,7 @@ fn settings_of(plan: &Plan) -> BTreeMap<String, String> {
 }
 
 /// Judges, prints the end, and writes the files.
-fn finish(
-    arguments: &RunPlanArguments,
-    result: &mut RunResult,
-    thresholds: &[Threshold],
-) -> Result<bool, String> {
+fn finish(arguments: &RunPlanArguments, result: &mut RunResult, thresholds: &[Threshold]) -> Result<bool> {
     let found = thresholds::check_all(thresholds, result);
     result.checks.extend(found);
     let failed: Vec<&violet_results::result::Check> =
@@ -388,10 +384,10 @@ mod tests {
                     [[step]]\ndo = \"load\"\nname = \"open\"\nrates = [5, 6]\n";
         let plan = file::parse("x", plan, &[]).unwrap();
         for name in ["R16", "open", "open 5/s", "open · 5.00 /s"] {
-            assert_eq!(plan.check_load(name), Ok(()), "{name}");
+            assert!(plan.check_load(name).is_ok(), "{name}");
         }
         assert_eq!(
-            plan.check_load("R17").unwrap_err(),
+            plan.check_load("R17").unwrap_err().to_string(),
             "no step has a load named \"R17\"; did you mean \"R16\"?"
         );
         assert!(plan.check_load("R1").is_err() && plan.check_load("opening").is_err());

@@ -13,6 +13,7 @@ use super::targets::TargetServers;
 use crate::orders::Work;
 use crate::orders::settings::Settings;
 use crate::servers::own::OwnCluster;
+use anyhow::{Context, Result, anyhow, bail};
 use violet_results::reports::scaling::{HONEST, table};
 use violet_results::result::{Loop, Phase};
 
@@ -23,11 +24,11 @@ const FILL_CLIENTS: usize = 32;
 /// Virtual seconds of a simulated run.
 const SIMULATED_SECONDS: u32 = 10;
 /// Runs the step.
-pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result<(), String> {
+pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result<()> {
     let home = course
         .home
         .clone()
-        .ok_or("scaling starts its own clusters; specify the violet binary with --violet")?;
+        .context("scaling starts its own clusters; specify the violet binary with --violet")?;
     let before = course.targets.take().and_then(TargetServers::beside_new_nodes);
     let first = course.result.phases.len();
     let repeats = step.settings.repeats.max(REPEATS_MIN);
@@ -35,7 +36,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result
     'all: for repeat in 0..repeats {
         for &nodes in &kind.nodes {
             if course.stop.is_set() {
-                outcome = Err(format!("in round {} of {repeats}, before {nodes} nodes", repeat + 1));
+                outcome = Err(anyhow!("in round {} of {repeats}, before {nodes} nodes", repeat + 1));
                 break 'all;
             }
             let done = OwnCluster::start(&home, nodes, &course.stop).and_then(|cluster| {
@@ -48,7 +49,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result
             course.targets = None;
             course.forget();
             if let Err(why) = done {
-                outcome = Err(format!("{nodes} nodes, round {}: {why}", repeat + 1));
+                outcome = Err(anyhow!("{nodes} nodes, round {}: {why:#}", repeat + 1));
                 break 'all;
             }
         }
@@ -66,7 +67,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result
 }
 
 /// The loads on one fresh cluster.
-fn one(course: &mut Course<'_>, step: &Step, kind: &step::Scaling, nodes: usize) -> Result<(), String> {
+fn one(course: &mut Course<'_>, step: &Step, kind: &step::Scaling, nodes: usize) -> Result<()> {
     let name = format!("{} {nodes} nodes", step.name);
     let mut filling = course.order(
         &format!("{name} fill"),
@@ -81,7 +82,7 @@ fn one(course: &mut Course<'_>, step: &Step, kind: &step::Scaling, nodes: usize)
         course.loader.load(&filling, &stop, &mut |_| {})?
     };
     if filled.counts.good < step.settings.keys {
-        return Err(format!("only {} of {} keys were stored", filled.counts.good, step.settings.keys));
+        bail!("only {} of {} keys were stored", filled.counts.good, step.settings.keys);
     }
     let settings = Settings { warm_up: 0.0, ..step.settings.clone() };
     let open = Loop::Open { rate: kind.rate, arrivals: settings.arrivals };
@@ -97,16 +98,16 @@ fn one(course: &mut Course<'_>, step: &Step, kind: &step::Scaling, nodes: usize)
 }
 
 /// Asks the simulator about sizes beyond this machine.
-fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result<(), String> {
+fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result<()> {
     if kind.simulated.is_empty() {
         return Ok(());
     }
     let counted = sim(course, &["--count"])?.1;
     let per_request = DatagramsPerRequest::parse(&counted)
-        .ok_or_else(|| format!("cannot parse the datagram counts from violet sim --count: {counted:?}"))?;
+        .with_context(|| format!("cannot parse the datagram counts from violet sim --count: {counted:?}"))?;
     for &nodes in &kind.simulated {
         if course.stop.is_set() {
-            return Err(format!("before {nodes} simulated nodes"));
+            bail!("before {nodes} simulated nodes");
         }
         let (seconds, seed) = (SIMULATED_SECONDS.to_string(), course.result.seed.to_string());
         let count = nodes.to_string();
@@ -127,15 +128,17 @@ fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Resul
 }
 
 /// Runs the simulator: whether it found nothing wrong, and what it said.
-fn sim(course: &Course<'_>, arguments: &[&str]) -> Result<(bool, String), String> {
-    let home =
-        course.home.as_ref().ok_or("the simulator is part of the violet binary; specify it with --violet")?;
+fn sim(course: &Course<'_>, arguments: &[&str]) -> Result<(bool, String)> {
+    let home = course
+        .home
+        .as_ref()
+        .context("the simulator is part of the violet binary; specify it with --violet")?;
     let output = Command::new(&home.violet).arg("sim").args(arguments).output();
-    let output = output.map_err(|error| format!("cannot start {}: {error}", home.violet.display()))?;
+    let output = output.with_context(|| format!("cannot start {}", home.violet.display()))?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     if said.is_empty() {
         let errors = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("violet sim {}: {}", arguments.join(" "), errors.trim()));
+        bail!("violet sim {}: {}", arguments.join(" "), errors.trim());
     }
     Ok((output.status.success(), said))
 }

@@ -6,12 +6,13 @@
 use super::course::Course;
 use super::step::{self, Step};
 use crate::load::PhasePlan;
+use anyhow::{Result, bail};
 use violet_measure::calm::Calm;
 use violet_measure::search::{Found, SearchPlan, search_with};
 use violet_results::result::{Loop, Phase};
 
 /// Tries rates until one is too much.
-pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Search) -> Result<(), String> {
+pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Search) -> Result<()> {
     let arrivals = step.settings.arrivals;
     let plan = SearchPlan {
         step: PhasePlan { name: step.name.clone(), arrivals, ..PhasePlan::default() },
@@ -30,7 +31,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Search) -> Result<
     let found = search_with(&plan, &mut make, &mut || calm.wait(&stop))?;
     keep_found(&mut course.result.phases, first, &found);
     if course.stop.is_set() {
-        return Err(text(&found));
+        bail!(text(&found));
     }
     let name = format!("{}: saturation and overwhelmed point", step.name);
     course.check(&name, found.overwhelmed.is_some().then_some(true), text(&found));

@@ -29,7 +29,7 @@ mod tests {
     #[test]
     fn every_shipped_plan_is_right_and_has_its_name() {
         for (name, text) in SHIPPED {
-            let plan = file::parse(&file_name(name), text, &[]).unwrap_or_else(|error| panic!("{error}"));
+            let plan = file::parse(&file_name(name), text, &[]).unwrap_or_else(|error| panic!("{error:#}"));
             assert_eq!(plan.name, name);
             assert!(!plan.description.is_empty() && plan.description.lines().count() <= 8, "{name}");
         }

@@ -6,6 +6,7 @@
 
 use std::str::FromStr;
 
+use anyhow::{Result, anyhow};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::words;
@@ -46,7 +47,7 @@ impl Plan {
     ///
     /// # Errors
     /// What would be right.
-    pub fn check_load(&self, name: &str) -> Result<(), String> {
+    pub fn check_load(&self, name: &str) -> Result<()> {
         let names = self.load_names();
         let is_of = |known: &String| {
             name.strip_prefix(known.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
@@ -54,7 +55,7 @@ impl Plan {
         if names.iter().any(is_of) {
             return Ok(());
         }
-        Err(format!(
+        Err(anyhow!(
             "no step has a load named {name:?}; {}",
             words::instead(name, names.iter().map(String::as_str))
         ))
@@ -381,7 +382,7 @@ impl FromStr for CellName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Cell::parse(text).map(Self)
+        Cell::parse(text).map(Self).map_err(|error| format!("{error:#}"))
     }
 }
 

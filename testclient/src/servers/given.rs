@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use violet_client::{Client, Format, Operation, Refusal, RetryPolicy, Status};
 use violet_measure::access;
 
@@ -43,6 +44,14 @@ impl fmt::Display for Obstacle {
     }
 }
 
+impl std::error::Error for Obstacle {}
+
+impl From<anyhow::Error> for Obstacle {
+    fn from(error: anyhow::Error) -> Self {
+        Self::OutOfReach(format!("{error:#}"))
+    }
+}
+
 impl GivenServers {
     /// Over these servers, of which some have reported their processes.
     pub fn new(servers: Vec<SocketAddr>, format: Format, mut pids: BTreeMap<usize, i32>) -> Self {
@@ -69,7 +78,7 @@ impl GivenServers {
     pub fn kill(&self, victims: &[usize]) -> Result<(), Obstacle> {
         for &victim in victims {
             let (pid, place) = self.process(victim)?;
-            machine::signal(pid, place, Signal::KILL).map_err(Obstacle::OutOfReach)?;
+            machine::signal(pid, place, Signal::KILL)?;
         }
         self.await_ends(victims, "SIGKILL")
     }
@@ -89,7 +98,7 @@ impl GivenServers {
             let place = self.servers[victim];
             let has_ended = match self.pid(victim) {
                 Some(pid) => await_end(pid, DEATH_MAX),
-                None => falls_silent(place, self.format).map_err(Obstacle::OutOfReach)?,
+                None => falls_silent(place, self.format)?,
             };
             if !has_ended {
                 let seconds = DEATH_MAX.as_secs();
@@ -105,7 +114,7 @@ impl GivenServers {
     /// One cannot be stopped.
     pub fn stop(&mut self, victims: &[usize]) -> Result<(), Obstacle> {
         let processes = victims.iter().map(|&victim| self.process(victim)).collect::<Result<_, _>>()?;
-        self.stopped = Some(Stopped::stop(processes).map_err(Obstacle::OutOfReach)?);
+        self.stopped = Some(Stopped::stop(processes)?);
         Ok(())
     }
 
@@ -113,7 +122,7 @@ impl GivenServers {
     ///
     /// # Errors
     /// A sentence, when one is gone.
-    pub fn resume(&mut self) -> Result<(), String> {
+    pub fn resume(&mut self) -> Result<()> {
         self.stopped.take().map_or(Ok(()), Stopped::resume)
     }
 }
@@ -140,7 +149,7 @@ pub fn shut_down(servers: &[SocketAddr], format: Format) -> Result<(), Obstacle>
     }
 }
 
-fn falls_silent(server: SocketAddr, format: Format) -> Result<bool, String> {
+fn falls_silent(server: SocketAddr, format: Format) -> Result<bool> {
     let since = Instant::now();
     while alive::alive(&[server], format)?.contains(&true) {
         if DEATH_MAX < since.elapsed() {

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
 use serde_json::Value;
 use violet_client::RetryPolicy;
 use violet_client::{Client, Format, Key, Operation, Reply, Status};
@@ -85,8 +86,8 @@ impl HealthPoller {
     ///
     /// # Errors
     /// A sentence, when no socket can be opened.
-    pub fn new(addresses: &[SocketAddr], format: Format) -> Result<Self, String> {
-        let client = Client::new(addresses.to_vec()).map_err(|error| error.to_string())?;
+    pub fn new(addresses: &[SocketAddr], format: Format) -> Result<Self> {
+        let client = Client::new(addresses.to_vec())?;
         let policy = RetryPolicy {
             waits: ANSWER_WAITS.to_vec(),
             overload_wait_max: Duration::from_millis(200),
@@ -122,7 +123,7 @@ impl HealthPoller {
     ///
     /// # Errors
     /// What is still wrong at the limit.
-    pub fn await_counts(&mut self, nodes: &[SocketAddr], limit: Duration) -> Result<Duration, String> {
+    pub fn await_counts(&mut self, nodes: &[SocketAddr], limit: Duration) -> Result<Duration> {
         let since = Instant::now();
         loop {
             let counts = self.counts(nodes);
@@ -141,11 +142,11 @@ impl HealthPoller {
             }
             if limit < since.elapsed() {
                 let (seconds, expected) = (limit.as_secs(), nodes.len());
-                return Err(format!(
+                bail!(
                     "after {seconds} s, {} of {expected} nodes do not report {expected} members: {}",
                     wrong.len(),
                     wrong[..wrong.len().min(5)].join(", ")
-                ));
+                );
             }
             std::thread::sleep(COUNT_POLL);
         }
@@ -155,7 +156,7 @@ impl HealthPoller {
     ///
     /// # Errors
     /// What is still to do at the limit.
-    pub fn await_healed(&mut self, nodes: &[SocketAddr], limit: Duration) -> Result<Duration, String> {
+    pub fn await_healed(&mut self, nodes: &[SocketAddr], limit: Duration) -> Result<Duration> {
         let since = Instant::now();
         let (mut looks, mut healed_at) = (0, Duration::ZERO);
         loop {
@@ -172,7 +173,7 @@ impl HealthPoller {
                 looks = 0;
             }
             if limit < since.elapsed() {
-                return Err(format!("after {} s {}", limit.as_secs(), what_is_left(&accounts)));
+                bail!("after {} s {}", limit.as_secs(), what_is_left(&accounts));
             }
             std::thread::sleep(HEALED_POLL);
         }

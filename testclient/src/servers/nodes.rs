@@ -7,12 +7,12 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal};
 use violet_cli_support::child;
 
@@ -70,8 +70,8 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when the files cannot be written.
-    pub fn new(recipe: Recipe, addresses: &[SocketAddr]) -> Result<Self, String> {
-        fs::create_dir_all(&recipe.directory).map_err(|error| cannot("create", &recipe.directory, &error))?;
+    pub fn new(recipe: Recipe, addresses: &[SocketAddr]) -> Result<Self> {
+        fs::create_dir_all(&recipe.directory).with_context(|| cannot("create", &recipe.directory))?;
         let key = recipe.directory.join("cluster.key");
         write(&key, &Random::new(Random::fresh_seed()).bytes(32))?;
         let slot = |&address: &SocketAddr| Slot {
@@ -106,9 +106,9 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence that names the address.
-    pub fn check_ports(&self) -> Result<(), String> {
+    pub fn check_ports(&self) -> Result<()> {
         for slot in &self.slots {
-            UdpSocket::bind(slot.address).map_err(|error| format!("{}: {error}", slot.address))?;
+            UdpSocket::bind(slot.address).with_context(|| slot.address.to_string())?;
         }
         Ok(())
     }
@@ -167,7 +167,7 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when the process cannot be started.
-    pub fn start(&mut self, node: usize, members: &[usize]) -> Result<(), String> {
+    pub fn start(&mut self, node: usize, members: &[usize]) -> Result<()> {
         let list = self.recipe.directory.join(format!("members-{node}.txt"));
         let lines: Vec<String> =
             members.iter().map(|&member| self.slots[member].address.to_string()).collect();
@@ -179,14 +179,14 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when the process cannot be started.
-    pub fn start_again(&mut self, node: usize) -> Result<(), String> {
+    pub fn start_again(&mut self, node: usize) -> Result<()> {
         let log = log_path(&self.recipe.directory, node);
         let output = File::options().create(true).append(true).open(&log);
-        let output = output.map_err(|error| cannot("write", &log, &error))?;
-        let errors = output.try_clone().map_err(|error| cannot("write", &log, &error))?;
+        let output = output.with_context(|| cannot("write", &log))?;
+        let errors = output.try_clone().with_context(|| cannot("write", &log))?;
         let mut command = self.command(node);
         let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
-        let child = child.map_err(|error| cannot("start", &self.recipe.program, &error))?;
+        let child = child.with_context(|| cannot("start", &self.recipe.program))?;
         self.slots[node].child = Some(child);
         Ok(())
     }
@@ -237,7 +237,7 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when it does not end.
-    pub fn terminate(&mut self, node: usize) -> Result<Duration, String> {
+    pub fn terminate(&mut self, node: usize) -> Result<Duration> {
         self.signal(node, Signal::TERM)?;
         self.await_end(node, END_TIME_MAX).map(|(elapsed, _)| elapsed)
     }
@@ -246,7 +246,7 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when it goes on.
-    pub fn await_end(&mut self, node: usize, limit: Duration) -> Result<(Duration, ExitStatus), String> {
+    pub fn await_end(&mut self, node: usize, limit: Duration) -> Result<(Duration, ExitStatus)> {
         let since = Instant::now();
         while since.elapsed() < limit {
             if let Some(status) = self.ended(node) {
@@ -255,7 +255,7 @@ impl Nodes {
             }
             std::thread::sleep(END_POLL);
         }
-        Err(format!("node {node} did not exit within {} s", limit.as_secs()))
+        Err(anyhow!("node {node} did not exit within {} s", limit.as_secs()))
     }
 
     fn ended(&mut self, node: usize) -> Option<ExitStatus> {
@@ -267,7 +267,7 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when a process is gone.
-    pub fn stop(&mut self, nodes: &[usize]) -> Result<(), String> {
+    pub fn stop(&mut self, nodes: &[usize]) -> Result<()> {
         let pid = |&node: &usize| self.slots[node].child.as_ref().map(|child| child.id() as i32);
         let pids: Vec<i32> = nodes.iter().filter_map(pid).collect();
         self.watch = Some(ResumeWatch::start(&pids)?);
@@ -282,7 +282,7 @@ impl Nodes {
     ///
     /// # Errors
     /// A sentence, when a process is gone.
-    pub fn resume(&mut self, nodes: &[usize]) -> Result<(), String> {
+    pub fn resume(&mut self, nodes: &[usize]) -> Result<()> {
         for &node in nodes {
             self.signal(node, Signal::CONT)?;
             self.slots[node].is_stopped = false;
@@ -296,13 +296,13 @@ impl Nodes {
         self.slots[node].child.as_ref().map(Pid::from_child)
     }
 
-    fn signal(&mut self, node: usize, signal: Signal) -> Result<(), String> {
+    fn signal(&mut self, node: usize, signal: Signal) -> Result<()> {
         if self.ended(node).is_some() {
-            return Err(format!("node {node} exited unexpectedly"));
+            bail!("node {node} exited unexpectedly");
         }
-        let pid = self.pid(node).ok_or_else(|| format!("node {node} is not running"))?;
+        let pid = self.pid(node).with_context(|| format!("node {node} is not running"))?;
         let sent = rustix::process::kill_process(pid, signal);
-        sent.map_err(|error| format!("cannot signal node {node}: {error}"))
+        sent.with_context(|| format!("cannot signal node {node}"))
     }
 
     /// Nodes that have ended without being told to, each with the end of its log.
@@ -339,10 +339,10 @@ fn last_lines(path: &Path) -> String {
     lines.into_iter().rev().collect::<Vec<_>>().join(" / ")
 }
 
-fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
-    fs::write(path, bytes).map_err(|error| cannot("write", path, &error))
+fn write(path: &Path, bytes: &[u8]) -> Result<()> {
+    fs::write(path, bytes).with_context(|| cannot("write", path))
 }
 
-fn cannot(what: &str, path: &Path, error: &io::Error) -> String {
-    format!("cannot {what} {}: {error}", path.display())
+fn cannot(what: &str, path: &Path) -> String {
+    format!("cannot {what} {}", path.display())
 }

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::Pid;
 use violet_client::Format;
 
@@ -50,11 +51,11 @@ impl OwnCluster {
     ///
     /// # Errors
     /// One sentence.
-    pub fn start(home: &Home, count: usize, stop: &Stop) -> Result<Self, String> {
+    pub fn start(home: &Home, count: usize, stop: &Stop) -> Result<Self> {
         let nth = |first: u16, index: usize| match u16::try_from(usize::from(first) + index) {
             Ok(port) => Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
             Err(_) => {
-                Err(format!("--port {}: {count} consecutive ports do not fit; use a lower port", home.port))
+                Err(anyhow!("--port {}: {count} consecutive ports do not fit; use a lower port", home.port))
             }
         };
         let servers = (0..count).map(|node| nth(home.port, node)).collect::<Result<Vec<_>, _>>()?;
@@ -65,9 +66,9 @@ impl OwnCluster {
             settings: home.settings.clone(),
         };
         let nodes = Nodes::new(recipe, &servers)?;
-        nodes.check_ports().map_err(|error| format!("{error}; choose other ports with --port"))?;
+        nodes.check_ports().map_err(|error| anyhow!("{error:#}; choose other ports with --port"))?;
         let scratch = home.has_data.then(|| Scratch::create(&home.directory)).transpose();
-        let scratch = scratch.map_err(|error| format!("{}: {error}", home.directory.display()))?;
+        let scratch = scratch.with_context(|| home.directory.display().to_string())?;
         let mut cluster = Self { nodes, servers, scratch };
         let everyone: Vec<usize> = (0..count).collect();
         for &node in &everyone {
@@ -85,7 +86,7 @@ impl OwnCluster {
     ///
     /// # Errors
     /// One sentence.
-    pub fn restart(&mut self, node: usize) -> Result<(), String> {
+    pub fn restart(&mut self, node: usize) -> Result<()> {
         self.nodes.terminate(node)?;
         self.nodes.start_again(node)?;
         self.await_members(&Stop::default())
@@ -96,18 +97,18 @@ impl OwnCluster {
         self.scratch.as_ref().map(|scratch| scratch.join(&format!("data-{node}")))
     }
 
-    fn await_members(&mut self, stop: &Stop) -> Result<(), String> {
+    fn await_members(&mut self, stop: &Stop) -> Result<()> {
         let mut poller = HealthPoller::new(&self.servers, Format::Protobuf)?;
         let since = Instant::now();
         while let Err(why) = poller.await_counts(&self.servers, START_LOOK) {
             if let Some(dead) = self.nodes.dead_by_themselves().first() {
-                return Err(format!("the cluster did not start: {dead}"));
+                bail!("the cluster did not start: {dead}");
             }
             if stop.is_set() {
-                return Err("interrupted while nodes were starting".to_owned());
+                bail!("interrupted while nodes were starting");
             }
             if START_MAX < since.elapsed() {
-                return Err(format!("the cluster did not start: {why}"));
+                bail!("the cluster did not start: {why:#}");
             }
         }
         Ok(())

@@ -119,8 +119,7 @@ fn fill(cluster: &mut Cluster, judge: &Judge) -> Result<Filling, Finding> {
             judge.hear(asked, &end, &mut Observations::default(), String::new);
             filling.borrow_mut().on_end(asked.number, &end);
         },
-    )
-    .map_err(Finding::Undecided)?;
+    )?;
     let filling = filling.into_inner();
     let seconds = started.elapsed().as_secs_f64();
     let first = filling.bytes_at_first_refusal.map_or("never".to_owned(), mebibytes);
@@ -187,8 +186,7 @@ fn space_of_removed(cluster: &mut Cluster, large: &Judge, filling: &Filling) -> 
     let live = cluster.live();
     let via = Via { servers: &cluster.servers, format: cluster.format, nodes: &live };
     // What is not removed makes no room, which shows next.
-    writes::write_once(&via, large, &mut cluster.random, OperationKind::Remove, removed)
-        .map_err(Finding::Undecided)?;
+    writes::write_once(&via, large, &mut cluster.random, OperationKind::Remove, removed)?;
     usable(cluster, count, "a tenth of the keys was removed", 0.5)
 }
 
@@ -205,7 +203,7 @@ fn usable(cluster: &mut Cluster, count: u64, after: &str, share: f64) -> StageRe
     loop {
         let via = Via { servers: &cluster.servers, format: cluster.format, nodes: &live };
         let refused = writes::write_once(&via, &fresh, &mut cluster.random, OperationKind::Put, 0..count);
-        let succeeded = count - refused.map_err(Finding::Undecided)?.len() as u64;
+        let succeeded = count - refused?.len() as u64;
         if share * count as f64 <= succeeded as f64 {
             return Ok(());
         }

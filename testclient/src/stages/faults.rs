@@ -65,9 +65,9 @@ fn under_load<T>(
         split: None,
         seed: cluster.random.next(),
     };
-    let traffic = Traffic::start(plan, judge, &kind).map_err(Finding::Undecided)?;
+    let traffic = Traffic::start(plan, judge, &kind)?;
     let outcome = fault(cluster);
-    let tally = traffic.stop().map_err(Finding::Undecided)?;
+    let tally = traffic.stop()?;
     let outcome = outcome?;
     let seen = judge.seen().clone();
     cluster.note(format!(
@@ -214,7 +214,7 @@ pub fn suspend(cluster: &mut Cluster) -> StageResult {
         Ok(())
     })?;
     keys::read_all(cluster, &judge, &survivors)?.insist("before the paused servers resume")?;
-    given.resume().map_err(Finding::Undecided)?;
+    given.resume()?;
     after_resume(cluster, &judge, &victims, &everyone)
 }
 

@@ -113,8 +113,7 @@ pub fn loss(cluster: &mut Cluster) -> StageResult {
             Some((Call { server: live[random.below(live.len())], ask: Ask::IsAlive }, ()))
         },
         |(), end| unanswered.set(unanswered.get() + usize::from(end.status().is_none())),
-    )
-    .map_err(Finding::Undecided)?;
+    )?;
     let (asked, lost) = (asked.get(), unanswered.get());
     let share_max = if cluster.is_on_loopback() { LOSS_SHARE_MAX_LOOPBACK } else { LOSS_SHARE_MAX };
     if share_max * (asked as f64) < lost as f64 {

@@ -28,7 +28,7 @@ pub fn put_all(cluster: &mut Cluster, judge: &Judge, via: &[usize]) -> StageResu
     let via = Via { servers: &cluster.servers, format: cluster.format, nodes: via };
     let refused = writes::write_once(&via, judge, &mut cluster.random, OperationKind::Put, 0..count);
     let mut refusals: BTreeMap<Option<Status>, u64> = BTreeMap::new();
-    for (_, status) in refused.map_err(Finding::Undecided)? {
+    for (_, status) in refused? {
         *refusals.entry(status).or_default() += 1;
     }
     match refusals.last_key_value() {
@@ -57,5 +57,5 @@ pub fn read(
     let pairs: Vec<Pair> = numbers.map(|number| (via[cluster.random.below(via.len())], number)).collect();
     let via = Via { servers: &cluster.servers, format: cluster.format, nodes: via };
     let waits = course_policy(cluster.format).waits;
-    reads::read_once(&via, judge, pairs, &waits).map(|pass| pass.seen).map_err(Finding::Undecided)
+    reads::read_once(&via, judge, pairs, &waits).map(|pass| pass.seen).map_err(Finding::from)
 }

@@ -90,7 +90,7 @@ fn unreachable(cluster: &Cluster) -> Option<String> {
     let (live, format) = (cluster.live(), cluster.format);
     let lives = match cluster.watch.probe(&live, format, course_policy(format).waits.iter().sum()) {
         Ok(lives) => live.iter().map(|&server| cluster.servers[server]).zip(lives),
-        Err(error) => return Some(error),
+        Err(error) => return Some(format!("{error:#}")),
     };
     let format = format_name(format);
     watch::refusal(lives.clone()).or_else(|| {

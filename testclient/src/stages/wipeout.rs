@@ -24,7 +24,7 @@ pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
     if watch.has_deaths() {
         return fail("a server is dead");
     }
-    let failed = batch::failed_wipes(&cluster.servers, &live, format).map_err(Finding::Undecided)?;
+    let failed = batch::failed_wipes(&cluster.servers, &live, format)?;
     for (_, ticket) in tickets.into_iter().filter(|(server, _)| !failed.contains(&(*server, None))) {
         watch.answered(ticket);
     }

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use violet_client::wire::encode_request;
 use violet_client::{Format, MessageId, Operation, Refusal, Request, Value};
 use violet_measure::access;
@@ -138,7 +139,7 @@ impl Watch {
     ///
     /// # Errors
     /// A socket cannot be opened.
-    pub fn probe(&self, servers: &[usize], format: Format, patience: Duration) -> Result<Vec<Life>, String> {
+    pub fn probe(&self, servers: &[usize], format: Format, patience: Duration) -> Result<Vec<Life>> {
         let probe = Probe::new(format);
         let what = format!("the health check ({})", describe(&health_check(format)));
         let (mut targets, mut tickets) = (Vec::new(), Vec::new());
@@ -149,8 +150,7 @@ impl Watch {
             targets.push(Target { address: self.servers[server], is_new: history.format.is_none() });
             tickets.push(ticket);
         }
-        let lives =
-            probe.run(&targets, patience).map_err(|error| format!("cannot open a socket: {error}"))?;
+        let lives = probe.run(&targets, patience).context("cannot open a socket")?;
         for (ticket, life) in tickets.into_iter().zip(&lives) {
             let has_replied = self.state().histories[ticket.server].format.is_some();
             match *life {
@@ -227,7 +227,7 @@ pub fn run_batch<W>(
     clients: usize,
     mut next: impl FnMut(&mut Vec<u8>) -> Option<(Call, W)>,
     mut on_end: impl FnMut(W, End<'_>),
-) -> Result<Tally, String> {
+) -> Result<Tally> {
     let Some(watch) = watch else { return batch::run(servers, format, waits, clients, next, on_end) };
     let next = |value: &mut Vec<u8>| {
         let (call, what) = if watch.has_deaths() { None } else { next(value) }?;
@@ -243,11 +243,11 @@ pub fn run_batch<W>(
 ///
 /// # Errors
 /// The first refusal, with its remedy.
-pub fn check_access(servers: &[SocketAddr], format: Format) -> Result<(), String> {
+pub fn check_access(servers: &[SocketAddr], format: Format) -> Result<()> {
     let targets: Vec<Target> = servers.iter().map(|&address| Target { address, is_new: false }).collect();
     // The command's own requests report a lack of sockets.
     let lives = Probe::new(format).run(&targets, ACCESS_PATIENCE).unwrap_or_default();
-    refusal(servers.iter().copied().zip(lives)).map_or(Ok(()), Err)
+    refusal(servers.iter().copied().zip(lives)).map_or(Ok(()), |why| Err(anyhow!(why)))
 }
 
 /// The first refusal among the outcomes of a probe, with its remedy.

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{self, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context, Error, Result, ensure};
 use clap::Args;
 use serde::Serialize;
 use violet_cli_support::manual::write_out;
@@ -86,37 +87,38 @@ impl BenchArguments {
     ///
     /// # Errors
     /// One sentence, when there is none.
-    pub fn program(&self) -> Result<PathBuf, String> {
+    pub fn program(&self) -> Result<PathBuf> {
         let program = match &self.violet {
             Some(path) => path.clone(),
             None => {
-                let own = std::env::current_exe()
-                    .map_err(|error| format!("cannot locate this executable: {error}"))?;
+                let own = std::env::current_exe().context("cannot locate this executable")?;
                 own.with_file_name("violet")
             }
         };
-        if !program.is_file() {
-            return Err(format!("{} not found; build it or pass its path with --violet", program.display()));
-        }
-        path::absolute(&program).map_err(|error| format!("{}: {error}", program.display()))
+        ensure!(
+            program.is_file(),
+            "{} not found; build it or pass its path with --violet",
+            program.display()
+        );
+        path::absolute(&program).with_context(|| program.display().to_string())
     }
 
     /// The folder for logs, as a whole path. It is made if it is not there.
     ///
     /// # Errors
     /// One sentence that names it.
-    pub fn directory(&self) -> Result<PathBuf, String> {
+    pub fn directory(&self) -> Result<PathBuf> {
         let made = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
-        made.map_err(|error| format!("{}: {error}", self.dir.display()))
+        made.with_context(|| self.dir.display().to_string())
     }
 
     /// Checks that `count` consecutive ports fit.
     ///
     /// # Errors
     /// If `--port` is too high.
-    pub fn check_ports(&self, count: u16) -> Result<(), String> {
+    pub fn check_ports(&self, count: u16) -> Result<()> {
         let last = self.port.checked_add(count - 1);
-        last.map(drop).ok_or_else(|| "--port: too few ports above it; use a lower port".to_owned())
+        last.map(drop).context("--port: too few ports above it; use a lower port")
     }
 
     /// How many rounds there are and how long a sample takes, where nothing else was said: `whole`, or `quick`.
@@ -138,13 +140,13 @@ impl BenchArguments {
     ///
     /// # Errors
     /// One sentence that names the file.
-    pub fn publish(&self, page: &str, record: &impl Serialize) -> Result<(), String> {
-        let printed = write_out(page.as_bytes());
+    pub fn publish(&self, page: &str, record: &impl Serialize) -> Result<()> {
+        let printed = write_out(page.as_bytes()).map_err(Error::msg);
         if let Some(path) = &self.json {
             write_json(path, record)?;
         }
         if let Some(path) = &self.markdown {
-            fs::write(path, page).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+            fs::write(path, page).with_context(|| format!("cannot write {}", path.display()))?;
         }
         printed
     }

@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use rustix::event::{Timespec, epoll};
 
@@ -168,18 +169,18 @@ impl Clients {
     ///
     /// # Errors
     /// One sentence, when that does not succeed in [`FILL_MAX`].
-    pub fn fill(&mut self) -> Result<(), String> {
+    pub fn fill(&mut self) -> Result<()> {
         let since = Instant::now();
         loop {
-            self.turn().map_err(|error| format!("preload failed: {error}"))?;
+            self.turn().context("preload failed")?;
             if 0 < self.counts.wrong {
-                return Err("preload failed: a PUT did not succeed".to_owned());
+                bail!("preload failed: a PUT did not succeed");
             }
             if self.under_way.iter().all(Option::is_none) {
                 return Ok(());
             }
             if FILL_MAX < since.elapsed() {
-                return Err(format!("preload timed out after {} s", FILL_MAX.as_secs()));
+                bail!("preload timed out after {} s", FILL_MAX.as_secs());
             }
         }
     }

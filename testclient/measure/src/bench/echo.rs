@@ -7,6 +7,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg, setsockopt, sockopt};
 
@@ -21,11 +22,11 @@ const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// One sentence, when the port cannot be had or receiving fails.
-pub fn serve(port: u16, offload: bool) -> Result<bool, String> {
-    let opened = sockets::open(port).map_err(|error| format!("echo: port {port}: {error}"))?;
+pub fn serve(port: u16, offload: bool) -> Result<bool> {
+    let opened = sockets::open(port).with_context(|| format!("echo: port {port}"))?;
     let socket = opened.socket;
     // The time-out applies to the first datagram of a batch; the others are taken without waiting.
-    socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).map_err(|error| format!("echo: {error}"))?;
+    socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).context("echo")?;
     let parent = std::os::unix::process::parent_id();
     // Every kernel with GRO also has GSO.
     let offload = offload && setsockopt(&socket, sockopt::UdpGroSegment, &true).is_ok();
@@ -37,7 +38,7 @@ pub fn serve(port: u16, offload: bool) -> Result<bool, String> {
             Ok(_) => {}
             // A client that has gone makes its last replies fail; that is no reason to stop.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-            Err(error) => return Err(format!("echo: {error}")),
+            Err(error) => return Err(error).context("echo"),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! again, and checks that a value is one of its key; the engine does all that a `load` does. Both keep as many requests
 //! under way, half of them GETs.
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
@@ -67,7 +68,7 @@ struct Sample {
 ///
 /// # Errors
 /// One sentence about what keeps it from being measured.
-pub fn run(arguments: &GeneratorArguments) -> Result<bool, String> {
+pub fn run(arguments: &GeneratorArguments) -> Result<bool> {
     let processors = Processors::choose(&[], &[])?;
     let server = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port));
     let store = StoreProcess::start(arguments.port)?;
@@ -129,7 +130,7 @@ fn bare(
     mix: Mix,
     server: SocketAddr,
     duration: Option<Duration>,
-) -> Result<Sample, String> {
+) -> Result<Sample> {
     let load = Load {
         server,
         sockets: 4,
@@ -137,34 +138,31 @@ fn bare(
         packing: Packing::Segments,
         seed: 1,
     };
-    let failed = |error: io::Error| format!("the bare generator failed: {error}");
-    let mut generator = Generator::new(codec, mix, load).map_err(failed)?;
+    let failed = "the bare generator failed";
+    let mut generator = Generator::new(codec, mix, load).context(failed)?;
     let Some(duration) = duration else {
         generator.fill()?;
         return Ok(Sample { per_second: 0.0, cpu_us: 0.0 });
     };
-    generator.run(duration / 6).map_err(failed)?;
+    generator.run(duration / 6).context(failed)?;
     generator.tally().begin_measuring();
     let (started, used) = (Instant::now(), probe::run_nanos_of_this_thread());
-    generator.run(duration).map_err(failed)?;
+    generator.run(duration).context(failed)?;
     let (seconds, used) = (started.elapsed().as_secs_f64(), probe::run_nanos_of_this_thread() - used);
     let answered = generator.tally().answered.max(1) as f64;
     let sample = Sample { per_second: answered / seconds, cpu_us: used as f64 / 1e3 / answered };
-    generator.drain().map_err(failed)?;
+    generator.drain().context(failed)?;
     match generator.tally().wrong {
         0 => Ok(sample),
-        wrong => Err(format!("the bare generator received {wrong} wrong replies")),
+        wrong => Err(anyhow!("the bare generator received {wrong} wrong replies")),
     }
 }
 
 /// The load engine.
-fn engine(plan: &PhasePlan, keys: &mut Keys) -> Result<Sample, String> {
+fn engine(plan: &PhasePlan, keys: &mut Keys) -> Result<Sample> {
     let (phase, tally) = run_phase_counted(plan, keys, &mut |_| ControlFlow::Continue(()))?;
     if 0 < phase.counts.wrong {
-        return Err(format!(
-            "the load engine received wrong replies: {}",
-            keys.take_faults().sentences().join("; ")
-        ));
+        bail!("the load engine received wrong replies: {}", keys.take_faults().sentences().join("; "));
     }
     let answers = tally.answers_in_window.max(1) as f64;
     let seconds = phase.window_seconds.max(f64::MIN_POSITIVE);
@@ -177,15 +175,11 @@ struct StoreProcess {
 }
 
 impl StoreProcess {
-    fn start(port: u16) -> Result<Self, String> {
-        let own =
-            std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
+    fn start(port: u16) -> Result<Self> {
+        let own = std::env::current_exe().context("cannot locate this executable")?;
         let mut command = Command::new(own);
         command.args(["bench-store", &port.to_string()]).stdin(Stdio::null());
-        command
-            .spawn()
-            .map(|child| Self { child })
-            .map_err(|error| format!("cannot start the store: {error}"))
+        command.spawn().map(|child| Self { child }).context("cannot start the store")
     }
 }
 
@@ -198,10 +192,10 @@ impl Drop for StoreProcess {
 }
 
 /// Asks until the store answers.
-fn await_store(codec: &Codec, server: SocketAddr) -> Result<(), String> {
+fn await_store(codec: &Codec, server: SocketAddr) -> Result<()> {
     let mut random = Random::new(1);
-    let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).map_err(|error| error.to_string())?;
-    socket.set_read_timeout(Some(Duration::from_millis(50))).map_err(|error| error.to_string())?;
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    socket.set_read_timeout(Some(Duration::from_millis(50)))?;
     let limit = Instant::now() + START_LIMIT;
     while Instant::now() < limit {
         let mut datagram = Vec::new();
@@ -212,5 +206,5 @@ fn await_store(codec: &Codec, server: SocketAddr) -> Result<(), String> {
         }
         thread::sleep(Duration::from_millis(10));
     }
-    Err(format!("the store on port {} does not answer", server.port()))
+    Err(anyhow!("the store on port {} does not answer", server.port()))
 }

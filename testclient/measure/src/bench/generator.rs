@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::MsgFlags;
 use violet_client::Format;
@@ -208,10 +209,10 @@ impl<'a> Generator<'a> {
     ///
     /// # Errors
     /// One sentence, when the server does not take them.
-    pub fn fill(&mut self) -> Result<(), String> {
+    pub fn fill(&mut self) -> Result<()> {
         loop {
             let now_nanos = self.now_nanos();
-            self.turn(now_nanos).map_err(|error| format!("preload failed: {error}"))?;
+            self.turn(now_nanos).context("preload failed")?;
             let Mix::Fill { keys, next, again, losses } = &self.mix else {
                 unreachable!("the caller fills with a filling mix")
             };
@@ -219,11 +220,11 @@ impl<'a> Generator<'a> {
             if *next == *keys && again.is_empty() && !is_open {
                 return match self.tally.wrong {
                     0 => Ok(()),
-                    wrong => Err(format!("{wrong} PUTs failed")),
+                    wrong => Err(anyhow!("{wrong} PUTs failed")),
                 };
             }
             if FILL_RETRIES_MAX < *losses {
-                return Err(format!("{losses} PUTs timed out"));
+                bail!("{losses} PUTs timed out");
             }
         }
     }
@@ -452,8 +453,8 @@ pub fn with_bursts<T>(
     workload: Workload,
     pace: Pace,
     run: u32,
-    measure: impl FnOnce(&mut dyn Stream) -> io::Result<T>,
-) -> io::Result<T> {
+    measure: impl FnOnce(&mut dyn Stream) -> Result<T>,
+) -> Result<T> {
     let codec = Codec::new(format.into(), Contents::new(workload.seed, workload.value_bytes), run);
     let mix = Mix::Random { keys: workload.keys, get_percent: workload.get_percent };
     let seed = workload.seed.wrapping_add(run.into());

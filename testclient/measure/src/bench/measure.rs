@@ -8,6 +8,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_client::Format;
 
@@ -140,7 +141,7 @@ impl Bench {
     ///
     /// # Errors
     /// One sentence that names the server.
-    pub fn fill(&mut self, server: &Running, cell: &Cell) -> Result<(), String> {
+    pub fn fill(&mut self, server: &Running, cell: &Cell) -> Result<()> {
         let contents = Contents::new(self.seed, cell.value_bytes);
         let mix = Mix::fill(plan::keys(cell.value_bytes));
         let window = plan::window(cell.value_bytes, true);
@@ -150,14 +151,11 @@ impl Bench {
                 let codec = Codec::new(dialect, contents, self.loads);
                 let pace = Pace::Closed { window };
                 let load = self.load(server, pace, Packing::Segments);
-                let generator = Generator::new(&codec, mix, load).map_err(|error| error.to_string());
-                generator.and_then(|mut generator| generator.fill())
+                Generator::new(&codec, mix, load).context(server.subject.name())?.fill()
             }
-            None => {
-                self.pipeline(server, cell).and_then(Pipelined::preload).map_err(|error| error.to_string())
-            }
+            None => self.pipeline(server, cell).and_then(Pipelined::preload).map_err(Into::into),
         };
-        filled.map_err(|error| format!("{}: {error}", server.subject.name()))
+        filled.context(server.subject.name())
     }
 
     fn load(&self, server: &Running, pace: Pace, packing: Packing) -> Load {
@@ -179,17 +177,17 @@ impl Bench {
         cell: &Cell,
         round: usize,
         rate: Option<f64>,
-    ) -> Result<Sample, String> {
-        let named = |error: String| format!("{}: {error}", cell.id());
-        processors::pin_process(server.pid, self.processors.of_server(cell.pinning)).map_err(named)?;
-        processors::pin_this_thread(self.processors.of_client(cell.pinning)).map_err(named)?;
+    ) -> Result<Sample> {
+        let id = || cell.id();
+        processors::pin_process(server.pid, self.processors.of_server(cell.pinning)).with_context(id)?;
+        processors::pin_this_thread(self.processors.of_client(cell.pinning)).with_context(id)?;
         self.loads += 1;
         let offered = match cell.shape {
             Shape::Open { share } => Some(
                 share
-                    * rate.ok_or_else(|| {
-                        named("cannot set the offered load: the saturation rate was not measured".to_owned())
-                    })?,
+                    * rate
+                        .context("cannot set the offered load: the saturation rate was not measured")
+                        .with_context(id)?,
             ),
             Shape::Closed { .. } | Shape::Ping => None,
         };
@@ -199,10 +197,9 @@ impl Bench {
             Some(codec) if cell.batch == 1 => self.datagrams(codec, server, cell, offered),
             _ => self.pipeline(server, cell).map(|load| Box::new(load) as Box<dyn Stream>),
         };
-        let mut stream = stream.map_err(|error| named(error.to_string()))?;
-        let (measured, between) =
-            self.run(stream.as_mut(), server).map_err(|error| named(error.to_string()))?;
-        processors::pin_this_thread(&self.processors.all).map_err(named)?;
+        let mut stream = stream.with_context(id)?;
+        let (measured, between) = self.run(stream.as_mut(), server).with_context(id)?;
+        processors::pin_this_thread(&self.processors.all).with_context(id)?;
         Ok(self.judge(cell, round, offered, &measured, &between))
     }
 

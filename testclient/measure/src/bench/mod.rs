@@ -49,6 +49,7 @@ pub use relay::{RelayArguments, serve as relay};
 pub use store::StoreArguments;
 pub use subjects::{find_program, watch_over};
 
+use anyhow::{Error, Result};
 use violet_cli_support::manual::write_out;
 use violet_results::result_file::check_writable;
 
@@ -56,7 +57,7 @@ use violet_results::result_file::check_writable;
 ///
 /// # Errors
 /// One sentence, when it cannot serve.
-pub fn echo(arguments: &EchoArguments) -> Result<bool, String> {
+pub fn echo(arguments: &EchoArguments) -> Result<bool> {
     echo::serve(arguments.port, !arguments.no_offload)
 }
 
@@ -64,7 +65,7 @@ pub fn echo(arguments: &EchoArguments) -> Result<bool, String> {
 ///
 /// # Errors
 /// One sentence, when it cannot serve.
-pub fn store(arguments: &StoreArguments) -> Result<bool, String> {
+pub fn store(arguments: &StoreArguments) -> Result<bool> {
     store::serve(arguments.port)
 }
 
@@ -72,10 +73,11 @@ pub fn store(arguments: &StoreArguments) -> Result<bool, String> {
 ///
 /// # Errors
 /// One sentence about what is wrong with the command line, or keeps a server from being measured.
-pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
+pub fn run(arguments: &BenchArguments) -> Result<bool> {
     if arguments.list {
         let line = |group: plan::Group| format!("{:<14}{}\n", group.name(), group.describe());
-        write_out(plan::Group::ALL.into_iter().map(line).collect::<String>().as_bytes())?;
+        write_out(plan::Group::ALL.into_iter().map(line).collect::<String>().as_bytes())
+            .map_err(Error::msg)?;
         return Ok(true);
     }
     // Twenty minutes later would be late to learn of it.

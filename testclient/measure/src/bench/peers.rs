@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use anyhow::{Context, Result};
 use violet_cli_support::child;
 
 /// A server that speaks RESP.
@@ -30,13 +31,13 @@ impl Peer {
     ///
     /// # Errors
     /// If there is none.
-    pub fn find(self) -> Result<(PathBuf, String), String> {
+    pub fn find(self) -> Result<(PathBuf, String)> {
         let (name, path) = (format!("{}-server", self.name()), std::env::var_os("PATH").unwrap_or_default());
         let found = std::env::split_paths(&path).map(|directory| directory.join(&name)).find_map(|program| {
             let output = Command::new(&program).arg("--version").output().ok()?;
             Some((program, self.version(&String::from_utf8_lossy(&output.stdout))?.to_owned()))
         });
-        found.ok_or_else(|| format!("{name} is not installed: its rows are skipped"))
+        found.with_context(|| format!("{name} is not installed: its rows are skipped"))
     }
 
     /// Checks the product too, because Valkey installs a `redis-server` symlink.
@@ -47,14 +48,17 @@ impl Peer {
 
     /// The name and version, or a notice that the peer is missing.
     pub fn describe(self) -> String {
-        self.find().map_or_else(|missing| missing, |(_, version)| format!("{} {version}", self.name()))
+        self.find().map_or_else(
+            |missing| format!("{missing:#}"),
+            |(_, version)| format!("{} {version}", self.name()),
+        )
     }
 
     /// A command that serves on loopback without snapshots.
     ///
     /// # Errors
     /// If the peer is not installed.
-    pub fn command(self, port: u16, directory: &Path) -> Result<Command, String> {
+    pub fn command(self, port: u16, directory: &Path) -> Result<Command> {
         let mut command = child::command(self.find()?.0);
         command
             .args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--dir"])

@@ -5,6 +5,7 @@
 //! an order that turns with the round. So whatever disturbs the machine disturbs the servers alike, and ratios
 //! are taken within a round. Deliberately not here: how a cell is run and what is made of the figures.
 
+use anyhow::{Result, anyhow, bail};
 use serde::Serialize;
 
 use super::codec::Dialect;
@@ -351,17 +352,17 @@ impl Choice {
     ///
     /// # Errors
     /// One sentence that names what is unknown and what is known.
-    pub fn parse(names: &[String], value_sizes: &[usize]) -> Result<Self, String> {
+    pub fn parse(names: &[String], value_sizes: &[usize]) -> Result<Self> {
         let known = |name: &String| {
             let found = Group::ALL.into_iter().find(|group| group.name() == name);
             found.ok_or_else(|| {
                 let names: Vec<_> = Group::ALL.iter().map(|group| group.name()).collect();
-                format!("unknown group \"{name}\"; choose from {}", names.join(", "))
+                anyhow!("unknown group \"{name}\"; choose from {}", names.join(", "))
             })
         };
         let groups = names.iter().map(known).collect::<Result<Vec<_>, _>>()?;
         if let Some(size) = value_sizes.iter().find(|size| !VALUE_SIZES.contains(size)) {
-            return Err(format!("unsupported value size {size}; choose from {VALUE_SIZES:?}"));
+            bail!("unsupported value size {size}; choose from {VALUE_SIZES:?}");
         }
         Ok(Self {
             groups: if groups.is_empty() { Group::all_but_disk() } else { groups },
@@ -413,7 +414,7 @@ mod tests {
     fn unknown_names_are_refused_with_what_is_known() {
         let check = |names: &[&str], sizes: &[usize], expected: &str| {
             let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-            let error = Choice::parse(&names, sizes).unwrap_err();
+            let error = format!("{:#}", Choice::parse(&names, sizes).unwrap_err());
             assert!(error.contains(expected) && error.lines().count() == 1, "{error}");
         };
         check(&["saturation", "speed"], &[], "unknown group \"speed\"; choose from saturation, ");

@@ -5,6 +5,7 @@
 
 use std::fs;
 
+use anyhow::{Context, Result, bail};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use serde::Serialize;
@@ -38,10 +39,10 @@ impl Processors {
     ///
     /// # Errors
     /// One sentence, when a processor is asked for that this program may not use.
-    pub fn choose(server: &[usize], client: &[usize]) -> Result<Self, String> {
+    pub fn choose(server: &[usize], client: &[usize]) -> Result<Self> {
         let all = allowed()?;
         if let Some(missing) = server.iter().chain(client).find(|cpu| !all.contains(cpu)) {
-            return Err(format!("CPU {missing} is not available to this process; choose from {all:?}"));
+            bail!("CPU {missing} is not available to this process; choose from {all:?}");
         }
         let first = all[0];
         let apart = all.iter().find(|&&cpu| cpu != first && !siblings(first).contains(&cpu));
@@ -74,9 +75,8 @@ impl Processors {
     }
 }
 
-fn allowed() -> Result<Vec<usize>, String> {
-    let set = sched_getaffinity(Pid::from_raw(0))
-        .map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
+fn allowed() -> Result<Vec<usize>> {
+    let set = sched_getaffinity(Pid::from_raw(0)).context("cannot read the CPU affinity")?;
     Ok((0..CpuSet::count()).filter(|&cpu| set.is_set(cpu).unwrap_or(false)).collect())
 }
 
@@ -99,7 +99,7 @@ fn parse_list(text: &str) -> Vec<usize> {
 ///
 /// # Errors
 /// One sentence, as the system says.
-pub fn pin_this_thread(cpus: &[usize]) -> Result<(), String> {
+pub fn pin_this_thread(cpus: &[usize]) -> Result<()> {
     pin(Pid::from_raw(0), cpus)
 }
 
@@ -107,9 +107,9 @@ pub fn pin_this_thread(cpus: &[usize]) -> Result<(), String> {
 ///
 /// # Errors
 /// One sentence, as the system says.
-pub fn pin_process(pid: u32, cpus: &[usize]) -> Result<(), String> {
+pub fn pin_process(pid: u32, cpus: &[usize]) -> Result<()> {
     let entries = fs::read_dir(format!("/proc/{pid}/task"));
-    let entries = entries.map_err(|error| format!("process {pid}: {error}"))?;
+    let entries = entries.with_context(|| format!("process {pid}"))?;
     for entry in entries.flatten() {
         if let Some(thread) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
             pin(Pid::from_raw(thread), cpus)?;
@@ -118,11 +118,10 @@ pub fn pin_process(pid: u32, cpus: &[usize]) -> Result<(), String> {
     Ok(())
 }
 
-fn pin(thread: Pid, cpus: &[usize]) -> Result<(), String> {
+fn pin(thread: Pid, cpus: &[usize]) -> Result<()> {
     let mut set = CpuSet::new();
     let all = cpus.iter().try_for_each(|&cpu| set.set(cpu));
-    all.and_then(|()| sched_setaffinity(thread, &set))
-        .map_err(|error| format!("cannot pin to CPUs {cpus:?}: {error}"))
+    all.and_then(|()| sched_setaffinity(thread, &set)).with_context(|| format!("cannot pin to CPUs {cpus:?}"))
 }
 
 #[cfg(test)]
@@ -141,7 +140,7 @@ mod tests {
         let chosen = Processors::choose(&[], &[]).unwrap();
         assert_eq!(chosen.are_apart(), 1 < chosen.all.len());
         assert_eq!(chosen.of_server(Pinning::Together), chosen.of_client(Pinning::Together));
-        let error = Processors::choose(&[100_000], &[]).unwrap_err();
+        let error = format!("{:#}", Processors::choose(&[100_000], &[]).unwrap_err());
         assert!(error.contains("100000"), "{error}");
     }
 }

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use nix::sys::socket::{MsgFlags, SockaddrIn};
 
@@ -77,24 +78,22 @@ struct Node {
 ///
 /// # Errors
 /// One sentence, when the port cannot be had or receiving fails.
-pub fn serve(arguments: &RelayArguments) -> Result<bool, String> {
+pub fn serve(arguments: &RelayArguments) -> Result<bool> {
     let RelayArguments { first_port, nodes, own } = *arguments;
     if nodes < HOLDERS || nodes <= own {
-        return Err(format!(
-            "relay: invalid node {own} of {nodes}; use at least {HOLDERS} nodes, numbered from 0"
-        ));
+        bail!("relay: invalid node {own} of {nodes}; use at least {HOLDERS} nodes, numbered from 0");
     }
     let address = |node: usize| {
         let port = u16::try_from(usize::from(first_port) + node).map_err(|_| {
-            format!("relay: port {first_port} + {node} exceeds 65535; use a lower first port")
+            anyhow!("relay: port {first_port} + {node} exceeds 65535; use a lower first port")
         })?;
-        Ok::<_, String>(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
+        anyhow::Ok(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
     };
     let addresses = (0..nodes).map(address).collect::<Result<Vec<_>, _>>()?;
-    let opened = sockets::open(addresses[own].port())
-        .map_err(|error| format!("relay: {}: {error}", addresses[own]))?;
+    let opened =
+        sockets::open(addresses[own].port()).with_context(|| format!("relay: {}", addresses[own]))?;
     let socket = opened.socket;
-    socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).map_err(|error| format!("relay: {error}"))?;
+    socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).context("relay")?;
     let parent = std::os::unix::process::parent_id();
     let mut inbox = Inbox::new(2_048);
     let mut outbox = Outbox::allocate();
@@ -105,7 +104,7 @@ pub fn serve(arguments: &RelayArguments) -> Result<bool, String> {
             Ok(_) => {}
             // A client that has gone makes its last replies fail; that is no reason to stop.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-            Err(error) => return Err(format!("relay: {error}")),
+            Err(error) => return Err(error).context("relay"),
         }
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
 use serde::Serialize;
 
 use super::arguments::BenchArguments;
@@ -68,7 +69,7 @@ pub struct ServerRecord {
 ///
 /// # Errors
 /// One sentence.
-pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
+pub fn run(arguments: &BenchArguments) -> Result<Run> {
     let choice = Choice::parse(&arguments.only, &arguments.value_bytes)?;
     let processors = Processors::choose(&arguments.server_cpus, &arguments.client_cpus)?;
     let recipe = recipe(arguments)?;
@@ -105,9 +106,7 @@ pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
     }
     runner.progress.clear();
     if cells.is_empty() {
-        return Err(
-            "nothing to measure: the selected groups do not use these value sizes; see --list".to_owned()
-        );
+        bail!("nothing to measure: the selected groups do not use these value sizes; see --list");
     }
     Ok(Run {
         cells,
@@ -124,7 +123,7 @@ pub fn run(arguments: &BenchArguments) -> Result<Run, String> {
     })
 }
 
-fn recipe(arguments: &BenchArguments) -> Result<Recipe, String> {
+fn recipe(arguments: &BenchArguments) -> Result<Recipe> {
     arguments.check_ports(Subject::ALL.len() as u16)?;
     let violet = arguments.program()?;
     let directory = arguments.directory()?;
@@ -160,7 +159,7 @@ struct Runner {
 
 impl Runner {
     /// Measures all cells of a value size.
-    fn block(&mut self, value_bytes: usize, cells: &[Cell]) -> Result<(), String> {
+    fn block(&mut self, value_bytes: usize, cells: &[Cell]) -> Result<()> {
         let servers = self.start(value_bytes, cells)?;
         let mut rates: HashMap<Target, Vec<f64>> = HashMap::new();
         for round in 0..=self.rounds {
@@ -185,7 +184,7 @@ impl Runner {
         Ok(())
     }
 
-    fn start(&mut self, value_bytes: usize, cells: &[Cell]) -> Result<Vec<Running>, String> {
+    fn start(&mut self, value_bytes: usize, cells: &[Cell]) -> Result<Vec<Running>> {
         let mut servers: Vec<Running> = Vec::new();
         for cell in cells {
             let subject = cell.target.subject;

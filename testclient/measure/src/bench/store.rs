@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::parent_id;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use clap::Args;
 use nix::sys::socket::{MsgFlags, SockaddrIn};
 use violet_client::wire::{Accept, decode_request, encode_response};
@@ -32,10 +33,10 @@ pub struct StoreArguments {
 ///
 /// # Errors
 /// One sentence, when the port cannot be had or receiving fails.
-pub fn serve(port: u16) -> Result<bool, String> {
-    let socket = sockets::open(port).map_err(|error| format!("store: port {port}: {error}"))?.socket;
+pub fn serve(port: u16) -> Result<bool> {
+    let socket = sockets::open(port).with_context(|| format!("store: port {port}"))?.socket;
     // The time-out applies to the first datagram of a batch; the others are taken without waiting.
-    socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).map_err(|error| format!("store: {error}"))?;
+    socket.set_read_timeout(Some(PARENT_CHECK_INTERVAL)).context("store")?;
     let parent = parent_id();
     let (mut inbox, mut outbox) = (Inbox::new(SLOT_BYTES + 64), Outbox::allocate());
     let mut store = Store::default();
@@ -44,7 +45,7 @@ pub fn serve(port: u16) -> Result<bool, String> {
             Ok(0) if parent_id() != parent => return Ok(true),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-            Err(error) => return Err(format!("store: {error}")),
+            Err(error) => return Err(error).context("store"),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! themselves; for the others a shell waits at a pipe that closes with us. A server counts as started when it
 //! has answered a request. Deliberately not here: installing anything; what is absent is said and skipped.
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -142,12 +143,11 @@ impl Recipe {
     }
 
     /// The command line of a server.
-    fn command(&self, subject: Subject) -> Result<Command, String> {
+    fn command(&self, subject: Subject) -> Result<Command> {
         let port = self.port_of(subject);
         let mut command = match subject {
             Subject::Echo | Subject::EchoSingle => {
-                let own = std::env::current_exe()
-                    .map_err(|error| format!("cannot locate this executable: {error}"))?;
+                let own = std::env::current_exe().context("cannot locate this executable")?;
                 let mut command = Command::new(own);
                 command.arg("bench-echo").arg(port.to_string());
                 command.args((subject == Subject::EchoSingle).then_some("--no-offload"));
@@ -183,11 +183,11 @@ impl Recipe {
     }
 
     /// Where a server keeps its data. What the last run left there is not to be loaded.
-    fn empty_directory(&self, subject: Subject) -> Result<PathBuf, String> {
+    fn empty_directory(&self, subject: Subject) -> Result<PathBuf> {
         let directory = self.directory.join(format!("{}-data", subject.name()));
         // There may be none.
         let _ = fs::remove_dir_all(&directory);
-        fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
         Ok(directory)
     }
 
@@ -228,12 +228,12 @@ impl Running {
     ///
     /// # Errors
     /// One sentence: the port is taken, the program cannot be started, or it ended or stayed silent.
-    pub fn start(subject: Subject, recipe: &Recipe, processors: &Processors) -> Result<Self, String> {
+    pub fn start(subject: Subject, recipe: &Recipe, processors: &Processors) -> Result<Self> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, recipe.port_of(subject)));
         check_port(subject, address)?;
         let log = recipe.directory.join(format!("{}.log", subject.name()));
-        let output = File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
-        let errors = output.try_clone().map_err(|error| format!("{}: {error}", log.display()))?;
+        let output = File::create(&log).with_context(|| log.display().to_string())?;
+        let errors = output.try_clone().with_context(|| log.display().to_string())?;
         let mut command = recipe.command(subject)?;
         // The terminal's Ctrl-C is for this program, which ends its servers itself.
         command.process_group(0).stdout(output).stderr(errors);
@@ -241,7 +241,7 @@ impl Running {
         let child = command.spawn();
         processors::pin_this_thread(&processors.all)?;
         let program = command.get_program().to_string_lossy().into_owned();
-        let child = child.map_err(|error| format!("cannot start {program}: {error}"))?;
+        let child = child.with_context(|| format!("cannot start {program}"))?;
         let (pid, text) = (child.id(), describe(&command));
         let watch = subject.foreign_program().map(|_| watch_over(&[pid])).transpose()?;
         let mut running = Self { subject, address, pid, command: text, child, watch };
@@ -249,7 +249,7 @@ impl Running {
         Ok(running)
     }
 
-    fn await_answer(&mut self, log: &Path) -> Result<(), String> {
+    fn await_answer(&mut self, log: &Path) -> Result<()> {
         let since = Instant::now();
         while since.elapsed() < START_TIME_MAX {
             if self.answers() {
@@ -258,11 +258,11 @@ impl Running {
             if let Ok(Some(status)) = self.child.try_wait() {
                 let text = fs::read_to_string(log).unwrap_or_default();
                 let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no output");
-                return Err(format!("{} exited during startup ({status}): {line}", self.subject.name()));
+                bail!("{} exited during startup ({status}): {line}", self.subject.name());
             }
             std::thread::sleep(START_POLL);
         }
-        Err(format!("{} does not answer on {}", self.subject.name(), self.address))
+        Err(anyhow!("{} does not answer on {}", self.subject.name(), self.address))
     }
 
     fn answers(&self) -> bool {
@@ -309,27 +309,24 @@ impl Drop for Running {
     }
 }
 
-fn check_port(subject: Subject, address: SocketAddr) -> Result<(), String> {
+fn check_port(subject: Subject, address: SocketAddr) -> Result<()> {
     let taken = match subject.first_dialect() {
         Some(_) => UdpSocket::bind(address).map(|_| ()),
         None => TcpListener::bind(address).map(|_| ()),
     };
-    taken.map_err(|error| format!("{} for {}: {error}; see --port", address, subject.name()))
+    taken.map_err(|error| anyhow!("{} for {}: {error}; see --port", address, subject.name()))
 }
 
 /// A shell that ends these processes when this program is gone, however that happened.
 ///
 /// # Errors
 /// A sentence, when there is no shell.
-pub fn watch_over(pids: &[u32]) -> Result<Child, String> {
+pub fn watch_over(pids: &[u32]) -> Result<Child> {
     let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
     let script = format!("trap '' INT TERM HUP; read line; kill -KILL {} 2>/dev/null", pids.join(" "));
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-    shell
-        .process_group(0)
-        .spawn()
-        .map_err(|error| format!("cannot start the server's cleanup watchdog: {error}"))
+    shell.process_group(0).spawn().context("cannot start the server's cleanup watchdog")
 }
 
 /// A command as others can type it: folders below this one are named from here.
@@ -391,7 +388,7 @@ mod tests {
     #[test]
     fn a_taken_port_and_a_missing_program_are_one_line() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let error = check_port(Subject::Echo, socket.local_addr().unwrap()).unwrap_err();
+        let error = format!("{:#}", check_port(Subject::Echo, socket.local_addr().unwrap()).unwrap_err());
         assert!(error.contains("for echo") && error.lines().count() == 1, "{error}");
     }
 }

@@ -19,6 +19,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use violet_client::Format;
 use violet_client::wire::batch;
@@ -84,7 +85,7 @@ pub type Observer<'a> = &'a mut dyn FnMut(&Glimpse) -> ControlFlow<()>;
 ///
 /// # Errors
 /// One sentence about what is wrong with the plan, or that there are no sockets.
-pub fn run_phase(plan: &PhasePlan, keys: &mut Keys, observer: Observer<'_>) -> Result<Phase, String> {
+pub fn run_phase(plan: &PhasePlan, keys: &mut Keys, observer: Observer<'_>) -> Result<Phase> {
     let (phase, _) = run_phase_counted(plan, keys, observer)?;
     Ok(phase)
 }
@@ -97,7 +98,7 @@ pub fn run_phase_counted(
     plan: &PhasePlan,
     keys: &mut Keys,
     observer: Observer<'_>,
-) -> Result<(Phase, Tally), String> {
+) -> Result<(Phase, Tally)> {
     plan.check()?;
     let timing = plan.timing()?;
     let (target, threads) = (keys.target.clone(), keys.threads());
@@ -115,10 +116,10 @@ pub fn run_phase_counted(
     };
     if threads < loads.len() {
         let keys = loads.len();
-        return Err(format!(
+        bail!(
             "{}: fewer clients than the {keys} threads that share the keys; use more clients or fewer threads",
             plan.name
-        ));
+        );
     }
     let conducts: Vec<Conduct> = (0..threads)
         .map(|thread| Conduct {
@@ -148,7 +149,7 @@ pub fn run_phase_counted(
         .collect();
     let at_seconds = run_started.elapsed().as_secs_f64() + plan.warm_up;
     let ran = run_threads(&conducts, &mut loads, observer)
-        .map_err(|error| format!("{}: cannot generate load: {error}", plan.name))?;
+        .with_context(|| format!("{}: cannot generate load", plan.name))?;
     let mut phase = ran.phase(&plan.name, plan.group(), timing, at_seconds, &target.servers, target.format);
     phase.ends_with_keys = window.is_none();
     Ok((phase, ran.tally))

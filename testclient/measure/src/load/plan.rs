@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use violet_client::wire::MESSAGE_BYTES_MAX;
 use violet_client::wire::batch::REQUESTS_MAX;
@@ -113,19 +114,19 @@ impl PhasePlan {
     ///
     /// # Errors
     /// One sentence, when neither or both of rate and clients are given, or one is out of its range.
-    pub fn timing(&self) -> Result<Loop, String> {
+    pub fn timing(&self) -> Result<Loop> {
         let place = &self.name;
         match (self.rate, self.clients) {
             (Some(rate), None) if 0.0 < rate && rate <= RATE_MAX => {
                 Ok(Loop::Open { rate, arrivals: self.arrivals })
             }
             (Some(rate), None) => {
-                Err(format!("{place}: rate {rate} must be above 0 and at most {RATE_MAX} per second"))
+                Err(anyhow!("{place}: rate {rate} must be above 0 and at most {RATE_MAX} per second"))
             }
             (None, Some(clients)) if 0 < clients && clients <= IN_FLIGHT_MAX => Ok(Loop::Closed { clients }),
-            (None, Some(clients)) => Err(format!("{place}: clients {clients} must be 1 to {IN_FLIGHT_MAX}")),
-            (None, None) => Err(format!("{place}: set either rate (open loop) or clients (closed loop)")),
-            (Some(_), Some(_)) => Err(format!("{place}: rate and clients are mutually exclusive")),
+            (None, Some(clients)) => Err(anyhow!("{place}: clients {clients} must be 1 to {IN_FLIGHT_MAX}")),
+            (None, None) => Err(anyhow!("{place}: set either rate (open loop) or clients (closed loop)")),
+            (Some(_), Some(_)) => Err(anyhow!("{place}: rate and clients are mutually exclusive")),
         }
     }
 
@@ -133,33 +134,25 @@ impl PhasePlan {
     ///
     /// # Errors
     /// One sentence that names the phase, the field and what would be right.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<()> {
         self.timing()?;
         let place = &self.name;
         let day = 0.0..=86_400.0;
         if !day.contains(&self.seconds) || (self.work == Work::Mix && self.seconds == 0.0) {
-            return Err(format!("{place}: seconds {} must be above 0 and at most 86400", self.seconds));
+            bail!("{place}: seconds {} must be above 0 and at most 86400", self.seconds);
         }
         if !day.contains(&self.warm_up) {
-            return Err(format!("{place}: warm-up {} must be 0 to 86400 seconds", self.warm_up));
+            bail!("{place}: warm-up {} must be 0 to 86400 seconds", self.warm_up);
         }
-        waits(&self.waits_ms).map_err(|right| format!("{place}: waits-ms {right}"))?;
+        waits(&self.waits_ms).map_err(|right| anyhow!("{place}: waits-ms {right}"))?;
         if self.in_flight_max == 0 || IN_FLIGHT_MAX < self.in_flight_max {
-            return Err(format!(
-                "{place}: in-flight-max {} must be 1 to {IN_FLIGHT_MAX}",
-                self.in_flight_max
-            ));
+            bail!("{place}: in-flight-max {} must be 1 to {IN_FLIGHT_MAX}", self.in_flight_max);
         }
         if self.batch == 0 || REQUESTS_MAX < self.batch {
-            return Err(format!(
-                "{place}: batch {} must be 1 to {REQUESTS_MAX} requests per datagram",
-                self.batch
-            ));
+            bail!("{place}: batch {} must be 1 to {REQUESTS_MAX} requests per datagram", self.batch);
         }
         if self.key_order == KeyOrder::Absent && self.work == Work::Mix && !self.mix.is_get_only() {
-            return Err(format!(
-                "{place}: absent keys can only be read: use mix get:100 with key-order absent"
-            ));
+            bail!("{place}: absent keys can only be read: use mix get:100 with key-order absent");
         }
         Ok(())
     }
@@ -305,7 +298,7 @@ mod tests {
             (PhasePlan { batch: 65, ..rated.clone() }, "batch 65 must be 1 to 64"),
             (PhasePlan { key_order: KeyOrder::Absent, ..rated.clone() }, "get:100"),
         ] {
-            let error = plan.check().unwrap_err();
+            let error = format!("{:#}", plan.check().unwrap_err());
             assert!(error.contains(expected) && error.starts_with("load: "), "{error}");
         }
     }

@@ -4,6 +4,7 @@
 
 use std::io::{self, BufRead, Write};
 
+use anyhow::{Context, Result, anyhow, bail};
 use serde::Deserialize;
 
 use crate::values::Random;
@@ -53,12 +54,12 @@ impl Dataset {
     ///
     /// # Errors
     /// The first difference.
-    pub fn verify(&self, dump: &mut dyn io::Read) -> Result<(), String> {
+    pub fn verify(&self, dump: &mut dyn io::Read) -> Result<()> {
         let mut seen = vec![false; self.keys as usize];
         let (mut found, mut trailer) = (0, None);
         for (line_number, text) in (1_u64..).zip(io::BufReader::new(dump).lines()) {
-            let text = text.map_err(|error| format!("cannot read the dump: {error}"))?;
-            let wrong = |why: &str| format!("dump line {line_number}: {why}: {text:.200}");
+            let text = text.context("cannot read the dump")?;
+            let wrong = |why: &str| anyhow!("dump line {line_number}: {why}: {text:.200}");
             let line: Line<'_> = serde_json::from_str(&text).map_err(|error| wrong(&error.to_string()))?;
             if line_number == 1 {
                 line.violet_dump.ok_or_else(|| wrong("not a header"))?;
@@ -75,12 +76,10 @@ impl Dataset {
             }
         }
         if found != self.keys {
-            return Err(format!("the dump has {found} of {} keys", self.keys));
+            bail!("the dump has {found} of {} keys", self.keys);
         }
         if trailer != Some((found, Some(0))) {
-            return Err(format!(
-                "the dump has no trailer that reports {found} keys and no unread partitions"
-            ));
+            bail!("the dump has no trailer that reports {found} keys and no unread partitions");
         }
         Ok(())
     }
@@ -117,8 +116,10 @@ mod tests {
         let (own, other) = (records(dataset), records(Dataset { keys: 3, seed: 8 }));
         let (header, trailer) = (r#"{"violet_dump":1}"#, r#"{"end":true,"keys":2,"unread_partitions":0}"#);
         let verify = |lines: &[&str]| dataset.verify(&mut lines.join("\n").as_bytes());
-        assert_eq!(verify(&[header, &own[1], &own[0], trailer]), Ok(()));
-        let rejects = |lines: &[&str], why: &str| assert!(verify(lines).unwrap_err().contains(why), "{why}");
+        verify(&[header, &own[1], &own[0], trailer]).unwrap();
+        let rejects = |lines: &[&str], why: &str| {
+            assert!(verify(lines).unwrap_err().to_string().contains(why), "{why}")
+        };
         rejects(&[&own[0], &own[1], trailer], "not a header");
         rejects(&[header, &own[0], trailer], "1 of 2 keys");
         rejects(&[header, &own[0], &own[0], trailer], "duplicate key");

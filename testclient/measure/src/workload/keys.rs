@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use anyhow::{Result, bail};
 use violet_client::{Format, Key, Response, Status};
 
 use super::Route;
@@ -88,12 +89,12 @@ impl Keys {
         names: KeyNames,
         seed: u64,
         threads: usize,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         if threads == 0 || THREADS_MAX < threads {
-            return Err(format!("threads {threads} must be 1 to {THREADS_MAX}"));
+            bail!("threads {threads} must be 1 to {THREADS_MAX}");
         }
         if count < threads || KEYS_MAX < count {
-            return Err(format!("keys {count} must be {threads} (one per thread) to {KEYS_MAX}"));
+            bail!("keys {count} must be {threads} (one per thread) to {KEYS_MAX}");
         }
         let shard = |thread: usize| Shard {
             ledger: Ledger::new((count - thread).div_ceil(threads)),
@@ -147,7 +148,7 @@ impl Keys {
     ///
     /// # Errors
     /// One sentence, when the servers tell no table for a zero-hop route.
-    pub(crate) fn begin_phase(&mut self, plan: &PhasePlan) -> Result<(Vec<KeyLoad<'_>>, u64), String> {
+    pub(crate) fn begin_phase(&mut self, plan: &PhasePlan) -> Result<(Vec<KeyLoad<'_>>, u64)> {
         let routes = match plan.route {
             Route::ZeroHop => Some(Routes::learn(&self.target.servers, self.target.format)?),
             Route::First | Route::Random => None,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
+use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
 use violet_cli_support::text;
 use violet_client::wire::VALUE_BYTES_MAX;
@@ -46,7 +47,7 @@ impl ValueBytes {
     ///
     /// # Errors
     /// One sentence that names the file and the line.
-    pub fn load(&self) -> Result<Sizes, String> {
+    pub fn load(&self) -> Result<Sizes> {
         Ok(match self {
             Self::Fixed(bytes) => Sizes::Fixed(*bytes),
             Self::Uniform(from, to) => Sizes::Between(*from, *to),
@@ -55,24 +56,24 @@ impl ValueBytes {
             }
             Self::File(path) => {
                 let text = text::read(Path::new(path), LIST_BYTES_MAX)
-                    .map_err(|error| format!("cannot read {error}"))?;
+                    .map_err(|error| anyhow!("cannot read {error}"))?;
                 Sizes::Listed(Vec::leak(parse_list(path, &text)?))
             }
         })
     }
 }
 
-fn parse_list(path: &str, text: &str) -> Result<Vec<u16>, String> {
+fn parse_list(path: &str, text: &str) -> Result<Vec<u16>> {
     let parse = |(index, line): (usize, &str)| {
         let bytes = line.trim().parse::<u16>().ok().filter(|&bytes| is_length(usize::from(bytes)));
-        bytes.ok_or_else(|| {
+        bytes.with_context(|| {
             format!("{path} line {}: {line:?} must be a size of 1 to {VALUE_BYTES_MAX} bytes", index + 1)
         })
     };
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let sizes = lines.take(LISTED_MAX).map(parse).collect::<Result<Vec<_>, _>>()?;
     if sizes.is_empty() {
-        Err(format!("{path} contains no value sizes; list one per line"))
+        Err(anyhow!("{path} contains no value sizes; list one per line"))
     } else {
         Ok(sizes)
     }
@@ -136,12 +137,15 @@ mod tests {
             assert_eq!(text.parse::<ValueBytes>().unwrap().to_string(), text);
         }
         for text in ["", "0", "15001", "5-4", "0-4", "lognormal:300", "lognormal:0:1", "lognormal:9:6", "x"] {
-            assert!(text.parse::<ValueBytes>().unwrap_err().contains("lognormal:300:1.0"), "{text}");
+            assert!(
+                text.parse::<ValueBytes>().unwrap_err().to_string().contains("lognormal:300:1.0"),
+                "{text}"
+            );
         }
         assert_eq!(parse_list("f", "1\n\n 15000 \n").unwrap(), [1, 15_000]);
-        assert!(parse_list("f", "1\nx\n").unwrap_err().contains("f line 2: \"x\""));
-        assert!(parse_list("f", "\n").unwrap_err().contains("no value sizes"));
-        let missing = ValueBytes::File("/nowhere/sizes".to_owned()).load().unwrap_err();
+        assert!(parse_list("f", "1\nx\n").unwrap_err().to_string().contains("f line 2: \"x\""));
+        assert!(parse_list("f", "\n").unwrap_err().to_string().contains("no value sizes"));
+        let missing = format!("{:#}", ValueBytes::File("/nowhere/sizes".to_owned()).load().unwrap_err());
         assert!(missing.contains("/nowhere/sizes"), "{missing}");
     }
 }

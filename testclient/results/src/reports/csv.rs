@@ -7,6 +7,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
+use anyhow::{Context, Result};
+
 use super::cost;
 use super::digest::{self, Kind};
 use crate::result::{Arrivals, Counts, Loop, Phase, RunResult};
@@ -20,9 +22,9 @@ const PERCENTILES: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 100.0];
 ///
 /// # Errors
 /// One sentence that names the file.
-pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<(), String> {
-    let cannot = |path: &Path, error| format!("cannot write {}: {error}", path.display());
-    fs::create_dir_all(directory).map_err(|error| cannot(directory, error))?;
+pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<()> {
+    let cannot = |path: &Path| format!("cannot write {}", path.display());
+    fs::create_dir_all(directory).with_context(|| cannot(directory))?;
     for (name, text) in [
         ("phases.csv", phases(results)),
         ("seconds.csv", seconds(results)),
@@ -30,7 +32,7 @@ pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<(), St
         ("events.csv", events(results)),
     ] {
         let path = directory.join(name);
-        fs::write(&path, text).map_err(|error| cannot(&path, error))?;
+        fs::write(&path, text).with_context(|| cannot(&path))?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::{Context, Result, anyhow};
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
@@ -21,16 +22,16 @@ const NS_PER_MS: f64 = 1e6;
 ///
 /// # Errors
 /// One sentence that names the file.
-pub fn write(path: &Path, result: &RunResult) -> Result<(), String> {
-    let bytes = log(result).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-    fs::write(path, bytes).map_err(|error| format!("cannot write {}: {error}", path.display()))
+pub fn write(path: &Path, result: &RunResult) -> Result<()> {
+    let bytes = log(result).with_context(|| format!("cannot write {}", path.display()))?;
+    fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn log(result: &RunResult) -> Result<Vec<u8>, String> {
+fn log(result: &RunResult) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut serializer = V2DeflateSerializer::new();
     let started = UNIX_EPOCH + Duration::from_secs(result.started_unix_seconds);
-    let describe = |error: &dyn std::fmt::Debug| format!("{error:?}");
+    let describe = |error: &dyn std::fmt::Debug| anyhow!("{error:?}");
     let mut builder = IntervalLogWriterBuilder::new();
     builder.with_start_time(started).with_base_time(started).with_max_value_divisor(NS_PER_MS);
     builder.add_comment(&one_line(&format!("violet-testclient {}: {}", result.version, result.name)));

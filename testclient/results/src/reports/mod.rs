@@ -22,6 +22,7 @@ pub mod thresholds;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Error, Result, bail, ensure};
 use clap::Args;
 
 use crate::result::{Check, RunResult};
@@ -64,10 +65,10 @@ impl Outputs {
     ///
     /// # Errors
     /// One sentence that names the file.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<()> {
         check_writable([&self.html, &self.markdown, &self.hdr_log].into_iter().flatten())?;
         let made = self.csv.as_ref().map_or(Ok(()), fs::create_dir_all);
-        made.map_err(|error| format!("cannot write to the --csv directory: {error}"))
+        made.context("cannot write to the --csv directory")
     }
 }
 
@@ -96,7 +97,7 @@ pub struct CompareArguments {
 ///
 /// # Errors
 /// One sentence about a file or a threshold that cannot be used.
-pub fn report(arguments: &ReportArguments) -> Result<bool, String> {
+pub fn report(arguments: &ReportArguments) -> Result<bool> {
     let thresholds = thresholds::parse_all(&arguments.thresholds)?;
     let mut results = read_all(&arguments.results)?;
     let mut checks: Vec<Check> = Vec::new();
@@ -115,7 +116,7 @@ pub fn report(arguments: &ReportArguments) -> Result<bool, String> {
 ///
 /// # Errors
 /// One sentence that names the file.
-pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<(), String> {
+pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<()> {
     if let Some(path) = &outputs.html {
         write_text(path, &html::page(results))?;
     }
@@ -128,9 +129,7 @@ pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<(), S
     }
     if let Some(path) = &outputs.hdr_log {
         let [(_, result)] = results else {
-            return Err(
-                "--hdr-log takes one result, because its timestamps belong to a single run".to_owned()
-            );
+            bail!("--hdr-log takes one result, because its timestamps belong to a single run");
         };
         hdr_log::write(path, result)?;
     }
@@ -146,9 +145,9 @@ pub fn summary(name: &str, result: &RunResult) -> String {
 ///
 /// # Errors
 /// One sentence about a file that cannot be used, or when nothing at all could be compared.
-pub fn compare(arguments: &CompareArguments) -> Result<bool, String> {
+pub fn compare(arguments: &CompareArguments) -> Result<bool> {
     if !(0.0..100.0).contains(&arguments.tolerance) {
-        return Err(format!("--tolerance {}: must be at least 0 and below 100 percent", arguments.tolerance));
+        bail!("--tolerance {}: must be at least 0 and below 100 percent", arguments.tolerance);
     }
     let rules = compare::Rules { tolerance: arguments.tolerance / 100.0, meant: arguments.differs.clone() };
     let results = read_all(&arguments.results)?;
@@ -162,18 +161,16 @@ pub fn compare(arguments: &CompareArguments) -> Result<bool, String> {
     if let Some(path) = &arguments.markdown {
         write_text(path, &markdown::comparison(&results, &comparison, rules.tolerance))?;
     }
-    if !comparison.is_any_judged() {
-        return Err("nothing could be compared; see the reasons in the report".to_owned());
-    }
+    ensure!(comparison.is_any_judged(), "nothing could be compared; see the reasons in the report");
     Ok(!comparison.is_worse())
 }
 
-fn write_text(path: &Path, text: &str) -> Result<(), String> {
-    fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
+fn write_text(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Reads results and names them after their files, as briefly as tells them apart.
-fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, RunResult)>, String> {
+fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, RunResult)>> {
     let stem = |path: &PathBuf| path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let whole = |path: &PathBuf| path.display().to_string();
     let is_told_apart = {
@@ -182,5 +179,5 @@ fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, RunResult)>, String> {
         stems.windows(2).all(|pair| pair[0] != pair[1])
     };
     let name = |path| if is_told_apart { stem(path) } else { whole(path) };
-    paths.iter().map(|path| Ok((name(path), result_file::read(path)?))).collect()
+    paths.iter().map(|path| Ok((name(path), result_file::read(path).map_err(Error::msg)?))).collect()
 }

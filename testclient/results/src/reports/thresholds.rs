@@ -8,6 +8,8 @@
 
 use std::ops::Range;
 
+use anyhow::{Result, anyhow};
+
 use super::digest::{self, Kind, Load};
 use crate::result::{Check, Counts, Phase, RunResult};
 use crate::spread::Spread;
@@ -81,7 +83,7 @@ enum Dimension {
 ///
 /// # Errors
 /// One sentence that says where it is wrong and what would be right.
-pub fn parse_all(texts: &[String]) -> Result<Vec<Threshold>, String> {
+pub fn parse_all(texts: &[String]) -> Result<Vec<Threshold>> {
     texts.iter().map(|text| Threshold::parse(text)).collect()
 }
 
@@ -100,7 +102,7 @@ impl Threshold {
     ///
     /// # Errors
     /// One sentence that says where it is wrong and what would be right.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         let mut reader = Reader { text, at: 0 };
         let (operation, figure) = reader.figure()?;
         let relation = reader.relation()?;
@@ -374,11 +376,11 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// An error about what stands here.
-    fn wrong(&self, place: Range<usize>, what: &str) -> String {
+    fn wrong(&self, place: Range<usize>, what: &str) -> anyhow::Error {
         let found = &self.text[place.clone()];
         let column = self.text[..place.start].chars().count() + 1;
         let found = if found.is_empty() { "the end".to_owned() } else { format!("{found:?}") };
-        format!("threshold {:?}: at character {column}, {found} {what}", self.text)
+        anyhow!("threshold {:?}: at character {column}, {found} {what}", self.text)
     }
 
     fn skip_spaces(&mut self) {
@@ -395,7 +397,7 @@ impl<'a> Reader<'a> {
         self.at - length..self.at
     }
 
-    fn figure(&mut self) -> Result<(Option<String>, Figure), String> {
+    fn figure(&mut self) -> Result<(Option<String>, Figure)> {
         let is_name = |letter: char| !letter.is_whitespace() && !"<>=≤≥".contains(letter);
         let place = self.take(is_name);
         let name = &self.text[place.clone()];
@@ -417,7 +419,7 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    fn relation(&mut self) -> Result<Relation, String> {
+    fn relation(&mut self) -> Result<Relation> {
         let place = self.take(|letter| "<>=≤≥!".contains(letter));
         match &self.text[place.clone()] {
             "<" => Ok(Relation::Less),
@@ -429,7 +431,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn limit(&mut self, dimension: Dimension) -> Result<f64, String> {
+    fn limit(&mut self, dimension: Dimension) -> Result<f64> {
         let place = self.take(|letter| letter.is_ascii_digit() || ".,_-".contains(letter));
         let written = &self.text[place.clone()];
         if !written.split('.').next().is_some_and(are_thousands) {
@@ -458,7 +460,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn load(&mut self) -> Result<Option<String>, String> {
+    fn load(&mut self) -> Result<Option<String>> {
         let word = self.take(|letter| !letter.is_whitespace());
         match &self.text[word.clone()] {
             "" => Ok(None),
@@ -484,7 +486,7 @@ mod tests {
     use super::*;
 
     fn check(text: &str, result: &RunResult) -> Check {
-        Threshold::parse(text).unwrap_or_else(|error| panic!("{error}")).check(result)
+        Threshold::parse(text).unwrap_or_else(|error| panic!("{error:#}")).check(result)
     }
 
     #[test]
@@ -535,7 +537,10 @@ mod tests {
             ["p99 < 0,5 ms", "p99 < 0,500 ms", "p99 < 1,5 ms", "goodput > 1,0000 /s", "p99 < 12,34 ms"]
         {
             assert!(
-                Threshold::parse(comma).expect_err("no number").contains("use a point for decimals"),
+                Threshold::parse(comma)
+                    .expect_err("no number")
+                    .to_string()
+                    .contains("use a point for decimals"),
                 "{comma}"
             );
         }
@@ -556,7 +561,7 @@ mod tests {
             ("p99 < 20 ms R16", "at character 13, \"R16\" is unexpected"),
             ("p99 < 20 ms in", "is not a load name"),
         ] {
-            let error = Threshold::parse(text).unwrap_err();
+            let error = Threshold::parse(text).unwrap_err().to_string();
             assert!(error.contains(expected) && error.starts_with("threshold "), "{text}: {error}");
             assert_eq!(error.lines().count(), 1);
         }

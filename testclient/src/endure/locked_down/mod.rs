@@ -14,6 +14,7 @@ use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use violet_cli_support::child;
 use violet_client::{AccessKey, Client, Error, Format, RetryPolicy};
@@ -44,14 +45,14 @@ struct Deployment {
 
 /// Runs the scenario.
 pub fn run(trial: &mut Trial) -> StageResult {
-    violet_world::needs_root().map_err(Finding::Skip)?;
+    violet_world::needs_root().map_err(Finding::skip)?;
     let count = trial.nodes.addresses().len();
     if !(3..=NODES_MAX).contains(&count) {
         return Err(Finding::Skip(format!("needs 3 to {NODES_MAX} nodes")));
     }
     let inside = || {
-        let namespaces = topology::build(count).map_err(Finding::Skip)?;
-        let mut deployment = Deployment::new(trial, &namespaces[..count]).map_err(Finding::Skip)?;
+        let namespaces = topology::build(count).map_err(Finding::skip)?;
+        let mut deployment = Deployment::new(trial, &namespaces[..count]).map_err(Finding::skip)?;
         let result = deployment.exercise(trial);
         for log in (0..count).map(|node| format!("node-{node}.log")) {
             // A node that never started has no log.
@@ -59,23 +60,22 @@ pub fn run(trial: &mut Trial) -> StageResult {
         }
         result
     };
-    with_loopback_mtu(topology::MTU, inside).map_err(Finding::Skip)?
+    with_loopback_mtu(topology::MTU, inside).map_err(Finding::skip)?
 }
 
 impl Deployment {
-    fn new(trial: &mut Trial, hosts: &[topology::Namespace]) -> Result<Self, String> {
-        let io = |error: std::io::Error| format!("cannot prepare the deployment: {error}");
+    fn new(trial: &mut Trial, hosts: &[topology::Namespace]) -> Result<Self> {
+        let failed = "cannot prepare the deployment";
         let program = trial.nodes.program().with_file_name("violet-client");
-        if !program.is_file() {
-            return Err(format!("needs {}; 'make build' builds it", program.display()));
-        }
-        let files = Scratch::create(&std::env::temp_dir()).map_err(io)?;
+        ensure!(program.is_file(), "needs {}; 'make build' builds it", program.display());
+        let files = Scratch::create(&std::env::temp_dir()).context(failed)?;
         let (directory, violet) = (files.join(""), files.join("violet"));
-        fs::copy(trial.nodes.program(), &violet).map_err(io)?;
-        let config = child::command(&violet).args(["print", "config", "--locked"]).output().map_err(io)?;
-        fs::write(files.join("violet.toml"), config.stdout).map_err(io)?;
-        fs::write(files.join("client.key"), trial.random.bytes(32)).map_err(io)?;
-        fs::write(files.join("wrong.key"), trial.random.bytes(32)).map_err(io)?;
+        fs::copy(trial.nodes.program(), &violet).context(failed)?;
+        let config =
+            child::command(&violet).args(["print", "config", "--locked"]).output().context(failed)?;
+        fs::write(files.join("violet.toml"), config.stdout).context(failed)?;
+        fs::write(files.join("client.key"), trial.random.bytes(32)).context(failed)?;
+        fs::write(files.join("wrong.key"), trial.random.bytes(32)).context(failed)?;
         let small_buffers = held_back::build(&directory, "small_buffers", include_str!("small_buffers.c"))?;
         let mut settings = trial.options.settings.clone();
         settings.push(format!("config={}", files.join("violet.toml").display()));
@@ -88,9 +88,9 @@ impl Deployment {
             nodes.set_user(node, NOBODY);
             nodes.set_environment(node, vec![("LD_PRELOAD", small_buffers.clone().into())]);
         }
-        fs::set_permissions(&directory, fs::Permissions::from_mode(0o700)).map_err(io)?;
-        chown(&directory, Some(NOBODY), Some(NOBODY)).map_err(io)?;
-        let client_key = AccessKey::read_client(&files.join("client.key"))?;
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o700)).context(failed)?;
+        chown(&directory, Some(NOBODY), Some(NOBODY)).context(failed)?;
+        let client_key = AccessKey::read_client(&files.join("client.key")).map_err(anyhow::Error::msg)?;
         Ok(Self { nodes, files, program, small_buffers, client_key })
     }
 
@@ -128,7 +128,7 @@ impl Deployment {
         self.check_refusal(trial, &["wipeout"], "cluster key")?;
         self.check_refusal(trial, &["shutdown", "--all"], "cluster key")?;
         for &node in everyone {
-            self.nodes.terminate(node).map_err(Finding::Fail)?;
+            self.nodes.terminate(node).map_err(|error| Finding::Fail(format!("{error:#}")))?;
             self.start(node, everyone, true)?;
             self.await_settled()?;
         }
@@ -145,7 +145,7 @@ impl Deployment {
         let data = format!("data={}", self.files.join(&format!("data-{node}")).display());
         let key = format!("client-key-file={}", self.files.join("client.key").display());
         self.nodes.set(node, &[data.as_str(), &key][..1 + usize::from(needs_key)]);
-        self.nodes.start(node, members).map_err(Finding::Undecided)
+        self.nodes.start(node, members).map_err(Finding::from)
     }
 
     /// The clients differ in wire format and routing.

@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
+use anyhow::{Context, Result, anyhow};
 use violet_cli_support::child;
 
 /// The smallest MTU of IPv6, and a common one in tunnels.
@@ -25,15 +26,15 @@ const MASQUERADE: &str = "nft 'add table ip n; add chain ip n c { type nat hook 
 pub struct Namespace(Child);
 
 impl Namespace {
-    fn new() -> Result<Self, String> {
+    fn new() -> Result<Self> {
         let mut command = child::command("unshare");
         command.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut holder = Self(command.spawn().map_err(|error| format!("cannot run unshare: {error}"))?);
+        let mut holder = Self(command.spawn().context("cannot run unshare")?);
         // An echo proves that it has entered the namespace.
         let (input, output) =
             (holder.0.stdin.as_mut().expect("piped"), holder.0.stdout.as_mut().expect("piped"));
         let echoed = input.write_all(b"\n").and_then(|()| output.read_exact(&mut [0]));
-        echoed.map_err(|error| format!("cannot create a network namespace: {error}"))?;
+        echoed.context("cannot create a network namespace")?;
         Ok(holder)
     }
 
@@ -42,7 +43,7 @@ impl Namespace {
         format!("/proc/{}/ns/net", self.0.id()).into()
     }
 
-    fn run(&self, script: &str) -> Result<(), String> {
+    fn run(&self, script: &str) -> Result<()> {
         run(&format!("nsenter --net={} sh -e <<'END'\n{script}\nEND", self.path().display()))
     }
 }
@@ -61,7 +62,7 @@ pub fn address(node: usize) -> Ipv4Addr {
 
 /// Builds the network around the calling thread, which must be in a private namespace. Returns the nodes' namespaces, and then
 /// the router's.
-pub fn build(nodes: usize) -> Result<Vec<Namespace>, String> {
+pub fn build(nodes: usize) -> Result<Vec<Namespace>> {
     let router = Namespace::new()?;
     run(&format!(
         "ip link add eth mtu {MTU} type veth peer name clients mtu {MTU} netns {}
@@ -95,12 +96,11 @@ pub fn build(nodes: usize) -> Result<Vec<Namespace>, String> {
     Ok(namespaces)
 }
 
-fn run(script: &str) -> Result<(), String> {
-    let output =
-        child::command("sh").args(["-ec", script]).output().map_err(|error| format!("sh: {error}"))?;
+fn run(script: &str) -> Result<()> {
+    let output = child::command("sh").args(["-ec", script]).output().context("sh")?;
     if output.status.success() {
         return Ok(());
     }
     let reason = String::from_utf8_lossy(&output.stderr);
-    Err(format!("needs iproute2, nftables and util-linux: {}", reason.trim()))
+    Err(anyhow!("needs iproute2, nftables and util-linux: {}", reason.trim()))
 }

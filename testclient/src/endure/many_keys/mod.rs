@@ -41,7 +41,7 @@ pub fn run(trial: &mut Trial) -> StageResult {
     let keys = trial.options.keys.unwrap_or(KEYS);
     let replicas = setting(trial, "replicas").and_then(|text| text.parse().ok()).unwrap_or(REPLICAS_DEFAULT);
     let client = trial.nodes.program().with_file_name("violet-client");
-    check_size(keys, trial.nodes.addresses().len(), replicas).map_err(Finding::Skip)?;
+    check_size(keys, trial.nodes.addresses().len(), replicas).map_err(Finding::skip)?;
     if !client.is_file() {
         return Err(Finding::Skip(format!("needs {}; 'make build' builds it", client.display())));
     }

@@ -53,8 +53,7 @@ pub fn run(trial: &mut Trial, setup: &Setup) -> Result<Vec<(&'static str, Cost)>
 
     pass.start_empty(founders)?;
     pass.step("fill", Pass::load)?;
-    let joined =
-        pass.step("join", |pass| pass.trial.nodes.start(joiner, &all).map_err(Finding::Undecided))?;
+    let joined = pass.step("join", |pass| pass.trial.nodes.start(joiner, &all).map_err(Finding::from))?;
     pass.judge_join(&joined[joiner], founders.len());
     pass.step("kill", |pass| {
         pass.trial.nodes.kill(&[0]);
@@ -129,7 +128,7 @@ impl Pass<'_> {
     /// Sends SIGKILL to those of the nodes that are running, and starts them all from their data directories.
     fn restart(&mut self, nodes: &[usize]) -> StageResult {
         self.trial.nodes.kill(nodes);
-        nodes.iter().try_for_each(|&node| self.trial.nodes.start_again(node)).map_err(Finding::Undecided)
+        nodes.iter().try_for_each(|&node| self.trial.nodes.start_again(node)).map_err(Finding::from)
     }
 
     fn leave(&mut self, node: usize) -> StageResult {
@@ -142,7 +141,7 @@ impl Pass<'_> {
         match self.trial.nodes.await_end(node, timeout) {
             Ok((_, status)) if status.success() => Ok(()),
             Ok((_, status)) => Err(self.failure(&format!("node {node} exited with {status}"))),
-            Err(why) => Err(self.failure(&why)),
+            Err(why) => Err(self.failure(&format!("{why:#}"))),
         }
     }
 
@@ -159,7 +158,7 @@ impl Pass<'_> {
     fn verify_dump(&self) -> StageResult {
         let path = self.scratch.join(RECORDS);
         let mut file = File::open(&path).map_err(io_failure(&path))?;
-        self.setup.dataset.verify(&mut file).map_err(|why| self.failure(&why))
+        self.setup.dataset.verify(&mut file).map_err(|why| self.failure(&format!("{why:#}")))
     }
 
     /// A `violet-client` command that contacts this node.

@@ -4,11 +4,11 @@
 //! each small overwrite. That counter includes other programs, so the node's write calls are reported next to it.
 
 use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
 use rustix::fs::{major, minor};
 use violet_measure::bench::Stream;
 
@@ -53,7 +53,7 @@ pub fn measure(runner: &Runner<'_>, order: KeyOrder) -> Measured {
 }
 
 /// Overwrites keys until the node has written as much as its log holds.
-fn wrap(node: &Node, load: &mut dyn Stream) -> io::Result<[Sample; 2]> {
+fn wrap(node: &Node, load: &mut dyn Stream) -> Result<[Sample; 2]> {
     let (started, calls_before, device_before) =
         (Instant::now(), io_counter(node.pid(), "wchar:")?, device_bytes(&node.data));
     load.tally().begin_measuring();
@@ -61,10 +61,10 @@ fn wrap(node: &Node, load: &mut dyn Stream) -> io::Result<[Sample; 2]> {
     while calls < directory_bytes(&node.data) {
         load.run(STEP)?;
         if 0 < load.tally().wrong {
-            return Err(io::Error::other("an overwrite failed"));
+            bail!("an overwrite failed");
         }
         if WRAP_TIME_MAX < started.elapsed() {
-            return Err(io::Error::other(format!("the log did not wrap in {} s", WRAP_TIME_MAX.as_secs())));
+            bail!("the log did not wrap in {} s", WRAP_TIME_MAX.as_secs());
         }
         calls = io_counter(node.pid(), "wchar:")? - calls_before;
     }

@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
+use anyhow::{Context, Result};
 use violet_cli_support::child;
 
 use super::skip;
@@ -34,7 +35,7 @@ pub struct Cgroup {
 
 impl Parent {
     /// Must be called while this process has no children.
-    pub fn open() -> io::Result<Self> {
+    pub fn open() -> Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").ok().and_then(|text| own_cgroup(&text));
         let (path, is_v2) = own.ok_or_else(|| skip("this process has no memory cgroup"))?;
         let mut parent = Self { path, is_v2, leaf: None };
@@ -56,7 +57,7 @@ impl Parent {
     }
 
     /// Creates a cgroup without a limit.
-    pub fn create(&self, name: &str) -> io::Result<Cgroup> {
+    pub fn create(&self, name: &str) -> Result<Cgroup> {
         let path = self.child_path(name);
         fs::create_dir(&path).map_err(|error| self.unusable(&error))?;
         let mut shell = child::command("sh");
@@ -68,7 +69,7 @@ impl Parent {
         self.path.join(format!("violet-bench-{}-{name}", std::process::id()))
     }
 
-    fn unusable(&self, error: &io::Error) -> io::Error {
+    fn unusable(&self, error: &io::Error) -> anyhow::Error {
         let remedy = match self.is_v2 {
             true => "start violet-testclient itself with `systemd-run --user --scope -p Delegate=yes`",
             false => "run as root",
@@ -90,24 +91,23 @@ impl Drop for Parent {
 
 impl Cgroup {
     /// Writes a script that runs `program` in this cgroup. A process that joins later leaves its memory uncharged.
-    pub fn write_launcher(&self, script: &Path, program: &Path) -> io::Result<()> {
+    pub fn write_launcher(&self, script: &Path, program: &Path) -> Result<()> {
         let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
         let (procs, program) = (quoted(&self.path.join("cgroup.procs")), quoted(program));
         fs::write(script, format!("#!/bin/sh\necho $$ >{procs} && exec {program} \"$@\"\n"))?;
-        fs::set_permissions(script, fs::Permissions::from_mode(0o700))
+        Ok(fs::set_permissions(script, fs::Permissions::from_mode(0o700))?)
     }
 
     /// Limits process memory plus page cache, and disables swap.
-    pub fn limit(&self, mib: u64) -> io::Result<()> {
+    pub fn limit(&self, mib: u64) -> Result<()> {
         let (swap, limit) = match self.is_v2 {
             true => ("memory.swap.max", "memory.max"),
             false => ("memory.swappiness", "memory.limit_in_bytes"),
         };
         // A kernel without swap may not have the file.
         let _ = fs::write(self.path.join(swap), "0");
-        fs::write(self.path.join(limit), (mib << 20).to_string()).map_err(|error| {
-            io::Error::other(format!("cannot limit {} to {mib} MiB: {error}", self.path.display()))
-        })
+        fs::write(self.path.join(limit), (mib << 20).to_string())
+            .with_context(|| format!("cannot limit {} to {mib} MiB", self.path.display()))
     }
 }
 

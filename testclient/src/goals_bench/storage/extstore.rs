@@ -4,12 +4,13 @@
 //! cache, because version 1 cgroups do not throttle writers and would kill one whose dirty pages fill the limit.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use violet_cli_support::child;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{Pinning, Stream, find_program};
@@ -66,7 +67,7 @@ pub fn compare(runner: &Runner<'_>) -> Measured {
             servers.iter().zip([&node.data, &peer_data]).zip(&cgroups)
         {
             let preloaded = Pipelined::new(protocol, address, workload, 0)?.preload();
-            preloaded.map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+            preloaded.context(name)?;
             evict(data)?;
             cgroup.limit(RAM_MIB)?;
         }
@@ -90,7 +91,7 @@ pub fn compare(runner: &Runner<'_>) -> Measured {
             format!("{RAM_MIB} MiB each, page cache included; {}; memcached {version}", SETTINGS.join(", ")),
         ))
     });
-    peer.loss().map_or(measured, |loss| Err(io::Error::other(loss)))
+    peer.check().and(measured)
 }
 
 fn memcached_command(program: &Path, port: u16, data: &Path) -> Command {
@@ -105,7 +106,7 @@ fn memcached_command(program: &Path, port: u16, data: &Path) -> Command {
 }
 
 /// Fails unless memcached holds every key. Returns its version.
-fn check_complete(server: SocketAddr, keys: u32) -> io::Result<String> {
+fn check_complete(server: SocketAddr, keys: u32) -> Result<String> {
     let (mut stream, mut stats) = (TcpStream::connect(server)?, String::new());
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     stream.write_all(b"stats\r\nquit\r\n")?;
@@ -113,7 +114,7 @@ fn check_complete(server: SocketAddr, keys: u32) -> io::Result<String> {
     let stat = |name| stats.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("unknown");
     let (items, misses) = (stat("STAT curr_items "), stat("STAT get_misses "));
     if items != keys.to_string() {
-        return Err(io::Error::other(format!("memcached kept {items} of {keys} keys, with {misses} misses")));
+        bail!("memcached kept {items} of {keys} keys, with {misses} misses");
     }
     Ok(stat("STAT version ").to_owned())
 }

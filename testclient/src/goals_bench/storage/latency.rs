@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
+use anyhow::{Result, anyhow};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use violet_client::{Client, Format, Key, Operation, Status, Value};
 use violet_measure::bench::Contents;
@@ -95,20 +96,20 @@ struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
-    fn new(node: &'a Node, contents: Contents) -> io::Result<Self> {
-        let client = Client::new(node.cluster.servers.clone()).map_err(io::Error::other)?;
+    fn new(node: &'a Node, contents: Contents) -> Result<Self> {
+        let client = Client::new(node.cluster.servers.clone())?;
         Ok(Self { node, client: client.with_format(Format::Raw), contents, puts: 0 })
     }
 
-    fn get(&mut self, index: u32) -> io::Result<f64> {
+    fn get(&mut self, index: u32) -> Result<f64> {
         let (micros, value) = self.ask(Operation::Get { key: self.key(index) })?;
         match self.contents.is_value(index, &value) {
             true => Ok(micros),
-            false => Err(io::Error::other(format!("key {index} has a wrong value"))),
+            false => Err(anyhow!("key {index} has a wrong value")),
         }
     }
 
-    fn put(&mut self) -> io::Result<f64> {
+    fn put(&mut self) -> Result<f64> {
         self.puts += 1;
         let (key, bytes) = (self.key(self.puts), self.contents.value(self.puts, 0));
         Ok(self.ask(Operation::Put { key, value: Value { bytes: &bytes, version: 0 } })?.0)
@@ -118,30 +119,28 @@ impl<'a> Requests<'a> {
         Key::parse(&self.contents.key(index)).expect("32 bytes are valid")
     }
 
-    fn ask(&mut self, operation: Operation<'_>) -> io::Result<(f64, Vec<u8>)> {
+    fn ask(&mut self, operation: Operation<'_>) -> Result<(f64, Vec<u8>)> {
         let started = Instant::now();
-        let reply = self.client.ask(self.node.cluster.servers[0], operation).map_err(io::Error::other)?;
+        // The message already includes its cause.
+        let reply =
+            self.client.ask(self.node.cluster.servers[0], operation).map_err(|error| anyhow!("{error}"))?;
         let micros = started.elapsed().as_secs_f64() * 1e6;
         match reply.status {
             Status::Success => Ok((micros, reply.value.unwrap_or_default())),
-            status => Err(io::Error::other(format!("a request failed: {status}"))),
+            status => Err(anyhow!("a request failed: {status}")),
         }
     }
 }
 
 /// The microseconds that `work` takes.
-fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
+fn timed(work: impl FnOnce() -> io::Result<()>) -> Result<f64> {
     let started = Instant::now();
-    work().map(|()| started.elapsed().as_secs_f64() * 1e6)
+    work()?;
+    Ok(started.elapsed().as_secs_f64() * 1e6)
 }
 
 /// Discards the latency of `work` unless an I/O counter of `pid` grew during it, or did not, as expected.
-fn only_if(
-    grows: bool,
-    pid: u32,
-    counter: &str,
-    work: impl FnOnce() -> io::Result<f64>,
-) -> io::Result<Option<f64>> {
+fn only_if(grows: bool, pid: u32, counter: &str, work: impl FnOnce() -> Result<f64>) -> Result<Option<f64>> {
     let before = io_counter(pid, counter)?;
     let micros = work()?;
     let grew = before + VALUE_BYTES as u64 <= io_counter(pid, counter)?;
@@ -149,15 +148,12 @@ fn only_if(
 }
 
 /// The median of [`OPERATIONS`] latencies that were not discarded.
-fn median(
-    series: &'static str,
-    mut operation: impl FnMut() -> io::Result<Option<f64>>,
-) -> io::Result<Sample> {
+fn median(series: &'static str, mut operation: impl FnMut() -> Result<Option<f64>>) -> Result<Sample> {
     let kept = (0..OPERATIONS * TRIES_MAX).filter_map(|_| operation().transpose()).take(OPERATIONS);
-    let kept = kept.collect::<io::Result<Vec<f64>>>()?;
+    let kept = kept.collect::<Result<Vec<f64>>>()?;
     match Summary::of(kept.iter().copied()) {
         Some(summary) if kept.len() == OPERATIONS => Ok(Sample::of_quantity(series, summary.median)),
         _ if series == BARE_IO => Err(skip("uncached reads reach no block device; is --dir on tmpfs?")),
-        _ => Err(io::Error::other(format!("{series}: only {} GETs qualify for this series", kept.len()))),
+        _ => Err(anyhow!("{series}: only {} GETs qualify for this series", kept.len())),
     }
 }

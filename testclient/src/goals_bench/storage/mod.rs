@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, anyhow};
 use rustix::fs::{Advice, fadvise};
 use violet_client::Format;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
@@ -50,12 +51,12 @@ struct Node {
 }
 
 impl Node {
-    fn start(runner: &Runner<'_>, settings: &[&str]) -> io::Result<Self> {
+    fn start(runner: &Runner<'_>, settings: &[&str]) -> Result<Self> {
         Self::start_program(runner, &runner.violet, 0, settings)
     }
 
     /// Nodes that run at the same time need different indices.
-    fn start_program(runner: &Runner<'_>, program: &Path, index: u16, settings: &[&str]) -> io::Result<Self> {
+    fn start_program(runner: &Runner<'_>, program: &Path, index: u16, settings: &[&str]) -> Result<Self> {
         let own = settings.iter().map(ToString::to_string);
         let home = Home {
             violet: program.to_owned(),
@@ -73,14 +74,14 @@ impl Node {
         self.cluster.pids()[0]
     }
 
-    fn load(&self, workload: Workload, run: u32) -> io::Result<Pipelined> {
-        Pipelined::new(SESSIONS, &self.cluster.servers, workload, run)
+    fn load(&self, workload: Workload, run: u32) -> Result<Pipelined> {
+        Ok(Pipelined::new(SESSIONS, &self.cluster.servers, workload, run)?)
     }
 
     /// Runs `work`. If the node exited meanwhile, that is the error.
-    fn run<T>(&mut self, work: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
+    fn run<T>(&mut self, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         let result = work(self);
-        self.cluster.nodes.dead_by_themselves().pop().map_or(result, |exit| Err(io::Error::other(exit)))
+        self.cluster.nodes.dead_by_themselves().pop().map_or(result, |exit| Err(anyhow!(exit)))
     }
 }
 
@@ -98,12 +99,12 @@ fn writes(runner: &Runner<'_>, data_mib: u64) -> Workload {
 }
 
 /// A field of `/proc/PID/io`.
-fn io_counter(pid: u32, label: &str) -> io::Result<u64> {
+fn io_counter(pid: u32, label: &str) -> Result<u64> {
     proc_number(&format!("/proc/{pid}/io"), label).ok_or_else(|| skip("the kernel has no I/O accounting"))
 }
 
 /// Evicts the files of a directory from the page cache.
-fn evict(directory: &Path) -> io::Result<()> {
+fn evict(directory: &Path) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let file = match File::open(entry?.path()) {
             // Compaction may delete a file at any time.

@@ -1,7 +1,6 @@
 //! Peak RSS of a node that is filled until it refuses new keys, and of the process that replays its log.
 
-use std::io;
-
+use anyhow::{Context, Result, anyhow, bail};
 use violet_client::Format;
 use violet_measure::bench::Pinning;
 use violet_measure::bench::pipelined::Workload;
@@ -29,14 +28,12 @@ pub fn measure(runner: &Runner<'_>, setting: &str) -> Measured {
 }
 
 /// Returns how many keys are stored.
-fn fill(node: &Node, offered: Workload) -> io::Result<u32> {
+fn fill(node: &Node, offered: Workload) -> Result<u32> {
     let keys = node.load(offered, 0)?.preload_until_failure()?;
-    let mut poller = HealthPoller::new(&node.cluster.servers, Format::Raw).map_err(io::Error::other)?;
+    let mut poller = HealthPoller::new(&node.cluster.servers, Format::Raw)?;
     match poller.accounts(&node.cluster.servers)[0] {
         Some(account) if 0 < account.refused_space && 0 < keys => Ok(keys),
-        _ => {
-            Err(io::Error::other(format!("the fill ended after {keys} keys, but not with \"out of space\"")))
-        }
+        _ => Err(anyhow!("the fill ended after {keys} keys, but not with \"out of space\"")),
     }
 }
 
@@ -45,14 +42,14 @@ fn peak_under_load(
     node: &Node,
     workload: Workload,
     series: &'static str,
-) -> io::Result<Sample> {
+) -> Result<Sample> {
     let (pid, duration) = (node.pid(), runner.sample * runner.rounds);
     let taken =
         sample::take(series, &mut node.load(workload, 1)?, &[pid], duration / 6, duration, 1)?.remove(0);
     if taken.answered_per_second == 0.0 {
-        return Err(io::Error::other(format!("{series}: no request succeeded")));
+        bail!("{series}: no request succeeded");
     }
     let peak = proc_mib(&format!("/proc/{pid}/status"), "VmHWM:");
-    let peak = peak.ok_or_else(|| io::Error::other(format!("process {pid} has no RSS")))?;
+    let peak = peak.with_context(|| format!("process {pid} has no RSS"))?;
     Ok(Sample { quantity: Some(peak - MEMORY_MIB as f64), ..taken })
 }
