@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use violet_cli_support::process;
 use violet_measure::bench::clients::{
     Clients, Counts, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, VALUE_BYTES, WARM_UP,
 };
@@ -25,7 +26,6 @@ use violet_results::statistics::Estimate;
 use violet_results::table::Table;
 
 use crate::interrupt::Stop;
-use crate::machine::processor_nanos;
 use crate::report::{Preamble, Progress};
 use crate::servers::own::{Home, OwnCluster};
 use crate::values::Random;
@@ -185,7 +185,7 @@ impl Bench {
             let started: Vec<_> =
                 shares.into_iter().map(|clients| scope.spawn(move || run(clients))).collect();
             // What the node uses while the clients count, and neither before nor after.
-            let used = || processor_nanos(&pids).unwrap_or_default();
+            let used = || process::cpu_nanos(&pids).unwrap_or_default();
             thread::sleep(WARM_UP);
             let (begun, before) = (Instant::now(), used());
             thread::sleep(sample);

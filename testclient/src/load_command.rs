@@ -20,10 +20,11 @@ use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX};
 
 use self::words::phase_lines;
 use crate::check_command::still_there;
-use crate::host::{self, Ticks};
+use crate::host;
 use crate::interrupt::Stop;
 use crate::load::phase::{format_name, run_phase};
 use crate::load::{Glimpse, IdKind, PhasePlan, Work};
+use crate::machine::Ticks;
 use crate::names::{KEY_BYTES_MAX, KEY_BYTES_MIN, KeyNames, Mark};
 use crate::report::{Preamble, Progress};
 use crate::settings::CommonArguments;
@@ -171,7 +172,7 @@ pub fn run(arguments: &LoadArguments) -> Result<bool> {
         keys: Keys::new(target, arguments.keys, contents, names, seed, arguments.threads)?,
         result: begin_result(arguments, &servers, seed, format),
         progress: Progress::begin(),
-        ticks: host::ticks(),
+        ticks: Ticks::now(),
         interrupted: Stop::on_signals().context("cannot catch signals")?,
         living: Vec::new(),
         is_right: true,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, kill_process};
-use violet_cli_support::process::Status;
+use violet_cli_support::process::{self, Status};
 
 pub use rustix::process::Signal;
 
@@ -27,28 +27,67 @@ pub fn processor_seconds() -> Option<f64> {
     Status::of(std::process::id() as i32).map(|own| own.processor_seconds)
 }
 
-/// Processor time that these processes have used so far, in nanoseconds, all their threads together; `None` where the
-/// kernel does not tell. Threads that have ended are not in it, also when they end just now; nodes have none.
-pub fn processor_nanos(pids: &[u32]) -> Option<u64> {
-    let of_thread = |entry: fs::DirEntry| -> Option<u64> {
-        let text = fs::read_to_string(entry.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse().ok()
-    };
-    let of_process = |pid: &u32| -> Option<u64> {
-        let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-        threads.filter_map(|entry| of_thread(entry.ok()?)).reduce(|sum, nanos| sum + nanos)
-    };
-    pids.iter().map(of_process).sum()
+/// CPU time of the whole machine, in ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticks {
+    all: u64,
+    stolen: u64,
 }
 
-/// The number after `label` in a file such as `/proc/PID/io`.
-pub fn proc_number(path: &str, label: &str) -> Option<u64> {
-    fs::read_to_string(path).ok()?.split_once(label)?.1.split_whitespace().next()?.parse().ok()
+impl Ticks {
+    /// Reads `/proc/stat`.
+    pub fn now() -> Option<Self> {
+        Self::parse(&read("/proc/stat"))
+    }
+
+    fn parse(stat: &str) -> Option<Self> {
+        let line = stat.lines().next()?.strip_prefix("cpu ")?;
+        // user nice system idle iowait irq softirq steal; guest time is already included in user.
+        let ticks: Vec<u64> = line.split_whitespace().take(8).map_while(|word| word.parse().ok()).collect();
+        Some(Self { all: ticks.iter().sum(), stolen: *ticks.get(7)? })
+    }
+
+    /// The share of CPU time that the hypervisor took between two readings.
+    pub fn steal_share(before: Option<Self>, after: Option<Self>) -> Option<f64> {
+        let (before, after) = before.zip(after)?;
+        let all = after.all.checked_sub(before.all).filter(|&all| 0 < all)?;
+        Some(after.stolen.saturating_sub(before.stolen) as f64 / all as f64)
+    }
 }
 
-/// The same in MiB, for files that count in KiB, such as `/proc/PID/status`.
-pub fn proc_mib(path: &str, label: &str) -> Option<f64> {
-    proc_number(path, label).map(|kib| kib as f64 / 1024.0)
+/// The trimmed contents of a kernel file; empty if it cannot be read.
+pub fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default().trim().to_owned()
+}
+
+/// The CPU's model name.
+pub fn cpu_model() -> Option<String> {
+    let info = read("/proc/cpuinfo");
+    let (_, name) = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'))?;
+    Some(name.trim().to_owned())
+}
+
+/// The kernel release, as `uname -r` prints it.
+pub fn kernel_release() -> String {
+    read("/proc/sys/kernel/osrelease")
+}
+
+/// The memory that new processes can use.
+pub fn available_mib() -> Option<f64> {
+    let kib: f64 =
+        read("/proc/meminfo").split_once("MemAvailable:")?.1.split_whitespace().next()?.parse().ok()?;
+    Some(kib / 1024.0)
+}
+
+/// A counter in the text of `/proc/net/snmp`, where a line of names precedes a line of numbers; 0 if absent.
+pub fn snmp_counter(snmp: &str, protocol: &str, name: &str) -> u64 {
+    let mut lines = snmp.lines().filter(|line| line.starts_with(protocol)).map(str::split_whitespace);
+    let (Some(names), Some(numbers)) = (lines.next(), lines.next()) else { return 0 };
+    names
+        .zip(numbers)
+        .find(|&(word, _)| word == name)
+        .and_then(|(_, number)| number.parse().ok())
+        .unwrap_or(0)
 }
 
 /// The one-minute load average.
@@ -56,21 +95,11 @@ pub fn load_average() -> Option<f64> {
     fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
 }
 
-/// Whether a process of this id exists.
-pub fn process_exists(pid: i32) -> bool {
-    0 < pid && fs::metadata(format!("/proc/{pid}")).is_ok()
-}
-
 /// Whether the process has a UDP socket bound to this address, or to its port on every address.
 pub fn owns_udp_port(pid: i32, address: SocketAddr) -> bool {
     let inodes = udp_inodes(address.port());
-    let Ok(entries) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    entries.flatten().any(|entry| {
-        fs::read_link(entry.path()).is_ok_and(|target| {
-            let target = target.to_string_lossy();
-            inodes.iter().any(|inode| target == format!("socket:[{inode}]"))
-        })
-    })
+    process::open_files(pid.cast_unsigned())
+        .any(|target| inodes.iter().any(|inode| target.to_string_lossy() == format!("socket:[{inode}]")))
 }
 
 fn udp_inodes(port: u16) -> Vec<String> {
@@ -221,6 +250,15 @@ pub fn await_end(pid: i32, limit: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kernel_tables_are_parsed() {
+        assert_eq!(Ticks::parse("cpu  1 2 3 4 5 6 7 8 9 10\ncpu0 1 1\n"), Some(Ticks { all: 36, stolen: 8 }));
+        let snmp = "Tcp: InSegs OutSegs\nTcp: 5 6\nUdp: InDatagrams NoPorts OutDatagrams\nUdp: 7 8 9\n";
+        let counters =
+            [("Udp:", "OutDatagrams"), ("Tcp:", "OutSegs"), ("Udp:", "Others"), ("Ip:", "FragCreates")];
+        assert_eq!(counters.map(|(protocol, name)| snmp_counter(snmp, protocol, name)), [9, 6, 0, 0]);
+    }
     use std::net::UdpSocket;
 
     #[test]
@@ -247,10 +285,7 @@ mod tests {
     #[test]
     fn processor_time_and_load_can_be_read() {
         assert!(processor_seconds().is_some());
-        assert!(processor_nanos(&[std::process::id()]).is_some_and(|nanos| 0 < nanos));
-        assert_eq!(processor_nanos(&[u32::MAX]), None);
+
         assert!(load_average().is_some());
-        assert!(process_exists(std::process::id() as i32));
-        assert!(!process_exists(-1));
     }
 }

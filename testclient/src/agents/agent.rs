@@ -18,6 +18,7 @@ use super::message::{FromAgent, PROTOCOL, ToAgent, receive, receive_up_to, send}
 use crate::host::{self, this_machine};
 use crate::interrupt::Stop;
 use crate::load::Glimpse;
+use crate::machine::Ticks;
 use crate::orders::own::OwnLoader;
 use crate::orders::{CheckOrder, Loader};
 use violet_results::result::Machine;
@@ -254,7 +255,7 @@ fn pass_on(from: &Stop, to: &Stop) {
 
 /// Answers what cannot wait, and hands on what can.
 fn listen(mut stream: TcpStream, writer: &Writer, stop: &Stop, tasks: &Sender<Task>) {
-    let ticks = host::ticks();
+    let ticks = Ticks::now();
     while let Ok(message) = receive::<ToAgent>(&mut stream) {
         let is_well = match message {
             ToAgent::Clock => say(writer, &FromAgent::Clock { unix_nanos: clock::unix_nanos() }).is_ok(),

@@ -1,10 +1,11 @@
 //! What processes have used so far, as the kernel counts it.
 
-use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::machine::processor_nanos;
+use violet_cli_support::process;
+
+use crate::machine::{self, snmp_counter};
 
 /// Counts at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,12 +23,12 @@ pub struct Counters {
 impl Counters {
     /// Reads them.
     pub fn look(pids: &[u32]) -> Self {
-        let tables = fs::read_to_string("/proc/thread-self/net/snmp").unwrap_or_default();
+        let tables = machine::read("/proc/thread-self/net/snmp");
         Self {
-            processor_nanos: processor_nanos(pids).unwrap_or_default(),
-            switches: pids.iter().map(|&pid| switches_of(pid)).sum(),
-            packets: sent(&tables, "Udp:", "OutDatagrams") + sent(&tables, "Tcp:", "OutSegs"),
-            fragments: sent(&tables, "Ip:", "FragCreates"),
+            processor_nanos: process::cpu_nanos(pids).unwrap_or_default(),
+            switches: pids.iter().map(|&pid| process::context_switches(pid)).sum(),
+            packets: snmp_counter(&tables, "Udp:", "OutDatagrams") + snmp_counter(&tables, "Tcp:", "OutSegs"),
+            fragments: snmp_counter(&tables, "Ip:", "FragCreates"),
         }
     }
 
@@ -40,26 +41,6 @@ impl Counters {
             fragments: self.fragments.saturating_sub(before.fragments),
         }
     }
-}
-
-fn switches_of(pid: u32) -> u64 {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let of_thread = |thread: fs::DirEntry| -> u64 {
-        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        let lines = status.lines().filter_map(|line| line.split_once("_ctxt_switches:"));
-        lines.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
-    };
-    threads.map(of_thread).sum()
-}
-
-/// A figure of `/proc/net/snmp`, where a line of names stands above one of numbers.
-fn sent(tables: &str, protocol: &str, name: &str) -> u64 {
-    let mut lines = tables.lines().filter(|line| line.starts_with(protocol));
-    let found = lines.next().zip(lines.next()).and_then(|(names, numbers)| {
-        let place = names.split_whitespace().position(|word| word == name)?;
-        numbers.split_whitespace().nth(place)?.parse().ok()
-    });
-    found.unwrap_or_default()
 }
 
 /// A running count of system calls.
@@ -87,13 +68,6 @@ impl Counting {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn figures_are_found_by_their_names() {
-        let tables = "Tcp: InSegs OutSegs\nTcp: 5 6\nUdp: InDatagrams NoPorts OutDatagrams\nUdp: 7 8 9\n";
-        assert_eq!((sent(tables, "Udp:", "OutDatagrams"), sent(tables, "Tcp:", "OutSegs")), (9, 6));
-        assert_eq!(sent(tables, "Udp:", "Others"), 0);
-    }
 
     #[test]
     fn own_switches_are_counted() {

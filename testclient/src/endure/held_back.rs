@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Pid;
+use violet_cli_support::process;
 
 const SOURCE: &str = include_str!("held_back.c");
 
@@ -62,8 +63,8 @@ impl HeldBack {
     }
 
     /// Whether this process reads them: a static program asks the kernel itself.
-    pub fn reach(&self, process: Pid) -> bool {
-        let maps = fs::read_to_string(format!("/proc/{}/maps", process.as_raw_pid())).unwrap_or_default();
+    pub fn reach(&self, pid: Pid) -> bool {
+        let maps = process::read(pid.as_raw_pid().cast_unsigned(), "maps").unwrap_or_default();
         maps.contains(&*self.library.to_string_lossy())
     }
 

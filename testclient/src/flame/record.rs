@@ -193,13 +193,10 @@ impl SamplingRecord {
 impl MachineRecord {
     /// This machine; unknown is what the system does not tell.
     pub fn here() -> Self {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let cpuinfo = read("/proc/cpuinfo");
-        let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
         Self {
-            processor: model.map_or("unknown", |(_, model)| model).to_owned(),
+            processor: machine::cpu_model().unwrap_or("unknown".to_owned()),
             cores: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-            kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
+            kernel: machine::kernel_release(),
             load_average_before: machine::load_average(),
         }
     }

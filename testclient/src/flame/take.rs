@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
+use violet_cli_support::process;
 
 use super::episodes::{self, Episode, Side, Traffic};
 use super::record::{
@@ -20,7 +21,6 @@ use super::{diff, picture};
 use crate::batch;
 use crate::interrupt::Stop;
 use crate::load::{Ask, Call};
-use crate::machine::processor_nanos;
 use crate::servers::own::{Home, OwnCluster};
 use violet_measure::pace::{self, Pace, Paced, Watch};
 
@@ -301,7 +301,7 @@ fn measure(
         seed: 1,
     };
     let watch = Watch::default();
-    let state = || (processor_nanos(target.pids), watch.answers.load(Ordering::Relaxed));
+    let state = || (process::cpu_nanos(target.pids), watch.answers.load(Ordering::Relaxed));
     thread::scope(|scope| {
         let loading = scope.spawn(|| pace::run(&pace, &watch));
         thread::sleep(warm_up);

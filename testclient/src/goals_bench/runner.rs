@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, anyhow, bail};
 use violet_cli_support::child;
+use violet_cli_support::process;
 use violet_client::Format;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{
@@ -21,7 +22,6 @@ use super::{storage, strict};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
-use crate::machine::processor_nanos;
 use crate::values::Random;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -266,7 +266,7 @@ impl<'a> Runner<'a> {
             command.args(["--seconds", &seconds.to_string(), "--servers", &node.servers[0].to_string()]);
             // Ctrl-C must reach it.
             command.process_group(rustix::process::getpgrp().as_raw_nonzero().get());
-            let cpu_nanos = || processor_nanos(&node.pids).unwrap_or(0) as f64;
+            let cpu_nanos = || process::cpu_nanos(&node.pids).unwrap_or(0) as f64;
             let (started, nanos_before) = (Instant::now(), cpu_nanos());
             let output = command.arg("--json").arg(&path).output()?;
             let server_cores = (cpu_nanos() - nanos_before) / started.elapsed().as_nanos() as f64;

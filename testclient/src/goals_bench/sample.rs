@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use violet_cli_support::process;
 use violet_measure::bench::Stream;
 
 use crate::cluster_bench::counters::Counters;
-use crate::machine::{proc_number, processor_nanos};
 
 /// The series that every row judges.
 pub const VIOLET: &str = "violet";
@@ -64,7 +64,7 @@ pub fn take(
     interval: Duration,
     count: u32,
 ) -> Result<Vec<Sample>> {
-    let own_nanos = || processor_nanos(&[std::process::id()]).unwrap_or(0);
+    let own_nanos = || process::cpu_nanos(&[std::process::id()]).unwrap_or(0);
     let read = || (Instant::now(), own_nanos(), Counters::look(pids));
     stream.run(warm_up)?;
     let wrong_in_warm_up = stream.tally().wrong;
@@ -102,6 +102,5 @@ pub fn take(
 
 /// A process's resident set size.
 pub fn rss_bytes(pid: u32) -> Result<f64> {
-    let kib = proc_number(&format!("/proc/{pid}/status"), "VmRSS:");
-    kib.map(|kib| kib as f64 * 1_024.0).with_context(|| format!("process {pid} has no RSS"))
+    process::rss_bytes(pid).map(|bytes| bytes as f64).with_context(|| format!("process {pid} has no RSS"))
 }

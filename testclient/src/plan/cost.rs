@@ -4,14 +4,14 @@
 //! Processes are known when the plan started them, or when a server on loopback reports its process and that owns the
 //! server's port. A figure that one server does not tell is not known of all together.
 
-use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::Result;
 use serde_json::Value;
+use violet_cli_support::process;
 use violet_client::{Client, Format, Operation, RetryPolicy, Status};
 
-use crate::machine::{self, processor_nanos};
+use crate::machine;
 use violet_results::result::Cost;
 
 /// Reads the meters of a set of servers.
@@ -59,7 +59,7 @@ impl Meter {
             accounts.iter().map(|account| account.as_ref()?.pointer(path)?.as_u64()).sum()
         };
         Reading {
-            processor_nanos: self.pids.as_deref().and_then(processor_nanos),
+            processor_nanos: self.pids.as_deref().and_then(process::cpu_nanos),
             resident_bytes: self.pids.as_deref().and_then(resident_bytes),
             datagrams_sent: total("/counters/send_datagrams"),
             bytes_sent: total("/counters/send_bytes"),
@@ -97,12 +97,7 @@ pub fn reported_pids(client: &mut Client, servers: &[SocketAddr]) -> Option<Vec<
 
 /// Resident memory of these processes together.
 fn resident_bytes(pids: &[u32]) -> Option<u64> {
-    let of_process = |pid: &u32| -> Option<u64> {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-        Some(line.trim().split(' ').next()?.parse::<u64>().ok()? * 1024)
-    };
-    pids.iter().map(of_process).sum()
+    pids.iter().copied().map(process::rss_bytes).sum()
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ use crate::batch;
 use crate::host;
 use crate::interrupt::Stop;
 use crate::load::{Ask, Call};
+use crate::machine::Ticks;
 use crate::orders::Loader;
 use crate::orders::own::OwnLoader;
 use crate::orders::settings::Settings;
@@ -173,7 +174,7 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
     if let Some(home) = &home {
         result.settings.insert("violet-binary".to_owned(), fingerprint(&home.violet)?);
     }
-    let ticks = host::ticks();
+    let ticks = Ticks::now();
     let wiping =
         given.as_ref().map(|servers| Wiping::learn(servers, Format::Protobuf, arguments.wiping.wipe));
     let wiping = wiping.transpose()?.unwrap_or(Wiping::Allowed);

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use violet_cli_support::process;
 use violet_client::wire::decode_response;
 use violet_client::{Format, Operation, Reply, Status, Value};
 
@@ -177,7 +178,7 @@ pub fn pid(cluster: &mut Cluster) -> StageResult {
             return fail(format!("{} and {place} both report process {pid}", cluster.servers[other]));
         }
         owners.insert(pid, server);
-        if place.ip().is_loopback() && !machine::process_exists(pid) {
+        if place.ip().is_loopback() && process::Status::of(pid).is_none() {
             return fail(format!("{place} reports process {pid}, which does not exist"));
         }
         if place.ip().is_loopback() && !machine::owns_udp_port(pid, place) {

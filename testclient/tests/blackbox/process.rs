@@ -281,8 +281,7 @@ fn stopped_nodes_are_checked_and_resumed() {
 
 /// The kernel's letter for what a process does; T is stopped.
 fn state(pid: u32) -> char {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    stat.rsplit_once(") ").unwrap().1.chars().next().unwrap()
+    violet_cli_support::process::Status::of(pid.cast_signed()).unwrap().state
 }
 
 fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {

@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+use violet_cli_support::process;
 use violet_cli_support::signals::uninterrupted;
 
 use clap::Args;
@@ -21,7 +22,7 @@ use super::codec::{Codec, Dialect};
 use super::contents::Contents as BareContents;
 use super::generator::{Generator, Load, Pace};
 use super::load::{Mix, Stream};
-use super::probe;
+
 use super::processors::{self, Processors};
 use crate::load::PhasePlan;
 use crate::load::phase::run_phase_counted;
@@ -146,9 +147,10 @@ fn bare(
     };
     generator.run(duration / 6).context(failed)?;
     generator.tally().begin_measuring();
-    let (started, used) = (Instant::now(), probe::run_nanos_of_this_thread());
+    let cpu_nanos = || process::this_thread_cpu_nanos().unwrap_or(0);
+    let (started, used) = (Instant::now(), cpu_nanos());
     generator.run(duration).context(failed)?;
-    let (seconds, used) = (started.elapsed().as_secs_f64(), probe::run_nanos_of_this_thread() - used);
+    let (seconds, used) = (started.elapsed().as_secs_f64(), cpu_nanos() - used);
     let answered = generator.tally().answered.max(1) as f64;
     let sample = Sample { per_second: answered / seconds, cpu_us: used as f64 / 1e3 / answered };
     generator.drain().context(failed)?;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use violet_cli_support::process;
 use violet_client::Format;
 
 use super::codec::{Codec, Dialect};
@@ -19,7 +20,7 @@ use super::load::{Mix, Stream, Tally};
 use super::ping::Ping;
 use super::pipelined::{Pipelined, Protocol, Workload};
 use super::plan::{self, Cell, SOCKETS, Shape};
-use super::probe::{self, Between, Snapshot};
+use super::probe::{Between, Snapshot};
 use super::processors::{self, Pinning, Processors};
 use super::subjects::Running;
 use crate::load::IdKind;
@@ -255,7 +256,9 @@ impl Bench {
         let before = Snapshot::take();
         stream.run(self.times.warm_up)?;
         stream.tally().begin_measuring();
-        let counters = || (probe::run_nanos_of(server.pid), probe::run_nanos_of_this_thread());
+        let counters = || {
+            (process::cpu_nanos(&[server.pid]).unwrap_or(0), process::this_thread_cpu_nanos().unwrap_or(0))
+        };
         let ((server_before, own_before), begun) = (counters(), Instant::now());
         stream.run(self.times.measured)?;
         let (elapsed, (server_after, own_after)) = (begun.elapsed(), counters());

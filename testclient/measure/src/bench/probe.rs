@@ -5,9 +5,11 @@
 //! end within a sample are missed. Deliberately not here: hardware counters.
 
 use std::collections::HashMap;
-use std::fs;
 
 use serde::Serialize;
+use violet_cli_support::process;
+
+use crate::machine::{self, Ticks, read, snmp_counter};
 
 /// The kernel's counts at one moment.
 #[derive(Clone, Debug, Default)]
@@ -15,8 +17,7 @@ pub struct Snapshot {
     /// Nanoseconds of processor time by process and thread. By thread, because a process's sum would fall
     /// when one of its threads ends.
     run_nanos: HashMap<(u32, u32), u64>,
-    steal_ticks: u64,
-    all_ticks: u64,
+    ticks: Option<Ticks>,
     receive_buffer_errors: u64,
     drops: HashMap<u16, u64>,
 }
@@ -37,18 +38,15 @@ pub struct Between {
 }
 
 impl Snapshot {
-    /// Reads everything. It takes some milliseconds, so it is taken outside the measured time, but for
-    /// [`run_nanos_of`] of the server.
+    /// Reads everything. It takes some milliseconds, so it is taken outside the measured time.
     pub fn take() -> Self {
         let mut snapshot = Self { drops: udp_drops(), ..Self::default() };
-        for pid in numbers_in("/proc") {
-            let threads = threads_of(pid).map(|(thread, nanos)| ((pid, thread), nanos));
+        for pid in process::all() {
+            let threads = process::thread_cpu_nanos(pid).map(|(thread, nanos)| ((pid, thread), nanos));
             snapshot.run_nanos.extend(threads);
         }
-        if let Some((steal, all)) = cpu_ticks(&read("/proc/stat")) {
-            (snapshot.steal_ticks, snapshot.all_ticks) = (steal, all);
-        }
-        snapshot.receive_buffer_errors = receive_buffer_errors(&read("/proc/net/snmp"));
+        snapshot.ticks = Ticks::now();
+        snapshot.receive_buffer_errors = snmp_counter(&read("/proc/net/snmp"), "Udp:", "RcvbufErrors");
         snapshot
     }
 
@@ -58,18 +56,16 @@ impl Snapshot {
             let count = |snapshot: &Self| snapshot.drops.get(&port).copied().unwrap_or(0);
             count(later).saturating_sub(count(self))
         };
-        let ticks = (later.all_ticks - self.all_ticks).max(1);
+
         Between {
             others_nanos: self.spent(later, |pid| pid != server && pid != std::process::id()),
-            steal_share: later.steal_ticks.saturating_sub(self.steal_ticks) as f64 / ticks as f64,
+            steal_share: Ticks::steal_share(self.ticks, later.ticks).unwrap_or(0.0),
             receive_buffer_errors: later.receive_buffer_errors.saturating_sub(self.receive_buffer_errors),
             server_drops: drops(server_port),
             client_drops: client_ports.iter().map(|&port| drops(port)).sum(),
         }
     }
-}
 
-impl Snapshot {
     /// Processor time of the processes that count.
     fn spent(&self, later: &Self, counts: impl Fn(u32) -> bool) -> u64 {
         let spent = |(thread, &after): (&(u32, u32), &u64)| {
@@ -79,50 +75,6 @@ impl Snapshot {
         };
         later.run_nanos.iter().filter(|((pid, _), _)| counts(*pid)).map(spent).sum()
     }
-}
-
-fn read(path: &str) -> String {
-    // What cannot be read is unknown, and counts as nothing.
-    fs::read_to_string(path).unwrap_or_default()
-}
-
-fn numbers_in(directory: &str) -> Vec<u32> {
-    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-    entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
-
-/// The threads of a process, with the nanoseconds that each has run so far.
-fn threads_of(pid: u32) -> impl Iterator<Item = (u32, u64)> {
-    numbers_in(&format!("/proc/{pid}/task")).into_iter().filter_map(move |thread| {
-        let text = fs::read_to_string(format!("/proc/{pid}/task/{thread}/schedstat")).ok()?;
-        Some((thread, text.split_whitespace().next()?.parse().ok()?))
-    })
-}
-
-/// Nanoseconds that all threads of a process have run so far.
-pub fn run_nanos_of(pid: u32) -> u64 {
-    threads_of(pid).map(|(_, nanos)| nanos).sum()
-}
-
-/// Nanoseconds that this thread has run so far.
-pub fn run_nanos_of_this_thread() -> u64 {
-    let text = read("/proc/thread-self/schedstat");
-    text.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or(0)
-}
-
-/// Stolen and all ticks of all processors.
-fn cpu_ticks(stat: &str) -> Option<(u64, u64)> {
-    let line = stat.lines().next()?.strip_prefix("cpu ")?;
-    // The last two fields are parts of the first ones.
-    let ticks: Vec<u64> = line.split_whitespace().take(8).filter_map(|field| field.parse().ok()).collect();
-    Some((*ticks.get(7)?, ticks.iter().sum()))
-}
-
-fn receive_buffer_errors(snmp: &str) -> u64 {
-    let mut lines = snmp.lines().filter_map(|line| line.strip_prefix("Udp: "));
-    let (Some(names), Some(numbers)) = (lines.next(), lines.next()) else { return 0 };
-    let mut fields = names.split(' ').zip(numbers.split(' '));
-    fields.find(|(name, _)| *name == "RcvbufErrors").and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
 }
 
 /// Drops of the IPv4 sockets, by local port.
@@ -161,16 +113,13 @@ impl Machine {
     /// Looks.
     pub fn look() -> Self {
         let info = read("/proc/cpuinfo");
-        let model = info.lines().find(|line| line.starts_with("model name"));
+
         let large = read("/sys/kernel/mm/transparent_hugepage/enabled");
         let chosen = large.split_once('[').and_then(|(_, rest)| rest.split_once(']'));
         Self {
-            processor: model
-                .and_then(|line| line.split_once(": "))
-                .map_or("unknown", |(_, name)| name)
-                .to_owned(),
+            processor: machine::cpu_model().unwrap_or("unknown".to_owned()),
             processors: info.lines().filter(|line| line.starts_with("processor")).count(),
-            kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
+            kernel: machine::kernel_release(),
             large_pages: chosen.map_or("unknown", |(mode, _)| mode).to_owned(),
             commit: commit(),
         }
@@ -198,7 +147,7 @@ pub struct LargePages {
 impl LargePages {
     /// Looks at a process.
     pub fn of(pid: u32) -> Self {
-        Self::parse(&read(&format!("/proc/{pid}/smaps")))
+        Self::parse(&process::read(pid, "smaps").unwrap_or_default())
     }
 
     fn parse(smaps: &str) -> Self {
@@ -232,10 +181,6 @@ mod tests {
 
     #[test]
     fn the_kernels_tables_are_read() {
-        let stat = "cpu  1 2 3 4 5 6 7 8 9 10\ncpu0 1 1\n";
-        assert_eq!(cpu_ticks(stat), Some((8, 36)));
-        let snmp = "Udp: InDatagrams NoPorts RcvbufErrors\nUdp: 5 6 77\n";
-        assert_eq!((receive_buffer_errors(snmp), receive_buffer_errors("")), (77, 0));
         let line = "  514: 0100007F:1F90 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 1 2 0 99";
         assert_eq!(parse_udp_line(line), Some((8080, 99)));
         assert_eq!(parse_udp_line("nonsense"), None);
@@ -254,8 +199,8 @@ mod tests {
     #[test]
     fn own_time_grows_and_is_not_anothers() {
         let before = Snapshot::take();
-        let started = run_nanos_of_this_thread();
-        while run_nanos_of_this_thread() < started + 20_000_000 {}
+        let started = process::this_thread_cpu_nanos().unwrap();
+        while process::this_thread_cpu_nanos().unwrap() < started + 20_000_000 {}
         let after = Snapshot::take();
         assert!(20_000_000 <= before.spent(&after, |pid| pid == std::process::id()));
         assert_eq!(before.spent(&after, |pid| pid == u32::MAX), 0);

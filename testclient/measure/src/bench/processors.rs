@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use serde::Serialize;
+use violet_cli_support::process;
 
 /// The processors that server and generator may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -108,14 +109,8 @@ pub fn pin_this_thread(cpus: &[usize]) -> Result<()> {
 /// # Errors
 /// One sentence, as the system says.
 pub fn pin_process(pid: u32, cpus: &[usize]) -> Result<()> {
-    let entries = fs::read_dir(format!("/proc/{pid}/task"));
-    let entries = entries.with_context(|| format!("process {pid}"))?;
-    for entry in entries.flatten() {
-        if let Some(thread) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
-            pin(Pid::from_raw(thread), cpus)?;
-        }
-    }
-    Ok(())
+    let threads = process::threads(pid).with_context(|| format!("process {pid}"))?;
+    threads.into_iter().try_for_each(|thread| pin(Pid::from_raw(thread.cast_signed()), cpus))
 }
 
 fn pin(thread: Pid, cpus: &[usize]) -> Result<()> {

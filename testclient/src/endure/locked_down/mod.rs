@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use violet_cli_support::child;
+use violet_cli_support::process;
 use violet_client::{AccessKey, Client, Error, Format, RetryPolicy};
 
 use super::held_back;
@@ -180,8 +181,7 @@ impl Deployment {
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         let pid = self.nodes.pid(0).map_or(0, |pid| pid.as_raw_pid());
         let mut client = self.client(0).with_deadline(Duration::from_secs(1));
-        let problem = if !read(Path::new(&format!("/proc/{pid}/status"))).contains(&format!("Uid:\t{NOBODY}"))
-        {
+        let problem = if process::field(pid.cast_unsigned(), "status", "Uid:") != Some(NOBODY.into()) {
             "the nodes run as root"
         } else if !read(&self.files.join("node-0.log")).contains("receive buffers 212992") {
             "the nodes' socket buffers are not limited; the binary must be dynamically linked"

@@ -1,12 +1,10 @@
 //! Measures the time and memory of a step, and defines the limits on their growth and on a join's traffic.
 
 use std::collections::BTreeMap;
-use std::fs;
 
-use violet_cli_support::process::Status;
+use violet_cli_support::process::{self, Status};
 use violet_client::members::questions::DIGEST_LEAVES;
 
-use crate::machine::proc_mib;
 use crate::servers::nodes::Nodes;
 use crate::workload::dataset::PAYLOAD_BYTES;
 
@@ -60,7 +58,7 @@ impl Meter {
         let mut meter = Self::default();
         for (pid, seconds) in cpu_seconds(nodes) {
             // Resets VmHWM. If the kernel refuses, the peak includes the earlier steps.
-            let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
+            let _ = process::reset_peak_rss(pid.cast_unsigned());
             meter.cpu_seconds.insert(pid, (seconds, seconds));
         }
         meter
@@ -70,8 +68,8 @@ impl Meter {
     pub fn sample(&mut self, nodes: &Nodes) {
         for (pid, seconds) in cpu_seconds(nodes) {
             self.cpu_seconds.entry(pid).or_default().1 = seconds;
-            let peak = proc_mib(&format!("/proc/{pid}/status"), "VmHWM:");
-            self.peak_rss_mib = self.peak_rss_mib.max(peak.unwrap_or(0.0));
+            let peak = process::peak_rss_bytes(pid.cast_unsigned()).unwrap_or(0);
+            self.peak_rss_mib = self.peak_rss_mib.max(peak as f64 / f64::from(1 << 20));
         }
     }
 
@@ -101,11 +99,6 @@ impl JoinBudget {
     pub fn limit(&self) -> u64 {
         2 * self.payload + self.headers
     }
-}
-
-/// The memory that new processes can use, or `None` without `/proc`.
-pub fn available_mib() -> Option<f64> {
-    proc_mib("/proc/meminfo", "MemAvailable:")
 }
 
 fn cpu_seconds(nodes: &Nodes) -> impl Iterator<Item = (i32, f64)> {

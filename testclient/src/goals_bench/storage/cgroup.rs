@@ -11,6 +11,7 @@ use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result};
 use violet_cli_support::child;
+use violet_cli_support::process;
 
 use super::skip;
 
@@ -36,7 +37,7 @@ pub struct Cgroup {
 impl Parent {
     /// Must be called while this process has no children.
     pub fn open() -> Result<Self> {
-        let own = fs::read_to_string("/proc/self/cgroup").ok().and_then(|text| own_cgroup(&text));
+        let own = process::read(std::process::id(), "cgroup").and_then(|text| own_cgroup(&text));
         let (path, is_v2) = own.ok_or_else(|| skip("this process has no memory cgroup"))?;
         let mut parent = Self { path, is_v2, leaf: None };
         if is_v2 {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
 use rustix::fs::{Advice, fadvise};
+use violet_cli_support::process;
 use violet_client::Format;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{KEY_BYTES, Pinning};
@@ -23,7 +24,7 @@ use super::rows::{CLIENTS, Row, Storage};
 use super::runner::Runner;
 use crate::interrupt::Stop;
 use crate::load::IdKind;
-use crate::machine::proc_number;
+
 use crate::servers::own::{Home, OwnCluster};
 
 const VALUE_BYTES: usize = 1_000;
@@ -100,7 +101,7 @@ fn writes(runner: &Runner<'_>, data_mib: u64) -> Workload {
 
 /// A field of `/proc/PID/io`.
 fn io_counter(pid: u32, label: &str) -> Result<u64> {
-    proc_number(&format!("/proc/{pid}/io"), label).ok_or_else(|| skip("the kernel has no I/O accounting"))
+    process::field(pid, "io", label).ok_or_else(|| skip("the kernel has no I/O accounting"))
 }
 
 /// Evicts the files of a directory from the page cache.

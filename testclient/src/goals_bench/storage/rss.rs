@@ -1,6 +1,7 @@
 //! Peak RSS of a node that is filled until it refuses new keys, and of the process that replays its log.
 
 use anyhow::{Context, Result, anyhow, bail};
+use violet_cli_support::process;
 use violet_client::Format;
 use violet_measure::bench::Pinning;
 use violet_measure::bench::pipelined::Workload;
@@ -8,7 +9,7 @@ use violet_measure::bench::pipelined::Workload;
 use super::super::runner::Runner;
 use super::super::sample::{self, RESTARTED, Sample, VIOLET};
 use super::{Measured, Node, writes};
-use crate::machine::proc_mib;
+
 use crate::servers::health::HealthPoller;
 
 const MEMORY_MIB: u64 = 128;
@@ -49,7 +50,6 @@ fn peak_under_load(
     if taken.answered_per_second == 0.0 {
         bail!("{series}: no request succeeded");
     }
-    let peak = proc_mib(&format!("/proc/{pid}/status"), "VmHWM:");
-    let peak = peak.with_context(|| format!("process {pid} has no RSS"))?;
-    Ok(Sample { quantity: Some(peak - MEMORY_MIB as f64), ..taken })
+    let peak = process::peak_rss_bytes(pid).with_context(|| format!("process {pid} has no RSS"))?;
+    Ok(Sample { quantity: Some(peak as f64 / f64::from(1 << 20) - MEMORY_MIB as f64), ..taken })
 }
