@@ -13,22 +13,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use hdrhistogram::Histogram;
+
 use serde::Serialize;
 use violet_cli_support::process;
 use violet_measure::bench::clients::{
-    Clients, Counts, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, VALUE_BYTES, WARM_UP,
+    Clients, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, VALUE_BYTES, WARM_UP,
 };
+use violet_measure::bench::harness::{Series, interleave};
 use violet_measure::bench::speakers::{Data, Datagrams, Entry, Language};
 use violet_measure::bench::{BenchArguments, Machine};
-use violet_results::result_file::check_writable;
-use violet_results::statistics::Estimate;
+
 use violet_results::table::Table;
 
+use crate::cluster_bench::sample;
 use crate::interrupt::Stop;
 use crate::report::{Preamble, Progress};
 use crate::servers::own::{Home, OwnCluster};
-use crate::values::Random;
 
 /// Clients of the cells.
 const CLIENTS: [usize; 4] = [1, 8, 64, 512];
@@ -40,20 +40,17 @@ const ROUNDS_QUICK: u32 = 3;
 const SAMPLE: Duration = Duration::from_millis(1_000);
 const SAMPLE_QUICK: Duration = Duration::from_millis(300);
 
-/// What was seen of one node in one round.
-#[derive(Clone, Debug, Serialize)]
-struct Sample {
+type Sample = sample::Sample<Row, Costs>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+struct Row {
     workers: usize,
     clients: usize,
-    round: u32,
-    answered_per_second: f64,
-    cpu_us_per_request: f64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Costs {
     processors_used: f64,
-    p50_us: f64,
-    p99_us: f64,
-    lost: u64,
-    wrong: u64,
-    refused: u64,
 }
 
 /// Everything that was found.
@@ -82,9 +79,9 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
     if let Some(setting) = arguments.settings.iter().find(|setting| setting.starts_with("workers=")) {
         bail!("--set {setting} conflicts with --cores, which varies the worker count; remove one of them");
     }
-    check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
+    arguments.check_outputs()?;
     let (rounds, sample) = arguments.effort((ROUNDS, SAMPLE), (ROUNDS_QUICK, SAMPLE_QUICK));
-    let seed = arguments.seed.unwrap_or_else(Random::fresh_seed);
+    let seed = arguments.choose_seed();
     let processors = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = worker_counts(processors);
     let threads = (processors / 2).max(1);
@@ -94,22 +91,17 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
     for node in &nodes {
         bench.fill(node.servers[0])?;
     }
-    let mut samples = Vec::new();
-    for round in 0..=rounds {
-        for clients in CLIENTS {
-            for turn in 0..workers.len() {
-                let index = (turn + round as usize) % workers.len();
-                progress
-                    .show(&format!("round {round}/{rounds}: {clients} clients, {} workers", workers[index]));
-                let taken = bench.sample(&nodes[index], workers[index], clients, round, sample)?;
-                if let Some(why) = nodes[index].nodes.dead_by_themselves().pop() {
-                    bail!("{} workers: {why}", workers[index]);
-                }
-                // Round 0 warms what is cold.
-                samples.extend(Some(taken).filter(|_| 0 < round));
-            }
+    let mut groups = CLIENTS.map(|clients| {
+        workers.iter().map(|&workers| Row { workers, clients }).enumerate().collect::<Vec<_>>()
+    });
+    let samples = interleave(rounds, &mut groups, |&mut (index, row), round| {
+        progress.show(&format!("round {round}/{rounds}: {} clients, {} workers", row.clients, row.workers));
+        let taken = bench.sample(&nodes[index], row, round, sample)?;
+        match nodes[index].nodes.dead_by_themselves().pop() {
+            Some(why) => bail!("{} workers: {why}", row.workers),
+            None => Ok([taken]),
         }
-    }
+    })?;
     drop(nodes);
     progress.clear();
     let preamble = Preamble::new(seed, &[]);
@@ -161,27 +153,15 @@ impl Bench {
         filled.with_context(|| format!("clients of {server}"))
     }
 
-    fn sample(
-        &mut self,
-        node: &OwnCluster,
-        workers: usize,
-        clients: usize,
-        round: u32,
-        sample: Duration,
-    ) -> Result<Sample> {
-        let (server, pids) = (node.servers[0], node.pids());
+    fn sample(&mut self, node: &OwnCluster, row: Row, round: u32, sample: Duration) -> Result<Sample> {
+        let (server, pids, clients) = (node.servers[0], node.pids(), row.clients);
         let cannot = || format!("clients of {server}");
         let threads = self.threads.min(clients);
         let shares = (0..threads).map(|thread| clients / threads + usize::from(thread < clients % threads));
         let shares: io::Result<Vec<Clients>> = shares.map(|share| self.clients(server, share, MIX)).collect();
-        let run = |mut clients: Clients| -> io::Result<Counts> {
-            clients.run(WARM_UP)?;
-            let mut counts = clients.run(sample)?;
-            clients.drain(&mut counts)?;
-            Ok(counts)
-        };
+        let run = |clients: Clients| Ok(clients.sample(sample, || ())?.tally);
         let shares = shares.with_context(cannot)?;
-        let (counts, processors_used) = thread::scope(|scope| {
+        let (tallies, processors_used) = thread::scope(|scope| {
             let started: Vec<_> =
                 shares.into_iter().map(|clients| scope.spawn(move || run(clients))).collect();
             // What the node uses while the clients count, and neither before nor after.
@@ -190,40 +170,31 @@ impl Bench {
             let (begun, before) = (Instant::now(), used());
             thread::sleep(sample);
             let used = used().saturating_sub(before) as f64 / begun.elapsed().as_nanos() as f64;
-            let counts =
+            let tallies =
                 started.into_iter().map(|thread| thread.join().expect("its panics end this program"));
-            (counts.collect::<io::Result<Vec<Counts>>>(), used)
+            (tallies.collect::<io::Result<Vec<_>>>(), used)
         });
-        let counts = counts.with_context(cannot)?;
-        let mut latency = Histogram::<u64>::new(3).expect("three digits are legal");
-        for count in &counts {
-            latency.add(&count.latency).expect("it grows as needed");
+        let mut tallies = tallies.with_context(cannot)?;
+        let mut sum = tallies.pop().expect("there is at least one thread");
+        for tally in tallies {
+            sum.latency.add(tally.latency)?;
+            sum.answered += tally.answered;
+            sum.lost += tally.lost;
+            sum.wrong += tally.wrong;
+            sum.refused += tally.refused;
         }
-        let sum = |of: fn(&Counts) -> u64| counts.iter().map(of).sum::<u64>();
-        let per_second = sum(|count| count.answered) as f64 / sample.as_secs_f64();
-        Ok(Sample {
-            workers,
-            clients,
-            round,
-            answered_per_second: per_second,
-            cpu_us_per_request: processors_used * 1e6 / per_second.max(1.0),
-            processors_used,
-            p50_us: latency.value_at_quantile(0.5) as f64 / 1e3,
-            p99_us: latency.value_at_quantile(0.99) as f64 / 1e3,
-            lost: sum(|count| count.lost),
-            wrong: sum(|count| count.wrong),
-            refused: sum(|count| count.refused),
-        })
+        let cpu_us = processors_used * sample.as_secs_f64() * 1e6;
+        Ok(Sample::new(row, round, &sum, sample, cpu_us, Costs { processors_used }))
     }
 }
 
 impl Record {
     fn page(&self, seed: u64, threads: usize, settings: &str) -> String {
-        let Machine { processor, processors, kernel, commit, .. } = &self.machine;
+        let machine = &self.machine;
         let plural = if threads == 1 { "" } else { "s" };
         format!(
-            "# One node by workers and clients\n\n- {processor}, {processors} CPUs, Linux {kernel}, \
-             commit {commit}\n- {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET, raw format; \
+            "# One node by workers and clients\n\n- {machine}\n\
+             - {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET, raw format; \
              clients on {threads} thread{plural}\n- seed {seed}; {} rounds of {} ms \
              samples\n{settings}\n{}\n",
             self.rounds,
@@ -233,46 +204,12 @@ impl Record {
     }
 
     fn table(&self) -> Table {
-        let headings = [
-            "clients",
-            "workers",
-            "requests/s",
-            "interval",
-            "CPU µs",
-            "node",
-            "p50 µs",
-            "p99 µs",
-            "lost",
-            "wrong",
-            "refused",
-        ];
-        let mut table = Table::new(&headings, 0);
+        let mut table = sample::table(&["clients", "workers"], &["node"], 0);
         for clients in CLIENTS {
             for &workers in &self.workers {
-                let is_it = |sample: &&Sample| sample.clients == clients && sample.workers == workers;
-                let of = |figure: fn(&Sample) -> f64| {
-                    Estimate::of(&self.samples.iter().filter(is_it).map(figure).collect::<Vec<f64>>())
-                };
-                let Some(rate) = of(|sample| sample.answered_per_second) else { continue };
-                let median = |figure, digits: usize| {
-                    of(figure).map_or("-".to_owned(), |estimate| format!("{:.digits$}", estimate.median))
-                };
-                let sum = |count: fn(&Sample) -> u64| {
-                    self.samples.iter().filter(is_it).map(count).sum::<u64>().to_string()
-                };
-                table.row(vec![
-                    clients.to_string(),
-                    workers.to_string(),
-                    format!("{:.0}", rate.median),
-                    format!("{:.0}..{:.0}", rate.low, rate.high),
-                    median(|sample| sample.cpu_us_per_request, 1),
-                    median(|sample| sample.processors_used, 2),
-                    median(|sample| sample.p50_us, 0),
-                    median(|sample| sample.p99_us, 0),
-                    sum(|sample| sample.lost),
-                    sum(|sample| sample.wrong),
-                    sum(|sample| sample.refused),
-                ]);
+                let series = Series::of(&self.samples, |sample| sample.key == Row { workers, clients });
+                let used = series.median(|sample| sample.costs.processors_used, 2);
+                table.row(sample::row(&series, &[clients.to_string(), workers.to_string()], &[used]));
             }
         }
         table

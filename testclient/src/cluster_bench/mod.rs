@@ -7,28 +7,28 @@
 //! that fail (`endure`).
 
 pub mod counters;
+pub mod sample;
 pub mod subjects;
 
-use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_client::Format;
 use violet_measure::bench::clients::{
-    Clients, Counts, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, Speaker, VALUE_BYTES, WARM_UP,
+    Clients, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, Speaker, VALUE_BYTES, WARM_UP,
 };
+use violet_measure::bench::harness::{Measured, Series, estimate_cells, interleave};
 use violet_measure::bench::speakers::{Data, Datagrams, Entry, Etcd, Language, Redis};
 use violet_measure::bench::{BenchArguments, Machine, Peer};
 use violet_measure::routes::Routes;
-use violet_results::result_file::check_writable;
+
 use violet_results::statistics::Estimate;
 use violet_results::table::Table;
 
 use self::counters::Counters;
 use self::subjects::{NODES, REPLICAS, Running};
 use crate::report::{Preamble, Progress};
-use crate::values::Random;
 
 /// Rounds when nothing else is said, and how long a sample is.
 const ROUNDS: u32 = 9;
@@ -107,28 +107,25 @@ impl Cell {
     }
 }
 
-/// What was seen of one cluster in one round.
-#[derive(Clone, Debug, Serialize)]
-struct Sample {
+type Sample = sample::Sample<Row, Costs>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+struct Row {
     subject: Subject,
     cell: &'static str,
-    round: usize,
-    answered_per_second: f64,
-    cpu_us_per_request: f64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Costs {
     packets_per_request: f64,
     switches_per_request: f64,
-    p50_us: f64,
-    p99_us: f64,
-    lost: u64,
-    wrong: u64,
-    refused: u64,
 }
 
 /// System calls of a request, counted apart, because counting costs time.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Calls {
-    subject: Subject,
-    cell: &'static str,
+    #[serde(flatten)]
+    row: Row,
     system_calls_per_request: f64,
 }
 
@@ -197,14 +194,14 @@ impl Clusters {
 }
 
 /// Clients of a cluster, whatever it speaks.
-fn clients(subject: Subject, cluster: &Running, cell: Cell, data: Data, mix: Mix) -> io::Result<Clients> {
+fn clients(subject: Subject, cluster: &Running, cell: Cell, data: Data, mix: Mix) -> Result<Clients> {
     let servers = &cluster.servers;
     let any = || if cell.asks_first { Entry::First } else { Entry::Any };
     let datagrams = |language, entry| Datagrams::new(language, data, servers, entry, cell.clients);
     let speaker: Box<dyn Speaker> = match subject {
         Subject::Violet => Box::new(datagrams(Language::Raw, any())?),
         Subject::VioletRouted => {
-            let routes = Routes::learn(servers, Format::Raw).map_err(io::Error::other)?;
+            let routes = Routes::learn(servers, Format::Raw)?;
             Box::new(datagrams(Language::Raw, Entry::Holder(routes))?)
         }
         Subject::VioletProtobuf => Box::new(datagrams(Language::Protobuf, any())?),
@@ -215,7 +212,7 @@ fn clients(subject: Subject, cluster: &Running, cell: Cell, data: Data, mix: Mix
         Subject::Redis | Subject::Valkey => Box::new(Redis::new(data, servers, 0, cell.clients)?),
         Subject::Etcd => Box::new(Etcd::new(data, servers, cell.clients)?),
     };
-    Clients::new(speaker, cell.clients, mix, data.seed)
+    Ok(Clients::new(speaker, cell.clients, mix, data.seed)?)
 }
 
 struct Bench {
@@ -237,7 +234,7 @@ impl Bench {
         let Some(cluster) = self.clusters.of(subject) else { return Ok(()) };
         let cell = Cell { name: "fill", clients: FILL_CLIENTS, asks_first: false };
         let clients = clients(subject, cluster, cell, data, Mix::fill(KEYS));
-        let filled = clients.map_err(Into::into).and_then(|mut clients| clients.fill());
+        let filled = clients.and_then(|mut clients| clients.fill());
         filled.context(subject.name())
     }
 
@@ -247,41 +244,22 @@ impl Bench {
         subject: Subject,
         cell: Cell,
         look: impl Fn(&Running) -> T,
-    ) -> Result<Option<(Counts, T, T)>> {
+    ) -> Result<Option<Measured<T>>> {
         let data = self.data();
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
-        let run = || {
-            let mut clients = clients(subject, cluster, cell, data, MIX)?;
-            clients.run(WARM_UP)?;
-            let before = look(cluster);
-            let mut counts = clients.run(self.sample)?;
-            let after = look(cluster);
-            clients.drain(&mut counts)?;
-            anyhow::Ok((counts, before, after))
-        };
-        run().map(Some).context(subject.name())
+        let clients = clients(subject, cluster, cell, data, MIX).context(subject.name())?;
+        clients.sample(self.sample, || look(cluster)).map(Some).context(subject.name())
     }
 
-    fn sample(&mut self, subject: Subject, cell: Cell, round: usize) -> Result<Option<Sample>> {
+    fn sample(&mut self, subject: Subject, cell: Cell, round: u32) -> Result<Option<Sample>> {
         let found = self.load(subject, cell, |cluster| Counters::look(&cluster.pids))?;
-        Ok(found.map(|(counts, before, after)| {
-            let each = |count: u64| count as f64 / counts.answered.max(1) as f64;
-            let used = after.since(&before);
-            let us = |quantile| counts.latency.value_at_quantile(quantile) as f64 / 1e3;
-            Sample {
-                subject,
-                cell: cell.name,
-                round,
-                answered_per_second: counts.answered as f64 / self.sample.as_secs_f64(),
-                cpu_us_per_request: each(used.processor_nanos) / 1e3,
-                packets_per_request: each(used.packets),
-                switches_per_request: each(used.switches),
-                p50_us: us(0.5),
-                p99_us: us(0.99),
-                lost: counts.lost,
-                wrong: counts.wrong,
-                refused: counts.refused,
-            }
+        self.clusters.check()?;
+        Ok(found.map(|Measured { tally, before, after, .. }| {
+            let (used, each) = (after.since(&before), |count| count as f64 / tally.answered.max(1) as f64);
+            let costs =
+                Costs { packets_per_request: each(used.packets), switches_per_request: each(used.switches) };
+            let row = Row { subject, cell: cell.name };
+            Sample::new(row, round, &tally, self.sample, used.processor_nanos as f64 / 1e3, costs)
         }))
     }
 
@@ -292,9 +270,12 @@ impl Bench {
         let Some(counting) = counters::count_calls(&cluster.pids, time) else { return Ok(None) };
         let found = self.load(subject, cell, |_| ())?;
         let calls = counting.finish();
-        Ok(found.zip(calls).map(|((counts, ..), calls)| {
-            let requests = counts.answered as f64 * time.as_secs_f64() / self.sample.as_secs_f64();
-            Calls { subject, cell: cell.name, system_calls_per_request: calls as f64 / requests.max(1.0) }
+        Ok(found.zip(calls).map(|(Measured { tally, .. }, calls)| {
+            let requests = tally.answered as f64 * time.as_secs_f64() / self.sample.as_secs_f64();
+            Calls {
+                row: Row { subject, cell: cell.name },
+                system_calls_per_request: calls as f64 / requests.max(1.0),
+            }
         }))
     }
 }
@@ -308,7 +289,7 @@ struct Record {
     machine: Machine,
     peers: [String; 2],
     nodes: usize,
-    rounds: usize,
+    rounds: u32,
     sample_ms: u128,
     keys: u32,
     value_bytes: usize,
@@ -323,11 +304,11 @@ struct Record {
 /// # Errors
 /// One sentence about what is wrong with the command line, or keeps a cluster from being measured.
 pub fn run(arguments: &BenchArguments) -> Result<bool> {
-    check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
+    arguments.check_outputs()?;
     let begun = Instant::now();
     let (rounds, sample) = arguments.effort((ROUNDS, SAMPLE), (ROUNDS_QUICK, SAMPLE_QUICK));
-    let rounds = rounds as usize;
-    let seed = arguments.seed.unwrap_or_else(Random::fresh_seed);
+
+    let seed = arguments.choose_seed();
     let mut progress = Progress::begin();
     let clusters = Clusters::start(arguments, &mut progress)?;
     let mut bench = Bench { clusters, seed, sample, loads: 0 };
@@ -335,24 +316,18 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
         progress.show(&format!("filling {}", subject.name()));
         bench.fill(subject)?;
     }
-    let (mut samples, mut calls) = (Vec::new(), Vec::new());
-    for round in 0..=rounds {
-        for cell in CELLS {
-            let mut subjects = Subject::ALL.to_vec();
-            subjects.rotate_left(round % Subject::ALL.len());
-            for subject in subjects.into_iter().filter(|&subject| cell.has(subject)) {
-                progress.show(&format!("round {round}/{rounds}, {}: {}", cell.name, subject.name()));
-                // Round 0 warms what is cold.
-                samples.extend(bench.sample(subject, cell, round)?.filter(|_| 0 < round));
-                bench.clusters.check()?;
-            }
-        }
-    }
-    for cell in CELLS {
-        for subject in Subject::ALL.into_iter().filter(|&subject| cell.has(subject)) {
-            progress.show(&format!("system calls, {}: {}", cell.name, subject.name()));
-            calls.extend(bench.calls(subject, cell)?);
-        }
+    let of_cell = |cell: Cell| {
+        Subject::ALL.into_iter().filter(|&subject| cell.has(subject)).map(|subject| (cell, subject)).collect()
+    };
+    let mut groups: [Vec<_>; CELLS.len()] = CELLS.map(of_cell);
+    let samples = interleave(rounds, &mut groups, |&mut (cell, subject), round| {
+        progress.show(&format!("round {round}/{rounds}, {}: {}", cell.name, subject.name()));
+        bench.sample(subject, cell, round)
+    })?;
+    let mut calls = Vec::new();
+    for (cell, subject) in groups.concat() {
+        progress.show(&format!("system calls, {}: {}", cell.name, subject.name()));
+        calls.extend(bench.calls(subject, cell)?);
     }
     drop(bench);
     progress.clear();
@@ -380,33 +355,17 @@ const ETCD_NOTE: &str = "The etcd rows are not a like-for-like comparison, so th
     etcd's JSON gateway, a proxy in front of its gRPC API that adds CPU time. etcd is also linearizable and writes a \
     WAL, while Violet is not linearizable and runs without --data here.";
 
-/// A figure that is held against another cluster's.
-type Figure = fn(&Sample) -> f64;
-
 impl Record {
-    fn of(&self, subject: Subject, cell: Cell) -> impl Iterator<Item = &Sample> {
-        self.samples.iter().filter(move |sample| sample.subject == subject && sample.cell == cell.name)
-    }
-
-    fn median(&self, subject: Subject, cell: Cell, figure: Figure) -> Option<Estimate> {
-        Estimate::of(&self.of(subject, cell).map(figure).collect::<Vec<f64>>())
-    }
-
-    /// A figure of one cluster to that of another, round by round.
-    fn ratio(&self, [one, other]: [Subject; 2], cell: Cell, figure: Figure) -> Option<Estimate> {
-        let pairs = self.of(one, cell).filter_map(|sample| {
-            let beside = self.of(other, cell).find(|beside| beside.round == sample.round)?;
-            Some(figure(sample) / figure(beside))
-        });
-        Estimate::of(&pairs.collect::<Vec<f64>>())
+    fn series(&self, subject: Subject, cell: Cell) -> Series<'_, Sample> {
+        Series::of(&self.samples, |sample| sample.key == Row { subject, cell: cell.name })
     }
 
     /// The whole page.
     fn page(&self, settings: &str) -> String {
-        let Machine { processor, processors, kernel, commit, .. } = &self.machine;
+        let machine = &self.machine;
         let mut page = format!(
-            "# Cluster comparison\n\n- {processor}, {processors} CPUs, Linux {kernel}, commit \
-             {commit}\n- {NODES} nodes with 3 replicas (etcd: 3 members, through its JSON gateway; \
+            "# Cluster comparison\n\n- {machine}\n\
+             - {NODES} nodes with 3 replicas (etcd: 3 members, through its JSON gateway; \
              not like for like, see below); {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET\n- seed {}; {} rounds of {} \
              ms samples; {:.0} s total\n- {}\n{settings}",
             self.seed,
@@ -428,45 +387,17 @@ impl Record {
     }
 
     fn table(&self, cell: Cell) -> Table {
-        let headings = [
-            "cluster",
-            "requests/s",
-            "interval",
-            "CPU µs",
-            "packets",
-            "system calls",
-            "switches",
-            "p50 µs",
-            "p99 µs",
-            "lost",
-            "wrong",
-            "refused",
-        ];
-        let mut table = Table::new(&headings, 1);
+        let mut table = sample::table(&["cluster"], &["packets", "system calls", "switches"], 1);
         for subject in Subject::ALL {
-            let Some(rate) = self.median(subject, cell, |sample| sample.answered_per_second) else {
-                continue;
-            };
-            let figure = |figure: Figure, digits: usize| {
-                let median = self.median(subject, cell, figure).map_or(f64::NAN, |estimate| estimate.median);
-                format!("{median:.digits$}")
-            };
-            let calls = self.calls.iter().find(|calls| calls.subject == subject && calls.cell == cell.name);
-            let sum = |count: fn(&Sample) -> u64| self.of(subject, cell).map(count).sum::<u64>().to_string();
-            table.row(vec![
-                subject.name().to_owned(),
-                format!("{:.0}", rate.median),
-                format!("{:.0}..{:.0}", rate.low, rate.high),
-                figure(|sample| sample.cpu_us_per_request, 1),
-                figure(|sample| sample.packets_per_request, 1),
+            let series = self.series(subject, cell);
+            let Some(first) = series.0.first() else { continue };
+            let calls = self.calls.iter().find(|calls| calls.row == first.key);
+            let costs = [
+                series.median(|sample| sample.costs.packets_per_request, 1),
                 calls.map_or("-".to_owned(), |calls| format!("{:.1}", calls.system_calls_per_request)),
-                figure(|sample| sample.switches_per_request, 2),
-                figure(|sample| sample.p50_us, 0),
-                figure(|sample| sample.p99_us, 0),
-                sum(|sample| sample.lost),
-                sum(|sample| sample.wrong),
-                sum(|sample| sample.refused),
-            ]);
+                series.median(|sample| sample.costs.switches_per_request, 2),
+            ];
+            table.row(sample::row(&series, &[subject.name().to_owned()], &costs));
         }
         table
     }
@@ -486,19 +417,15 @@ impl Record {
             (Subject::VioletRouted, Subject::Valkey),
         ] {
             for cell in CELLS {
-                let ratio = |figure| self.ratio([violet, other], cell, figure);
+                let (own, others) = (self.series(violet, cell).0, self.series(other, cell).0);
+                let ratio = |figure: fn(&Sample) -> f64| {
+                    let rounds = own.iter().zip(&others).map(|(own, other)| figure(own) / figure(other));
+                    Estimate::of(&rounds.collect::<Vec<_>>())
+                };
                 let Some(rate) = ratio(|sample| sample.answered_per_second) else { continue };
                 let cost = ratio(|sample| sample.cpu_us_per_request);
-                let median = |ratio: &Estimate| format!("{:.2}", ratio.median);
-                let interval = |ratio: &Estimate| format!("{:.2}..{:.2}", ratio.low, ratio.high);
-                table.row(vec![
-                    format!("{} / {}", violet.name(), other.name()),
-                    cell.name.to_owned(),
-                    median(&rate),
-                    interval(&rate),
-                    cost.as_ref().map_or("-".to_owned(), median),
-                    cost.as_ref().map_or("-".to_owned(), interval),
-                ]);
+                let names = [format!("{} / {}", violet.name(), other.name()), cell.name.to_owned()];
+                table.row([names, estimate_cells(Some(rate), 2), estimate_cells(cost, 2)].concat());
             }
         }
         table

@@ -1,16 +1,16 @@
 //! The clusters that are measured: how each is started, and that none outlives this program.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use violet_cli_support::child;
 use violet_measure::bench::speakers::slots_of;
-use violet_measure::bench::{Peer, find_program, watch_over};
+use violet_measure::bench::{Children, Peer, is_installed};
 
 use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
@@ -41,7 +41,7 @@ impl Running {
     pub fn check(&mut self) -> Result<()> {
         let loss = match &mut self.processes {
             Processes::Own(cluster) => cluster.nodes.dead_by_themselves().pop(),
-            Processes::Others(children) => children.loss(),
+            Processes::Others(children) => loss(children),
         };
         loss.map_or(Ok(()), |loss| Err(anyhow!(loss)))
     }
@@ -53,68 +53,30 @@ enum Processes {
     Others(Children),
 }
 
-/// Processes that end when this is dropped, and when this program is killed.
-struct Children {
-    children: Vec<Child>,
-    /// Where each of them writes.
-    logs: Vec<PathBuf>,
-    watch: Option<Child>,
-    /// Removed with them.
-    directories: Vec<PathBuf>,
+fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Children> {
+    let mut children = Children::default();
+    for (index, mut command) in commands.into_iter().enumerate() {
+        children.spawn(name, &mut command, directory.join(format!("{name}-{index}.log")))?;
+    }
+    children.start_watchdog()?;
+    Ok(children)
 }
 
-impl Drop for Children {
-    fn drop(&mut self) {
-        // They fail only for processes that have ended already, which is what is wanted.
-        self.children.iter_mut().for_each(|child| drop(child.kill()));
-        self.children.iter_mut().for_each(|child| drop(child.wait()));
-        if let Some(mut watch) = self.watch.take() {
-            let _ = watch.kill();
-            let _ = watch.wait();
-        }
-        self.directories.iter().for_each(|directory| drop(fs::remove_dir_all(directory)));
-    }
+fn loss(children: &mut Children) -> Option<String> {
+    children.exited().map(|(_, log)| format!("a server exited; see {}", log.display()))
 }
 
-impl Children {
-    fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Self> {
-        let mut started =
-            Self { children: Vec::new(), logs: Vec::new(), watch: None, directories: Vec::new() };
-        for (index, mut command) in commands.into_iter().enumerate() {
-            let log = directory.join(format!("{name}-{index}.log"));
-            let output = File::create(&log).with_context(|| log.display().to_string())?;
-            let errors = output.try_clone().with_context(|| log.display().to_string())?;
-            let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
-            started.children.push(child.with_context(|| format!("cannot start {name}"))?);
-            started.logs.push(log);
+/// Polls `is_ready` until it holds, a process exits or the timeout expires.
+fn await_ready(children: &mut Children, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<()> {
+    let since = Instant::now();
+    while !is_ready() {
+        if let Some(why) = loss(children) {
+            bail!("{name} did not start: {why}");
         }
-        started.watch = Some(watch_over(&started.pids())?);
-        Ok(started)
+        ensure!(since.elapsed() <= START_MAX, "{name} is not ready after {} s", START_MAX.as_secs());
+        std::thread::sleep(START_LOOK);
     }
-
-    fn pids(&self) -> Vec<u32> {
-        self.children.iter().map(Child::id).collect()
-    }
-
-    fn loss(&mut self) -> Option<String> {
-        let ended = self.children.iter_mut().position(|child| matches!(child.try_wait(), Ok(Some(_))))?;
-        Some(format!("a server exited; see {}", self.logs[ended].display()))
-    }
-
-    /// Waits until a question about the cluster is answered with yes.
-    fn await_ready(&mut self, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<()> {
-        let since = Instant::now();
-        while !is_ready() {
-            if let Some(why) = self.loss() {
-                bail!("{name} did not start: {why}");
-            }
-            if START_MAX < since.elapsed() {
-                bail!("{name} is not ready after {} s", START_MAX.as_secs());
-            }
-            std::thread::sleep(START_LOOK);
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 fn running(servers: Vec<SocketAddr>, children: Children) -> Running {
@@ -164,8 +126,8 @@ pub fn violet_at(home: &Home, nodes: usize) -> Result<Running> {
 pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running> {
     let servers = ports(port, 1);
     TcpListener::bind(servers[0]).map_err(|error| anyhow!("port {port} for {name}: {error}; see --port"))?;
-    let mut children = Children::start(vec![command], directory, name)?;
-    children.await_ready(name, || TcpStream::connect(servers[0]).is_ok())?;
+    let mut children = start(vec![command], directory, name)?;
+    await_ready(&mut children, name, || TcpStream::connect(servers[0]).is_ok())?;
     Ok(running(servers, children))
 }
 
@@ -181,9 +143,9 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running> {
         command
     };
     let servers = ports(port, NODES);
-    let mut children = Children::start((0..NODES).map(command).collect(), directory, "relay")?;
+    let mut children = start((0..NODES).map(command).collect(), directory, "relay")?;
     // A port that is taken has its node.
-    children.await_ready("relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
+    await_ready(&mut children, "relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
     Ok(running(servers, children))
 }
 
@@ -214,8 +176,8 @@ pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize, options: &[&s
         }
         commands.push(command);
     }
-    let mut children = Children::start(commands, directory, name)?;
-    children.await_ready(name, || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
+    let mut children = start(commands, directory, name)?;
+    await_ready(&mut children, name, || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
     if 1 < masters.len() {
         form_cluster(&mut children, name, nodes, masters.len())?;
     }
@@ -223,7 +185,7 @@ pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize, options: &[&s
         let replication = tell(node, "INFO replication").unwrap_or_default();
         replication.matches("state=online").count() == REPLICAS.min(count - 1)
     };
-    children.await_ready(name, || masters.iter().all(has_replicas))?;
+    await_ready(&mut children, name, || masters.iter().all(has_replicas))?;
     Ok(running(masters.to_vec(), children))
 }
 
@@ -241,11 +203,11 @@ fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], maste
     for (replica, &node) in nodes[masters..].iter().enumerate() {
         let master = tell(nodes[replica % masters], "CLUSTER MYID")?;
         // This fails until the handshake with the master completes.
-        children.await_ready(name, || tell(node, &format!("CLUSTER REPLICATE {}", master.trim())).is_ok())?;
+        await_ready(children, name, || tell(node, &format!("CLUSTER REPLICATE {}", master.trim())).is_ok())?;
     }
     let all_known = format!("cluster_known_nodes:{}\r", nodes.len());
     let is_ready = |info: String| info.contains("cluster_state:ok") && info.contains(&all_known);
-    children.await_ready(name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
+    await_ready(children, name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
 }
 
 /// Gives Redis a command on a line; its answer without the length.
@@ -305,11 +267,11 @@ pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running> {
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command
     };
-    let mut children = Children::start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
+    let mut children = start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
     children.directories.push(home.clone());
     let is_healthy =
         |&member| http_get(member, "/health").is_ok_and(|page| page.contains("\"health\":\"true\""));
-    children.await_ready("etcd", || clients.iter().all(is_healthy))?;
+    await_ready(&mut children, "etcd", || clients.iter().all(is_healthy))?;
     Ok(running(clients, children))
 }
 
@@ -324,9 +286,4 @@ pub fn http_get(member: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
-}
-
-/// Whether a program is on `PATH`.
-pub fn is_installed(program: &str) -> bool {
-    find_program(program, &std::env::var_os("PATH").unwrap_or_default()).is_some()
 }

@@ -16,7 +16,6 @@ use std::time::Instant;
 
 use anyhow::Result;
 use violet_measure::bench::{BenchArguments, Machine, Peer};
-use violet_results::result_file::check_writable;
 
 use self::outcome::Verdict;
 use self::report::Record;
@@ -34,7 +33,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
         return Ok(true);
     }
     let (started, runner) = (Instant::now(), Runner::new(arguments)?);
-    check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
+    arguments.check_outputs()?;
     let (preamble, peers) = (Preamble::new(runner.seed, &[]), Peer::ALL.map(Peer::describe));
     eprintln!("{}", peers.join("; "));
     let outcomes = rows.into_iter().map(|row| runner.measure(row));

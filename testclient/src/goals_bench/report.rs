@@ -24,15 +24,14 @@ pub struct Record {
 
 impl Record {
     pub fn markdown(&self, seed: u64) -> String {
-        let Machine { processor, processors, kernel, commit, .. } = &self.machine;
-        let Self { rounds, sample_ms, took_seconds, .. } = self;
+        let Self { machine, rounds, sample_ms, took_seconds, .. } = self;
         let settings = self.settings.iter().map(|setting| format!("{setting}, ")).collect::<String>();
         let mut goals = Table::new(&["row", "figure", "relative to", "goal", "verdict", "notes"], 6);
         self.rows.iter().for_each(|outcome| goals.row(summary(outcome).to_vec()));
         let sections: String =
             self.rows.iter().filter(|outcome| !outcome.samples.is_empty()).map(section).collect();
         format!(
-            "# Speed goals\n\n- {processor}, {processors} CPUs, Linux {kernel}, commit {commit}\n\
+            "# Speed goals\n\n- {machine}\n\
              - Violet with {settings}the settings that a row names, and defaults otherwise; {}\n\
              - seed {seed}; {rounds} rounds of {sample_ms} ms; {took_seconds:.0} s in total\n\
              - Figures are medians (min..max). CPU time and packets are per successful operation.\n\n{}\n{sections}",

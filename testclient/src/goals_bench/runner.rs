@@ -4,10 +4,11 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Error, Result, anyhow, bail};
+use anyhow::{Context, Error, Result, bail, ensure};
 use violet_cli_support::child;
 use violet_cli_support::process;
 use violet_client::Format;
+use violet_measure::bench::harness::{Times, interleave};
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{
     BenchArguments, OVERLOAD_FACTOR, Pace, Peer, Pinning, Processors, Stream, pin_this_thread, window,
@@ -22,7 +23,6 @@ use super::{storage, strict};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
-use crate::values::Random;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// IPv4 and UDP headers.
@@ -62,7 +62,7 @@ impl<'a> Runner<'a> {
             processors: Processors::choose(&arguments.server_cpus, &arguments.client_cpus)?,
             peers: Peer::ALL.into_iter().filter(|peer| peer.find().is_ok()).collect(),
             sustained_seconds: arguments.sustained_seconds.unwrap_or(if arguments.quick { 3 } else { 30 }),
-            seed: arguments.seed.unwrap_or_else(Random::fresh_seed),
+            seed: arguments.choose_seed(),
             rounds,
             sample,
         })
@@ -101,6 +101,21 @@ impl<'a> Runner<'a> {
             clients: CLIENTS,
             depth: 64,
         }
+    }
+
+    /// Runs interleaved rounds. Wrong replies in the warm-up round are an error, because its samples are discarded.
+    pub fn interleave<T>(
+        &self,
+        subjects: &mut [T],
+        mut take: impl FnMut(&mut T, u32) -> Result<Vec<Sample>>,
+    ) -> Result<Vec<Sample>> {
+        interleave(self.rounds, &mut [subjects], |subject, round| {
+            let samples = take(subject, round)?;
+            if round == 0 {
+                check_replies(&samples)?;
+            }
+            Ok(samples)
+        })
     }
 
     /// Starts servers, which inherit this thread's affinity, then moves this thread to the generator's CPUs.
@@ -162,7 +177,7 @@ impl<'a> Runner<'a> {
         load: &mut dyn Stream,
         cluster: &Running,
     ) -> Result<Vec<Sample>> {
-        sample::take(series, load, &cluster.pids, self.sample / 6, self.sample, 1)
+        sample::take(series, load, &cluster.pids, Times::of(self.sample).warm_up, self.sample, 1)
     }
 
     fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> Result<Vec<Sample>> {
@@ -179,23 +194,14 @@ impl<'a> Runner<'a> {
         if depth == 1 {
             all[0].protocol = Protocol::Violet(Format::Raw, IdKind::Course);
         }
-        let (workload, mut samples) =
-            (Workload { clients, depth, ..self.workload(if is_sync { 0 } else { 50 }) }, Vec::new());
-        for round in 0..=self.rounds {
-            for subject in &mut all {
-                let Subject { name, protocol, .. } = *subject;
-                let taken = subject.run(|cluster| {
-                    self.take_round(
-                        name,
-                        &mut Pipelined::new(protocol, &cluster.servers, workload, round)?,
-                        cluster,
-                    )
-                })?;
-                samples.extend(unless_warm_up(round, taken)?);
-            }
-            all.rotate_left(1);
-        }
-        Ok(samples)
+        let workload = Workload { clients, depth, ..self.workload(if is_sync { 0 } else { 50 }) };
+        self.interleave(&mut all, |subject, round| {
+            let Subject { name, protocol, .. } = *subject;
+            subject.run(|cluster| {
+                let mut load = Pipelined::new(protocol, &cluster.servers, workload, round)?;
+                self.take_round(name, &mut load, cluster)
+            })
+        })
     }
 
     fn sustained_open(&self, rate: f64) -> Result<Vec<Sample>> {
@@ -223,17 +229,16 @@ impl<'a> Runner<'a> {
                     self.take_round(series, load, node)
                 })
             };
-            let (mut samples, mut peaks) = (Vec::new(), Vec::new());
-            for round in 0..=self.rounds {
+            let mut peaks = Vec::new();
+            self.interleave(&mut [()], |(), round| {
                 let mut taken =
                     take(PEAK, Pace::Closed { window: window(workload.value_bytes, false) }, 2 * round)?;
                 peaks.push(taken[0].answered_per_second);
                 let rate =
                     OVERLOAD_FACTOR * Summary::of(peaks.iter().copied()).map_or(0.0, |peak| peak.median);
                 taken.extend(take(VIOLET, Pace::Open { rate }, 2 * round + 1)?);
-                samples.extend(unless_warm_up(round, taken)?);
-            }
-            Ok(samples)
+                Ok(taken)
+            })
         })
     }
 
@@ -311,11 +316,10 @@ impl Subject {
     }
 }
 
-/// Discards round 0, but not its wrong replies.
-pub fn unless_warm_up(round: u32, samples: Vec<Sample>) -> Result<Vec<Sample>> {
-    match samples.iter().find(|sample| 0 < sample.wrong) {
-        _ if 0 < round => Ok(samples),
-        Some(Sample { series, wrong, .. }) => Err(anyhow!("{series}: {wrong} wrong replies")),
-        None => Ok(Vec::new()),
+/// Fails if samples that will be discarded have wrong replies.
+pub fn check_replies(samples: &[Sample]) -> Result<()> {
+    for Sample { series, wrong, .. } in samples {
+        ensure!(*wrong == 0, "{series}: {wrong} wrong replies");
     }
+    Ok(())
 }

@@ -14,7 +14,7 @@ use violet_measure::bench::{EtcdLoad, Pinning, Stream};
 
 use super::outcome::{Measured, Outcome, Summary, skip};
 use super::rows::{Row, Strict};
-use super::runner::{Runner, SESSIONS, unless_warm_up};
+use super::runner::{Runner, SESSIONS, check_replies};
 use super::sample::{self, DEFAULT_MODE, ETCD, Sample, VIOLET};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, Running};
@@ -69,7 +69,7 @@ fn against_default(runner: &Runner<'_>, nodes: usize, load: Load) -> Measured {
 }
 
 fn against_etcd(runner: &Runner<'_>) -> Measured {
-    if !subjects::is_installed(ETCD) {
+    if !violet_measure::bench::is_installed(ETCD) {
         return Err(skip("etcd is not installed"));
     }
     let scratch = Scratch::create(&runner.directory)?;
@@ -85,14 +85,7 @@ fn against_etcd(runner: &Runner<'_>) -> Measured {
 }
 
 fn alternate(runner: &Runner<'_>, mut subjects: [(Subject, Load); 2]) -> Result<Vec<Sample>> {
-    let mut samples = Vec::new();
-    for round in 0..=runner.rounds {
-        for (subject, load) in &mut subjects {
-            samples.extend(unless_warm_up(round, subject.sample(runner, *load, round)?)?);
-        }
-        subjects.reverse();
-    }
-    Ok(samples)
+    runner.interleave(&mut subjects, |(subject, load), round| subject.sample(runner, *load, round))
 }
 
 fn workload(runner: &Runner<'_>, clients: usize, depth: usize) -> Workload {
@@ -140,7 +133,7 @@ impl Subject {
             for (load, rates) in loads.iter().zip(&mut rates) {
                 let samples = self.sample(runner, *load, trial)?;
                 rates.push(samples[0].answered_per_second);
-                unless_warm_up(0, samples)?;
+                check_replies(&samples)?;
             }
         }
         let medians = rates.into_iter().map(|rates| Summary::of(rates).map_or(0.0, |rate| rate.median));

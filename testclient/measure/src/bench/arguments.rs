@@ -8,7 +8,9 @@ use anyhow::{Context, Error, Result, ensure};
 use clap::Args;
 use serde::Serialize;
 use violet_cli_support::manual::write_out;
-use violet_results::result_file::write_json;
+use violet_results::result_file::{check_writable, write_json};
+
+use crate::values::Random;
 
 /// Options of `bench`.
 #[derive(Clone, Debug, Args)]
@@ -119,6 +121,19 @@ impl BenchArguments {
     pub fn check_ports(&self, count: u16) -> Result<()> {
         let last = self.port.checked_add(count - 1);
         last.map(drop).context("--port: too few ports above it; use a lower port")
+    }
+
+    /// Checks the output files, so that a long run does not fail at its end.
+    ///
+    /// # Errors
+    /// If one cannot be written.
+    pub fn check_outputs(&self) -> Result<()> {
+        check_writable([&self.json, &self.markdown].into_iter().flatten())
+    }
+
+    /// The seed of `--seed`, or a new one on each call.
+    pub fn choose_seed(&self) -> u64 {
+        self.seed.unwrap_or_else(Random::fresh_seed)
     }
 
     /// How many rounds there are and how long a sample takes, where nothing else was said: `whole`, or `quick`.

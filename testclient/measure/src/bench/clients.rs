@@ -9,11 +9,13 @@ use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use hdrhistogram::Histogram;
+
 use rustix::event::{Timespec, epoll};
 
 pub use super::codec::{Answer, Kind};
+use super::harness::{Measured, Times};
 pub use super::load::Mix;
+use super::load::{Stream, Tally};
 use crate::values::Random;
 
 /// What a measurement of clusters, or of one node by its workers, asks for: so many keys, values of so many bytes, and this
@@ -35,8 +37,7 @@ pub const WARM_UP: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How often lost requests are looked for.
 const SWEEP: Duration = Duration::from_millis(20);
-/// Longest latency that is told apart, in nanoseconds.
-const LATENCY_NANOS_MAX: u64 = 10_000_000_000;
+
 /// Events that are taken at once.
 const EVENTS: usize = 64;
 
@@ -72,28 +73,6 @@ pub trait Speaker: Send {
     fn give_up(&mut self, client: usize) -> io::Result<()>;
 }
 
-/// What was counted.
-#[derive(Clone, Debug)]
-pub struct Counts {
-    /// Right answers.
-    pub answered: u64,
-    /// Requests that were not answered in time.
-    pub lost: u64,
-    /// Answers with a wrong status, length or value.
-    pub wrong: u64,
-    /// Answers that said "overloaded".
-    pub refused: u64,
-    /// Nanoseconds from sending to the right answer.
-    pub latency: Histogram<u64>,
-}
-
-impl Counts {
-    fn new() -> Self {
-        let latency = Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("these bounds are legal");
-        Self { answered: 0, lost: 0, wrong: 0, refused: 0, latency }
-    }
-}
-
 /// Clients that go on until they are dropped.
 pub struct Clients {
     speaker: Box<dyn Speaker>,
@@ -106,7 +85,7 @@ pub struct Clients {
     /// Since when requests count.
     begun: Instant,
     asks_no_more: bool,
-    counts: Counts,
+    tally: Tally,
 }
 
 impl Clients {
@@ -131,38 +110,18 @@ impl Clients {
             swept: Instant::now(),
             begun: Instant::now(),
             asks_no_more: false,
-            counts: Counts::new(),
+            tally: Tally::new(),
         })
     }
 
-    /// Goes on for this long; what was counted meanwhile.
+    /// Takes one sample after [`WARM_UP`]. `read` is called at both ends of the measured time.
     ///
     /// # Errors
-    /// As the system says.
-    pub fn run(&mut self, duration: Duration) -> io::Result<Counts> {
-        self.counts = Counts::new();
-        self.begun = Instant::now();
-        while self.begun.elapsed() < duration {
-            self.turn()?;
-        }
-        Ok(self.counts.clone())
-    }
-
-    /// Asks no more, and waits for what is under way. Answers are too late to count, but what is lost or wrong is added to
-    /// the counts of the run before: most runs are shorter than [`PATIENCE`].
-    ///
-    /// # Errors
-    /// As the system says.
-    pub fn drain(mut self, counts: &mut Counts) -> io::Result<()> {
-        self.asks_no_more = true;
-        self.counts = Counts::new();
-        while self.under_way.iter().any(Option::is_some) {
-            self.turn()?;
-        }
-        counts.lost += self.counts.lost;
-        counts.wrong += self.counts.wrong;
-        counts.refused += self.counts.refused;
-        Ok(())
+    /// If a socket fails.
+    pub fn sample<T>(mut self, measured: Duration, read: impl Fn() -> T) -> io::Result<Measured<T>> {
+        let mut measured = Times { warm_up: WARM_UP, measured }.measure(&mut self, read)?;
+        measured.tally.refused = self.tally.refused;
+        Ok(measured)
     }
 
     /// Goes on until the mix has nothing more and all is answered: a filling.
@@ -173,7 +132,7 @@ impl Clients {
         let since = Instant::now();
         loop {
             self.turn().context("preload failed")?;
-            if 0 < self.counts.wrong {
+            if 0 < self.tally.wrong {
                 bail!("preload failed: a PUT did not succeed");
             }
             if self.under_way.iter().all(Option::is_none) {
@@ -224,13 +183,10 @@ impl Clients {
         let (request, since) = self.under_way[client].unwrap_or(none);
         let Some(answer) = self.speaker.hear(client, request)? else { return Ok(()) };
         match answer {
-            Answer::Right => {
-                self.counts.answered += 1;
-                self.counts.latency.saturating_record(since.elapsed().as_nanos() as u64);
-            }
-            Answer::Wrong => self.counts.wrong += 1,
+            Answer::Right => self.tally.answer(since.elapsed().as_nanos() as u64),
+            Answer::Wrong => self.tally.wrong += 1,
             Answer::Refused => {
-                self.counts.refused += 1;
+                self.tally.refused += 1;
                 self.mix.on_lost(request.key);
             }
             Answer::Partial => return Ok(()),
@@ -245,13 +201,39 @@ impl Clients {
             if let Some((request, since)) = self.under_way[client]
                 && PATIENCE < since.elapsed()
             {
-                self.counts.lost += u64::from(self.begun <= since);
+                self.tally.lost += u64::from(self.begun <= since);
                 self.mix.on_lost(request.key);
                 self.under_way[client] = None;
                 self.speaker.give_up(client)?;
             }
         }
         Ok(())
+    }
+}
+
+impl Stream for Clients {
+    fn run(&mut self, duration: Duration) -> io::Result<()> {
+        self.begun = Instant::now();
+        while self.begun.elapsed() < duration {
+            self.turn()?;
+        }
+        Ok(())
+    }
+
+    fn drain(&mut self) -> io::Result<()> {
+        self.asks_no_more = true;
+        while self.under_way.iter().any(Option::is_some) {
+            self.turn()?;
+        }
+        Ok(())
+    }
+
+    fn tally(&mut self) -> &mut Tally {
+        &mut self.tally
+    }
+
+    fn local_ports(&self) -> Vec<u16> {
+        Vec::new()
     }
 }
 
@@ -269,9 +251,8 @@ mod tests {
         let servers = [silent.local_addr().unwrap()];
         let speaker = Datagrams::new(Language::Raw, data, &servers, Entry::First, 3).unwrap();
         let mut clients = Clients::new(Box::new(speaker), 3, MIX, 1).unwrap();
-        let mut counts = clients.run(Duration::from_millis(10)).unwrap();
-        assert_eq!((counts.answered, counts.lost), (0, 0));
-        clients.drain(&mut counts).unwrap();
-        assert_eq!((counts.answered, counts.lost), (0, 3));
+        let times = Times { warm_up: Duration::ZERO, measured: Duration::from_millis(10) };
+        let tally = times.measure(&mut clients, || ()).unwrap().tally;
+        assert_eq!((tally.answered, tally.lost), (0, 3));
     }
 }

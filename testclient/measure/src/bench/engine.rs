@@ -5,23 +5,25 @@
 //! again, and checks that a value is one of its key; the engine does all that a `load` does. Both keep as many requests
 //! under way, half of them GETs.
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
-use violet_cli_support::process;
 use violet_cli_support::signals::uninterrupted;
 
 use clap::Args;
+use violet_cli_support::process;
 use violet_client::Format;
+use violet_results::statistics::Estimate;
 
 use super::codec::{Codec, Dialect};
 use super::contents::Contents as BareContents;
 use super::generator::{Generator, Load, Pace};
-use super::load::{Mix, Stream};
+use super::harness::{Measured, Times};
+use super::load::Mix;
 
 use super::processors::{self, Processors};
 use crate::load::PhasePlan;
@@ -89,7 +91,7 @@ pub fn run(arguments: &GeneratorArguments) -> Result<bool> {
     let plan = PhasePlan {
         clients: Some(arguments.clients as usize),
         seconds: sample.as_secs_f64(),
-        warm_up: sample.as_secs_f64() / 6.0,
+        warm_up: Times::of(sample).warm_up.as_secs_f64(),
         ..PhasePlan::default()
     };
     say(&format!(
@@ -111,8 +113,7 @@ pub fn run(arguments: &GeneratorArguments) -> Result<bool> {
             bare.per_second, bare.cpu_us, engine.per_second, engine.cpu_us
         ));
     }
-    ratios.sort_by(f64::total_cmp);
-    let median = ratios[ratios.len() / 2];
+    let median = Estimate::of(&ratios).map_or(f64::NAN, |ratio| ratio.median);
     let is_reached = SHARE_MIN <= median;
     let verdict = if is_reached { "reached" } else { "missed" };
     say(&format!("median ratio {median:.2}, at least {SHARE_MIN}: {verdict}"));
@@ -145,19 +146,15 @@ fn bare(
         generator.fill()?;
         return Ok(Sample { per_second: 0.0, cpu_us: 0.0 });
     };
-    generator.run(duration / 6).context(failed)?;
-    generator.tally().begin_measuring();
     let cpu_nanos = || process::this_thread_cpu_nanos().unwrap_or(0);
-    let (started, used) = (Instant::now(), cpu_nanos());
-    generator.run(duration).context(failed)?;
-    let (seconds, used) = (started.elapsed().as_secs_f64(), cpu_nanos() - used);
-    let answered = generator.tally().answered.max(1) as f64;
-    let sample = Sample { per_second: answered / seconds, cpu_us: used as f64 / 1e3 / answered };
-    generator.drain().context(failed)?;
-    match generator.tally().wrong {
-        0 => Ok(sample),
-        wrong => Err(anyhow!("the bare generator received {wrong} wrong replies")),
-    }
+    let Measured { tally, elapsed, before, after } =
+        Times::of(duration).measure(&mut generator, cpu_nanos).context(failed)?;
+    ensure!(tally.wrong == 0, "the bare generator received {} wrong replies", tally.wrong);
+    let answered = tally.answered.max(1) as f64;
+    Ok(Sample {
+        per_second: answered / elapsed.as_secs_f64(),
+        cpu_us: (after - before) as f64 / 1e3 / answered,
+    })
 }
 
 /// The load engine.

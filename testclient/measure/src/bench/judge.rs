@@ -7,6 +7,7 @@
 
 use serde::Serialize;
 
+use super::harness::Series;
 use super::measure::Sample;
 use super::plan::{Cell, Group, MAIN_VALUE_BYTES, Target, block};
 use violet_results::statistics::Estimate;
@@ -130,16 +131,15 @@ pub struct Judged {
 }
 
 /// What the median is taken of: the quiet samples if they are enough, else all.
-pub fn usable<'a>(samples: &'a [Sample], cell: &str) -> (Vec<&'a Sample>, bool) {
-    let all: Vec<&Sample> = samples.iter().filter(|sample| sample.cell == cell).collect();
-    let quiet: Vec<&Sample> = all.iter().copied().filter(|sample| !sample.is_disturbed).collect();
-    if QUIET_ROUNDS_MIN.min(all.len()) <= quiet.len() { (quiet, true) } else { (all, false) }
+pub fn usable<'a>(samples: &'a [Sample], cell: &str) -> Series<'a, Sample> {
+    let all = Series::of(samples, |sample| sample.cell == cell);
+    let quiet = Series::of(samples, |sample| sample.cell == cell && !sample.is_disturbed);
+    if QUIET_ROUNDS_MIN.min(all.0.len()) <= quiet.0.len() { quiet } else { all }
 }
 
 /// The estimate of one figure of a cell.
 pub fn estimate(samples: &[Sample], cell: &str, figure: impl Fn(&Sample) -> f64) -> Option<Estimate> {
-    let figures: Vec<f64> = usable(samples, cell).0.into_iter().map(figure).collect();
-    Estimate::of(&figures)
+    usable(samples, cell).estimate(figure)
 }
 
 /// The ratio of two cells over the rounds that both have, and whether disturbed rounds could be left out.

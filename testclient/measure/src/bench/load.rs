@@ -113,7 +113,7 @@ pub struct Tally {
 
 impl Tally {
     /// Nothing counted.
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let histogram = || {
             let limit = LATENCY_MAX.as_nanos() as u64;
             Histogram::new_with_bounds(1, limit, 3).expect("these bounds are legal")

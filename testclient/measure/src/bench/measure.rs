@@ -6,7 +6,7 @@
 //! together.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
@@ -16,6 +16,7 @@ use violet_client::Format;
 use super::codec::{Codec, Dialect};
 use super::contents::Contents;
 use super::generator::{Generator, Load, Pace};
+use super::harness::{Measured, Times};
 use super::load::{Mix, Stream, Tally};
 use super::ping::Ping;
 use super::pipelined::{Pipelined, Protocol, Workload};
@@ -111,15 +112,6 @@ impl Latency {
         let at = |quantile| tally.latency.value_at_quantile(quantile) as f64 / 1e3;
         Self { p50: at(0.5), p99: at(0.99), p999: at(0.999), max: tally.latency.max() as f64 / 1e3 }
     }
-}
-
-/// How long the parts of a sample take.
-#[derive(Clone, Copy, Debug)]
-pub struct Times {
-    /// Before counting starts.
-    pub warm_up: Duration,
-    /// Counted.
-    pub measured: Duration,
 }
 
 /// What all samples of a run share.
@@ -252,30 +244,14 @@ impl Bench {
         self.seed.wrapping_add(u64::from(self.loads))
     }
 
-    fn run(&self, stream: &mut dyn Stream, server: &Running) -> io::Result<(Measured, Between)> {
+    fn run(&self, stream: &mut dyn Stream, server: &Running) -> io::Result<(Measured<CpuNanos>, Between)> {
         let before = Snapshot::take();
-        stream.run(self.times.warm_up)?;
-        stream.tally().begin_measuring();
-        let counters = || {
-            (process::cpu_nanos(&[server.pid]).unwrap_or(0), process::this_thread_cpu_nanos().unwrap_or(0))
-        };
-        let ((server_before, own_before), begun) = (counters(), Instant::now());
-        stream.run(self.times.measured)?;
-        let (elapsed, (server_after, own_after)) = (begun.elapsed(), counters());
-        // What is counted while draining belongs to requests that were sent before; only losses do here.
-        let mut measured = Measured {
-            elapsed,
-            server_nanos: server_after.saturating_sub(server_before),
-            own_nanos: own_after.saturating_sub(own_before),
-            tally: stream.tally().clone(),
-            whole: Duration::ZERO,
-        };
-        stream.drain()?;
-        let drained = stream.tally();
-        (measured.tally.lost, measured.tally.wrong) = (drained.lost, drained.wrong);
-        let after = Snapshot::take();
-        measured.whole = begun.elapsed() + self.times.warm_up;
-        let between = before.until(&after, server.pid, server.address.port(), &stream.local_ports());
+        let measured = self.times.measure(stream, || CpuNanos {
+            server: process::cpu_nanos(&[server.pid]).unwrap_or(0),
+            own: process::this_thread_cpu_nanos().unwrap_or(0),
+        })?;
+        let between =
+            before.until(&Snapshot::take(), server.pid, server.address.port(), &stream.local_ports());
         Ok((measured, between))
     }
 
@@ -284,17 +260,17 @@ impl Bench {
         cell: &Cell,
         round: usize,
         offered: Option<f64>,
-        measured: &Measured,
+        measured: &Measured<CpuNanos>,
         between: &Between,
     ) -> Sample {
         let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
         let per_second = |count: u64| count as f64 / seconds;
-        let server_seconds = measured.server_nanos as f64 / 1e9;
-        let others_cores = between.others_nanos as f64 / measured.whole.as_nanos() as f64;
+        let server_seconds = measured.after.server.saturating_sub(measured.before.server) as f64 / 1e9;
+        let others_cores = between.others_nanos as f64 / between.elapsed.as_nanos() as f64;
         let generator_share = match offered {
             // An open load spins; only what it had something to do counts.
             Some(_) => 1.0 - tally.idle.as_secs_f64() / seconds,
-            None => measured.own_nanos as f64 / 1e9 / seconds,
+            None => measured.after.own.saturating_sub(measured.before.own) as f64 / 1e9 / seconds,
         };
         let sent_per_second = per_second(tally.sent);
         let is_generator_limited = match offered {
@@ -339,14 +315,10 @@ impl Bench {
     }
 }
 
-/// What was counted in the measured time.
-struct Measured {
-    elapsed: Duration,
-    server_nanos: u64,
-    own_nanos: u64,
-    tally: Tally,
-    /// From before warming up to after draining.
-    whole: Duration,
+/// CPU time used so far.
+struct CpuNanos {
+    server: u64,
+    own: u64,
 }
 
 #[cfg(test)]

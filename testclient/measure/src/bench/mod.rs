@@ -8,6 +8,7 @@
 //! can saturate the server on another. Deliberately not here: clusters (`grid`), instruction counts.
 
 mod arguments;
+mod children;
 pub mod clients;
 mod codec;
 mod contents;
@@ -15,6 +16,7 @@ mod echo;
 mod engine;
 mod generator;
 mod grpc;
+pub mod harness;
 mod judge;
 mod load;
 mod measure;
@@ -35,11 +37,12 @@ mod subjects;
 mod tables;
 
 pub use arguments::{BenchArguments, EchoArguments};
+pub use children::Children;
 pub use contents::{Contents, KEY_BYTES};
 pub use engine::{GeneratorArguments, run as compare_generators};
 pub use generator::{Pace, with_bursts};
 pub use grpc::EtcdLoad;
-pub use load::Stream;
+pub use load::{Stream, Tally};
 pub use namespace::with_loopback_mtu;
 pub use peers::Peer;
 pub use plan::{OVERLOAD_FACTOR, window};
@@ -47,11 +50,10 @@ pub use probe::Machine;
 pub use processors::{Pinning, Processors, pin_this_thread};
 pub use relay::{RelayArguments, serve as relay};
 pub use store::StoreArguments;
-pub use subjects::{find_program, watch_over};
+pub use subjects::{find_program, is_installed};
 
 use anyhow::{Error, Result};
 use violet_cli_support::manual::write_out;
-use violet_results::result_file::check_writable;
 
 /// Runs the echo server until the process that started it is gone.
 ///
@@ -80,8 +82,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
             .map_err(Error::msg)?;
         return Ok(true);
     }
-    // Twenty minutes later would be late to learn of it.
-    check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
+    arguments.check_outputs()?;
     let run = rounds::run(arguments)?;
     let machine = probe::Machine::look();
     let goals: Vec<judge::Judged> =

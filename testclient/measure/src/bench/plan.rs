@@ -380,21 +380,6 @@ impl Choice {
     }
 }
 
-/// The order of a round's cells: closed loads first in the first round, since open ones need their rates;
-/// after that every group starts with another cell each time.
-pub fn order(cells: &[Cell], round: usize) -> Vec<Cell> {
-    let mut ordered = Vec::with_capacity(cells.len());
-    for group in Group::ALL {
-        let mut of_group: Vec<Cell> = cells.iter().copied().filter(|cell| cell.group == group).collect();
-        if !of_group.is_empty() {
-            let turn = round % of_group.len();
-            of_group.rotate_left(turn);
-        }
-        ordered.extend(of_group);
-    }
-    ordered
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -435,15 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_has_all_cells_and_turns() {
-        let cells = block(100);
-        for round in 0..9 {
-            let ordered = order(&cells, round);
-            assert_eq!(ordered.len(), cells.len());
-            assert!(cells.iter().all(|cell| ordered.contains(cell)));
-        }
-        let first = |round| order(&cells, round)[0].target;
-        assert_ne!(first(0), first(1));
-        assert_eq!(order(&cells, 0)[0].group, Group::Saturation);
+    fn saturation_is_measured_first() {
+        assert_eq!(Group::ALL[0], Group::Saturation, "open loops need its rates");
     }
 }

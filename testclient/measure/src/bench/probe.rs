@@ -5,6 +5,8 @@
 //! end within a sample are missed. Deliberately not here: hardware counters.
 
 use std::collections::HashMap;
+use std::fmt;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use violet_cli_support::process;
@@ -12,8 +14,9 @@ use violet_cli_support::process;
 use crate::machine::{self, Ticks, read, snmp_counter};
 
 /// The kernel's counts at one moment.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Snapshot {
+    at: Instant,
     /// Nanoseconds of processor time by process and thread. By thread, because a process's sum would fall
     /// when one of its threads ends.
     run_nanos: HashMap<(u32, u32), u64>,
@@ -25,6 +28,8 @@ pub struct Snapshot {
 /// What happened between two snapshots.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Between {
+    /// The time between them.
+    pub elapsed: Duration,
     /// Nanoseconds of processor time of all but the server and this program.
     pub others_nanos: u64,
     /// Share of all processors' time that the hypervisor took.
@@ -40,14 +45,14 @@ pub struct Between {
 impl Snapshot {
     /// Reads everything. It takes some milliseconds, so it is taken outside the measured time.
     pub fn take() -> Self {
-        let mut snapshot = Self { drops: udp_drops(), ..Self::default() };
-        for pid in process::all() {
-            let threads = process::thread_cpu_nanos(pid).map(|(thread, nanos)| ((pid, thread), nanos));
-            snapshot.run_nanos.extend(threads);
+        let threads = |pid| process::thread_cpu_nanos(pid).map(move |(thread, nanos)| ((pid, thread), nanos));
+        Self {
+            drops: udp_drops(),
+            run_nanos: process::all().into_iter().flat_map(threads).collect(),
+            ticks: Ticks::now(),
+            receive_buffer_errors: snmp_counter(&read("/proc/net/snmp"), "Udp:", "RcvbufErrors"),
+            at: Instant::now(),
         }
-        snapshot.ticks = Ticks::now();
-        snapshot.receive_buffer_errors = snmp_counter(&read("/proc/net/snmp"), "Udp:", "RcvbufErrors");
-        snapshot
     }
 
     /// The difference to a later snapshot.
@@ -58,6 +63,7 @@ impl Snapshot {
         };
 
         Between {
+            elapsed: later.at - self.at,
             others_nanos: self.spent(later, |pid| pid != server && pid != std::process::id()),
             steal_share: Ticks::steal_share(self.ticks, later.ticks).unwrap_or(0.0),
             receive_buffer_errors: later.receive_buffer_errors.saturating_sub(self.receive_buffer_errors),
@@ -123,6 +129,13 @@ impl Machine {
             large_pages: chosen.map_or("unknown", |(mode, _)| mode).to_owned(),
             commit: commit(),
         }
+    }
+}
+
+impl fmt::Display for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { processor, processors, kernel, commit, .. } = self;
+        write!(f, "{processor}, {processors} CPUs, Linux {kernel}, commit {commit}")
     }
 }
 

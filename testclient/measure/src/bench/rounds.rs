@@ -9,25 +9,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use serde::Serialize;
+use violet_results::statistics::Estimate;
 
 use super::arguments::BenchArguments;
-use super::measure::{Bench, Sample, Times};
+use super::harness::{Times, interleave};
+use super::measure::{Bench, Sample};
 use super::peers::Peer;
-use super::plan::{self, Cell, Choice, MAIN_VALUE_BYTES, Target};
+use super::plan::{Cell, Choice, Group, MAIN_VALUE_BYTES, Target};
 use super::probe::LargePages;
 use super::processors::Processors;
-use super::subjects::{Recipe, Running, Subject, find_program};
+use super::subjects::{Recipe, Running, Subject, is_installed};
 use crate::report::Progress;
 use crate::sockets;
-use crate::values::Random;
 
 /// Rounds when nothing else is said: the interval of nine is that of the second to the second last.
 const ROUNDS: u32 = 9;
 const ROUNDS_QUICK: u32 = 3;
 const SAMPLE: Duration = Duration::from_millis(850);
 const SAMPLE_QUICK: Duration = Duration::from_millis(300);
-/// The warm-up before a sample takes the sample's time divided by this.
-const WARM_UP_DIVISOR: u32 = 6;
 
 /// Everything that was seen.
 #[derive(Debug)]
@@ -84,13 +83,13 @@ pub fn run(arguments: &BenchArguments) -> Result<Run> {
     }
     skipped.iter().for_each(|sentence| eprintln!("violet-testclient: {sentence}"));
     let (rounds, measured) = arguments.effort((ROUNDS, SAMPLE), (ROUNDS_QUICK, SAMPLE_QUICK));
-    let times = Times { warm_up: measured / WARM_UP_DIVISOR, measured };
-    let seed = arguments.seed.unwrap_or_else(Random::fresh_seed);
+    let times = Times::of(measured);
+    let seed = arguments.choose_seed();
     let bench = Bench { processors: processors.clone(), seed, times, started: Instant::now(), loads: 0 };
     let mut runner = Runner {
         bench,
         recipe,
-        rounds: rounds as usize,
+        rounds,
         progress: Progress::begin(),
         samples: Vec::new(),
         commands: Vec::new(),
@@ -112,7 +111,7 @@ pub fn run(arguments: &BenchArguments) -> Result<Run> {
         cells,
         processors,
         seed,
-        rounds: runner.rounds,
+        rounds: rounds as usize,
         times,
         skipped,
         peers: Peer::ALL.into_iter().filter(|peer| peer.find().is_ok()).map(Peer::describe).collect(),
@@ -132,14 +131,13 @@ fn recipe(arguments: &BenchArguments) -> Result<Recipe> {
 
 /// The servers that can be started, and a sentence for each that cannot.
 fn look_for_programs() -> (Vec<Subject>, Vec<String>) {
-    let path = std::env::var_os("PATH").unwrap_or_default();
     let (mut present, mut skipped) = (Subject::ALL.to_vec(), Vec::new());
-    for (program, is_installed) in [
-        ("memcached", find_program("memcached", &path).is_some()),
+    for (program, is_present) in [
+        ("memcached", is_installed("memcached")),
         ("redis-server", Peer::Redis.find().is_ok()),
         ("valkey-server", Peer::Valkey.find().is_ok()),
     ] {
-        if !is_installed {
+        if !is_present {
             present.retain(|subject| subject.foreign_program() != Some(program));
             skipped.push(format!("{program} is not installed: its rows are skipped"));
         }
@@ -150,7 +148,7 @@ fn look_for_programs() -> (Vec<Subject>, Vec<String>) {
 struct Runner {
     bench: Bench,
     recipe: Recipe,
-    rounds: usize,
+    rounds: u32,
     progress: Progress,
     samples: Vec<Sample>,
     commands: Vec<ServerRecord>,
@@ -161,26 +159,24 @@ impl Runner {
     /// Measures all cells of a value size.
     fn block(&mut self, value_bytes: usize, cells: &[Cell]) -> Result<()> {
         let servers = self.start(value_bytes, cells)?;
-        let mut rates: HashMap<Target, Vec<f64>> = HashMap::new();
-        for round in 0..=self.rounds {
-            for (done, cell) in plan::order(cells, round).iter().enumerate() {
-                let place = format!("round {round}/{}, {}/{}", self.rounds, done + 1, cells.len());
-                self.progress.show(&format!("{place}: {}", cell.id()));
-                let server = find(&servers, cell.target.subject);
-                let rate = rates.get(&cell.target).map(|rates| middle(rates));
-                let sample = self.bench.sample(server, cell, round, rate)?;
-                if cell.tells_rate() {
-                    rates.entry(cell.target).or_default().push(sample.answered_per_second);
-                }
-                if 0 < round {
-                    self.samples.push(sample);
-                }
-            }
-            if round == 0 {
-                // These rates were those of cold servers; the next round begins with better ones.
-                rates.clear();
-            }
-        }
+        // Closed loops come first, because open loops need their rates.
+        let mut groups =
+            Group::ALL.map(|group| cells.iter().filter(|cell| cell.group == group).collect::<Vec<_>>());
+        let mut rates: HashMap<(Target, bool), Vec<f64>> = HashMap::new();
+        let mut done = 0;
+        let samples = interleave(self.rounds, &mut groups, |cell, round| {
+            let place = format!("round {round}/{}, {}/{}", self.rounds, done % cells.len() + 1, cells.len());
+            self.progress.show(&format!("{place}: {}", cell.id()));
+            done += 1;
+            // The rates of the warm-up round are kept apart, because the servers were cold.
+            let rates = rates.entry((cell.target, round == 0)).or_default();
+            let rate = Estimate::of(rates).map(|rate| rate.median);
+            let sample =
+                self.bench.sample(find(&servers, cell.target.subject), cell, round as usize, rate)?;
+            rates.extend(cell.tells_rate().then_some(sample.answered_per_second));
+            Ok([sample])
+        })?;
+        self.samples.extend(samples);
         Ok(())
     }
 
@@ -212,10 +208,4 @@ impl Runner {
 fn find(servers: &[Running], subject: Subject) -> &Running {
     let found = servers.iter().find(|server| server.subject == subject);
     found.expect("a block starts the servers of all its cells")
-}
-
-fn middle(numbers: &[f64]) -> f64 {
-    let mut sorted = numbers.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 2]
 }

@@ -4,18 +4,19 @@
 //! themselves; for the others a shell waits at a pipe that closes with us. A server counts as started when it
 //! has answered a request. Deliberately not here: installing anything; what is absent is said and skipped.
 
-use anyhow::{Context, Result, anyhow, bail};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 use violet_cli_support::signals::uninterrupted;
 
+use anyhow::{Context, Result, anyhow, bail};
 use serde::Serialize;
 
+use super::children::Children;
 use super::codec::{Codec, Dialect, Kind};
 use super::contents::Contents;
 use super::peers::Peer;
@@ -117,6 +118,11 @@ pub fn find_program(name: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {
     candidates.into_iter().find(|candidate| is_executable(candidate))
 }
 
+/// Whether a program is on `PATH`.
+pub fn is_installed(program: &str) -> bool {
+    find_program(program, &std::env::var_os("PATH").unwrap_or_default()).is_some()
+}
+
 fn is_executable(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
     fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
@@ -145,7 +151,7 @@ impl Recipe {
     /// The command line of a server.
     fn command(&self, subject: Subject) -> Result<Command> {
         let port = self.port_of(subject);
-        let mut command = match subject {
+        let command = match subject {
             Subject::Echo | Subject::EchoSingle => {
                 let own = std::env::current_exe().context("cannot locate this executable")?;
                 let mut command = Command::new(own);
@@ -178,7 +184,6 @@ impl Recipe {
             }
             Subject::Valkey => Peer::Valkey.command(port, &self.empty_directory(subject)?)?,
         };
-        command.stdin(Stdio::null());
         Ok(command)
     }
 
@@ -219,8 +224,7 @@ pub struct Running {
     pub pid: u32,
     /// Its command line, for the record.
     pub command: String,
-    child: Child,
-    watch: Option<Child>,
+    children: Children,
 }
 
 impl Running {
@@ -232,30 +236,29 @@ impl Running {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, recipe.port_of(subject)));
         check_port(subject, address)?;
         let log = recipe.directory.join(format!("{}.log", subject.name()));
-        let output = File::create(&log).with_context(|| log.display().to_string())?;
-        let errors = output.try_clone().with_context(|| log.display().to_string())?;
-        let mut command = recipe.command(subject)?;
+        let (mut command, mut children) = (recipe.command(subject)?, Children::default());
         // The terminal's Ctrl-C is for this program, which ends its servers itself.
-        command.process_group(0).stdout(output).stderr(errors);
-        processors::pin_this_thread(&processors.server)?;
-        let child = command.spawn();
-        processors::pin_this_thread(&processors.all)?;
+        command.process_group(0);
         let program = command.get_program().to_string_lossy().into_owned();
-        let child = child.with_context(|| format!("cannot start {program}"))?;
-        let (pid, text) = (child.id(), describe(&command));
-        let watch = subject.foreign_program().map(|_| watch_over(&[pid])).transpose()?;
-        let mut running = Self { subject, address, pid, command: text, child, watch };
-        running.await_answer(&log)?;
+        processors::pin_this_thread(&processors.server)?;
+        let pid = children.spawn(&program, &mut command, log);
+        processors::pin_this_thread(&processors.all)?;
+        let pid = pid?;
+        if subject.foreign_program().is_some() {
+            children.start_watchdog()?;
+        }
+        let mut running = Self { subject, address, pid, command: describe(&command), children };
+        running.await_answer()?;
         Ok(running)
     }
 
-    fn await_answer(&mut self, log: &Path) -> Result<()> {
+    fn await_answer(&mut self) -> Result<()> {
         let since = Instant::now();
         while since.elapsed() < START_TIME_MAX {
             if self.answers() {
                 return Ok(());
             }
-            if let Ok(Some(status)) = self.child.try_wait() {
+            if let Some((status, log)) = self.children.exited() {
                 let text = fs::read_to_string(log).unwrap_or_default();
                 let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no output");
                 bail!("{} exited during startup ({status}): {line}", self.subject.name());
@@ -296,37 +299,12 @@ impl Running {
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It fails only for a process that has ended already, which is what is wanted.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if let Some(mut watch) = self.watch.take() {
-            // The shell would signal a process that is gone; it ends without, before its pipe closes.
-            let _ = watch.kill();
-            let _ = watch.wait();
-        }
-    }
-}
-
 fn check_port(subject: Subject, address: SocketAddr) -> Result<()> {
     let taken = match subject.first_dialect() {
         Some(_) => UdpSocket::bind(address).map(|_| ()),
         None => TcpListener::bind(address).map(|_| ()),
     };
     taken.map_err(|error| anyhow!("{} for {}: {error}; see --port", address, subject.name()))
-}
-
-/// A shell that ends these processes when this program is gone, however that happened.
-///
-/// # Errors
-/// A sentence, when there is no shell.
-pub fn watch_over(pids: &[u32]) -> Result<Child> {
-    let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
-    let script = format!("trap '' INT TERM HUP; read line; kill -KILL {} 2>/dev/null", pids.join(" "));
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-    shell.process_group(0).spawn().context("cannot start the server's cleanup watchdog")
 }
 
 /// A command as others can type it: folders below this one are named from here.

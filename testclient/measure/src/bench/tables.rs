@@ -7,6 +7,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
+use super::harness::{Series, estimate_cells};
 use super::judge::{self, Judged, Verdict, Wanted};
 use super::measure::{OTHERS_CORES_MAX, Sample};
 use super::plan::{Cell, Group, KEYS, SOCKETS, Shape, keys};
@@ -172,12 +173,12 @@ fn goals_table(run: &Run, goals: &[Judged]) -> String {
     let mut table = Table::new(&GOAL_COLUMNS, 1);
     for goal in goals {
         let sign = if goal.larger_is_better { "" } else { "≤ " };
-        let ratio = |text: fn(Estimate) -> String| goal.ratio.map_or("-".to_owned(), text);
+        let [ratio, interval] = estimate_cells(goal.ratio, 2);
         table.row(goal_row([
             goal.what.clone(),
-            ratio(|ratio| format!("{:.2}", ratio.median)),
-            ratio(|ratio| format!("{:.2}..{:.2}", ratio.low, ratio.high)),
-            ratio(|ratio| ratio.count.to_string()),
+            ratio,
+            interval,
+            goal.ratio.map_or("-".to_owned(), |ratio| ratio.count.to_string()),
             format!("{sign}{}", goal.target),
             goal.verdict.word().to_owned(),
             format!("{sign}{}", goal.moonshot),
@@ -249,44 +250,40 @@ fn section(run: &Run, group: Group, value_bytes: usize) -> String {
 
 fn row(samples: &[Sample], cell: &Cell) -> [String; COLUMNS.len()] {
     let id = cell.id();
-    let all = || samples.iter().filter(|sample| sample.cell == id);
-    let median = |figure: fn(&Sample) -> f64| {
-        judge::estimate(samples, &id, figure).map_or(f64::NAN, |estimate| estimate.median)
+    let (all, usable) = (Series::of(samples, |sample| sample.cell == id), judge::usable(samples, &id));
+    let [rate, interval] = estimate_cells(usable.estimate(|sample| sample.answered_per_second), 0);
+    let latency = |figure: fn(&Sample) -> f64| {
+        let is_short = usable.estimate(figure).is_some_and(|us| us.median < 100.0);
+        usable.median(figure, usize::from(is_short))
     };
-    let sum = |count: fn(&Sample) -> u64| all().map(count).sum::<u64>().to_string();
-    let rate = judge::estimate(samples, &id, |sample| sample.answered_per_second);
     let share = match cell.shape {
         Shape::Open { share } => format!(", {:.0} %", share * 100.0),
         Shape::Closed { .. } | Shape::Ping => String::new(),
     };
-    let limited = all().filter(|sample| sample.is_generator_limited).count();
+    let limited = all.0.iter().filter(|sample| sample.is_generator_limited).count();
     let limited = if 0 < limited { format!(" limited in {limited}") } else { String::new() };
     [
         cell.target.name() + &share,
-        format!("{:.0}", median(|sample| sample.sent_per_second)),
-        rate.map_or("-".to_owned(), |rate| format!("{:.0}", rate.median)),
-        rate.map_or("-".to_owned(), |rate| format!("{:.0}..{:.0}", rate.low, rate.high)),
-        format!("{:.2}", median(|sample| sample.server_cpu_us_per_request)),
-        microseconds(median(|sample| sample.latency_us.p50)),
-        microseconds(median(|sample| sample.latency_us.p99)),
-        microseconds(median(|sample| sample.latency_us.p999)),
-        sum(|sample| sample.lost),
-        sum(|sample| sample.server_drops + sample.client_drops),
-        sum(|sample| sample.wrong),
-        format!("{:.2}", median(|sample| sample.server_cores)),
-        format!("{:.2}{limited}", median(|sample| sample.generator_share)),
+        usable.median(|sample| sample.sent_per_second, 0),
+        rate,
+        interval,
+        usable.median(|sample| sample.server_cpu_us_per_request, 2),
+        latency(|sample| sample.latency_us.p50),
+        latency(|sample| sample.latency_us.p99),
+        latency(|sample| sample.latency_us.p999),
+        all.total(|sample| sample.lost),
+        all.total(|sample| sample.server_drops + sample.client_drops),
+        all.total(|sample| sample.wrong),
+        usable.median(|sample| sample.server_cores, 2),
+        usable.median(|sample| sample.generator_share, 2) + &limited,
     ]
-}
-
-fn microseconds(us: f64) -> String {
-    if us < 100.0 { format!("{us:.1}") } else { format!("{us:.0}") }
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::super::measure::Times;
+    use super::super::harness::Times;
     use super::super::plan::{MAIN_VALUE_BYTES, block};
     use super::*;
 

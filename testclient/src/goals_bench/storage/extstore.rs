@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use violet_cli_support::child;
+use violet_measure::bench::harness::Times;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{Pinning, Stream, find_program};
 
 use super::super::rows::ZIPF;
-use super::super::runner::{Runner, unless_warm_up};
+use super::super::runner::Runner;
 use super::super::sample::{self, MEMCACHED, VIOLET};
 use super::cgroup::Parent;
 use super::{Measured, Node, SESSIONS, evict, skip, writes};
@@ -72,19 +73,15 @@ pub fn compare(runner: &Runner<'_>) -> Measured {
             cgroup.limit(RAM_MIB)?;
         }
         check_complete(peer.servers[0], workload.keys)?;
-        let (reads, mut samples) = (Workload { get_percent: 100, ..workload }, Vec::new());
-        for round in 0..=runner.rounds {
-            for (name, protocol, address, pid) in servers {
-                let mut load = Pipelined::new(protocol, address, reads, round)?.with_order(ZIPF);
-                let started = Instant::now();
-                while round == 0 && load.tally().answered < WARM_UP_GETS && started.elapsed() < WARM_UP_MAX {
-                    load.run(runner.sample / 6)?;
-                }
-                let taken = sample::take(name, &mut load, &[pid], runner.sample / 6, runner.sample, 1)?;
-                samples.extend(unless_warm_up(round, taken)?);
+        let (reads, warm_up) = (Workload { get_percent: 100, ..workload }, Times::of(runner.sample).warm_up);
+        let samples = runner.interleave(&mut servers, |&mut (name, protocol, address, pid), round| {
+            let mut load = Pipelined::new(protocol, address, reads, round)?.with_order(ZIPF);
+            let started = Instant::now();
+            while round == 0 && load.tally().answered < WARM_UP_GETS && started.elapsed() < WARM_UP_MAX {
+                load.run(warm_up)?;
             }
-            servers.reverse();
-        }
+            sample::take(name, &mut load, &[pid], warm_up, runner.sample, 1)
+        })?;
         let version = check_complete(peer.servers[0], workload.keys)?;
         Ok((
             samples,

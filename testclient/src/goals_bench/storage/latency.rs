@@ -14,7 +14,7 @@ use violet_client::{Client, Format, Key, Operation, Status, Value};
 use violet_measure::bench::Contents;
 
 use super::super::outcome::Summary;
-use super::super::runner::{Runner, unless_warm_up};
+use super::super::runner::Runner;
 use super::super::sample::{BARE_IO, Sample, VIOLET, WITHOUT_IO};
 use super::{Measured, Node, RECORD_BYTES, VALUE_BYTES, evict, io_counter, skip, writes};
 use crate::servers::scratch::Scratch;
@@ -42,8 +42,7 @@ pub fn cold_get(runner: &Runner<'_>) -> Measured {
         node.load(workload, 0)?.preload()?;
         let mut client = Requests::new(node, Contents::new(runner.seed, VALUE_BYTES))?;
         let (pid, own_pid, mut record) = (node.pid(), std::process::id(), [0; RECORD_BYTES as usize]);
-        let mut samples = Vec::new();
-        for round in 0..=runner.rounds {
+        let samples = runner.interleave(&mut [()], |(), _| {
             evict(&node.data)?;
             evict(&scratch.join(""))?;
             let mut draw = || random.below(workload.keys as usize - 1) as u32;
@@ -54,8 +53,8 @@ pub fn cold_get(runner: &Runner<'_>) -> Measured {
             })?;
             let cold = median(VIOLET, || only_if(true, pid, "read_bytes:", || client.get(draw())))?;
             let hot = median(WITHOUT_IO, || only_if(false, pid, "rchar:", || client.get(0)))?;
-            samples.extend(unless_warm_up(round, vec![cold, hot, bare])?);
-        }
+            Ok(vec![cold, hot, bare])
+        })?;
         Ok((samples, COLD_SETTINGS.join(", ")))
     })
 }
@@ -74,14 +73,13 @@ pub fn sync_put(runner: &Runner<'_>) -> Measured {
             let (mut sync, mut buffered) =
                 (Requests::new(sync, contents.clone())?, Requests::new(buffered, contents)?);
             let append = || (&file).write_all(&[1; PAGE_BYTES]).and_then(|()| file.sync_data());
-            let mut samples = Vec::new();
-            for round in 0..=runner.rounds {
+            let samples = runner.interleave(&mut [()], |(), _| {
                 // The buffered node's delayed fsync disturbs the sync node, if anything, and not the bare I/O.
                 let without = median(WITHOUT_IO, || buffered.put().map(Some))?;
                 let with = median(VIOLET, || sync.put().map(Some))?;
                 let bare = median(BARE_IO, || timed(append).map(Some))?;
-                samples.extend(unless_warm_up(round, vec![with, without, bare])?);
-            }
+                Ok(vec![with, without, bare])
+            })?;
             Ok((samples, format!("{SYNC_VALUE_BYTES}-byte values")))
         })
     })
