@@ -1,15 +1,16 @@
 //! The clusters that are measured: how each is started, and that none outlives this program.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use violet_cli_support::child;
 use violet_measure::bench::speakers::slots_of;
-use violet_measure::bench::{Peer, find_program, watch_over};
+use violet_measure::bench::{Children, Peer, is_installed};
 
 use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
@@ -36,12 +37,13 @@ pub struct Running {
 }
 
 impl Running {
-    /// Says so if one of its processes has ended.
-    pub fn loss(&mut self) -> Option<String> {
-        match &mut self.processes {
+    /// Fails if one of its processes has exited.
+    pub fn check(&mut self) -> Result<()> {
+        let loss = match &mut self.processes {
             Processes::Own(cluster) => cluster.nodes.dead_by_themselves().pop(),
-            Processes::Others(children) => children.loss(),
-        }
+            Processes::Others(children) => loss(children),
+        };
+        loss.map_or(Ok(()), |loss| Err(anyhow!(loss)))
     }
 }
 
@@ -51,68 +53,30 @@ enum Processes {
     Others(Children),
 }
 
-/// Processes that end when this is dropped, and when this program is killed.
-struct Children {
-    children: Vec<Child>,
-    /// Where each of them writes.
-    logs: Vec<PathBuf>,
-    watch: Option<Child>,
-    /// Removed with them.
-    directories: Vec<PathBuf>,
+fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Children> {
+    let mut children = Children::default();
+    for (index, mut command) in commands.into_iter().enumerate() {
+        children.spawn(name, &mut command, directory.join(format!("{name}-{index}.log")))?;
+    }
+    children.start_watchdog()?;
+    Ok(children)
 }
 
-impl Drop for Children {
-    fn drop(&mut self) {
-        // They fail only for processes that have ended already, which is what is wanted.
-        self.children.iter_mut().for_each(|child| drop(child.kill()));
-        self.children.iter_mut().for_each(|child| drop(child.wait()));
-        if let Some(mut watch) = self.watch.take() {
-            let _ = watch.kill();
-            let _ = watch.wait();
-        }
-        self.directories.iter().for_each(|directory| drop(fs::remove_dir_all(directory)));
-    }
+fn loss(children: &mut Children) -> Option<String> {
+    children.exited().map(|(_, log)| format!("a server exited; see {}", log.display()))
 }
 
-impl Children {
-    fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Self, String> {
-        let mut started =
-            Self { children: Vec::new(), logs: Vec::new(), watch: None, directories: Vec::new() };
-        for (index, mut command) in commands.into_iter().enumerate() {
-            let log = directory.join(format!("{name}-{index}.log"));
-            let output = File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
-            let errors = output.try_clone().map_err(|error| format!("{}: {error}", log.display()))?;
-            let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
-            started.children.push(child.map_err(|error| format!("cannot start {name}: {error}"))?);
-            started.logs.push(log);
+/// Polls `is_ready` until it holds, a process exits or the timeout expires.
+fn await_ready(children: &mut Children, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<()> {
+    let since = Instant::now();
+    while !is_ready() {
+        if let Some(why) = loss(children) {
+            bail!("{name} did not start: {why}");
         }
-        started.watch = Some(watch_over(&started.pids())?);
-        Ok(started)
+        ensure!(since.elapsed() <= START_MAX, "{name} is not ready after {} s", START_MAX.as_secs());
+        std::thread::sleep(START_LOOK);
     }
-
-    fn pids(&self) -> Vec<u32> {
-        self.children.iter().map(Child::id).collect()
-    }
-
-    fn loss(&mut self) -> Option<String> {
-        let ended = self.children.iter_mut().position(|child| matches!(child.try_wait(), Ok(Some(_))))?;
-        Some(format!("a server exited; see {}", self.logs[ended].display()))
-    }
-
-    /// Waits until a question about the cluster is answered with yes.
-    fn await_ready(&mut self, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<(), String> {
-        let since = Instant::now();
-        while !is_ready() {
-            if let Some(why) = self.loss() {
-                return Err(format!("{name} did not start: {why}"));
-            }
-            if START_MAX < since.elapsed() {
-                return Err(format!("{name} is not ready after {} s", START_MAX.as_secs()));
-            }
-            std::thread::sleep(START_LOOK);
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 fn running(servers: Vec<SocketAddr>, children: Children) -> Running {
@@ -133,7 +97,7 @@ pub fn violet(
     directory: &Path,
     port: u16,
     nodes: usize,
-) -> Result<Running, String> {
+) -> Result<Running> {
     let home = Home {
         violet: violet.to_owned(),
         directory: directory.join("violet"),
@@ -149,7 +113,7 @@ pub fn violet(
 ///
 /// # Errors
 /// If the nodes do not start.
-pub fn violet_at(home: &Home, nodes: usize) -> Result<Running, String> {
+pub fn violet_at(home: &Home, nodes: usize) -> Result<Running> {
     let cluster = OwnCluster::start(home, nodes, &Stop::default())?;
     let (servers, pids) = (cluster.servers.clone(), cluster.pids());
     Ok(Running { servers, pids, processes: Processes::Own(cluster) })
@@ -159,11 +123,11 @@ pub fn violet_at(home: &Home, nodes: usize) -> Result<Running, String> {
 ///
 /// # Errors
 /// If the port is taken or the server does not start.
-pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running, String> {
+pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running> {
     let servers = ports(port, 1);
-    TcpListener::bind(servers[0]).map_err(|error| format!("port {port} for {name}: {error}; see --port"))?;
-    let mut children = Children::start(vec![command], directory, name)?;
-    children.await_ready(name, || TcpStream::connect(servers[0]).is_ok())?;
+    TcpListener::bind(servers[0]).map_err(|error| anyhow!("port {port} for {name}: {error}; see --port"))?;
+    let mut children = start(vec![command], directory, name)?;
+    await_ready(&mut children, name, || TcpStream::connect(servers[0]).is_ok())?;
     Ok(running(servers, children))
 }
 
@@ -171,17 +135,17 @@ pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> 
 ///
 /// # Errors
 /// One sentence.
-pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
-    let own = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
+pub fn relay(directory: &Path, port: u16) -> Result<Running> {
+    let own = std::env::current_exe().context("cannot locate this executable")?;
     let command = |node: usize| {
         let mut command = child::command(&own);
         command.arg("bench-relay").args([port.to_string(), NODES.to_string(), node.to_string()]);
         command
     };
     let servers = ports(port, NODES);
-    let mut children = Children::start((0..NODES).map(command).collect(), directory, "relay")?;
+    let mut children = start((0..NODES).map(command).collect(), directory, "relay")?;
     // A port that is taken has its node.
-    children.await_ready("relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
+    await_ready(&mut children, "relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
     Ok(running(servers, children))
 }
 
@@ -190,16 +154,10 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running, String> {
 ///
 /// # Errors
 /// If a port is taken or the nodes do not become ready.
-pub fn peer(
-    peer: Peer,
-    directory: &Path,
-    port: u16,
-    count: usize,
-    options: &[&str],
-) -> Result<Running, String> {
+pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize, options: &[&str]) -> Result<Running> {
     let (name, addresses) = (peer.name(), ports(port, 2 * count));
     for address in &addresses {
-        TcpListener::bind(address).map_err(|error| format!("{address} for {name}: {error}; see --port"))?;
+        TcpListener::bind(address).map_err(|error| anyhow!("{address} for {name}: {error}; see --port"))?;
     }
     let (nodes, buses) = addresses.split_at(count);
     let masters = &nodes[..count.div_ceil(1 + REPLICAS)];
@@ -208,7 +166,7 @@ pub fn peer(
         let home = directory.join(format!("{name}-{}", node.port()));
         // An earlier run may have left one.
         let _ = fs::remove_dir_all(&home);
-        fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
+        fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
         let mut command = peer.command(node.port(), &home)?;
         command.args(["--repl-diskless-sync-delay", "0"]).args(options);
         if 1 < masters.len() {
@@ -218,8 +176,8 @@ pub fn peer(
         }
         commands.push(command);
     }
-    let mut children = Children::start(commands, directory, name)?;
-    children.await_ready(name, || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
+    let mut children = start(commands, directory, name)?;
+    await_ready(&mut children, name, || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
     if 1 < masters.len() {
         form_cluster(&mut children, name, nodes, masters.len())?;
     }
@@ -227,16 +185,11 @@ pub fn peer(
         let replication = tell(node, "INFO replication").unwrap_or_default();
         replication.matches("state=online").count() == REPLICAS.min(count - 1)
     };
-    children.await_ready(name, || masters.iter().all(has_replicas))?;
+    await_ready(&mut children, name, || masters.iter().all(has_replicas))?;
     Ok(running(masters.to_vec(), children))
 }
 
-fn form_cluster(
-    children: &mut Children,
-    name: &str,
-    nodes: &[SocketAddr],
-    masters: usize,
-) -> Result<(), String> {
+fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], masters: usize) -> Result<()> {
     for (master, &node) in nodes[..masters].iter().enumerate() {
         let (from, to) = slots_of(master, masters);
         tell(node, &format!("CLUSTER ADDSLOTSRANGE {from} {}", to - 1))?;
@@ -250,15 +203,15 @@ fn form_cluster(
     for (replica, &node) in nodes[masters..].iter().enumerate() {
         let master = tell(nodes[replica % masters], "CLUSTER MYID")?;
         // This fails until the handshake with the master completes.
-        children.await_ready(name, || tell(node, &format!("CLUSTER REPLICATE {}", master.trim())).is_ok())?;
+        await_ready(children, name, || tell(node, &format!("CLUSTER REPLICATE {}", master.trim())).is_ok())?;
     }
     let all_known = format!("cluster_known_nodes:{}\r", nodes.len());
     let is_ready = |info: String| info.contains("cluster_state:ok") && info.contains(&all_known);
-    children.await_ready(name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
+    await_ready(children, name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
 }
 
 /// Gives Redis a command on a line; its answer without the length.
-fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
+fn tell(node: SocketAddr, command: &str) -> Result<String> {
     let exchange = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(node)?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -267,10 +220,10 @@ fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
         stream.read_to_string(&mut answer)?;
         Ok(answer)
     };
-    let answer = exchange().map_err(|error| format!("redis, {command}: {error}"))?;
+    let answer = exchange().with_context(|| format!("redis, {command}"))?;
     let answer = answer.strip_suffix("+OK\r\n").unwrap_or(&answer);
     match answer.as_bytes().first() {
-        Some(b'-') => Err(format!("redis, {command}: {}", answer.trim())),
+        Some(b'-') => Err(anyhow!("redis, {command}: {}", answer.trim())),
         Some(b'$') => Ok(answer.split_once('\n').map_or("", |(_, rest)| rest).to_owned()),
         _ => Ok(answer.to_owned()),
     }
@@ -280,7 +233,7 @@ fn tell(node: SocketAddr, command: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// One sentence.
-pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>, String> {
+pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>> {
     let parent = if Path::new(MEMORY).is_dir() { Path::new(MEMORY) } else { directory };
     is_installed("etcd").then(|| etcd_at(parent, directory, port)).transpose()
 }
@@ -289,9 +242,9 @@ pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>, String> {
 ///
 /// # Errors
 /// If a port is taken or the members do not start.
-pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running, String> {
+pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running> {
     for address in ports(port, 2 * MEMBERS) {
-        TcpListener::bind(address).map_err(|error| format!("{address} for etcd: {error}; see --port"))?;
+        TcpListener::bind(address).map_err(|error| anyhow!("{address} for etcd: {error}; see --port"))?;
     }
     let clients = ports(port, MEMBERS);
     let peers = ports(port + MEMBERS as u16, MEMBERS);
@@ -314,11 +267,11 @@ pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running, St
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command
     };
-    let mut children = Children::start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
+    let mut children = start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
     children.directories.push(home.clone());
     let is_healthy =
         |&member| http_get(member, "/health").is_ok_and(|page| page.contains("\"health\":\"true\""));
-    children.await_ready("etcd", || clients.iter().all(is_healthy))?;
+    await_ready(&mut children, "etcd", || clients.iter().all(is_healthy))?;
     Ok(running(clients, children))
 }
 
@@ -333,9 +286,4 @@ pub fn http_get(member: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
-}
-
-/// Whether a program is on `PATH`.
-pub fn is_installed(program: &str) -> bool {
-    find_program(program, &std::env::var_os("PATH").unwrap_or_default()).is_some()
 }

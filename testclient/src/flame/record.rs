@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::groups;
@@ -192,13 +193,10 @@ impl SamplingRecord {
 impl MachineRecord {
     /// This machine; unknown is what the system does not tell.
     pub fn here() -> Self {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let cpuinfo = read("/proc/cpuinfo");
-        let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
         Self {
-            processor: model.map_or("unknown", |(_, model)| model).to_owned(),
+            processor: machine::cpu_model().unwrap_or("unknown".to_owned()),
             cores: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-            kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
+            kernel: machine::kernel_release(),
             load_average_before: machine::load_average(),
         }
     }
@@ -209,11 +207,10 @@ impl Meta {
     ///
     /// # Errors
     /// One sentence that names the file and what is wrong.
-    pub fn read(folder: &Path) -> Result<Self, String> {
+    pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join(META_FILE);
-        let text =
-            fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
+        let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        serde_json::from_str(&text).with_context(|| path.display().to_string())
     }
 }
 

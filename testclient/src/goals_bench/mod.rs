@@ -14,8 +14,8 @@ mod strict;
 
 use std::time::Instant;
 
+use anyhow::Result;
 use violet_measure::bench::{BenchArguments, Machine, Peer};
-use violet_results::result_file::check_writable;
 
 use self::outcome::Verdict;
 use self::report::Record;
@@ -26,14 +26,14 @@ use crate::report::Preamble;
 ///
 /// # Errors
 /// If the arguments are invalid or the results cannot be written.
-pub fn run(arguments: &BenchArguments) -> Result<bool, String> {
+pub fn run(arguments: &BenchArguments) -> Result<bool> {
     let rows = rows::select(&arguments.only)?;
     if arguments.list {
         rows.iter().for_each(|row| println!("{:<26}{}", row.name, row.what));
         return Ok(true);
     }
     let (started, runner) = (Instant::now(), Runner::new(arguments)?);
-    check_writable([&arguments.json, &arguments.markdown].into_iter().flatten())?;
+    arguments.check_outputs()?;
     let (preamble, peers) = (Preamble::new(runner.seed, &[]), Peer::ALL.map(Peer::describe));
     eprintln!("{}", peers.join("; "));
     let outcomes = rows.into_iter().map(|row| runner.measure(row));

@@ -1,12 +1,14 @@
 //! Starts the servers of a row, loads them and collects the samples.
 
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Error, Result, bail, ensure};
 use violet_cli_support::child;
+use violet_cli_support::process;
 use violet_client::Format;
+use violet_measure::bench::harness::{Times, interleave};
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{
     BenchArguments, OVERLOAD_FACTOR, Pace, Peer, Pinning, Processors, Stream, pin_this_thread, window,
@@ -21,8 +23,6 @@ use super::{storage, strict};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
-use crate::machine::processor_nanos;
-use crate::values::Random;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// IPv4 and UDP headers.
@@ -52,7 +52,7 @@ struct Subject {
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(arguments: &'a BenchArguments) -> Result<Self, String> {
+    pub fn new(arguments: &'a BenchArguments) -> Result<Self> {
         arguments.check_ports(3 * PORTS)?;
         let (rounds, sample) = arguments.effort((7, SECOND), (3, Duration::from_millis(400)));
         Ok(Self {
@@ -62,7 +62,7 @@ impl<'a> Runner<'a> {
             processors: Processors::choose(&arguments.server_cpus, &arguments.client_cpus)?,
             peers: Peer::ALL.into_iter().filter(|peer| peer.find().is_ok()).collect(),
             sustained_seconds: arguments.sustained_seconds.unwrap_or(if arguments.quick { 3 } else { 30 }),
-            seed: arguments.seed.unwrap_or_else(Random::fresh_seed),
+            seed: arguments.choose_seed(),
             rounds,
             sample,
         })
@@ -77,7 +77,7 @@ impl<'a> Runner<'a> {
             Method::Compare(comparison @ Comparison { mtu: Some(mtu), .. }) => {
                 match with_loopback_mtu(mtu, || self.compare(comparison)) {
                     Ok(samples) => samples,
-                    Err(reason) => return Outcome::unmeasured(row, Verdict::Skipped, reason),
+                    Err(reason) => return Outcome::unmeasured(row, Verdict::Skipped, &reason),
                 }
             }
             Method::Compare(comparison) => self.compare(comparison),
@@ -88,7 +88,7 @@ impl<'a> Runner<'a> {
         };
         match samples {
             Ok(samples) => Outcome::of(row, samples),
-            Err(error) => Outcome::unmeasured(row, Verdict::Failed, error.to_string()),
+            Err(error) => Outcome::unmeasured(row, Verdict::Failed, &error),
         }
     }
 
@@ -103,10 +103,25 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Runs interleaved rounds. Wrong replies in the warm-up round are an error, because its samples are discarded.
+    pub fn interleave<T>(
+        &self,
+        subjects: &mut [T],
+        mut take: impl FnMut(&mut T, u32) -> Result<Vec<Sample>>,
+    ) -> Result<Vec<Sample>> {
+        interleave(self.rounds, &mut [subjects], |subject, round| {
+            let samples = take(subject, round)?;
+            if round == 0 {
+                check_replies(&samples)?;
+            }
+            Ok(samples)
+        })
+    }
+
     /// Starts servers, which inherit this thread's affinity, then moves this thread to the generator's CPUs.
-    pub fn pinned<T>(&self, pinning: Pinning, start: impl FnOnce() -> Result<T, String>) -> io::Result<T> {
+    pub fn pinned<T>(&self, pinning: Pinning, start: impl FnOnce() -> Result<T>) -> Result<T> {
         let cluster = pin_this_thread(self.processors.of_server(pinning)).and_then(|()| start());
-        pin_this_thread(self.processors.of_client(pinning)).and(cluster).map_err(io::Error::other)
+        pin_this_thread(self.processors.of_client(pinning)).and(cluster)
     }
 
     fn start_violet(
@@ -115,7 +130,7 @@ impl<'a> Runner<'a> {
         protocol: Protocol,
         pinning: Pinning,
         extra: &[String],
-    ) -> io::Result<Subject> {
+    ) -> Result<Subject> {
         let mut settings = [&self.arguments.settings, extra].concat();
         let is_set = settings.iter().any(|setting| setting.starts_with("cut-frames="));
         if matches!(protocol, Protocol::VioletSplit(_)) && !is_set {
@@ -126,7 +141,7 @@ impl<'a> Runner<'a> {
         Ok(Subject { name: VIOLET, protocol, cluster: self.pinned(pinning, start)? })
     }
 
-    fn start_all(&self, nodes: usize, protocol: Protocol, is_sync: bool) -> io::Result<Vec<Subject>> {
+    fn start_all(&self, nodes: usize, protocol: Protocol, is_sync: bool) -> Result<Vec<Subject>> {
         let pinning = if nodes == 1 { Pinning::Apart } else { Pinning::Free };
         let (mut settings, mut options) = (Vec::new(), [].as_slice());
         if is_sync {
@@ -150,7 +165,7 @@ impl<'a> Runner<'a> {
         Ok(all)
     }
 
-    fn preloaded_node(&self) -> io::Result<Subject> {
+    fn preloaded_node(&self) -> Result<Subject> {
         let mut node = self.start_violet(1, SESSIONS, Pinning::Apart, &[])?;
         node.preload(self.workload(0))?;
         Ok(node)
@@ -161,18 +176,15 @@ impl<'a> Runner<'a> {
         series: &'static str,
         load: &mut dyn Stream,
         cluster: &Running,
-    ) -> io::Result<Vec<Sample>> {
-        sample::take(series, load, &cluster.pids, self.sample / 6, self.sample, 1)
+    ) -> Result<Vec<Sample>> {
+        sample::take(series, load, &cluster.pids, Times::of(self.sample).warm_up, self.sample, 1)
     }
 
-    fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> io::Result<Vec<Sample>> {
+    fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> Result<Vec<Sample>> {
         sample::take(VIOLET, load, &cluster.pids, Duration::ZERO, SECOND, self.sustained_seconds)
     }
 
-    fn compare(
-        &self,
-        Comparison { nodes, clients, depth, mtu, is_sync }: Comparison,
-    ) -> io::Result<Vec<Sample>> {
+    fn compare(&self, Comparison { nodes, clients, depth, mtu, is_sync }: Comparison) -> Result<Vec<Sample>> {
         let mut all = self.start_all(
             nodes,
             mtu.map_or(SESSIONS, |mtu| Protocol::VioletSplit(mtu - HEADER_BYTES)),
@@ -182,26 +194,17 @@ impl<'a> Runner<'a> {
         if depth == 1 {
             all[0].protocol = Protocol::Violet(Format::Raw, IdKind::Course);
         }
-        let (workload, mut samples) =
-            (Workload { clients, depth, ..self.workload(if is_sync { 0 } else { 50 }) }, Vec::new());
-        for round in 0..=self.rounds {
-            for subject in &mut all {
-                let Subject { name, protocol, .. } = *subject;
-                let taken = subject.run(|cluster| {
-                    self.take_round(
-                        name,
-                        &mut Pipelined::new(protocol, &cluster.servers, workload, round)?,
-                        cluster,
-                    )
-                })?;
-                samples.extend(unless_warm_up(round, taken)?);
-            }
-            all.rotate_left(1);
-        }
-        Ok(samples)
+        let workload = Workload { clients, depth, ..self.workload(if is_sync { 0 } else { 50 }) };
+        self.interleave(&mut all, |subject, round| {
+            let Subject { name, protocol, .. } = *subject;
+            subject.run(|cluster| {
+                let mut load = Pipelined::new(protocol, &cluster.servers, workload, round)?;
+                self.take_round(name, &mut load, cluster)
+            })
+        })
     }
 
-    fn sustained_open(&self, rate: f64) -> io::Result<Vec<Sample>> {
+    fn sustained_open(&self, rate: f64) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let pace = Pace::Open { rate };
             with_bursts(node.servers[0], Format::Raw, self.workload(0), pace, 0, |load| {
@@ -210,7 +213,7 @@ impl<'a> Runner<'a> {
         })
     }
 
-    fn sustained_batches(&self, ids: IdKind) -> io::Result<Vec<Sample>> {
+    fn sustained_batches(&self, ids: IdKind) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let protocol = Protocol::Violet(Format::Raw, ids);
             self.take_seconds(&mut Pipelined::new(protocol, &node.servers, self.workload(0), 0)?, node)
@@ -218,7 +221,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Alternates a saturating closed loop with an open loop at a multiple of its median rate so far.
-    fn overload(&self, format: Format) -> io::Result<Vec<Sample>> {
+    fn overload(&self, format: Format) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let workload = self.workload(50);
             let take = |series, pace, run| {
@@ -226,21 +229,20 @@ impl<'a> Runner<'a> {
                     self.take_round(series, load, node)
                 })
             };
-            let (mut samples, mut peaks) = (Vec::new(), Vec::new());
-            for round in 0..=self.rounds {
+            let mut peaks = Vec::new();
+            self.interleave(&mut [()], |(), round| {
                 let mut taken =
                     take(PEAK, Pace::Closed { window: window(workload.value_bytes, false) }, 2 * round)?;
                 peaks.push(taken[0].answered_per_second);
                 let rate =
                     OVERLOAD_FACTOR * Summary::of(peaks.iter().copied()).map_or(0.0, |peak| peak.median);
                 taken.extend(take(VIOLET, Pace::Open { rate }, 2 * round + 1)?);
-                samples.extend(unless_warm_up(round, taken)?);
-            }
-            Ok(samples)
+                Ok(taken)
+            })
         })
     }
 
-    fn memory(&self) -> io::Result<Vec<Sample>> {
+    fn memory(&self) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for _ in 0..self.rounds.min(MEMORY_ROUNDS_MAX) {
             for mut subject in self.start_all(1, SESSIONS, false)? {
@@ -261,7 +263,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs `load` as a user would, without pinning. CPU use is averaged over the whole command.
-    fn load_command(&self) -> io::Result<Vec<Sample>> {
+    fn load_command(&self) -> Result<Vec<Sample>> {
         self.start_violet(1, SESSIONS, Pinning::Free, &[])?.run(|node| {
             let (path, seconds) = (self.directory.join("load.json"), self.sustained_seconds);
             let mut command = child::command(std::env::current_exe()?);
@@ -269,17 +271,17 @@ impl<'a> Runner<'a> {
             command.args(["--seconds", &seconds.to_string(), "--servers", &node.servers[0].to_string()]);
             // Ctrl-C must reach it.
             command.process_group(rustix::process::getpgrp().as_raw_nonzero().get());
-            let cpu_nanos = || processor_nanos(&node.pids).unwrap_or(0) as f64;
+            let cpu_nanos = || process::cpu_nanos(&node.pids).unwrap_or(0) as f64;
             let (started, nanos_before) = (Instant::now(), cpu_nanos());
             let output = command.arg("--json").arg(&path).output()?;
             let server_cores = (cpu_nanos() - nanos_before) / started.elapsed().as_nanos() as f64;
             if !output.status.success() {
                 let log = self.directory.join("load.log");
                 std::fs::write(&log, [output.stdout, output.stderr].concat())?;
-                return Err(io::Error::other(format!("load failed; see {}", log.display())));
+                bail!("load failed; see {}", log.display());
             }
-            let result = result_file::read(&path).map_err(io::Error::other)?;
-            let phase = result.phases.last().ok_or_else(|| io::Error::other("load recorded no phase"))?;
+            let result = result_file::read(&path).map_err(Error::msg)?;
+            let phase = result.phases.last().context("load recorded no phase")?;
             let cpu_us = |cores: f64| cores * 1e6 * phase.window_seconds / phase.counts.good as f64;
             let empty = Sample {
                 series: VIOLET,
@@ -303,27 +305,21 @@ impl<'a> Runner<'a> {
 
 impl Subject {
     /// Runs `work`, checks that no process exited meanwhile, and names the subject in errors.
-    fn run<T>(&mut self, work: impl FnOnce(&Running) -> io::Result<T>) -> io::Result<T> {
-        let result = work(&self.cluster).map_err(|error| error.to_string());
-        self.cluster
-            .loss()
-            .map_or(result, Err)
-            .map_err(|error| io::Error::other(format!("{}: {error}", self.name)))
+    fn run<T>(&mut self, work: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
+        let result = work(&self.cluster);
+        self.cluster.check().and(result).context(self.name)
     }
 
-    fn preload(&mut self, workload: Workload) -> io::Result<()> {
+    fn preload(&mut self, workload: Workload) -> Result<()> {
         let protocol = self.protocol;
-        self.run(|cluster| Pipelined::new(protocol, &cluster.servers, workload, 0)?.preload())
+        self.run(|cluster| Ok(Pipelined::new(protocol, &cluster.servers, workload, 0)?.preload()?))
     }
 }
 
-/// Discards round 0, but not its wrong replies.
-pub fn unless_warm_up(round: u32, samples: Vec<Sample>) -> io::Result<Vec<Sample>> {
-    match samples.iter().find(|sample| 0 < sample.wrong) {
-        _ if 0 < round => Ok(samples),
-        Some(Sample { series, wrong, .. }) => {
-            Err(io::Error::other(format!("{series}: {wrong} wrong replies")))
-        }
-        None => Ok(Vec::new()),
+/// Fails if samples that will be discarded have wrong replies.
+pub fn check_replies(samples: &[Sample]) -> Result<()> {
+    for Sample { series, wrong, .. } in samples {
+        ensure!(*wrong == 0, "{series}: {wrong} wrong replies");
     }
+    Ok(())
 }

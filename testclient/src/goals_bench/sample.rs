@@ -1,13 +1,13 @@
 //! Rates, errors and costs of one server over one interval.
 
-use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use serde::Serialize;
+use violet_cli_support::process;
 use violet_measure::bench::Stream;
 
 use crate::cluster_bench::counters::Counters;
-use crate::machine::{proc_number, processor_nanos};
 
 /// The series that every row judges.
 pub const VIOLET: &str = "violet";
@@ -63,8 +63,8 @@ pub fn take(
     warm_up: Duration,
     interval: Duration,
     count: u32,
-) -> io::Result<Vec<Sample>> {
-    let own_nanos = || processor_nanos(&[std::process::id()]).unwrap_or(0);
+) -> Result<Vec<Sample>> {
+    let own_nanos = || process::cpu_nanos(&[std::process::id()]).unwrap_or(0);
     let read = || (Instant::now(), own_nanos(), Counters::look(pids));
     stream.run(warm_up)?;
     let wrong_in_warm_up = stream.tally().wrong;
@@ -101,7 +101,6 @@ pub fn take(
 }
 
 /// A process's resident set size.
-pub fn rss_bytes(pid: u32) -> io::Result<f64> {
-    let kib = proc_number(&format!("/proc/{pid}/status"), "VmRSS:");
-    kib.map(|kib| kib as f64 * 1_024.0).ok_or_else(|| io::Error::other(format!("process {pid} has no RSS")))
+pub fn rss_bytes(pid: u32) -> Result<f64> {
+    process::rss_bytes(pid).map(|bytes| bytes as f64).with_context(|| format!("process {pid} has no RSS"))
 }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use violet_cli_support::process;
 use violet_client::wire::decode_response;
 use violet_client::{Format, Operation, Reply, Status, Value};
 
@@ -113,8 +114,7 @@ pub fn loss(cluster: &mut Cluster) -> StageResult {
             Some((Call { server: live[random.below(live.len())], ask: Ask::IsAlive }, ()))
         },
         |(), end| unanswered.set(unanswered.get() + usize::from(end.status().is_none())),
-    )
-    .map_err(Finding::Undecided)?;
+    )?;
     let (asked, lost) = (asked.get(), unanswered.get());
     let share_max = if cluster.is_on_loopback() { LOSS_SHARE_MAX_LOOPBACK } else { LOSS_SHARE_MAX };
     if share_max * (asked as f64) < lost as f64 {
@@ -178,7 +178,7 @@ pub fn pid(cluster: &mut Cluster) -> StageResult {
             return fail(format!("{} and {place} both report process {pid}", cluster.servers[other]));
         }
         owners.insert(pid, server);
-        if place.ip().is_loopback() && !machine::process_exists(pid) {
+        if place.ip().is_loopback() && process::Status::of(pid).is_none() {
             return fail(format!("{place} reports process {pid}, which does not exist"));
         }
         if place.ip().is_loopback() && !machine::owns_udp_port(pid, place) {

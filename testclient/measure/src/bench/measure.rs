@@ -6,19 +6,22 @@
 //! together.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use anyhow::{Context, Result};
 use serde::Serialize;
+use violet_cli_support::process;
 use violet_client::Format;
 
 use super::codec::{Codec, Dialect};
 use super::contents::Contents;
 use super::generator::{Generator, Load, Pace};
+use super::harness::{Measured, Times};
 use super::load::{Mix, Stream, Tally};
 use super::ping::Ping;
 use super::pipelined::{Pipelined, Protocol, Workload};
 use super::plan::{self, Cell, SOCKETS, Shape};
-use super::probe::{self, Between, Snapshot};
+use super::probe::{Between, Snapshot};
 use super::processors::{self, Pinning, Processors};
 use super::subjects::Running;
 use crate::load::IdKind;
@@ -111,15 +114,6 @@ impl Latency {
     }
 }
 
-/// How long the parts of a sample take.
-#[derive(Clone, Copy, Debug)]
-pub struct Times {
-    /// Before counting starts.
-    pub warm_up: Duration,
-    /// Counted.
-    pub measured: Duration,
-}
-
 /// What all samples of a run share.
 #[derive(Clone, Debug)]
 pub struct Bench {
@@ -140,7 +134,7 @@ impl Bench {
     ///
     /// # Errors
     /// One sentence that names the server.
-    pub fn fill(&mut self, server: &Running, cell: &Cell) -> Result<(), String> {
+    pub fn fill(&mut self, server: &Running, cell: &Cell) -> Result<()> {
         let contents = Contents::new(self.seed, cell.value_bytes);
         let mix = Mix::fill(plan::keys(cell.value_bytes));
         let window = plan::window(cell.value_bytes, true);
@@ -150,14 +144,11 @@ impl Bench {
                 let codec = Codec::new(dialect, contents, self.loads);
                 let pace = Pace::Closed { window };
                 let load = self.load(server, pace, Packing::Segments);
-                let generator = Generator::new(&codec, mix, load).map_err(|error| error.to_string());
-                generator.and_then(|mut generator| generator.fill())
+                Generator::new(&codec, mix, load).context(server.subject.name())?.fill()
             }
-            None => {
-                self.pipeline(server, cell).and_then(Pipelined::preload).map_err(|error| error.to_string())
-            }
+            None => self.pipeline(server, cell).and_then(Pipelined::preload).map_err(Into::into),
         };
-        filled.map_err(|error| format!("{}: {error}", server.subject.name()))
+        filled.context(server.subject.name())
     }
 
     fn load(&self, server: &Running, pace: Pace, packing: Packing) -> Load {
@@ -179,17 +170,17 @@ impl Bench {
         cell: &Cell,
         round: usize,
         rate: Option<f64>,
-    ) -> Result<Sample, String> {
-        let named = |error: String| format!("{}: {error}", cell.id());
-        processors::pin_process(server.pid, self.processors.of_server(cell.pinning)).map_err(named)?;
-        processors::pin_this_thread(self.processors.of_client(cell.pinning)).map_err(named)?;
+    ) -> Result<Sample> {
+        let id = || cell.id();
+        processors::pin_process(server.pid, self.processors.of_server(cell.pinning)).with_context(id)?;
+        processors::pin_this_thread(self.processors.of_client(cell.pinning)).with_context(id)?;
         self.loads += 1;
         let offered = match cell.shape {
             Shape::Open { share } => Some(
                 share
-                    * rate.ok_or_else(|| {
-                        named("cannot set the offered load: the saturation rate was not measured".to_owned())
-                    })?,
+                    * rate
+                        .context("cannot set the offered load: the saturation rate was not measured")
+                        .with_context(id)?,
             ),
             Shape::Closed { .. } | Shape::Ping => None,
         };
@@ -199,10 +190,9 @@ impl Bench {
             Some(codec) if cell.batch == 1 => self.datagrams(codec, server, cell, offered),
             _ => self.pipeline(server, cell).map(|load| Box::new(load) as Box<dyn Stream>),
         };
-        let mut stream = stream.map_err(|error| named(error.to_string()))?;
-        let (measured, between) =
-            self.run(stream.as_mut(), server).map_err(|error| named(error.to_string()))?;
-        processors::pin_this_thread(&self.processors.all).map_err(named)?;
+        let mut stream = stream.with_context(id)?;
+        let (measured, between) = self.run(stream.as_mut(), server).with_context(id)?;
+        processors::pin_this_thread(&self.processors.all).with_context(id)?;
         Ok(self.judge(cell, round, offered, &measured, &between))
     }
 
@@ -254,28 +244,14 @@ impl Bench {
         self.seed.wrapping_add(u64::from(self.loads))
     }
 
-    fn run(&self, stream: &mut dyn Stream, server: &Running) -> io::Result<(Measured, Between)> {
+    fn run(&self, stream: &mut dyn Stream, server: &Running) -> io::Result<(Measured<CpuNanos>, Between)> {
         let before = Snapshot::take();
-        stream.run(self.times.warm_up)?;
-        stream.tally().begin_measuring();
-        let counters = || (probe::run_nanos_of(server.pid), probe::run_nanos_of_this_thread());
-        let ((server_before, own_before), begun) = (counters(), Instant::now());
-        stream.run(self.times.measured)?;
-        let (elapsed, (server_after, own_after)) = (begun.elapsed(), counters());
-        // What is counted while draining belongs to requests that were sent before; only losses do here.
-        let mut measured = Measured {
-            elapsed,
-            server_nanos: server_after.saturating_sub(server_before),
-            own_nanos: own_after.saturating_sub(own_before),
-            tally: stream.tally().clone(),
-            whole: Duration::ZERO,
-        };
-        stream.drain()?;
-        let drained = stream.tally();
-        (measured.tally.lost, measured.tally.wrong) = (drained.lost, drained.wrong);
-        let after = Snapshot::take();
-        measured.whole = begun.elapsed() + self.times.warm_up;
-        let between = before.until(&after, server.pid, server.address.port(), &stream.local_ports());
+        let measured = self.times.measure(stream, || CpuNanos {
+            server: process::cpu_nanos(&[server.pid]).unwrap_or(0),
+            own: process::this_thread_cpu_nanos().unwrap_or(0),
+        })?;
+        let between =
+            before.until(&Snapshot::take(), server.pid, server.address.port(), &stream.local_ports());
         Ok((measured, between))
     }
 
@@ -284,17 +260,17 @@ impl Bench {
         cell: &Cell,
         round: usize,
         offered: Option<f64>,
-        measured: &Measured,
+        measured: &Measured<CpuNanos>,
         between: &Between,
     ) -> Sample {
         let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
         let per_second = |count: u64| count as f64 / seconds;
-        let server_seconds = measured.server_nanos as f64 / 1e9;
-        let others_cores = between.others_nanos as f64 / measured.whole.as_nanos() as f64;
+        let server_seconds = measured.after.server.saturating_sub(measured.before.server) as f64 / 1e9;
+        let others_cores = between.others_nanos as f64 / between.elapsed.as_nanos() as f64;
         let generator_share = match offered {
             // An open load spins; only what it had something to do counts.
             Some(_) => 1.0 - tally.idle.as_secs_f64() / seconds,
-            None => measured.own_nanos as f64 / 1e9 / seconds,
+            None => measured.after.own.saturating_sub(measured.before.own) as f64 / 1e9 / seconds,
         };
         let sent_per_second = per_second(tally.sent);
         let is_generator_limited = match offered {
@@ -339,14 +315,10 @@ impl Bench {
     }
 }
 
-/// What was counted in the measured time.
-struct Measured {
-    elapsed: Duration,
-    server_nanos: u64,
-    own_nanos: u64,
-    tally: Tally,
-    /// From before warming up to after draining.
-    whole: Duration,
+/// CPU time used so far.
+struct CpuNanos {
+    server: u64,
+    own: u64,
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! an order that turns with the round. So whatever disturbs the machine disturbs the servers alike, and ratios
 //! are taken within a round. Deliberately not here: how a cell is run and what is made of the figures.
 
+use anyhow::{Result, anyhow, bail};
 use serde::Serialize;
 
 use super::codec::Dialect;
@@ -351,17 +352,17 @@ impl Choice {
     ///
     /// # Errors
     /// One sentence that names what is unknown and what is known.
-    pub fn parse(names: &[String], value_sizes: &[usize]) -> Result<Self, String> {
+    pub fn parse(names: &[String], value_sizes: &[usize]) -> Result<Self> {
         let known = |name: &String| {
             let found = Group::ALL.into_iter().find(|group| group.name() == name);
             found.ok_or_else(|| {
                 let names: Vec<_> = Group::ALL.iter().map(|group| group.name()).collect();
-                format!("unknown group \"{name}\"; choose from {}", names.join(", "))
+                anyhow!("unknown group \"{name}\"; choose from {}", names.join(", "))
             })
         };
         let groups = names.iter().map(known).collect::<Result<Vec<_>, _>>()?;
         if let Some(size) = value_sizes.iter().find(|size| !VALUE_SIZES.contains(size)) {
-            return Err(format!("unsupported value size {size}; choose from {VALUE_SIZES:?}"));
+            bail!("unsupported value size {size}; choose from {VALUE_SIZES:?}");
         }
         Ok(Self {
             groups: if groups.is_empty() { Group::all_but_disk() } else { groups },
@@ -377,21 +378,6 @@ impl Choice {
         let cells = block(value_bytes).into_iter();
         cells.filter(|cell| is_chosen(cell) && is_present(cell.target.subject)).collect()
     }
-}
-
-/// The order of a round's cells: closed loads first in the first round, since open ones need their rates;
-/// after that every group starts with another cell each time.
-pub fn order(cells: &[Cell], round: usize) -> Vec<Cell> {
-    let mut ordered = Vec::with_capacity(cells.len());
-    for group in Group::ALL {
-        let mut of_group: Vec<Cell> = cells.iter().copied().filter(|cell| cell.group == group).collect();
-        if !of_group.is_empty() {
-            let turn = round % of_group.len();
-            of_group.rotate_left(turn);
-        }
-        ordered.extend(of_group);
-    }
-    ordered
 }
 
 #[cfg(test)]
@@ -413,7 +399,7 @@ mod tests {
     fn unknown_names_are_refused_with_what_is_known() {
         let check = |names: &[&str], sizes: &[usize], expected: &str| {
             let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-            let error = Choice::parse(&names, sizes).unwrap_err();
+            let error = format!("{:#}", Choice::parse(&names, sizes).unwrap_err());
             assert!(error.contains(expected) && error.lines().count() == 1, "{error}");
         };
         check(&["saturation", "speed"], &[], "unknown group \"speed\"; choose from saturation, ");
@@ -434,15 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_has_all_cells_and_turns() {
-        let cells = block(100);
-        for round in 0..9 {
-            let ordered = order(&cells, round);
-            assert_eq!(ordered.len(), cells.len());
-            assert!(cells.iter().all(|cell| ordered.contains(cell)));
-        }
-        let first = |round| order(&cells, round)[0].target;
-        assert_ne!(first(0), first(1));
-        assert_eq!(order(&cells, 0)[0].group, Group::Saturation);
+    fn saturation_is_measured_first() {
+        assert_eq!(Group::ALL[0], Group::Saturation, "open loops need its rates");
     }
 }

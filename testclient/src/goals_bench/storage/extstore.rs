@@ -4,18 +4,20 @@
 //! cache, because version 1 cgroups do not throttle writers and would kill one whose dirty pages fill the limit.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use violet_cli_support::child;
+use violet_measure::bench::harness::Times;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
 use violet_measure::bench::{Pinning, Stream, find_program};
 
 use super::super::rows::ZIPF;
-use super::super::runner::{Runner, unless_warm_up};
+use super::super::runner::Runner;
 use super::super::sample::{self, MEMCACHED, VIOLET};
 use super::cgroup::Parent;
 use super::{Measured, Node, SESSIONS, evict, skip, writes};
@@ -66,31 +68,27 @@ pub fn compare(runner: &Runner<'_>) -> Measured {
             servers.iter().zip([&node.data, &peer_data]).zip(&cgroups)
         {
             let preloaded = Pipelined::new(protocol, address, workload, 0)?.preload();
-            preloaded.map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+            preloaded.context(name)?;
             evict(data)?;
             cgroup.limit(RAM_MIB)?;
         }
         check_complete(peer.servers[0], workload.keys)?;
-        let (reads, mut samples) = (Workload { get_percent: 100, ..workload }, Vec::new());
-        for round in 0..=runner.rounds {
-            for (name, protocol, address, pid) in servers {
-                let mut load = Pipelined::new(protocol, address, reads, round)?.with_order(ZIPF);
-                let started = Instant::now();
-                while round == 0 && load.tally().answered < WARM_UP_GETS && started.elapsed() < WARM_UP_MAX {
-                    load.run(runner.sample / 6)?;
-                }
-                let taken = sample::take(name, &mut load, &[pid], runner.sample / 6, runner.sample, 1)?;
-                samples.extend(unless_warm_up(round, taken)?);
+        let (reads, warm_up) = (Workload { get_percent: 100, ..workload }, Times::of(runner.sample).warm_up);
+        let samples = runner.interleave(&mut servers, |&mut (name, protocol, address, pid), round| {
+            let mut load = Pipelined::new(protocol, address, reads, round)?.with_order(ZIPF);
+            let started = Instant::now();
+            while round == 0 && load.tally().answered < WARM_UP_GETS && started.elapsed() < WARM_UP_MAX {
+                load.run(warm_up)?;
             }
-            servers.reverse();
-        }
+            sample::take(name, &mut load, &[pid], warm_up, runner.sample, 1)
+        })?;
         let version = check_complete(peer.servers[0], workload.keys)?;
         Ok((
             samples,
             format!("{RAM_MIB} MiB each, page cache included; {}; memcached {version}", SETTINGS.join(", ")),
         ))
     });
-    peer.loss().map_or(measured, |loss| Err(io::Error::other(loss)))
+    peer.check().and(measured)
 }
 
 fn memcached_command(program: &Path, port: u16, data: &Path) -> Command {
@@ -105,7 +103,7 @@ fn memcached_command(program: &Path, port: u16, data: &Path) -> Command {
 }
 
 /// Fails unless memcached holds every key. Returns its version.
-fn check_complete(server: SocketAddr, keys: u32) -> io::Result<String> {
+fn check_complete(server: SocketAddr, keys: u32) -> Result<String> {
     let (mut stream, mut stats) = (TcpStream::connect(server)?, String::new());
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     stream.write_all(b"stats\r\nquit\r\n")?;
@@ -113,7 +111,7 @@ fn check_complete(server: SocketAddr, keys: u32) -> io::Result<String> {
     let stat = |name| stats.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("unknown");
     let (items, misses) = (stat("STAT curr_items "), stat("STAT get_misses "));
     if items != keys.to_string() {
-        return Err(io::Error::other(format!("memcached kept {items} of {keys} keys, with {misses} misses")));
+        bail!("memcached kept {items} of {keys} keys, with {misses} misses");
     }
     Ok(stat("STAT version ").to_owned())
 }

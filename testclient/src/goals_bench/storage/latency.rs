@@ -8,12 +8,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
+use anyhow::{Result, anyhow};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use violet_client::{Client, Format, Key, Operation, Status, Value};
 use violet_measure::bench::Contents;
 
 use super::super::outcome::Summary;
-use super::super::runner::{Runner, unless_warm_up};
+use super::super::runner::Runner;
 use super::super::sample::{BARE_IO, Sample, VIOLET, WITHOUT_IO};
 use super::{Measured, Node, RECORD_BYTES, VALUE_BYTES, evict, io_counter, skip, writes};
 use crate::servers::scratch::Scratch;
@@ -41,8 +42,7 @@ pub fn cold_get(runner: &Runner<'_>) -> Measured {
         node.load(workload, 0)?.preload()?;
         let mut client = Requests::new(node, Contents::new(runner.seed, VALUE_BYTES))?;
         let (pid, own_pid, mut record) = (node.pid(), std::process::id(), [0; RECORD_BYTES as usize]);
-        let mut samples = Vec::new();
-        for round in 0..=runner.rounds {
+        let samples = runner.interleave(&mut [()], |(), _| {
             evict(&node.data)?;
             evict(&scratch.join(""))?;
             let mut draw = || random.below(workload.keys as usize - 1) as u32;
@@ -53,8 +53,8 @@ pub fn cold_get(runner: &Runner<'_>) -> Measured {
             })?;
             let cold = median(VIOLET, || only_if(true, pid, "read_bytes:", || client.get(draw())))?;
             let hot = median(WITHOUT_IO, || only_if(false, pid, "rchar:", || client.get(0)))?;
-            samples.extend(unless_warm_up(round, vec![cold, hot, bare])?);
-        }
+            Ok(vec![cold, hot, bare])
+        })?;
         Ok((samples, COLD_SETTINGS.join(", ")))
     })
 }
@@ -73,14 +73,13 @@ pub fn sync_put(runner: &Runner<'_>) -> Measured {
             let (mut sync, mut buffered) =
                 (Requests::new(sync, contents.clone())?, Requests::new(buffered, contents)?);
             let append = || (&file).write_all(&[1; PAGE_BYTES]).and_then(|()| file.sync_data());
-            let mut samples = Vec::new();
-            for round in 0..=runner.rounds {
+            let samples = runner.interleave(&mut [()], |(), _| {
                 // The buffered node's delayed fsync disturbs the sync node, if anything, and not the bare I/O.
                 let without = median(WITHOUT_IO, || buffered.put().map(Some))?;
                 let with = median(VIOLET, || sync.put().map(Some))?;
                 let bare = median(BARE_IO, || timed(append).map(Some))?;
-                samples.extend(unless_warm_up(round, vec![with, without, bare])?);
-            }
+                Ok(vec![with, without, bare])
+            })?;
             Ok((samples, format!("{SYNC_VALUE_BYTES}-byte values")))
         })
     })
@@ -95,20 +94,20 @@ struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
-    fn new(node: &'a Node, contents: Contents) -> io::Result<Self> {
-        let client = Client::new(node.cluster.servers.clone()).map_err(io::Error::other)?;
+    fn new(node: &'a Node, contents: Contents) -> Result<Self> {
+        let client = Client::new(node.cluster.servers.clone())?;
         Ok(Self { node, client: client.with_format(Format::Raw), contents, puts: 0 })
     }
 
-    fn get(&mut self, index: u32) -> io::Result<f64> {
+    fn get(&mut self, index: u32) -> Result<f64> {
         let (micros, value) = self.ask(Operation::Get { key: self.key(index) })?;
         match self.contents.is_value(index, &value) {
             true => Ok(micros),
-            false => Err(io::Error::other(format!("key {index} has a wrong value"))),
+            false => Err(anyhow!("key {index} has a wrong value")),
         }
     }
 
-    fn put(&mut self) -> io::Result<f64> {
+    fn put(&mut self) -> Result<f64> {
         self.puts += 1;
         let (key, bytes) = (self.key(self.puts), self.contents.value(self.puts, 0));
         Ok(self.ask(Operation::Put { key, value: Value { bytes: &bytes, version: 0 } })?.0)
@@ -118,30 +117,28 @@ impl<'a> Requests<'a> {
         Key::parse(&self.contents.key(index)).expect("32 bytes are valid")
     }
 
-    fn ask(&mut self, operation: Operation<'_>) -> io::Result<(f64, Vec<u8>)> {
+    fn ask(&mut self, operation: Operation<'_>) -> Result<(f64, Vec<u8>)> {
         let started = Instant::now();
-        let reply = self.client.ask(self.node.cluster.servers[0], operation).map_err(io::Error::other)?;
+        // The message already includes its cause.
+        let reply =
+            self.client.ask(self.node.cluster.servers[0], operation).map_err(|error| anyhow!("{error}"))?;
         let micros = started.elapsed().as_secs_f64() * 1e6;
         match reply.status {
             Status::Success => Ok((micros, reply.value.unwrap_or_default())),
-            status => Err(io::Error::other(format!("a request failed: {status}"))),
+            status => Err(anyhow!("a request failed: {status}")),
         }
     }
 }
 
 /// The microseconds that `work` takes.
-fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
+fn timed(work: impl FnOnce() -> io::Result<()>) -> Result<f64> {
     let started = Instant::now();
-    work().map(|()| started.elapsed().as_secs_f64() * 1e6)
+    work()?;
+    Ok(started.elapsed().as_secs_f64() * 1e6)
 }
 
 /// Discards the latency of `work` unless an I/O counter of `pid` grew during it, or did not, as expected.
-fn only_if(
-    grows: bool,
-    pid: u32,
-    counter: &str,
-    work: impl FnOnce() -> io::Result<f64>,
-) -> io::Result<Option<f64>> {
+fn only_if(grows: bool, pid: u32, counter: &str, work: impl FnOnce() -> Result<f64>) -> Result<Option<f64>> {
     let before = io_counter(pid, counter)?;
     let micros = work()?;
     let grew = before + VALUE_BYTES as u64 <= io_counter(pid, counter)?;
@@ -149,15 +146,12 @@ fn only_if(
 }
 
 /// The median of [`OPERATIONS`] latencies that were not discarded.
-fn median(
-    series: &'static str,
-    mut operation: impl FnMut() -> io::Result<Option<f64>>,
-) -> io::Result<Sample> {
+fn median(series: &'static str, mut operation: impl FnMut() -> Result<Option<f64>>) -> Result<Sample> {
     let kept = (0..OPERATIONS * TRIES_MAX).filter_map(|_| operation().transpose()).take(OPERATIONS);
-    let kept = kept.collect::<io::Result<Vec<f64>>>()?;
+    let kept = kept.collect::<Result<Vec<f64>>>()?;
     match Summary::of(kept.iter().copied()) {
         Some(summary) if kept.len() == OPERATIONS => Ok(Sample::of_quantity(series, summary.median)),
         _ if series == BARE_IO => Err(skip("uncached reads reach no block device; is --dir on tmpfs?")),
-        _ => Err(io::Error::other(format!("{series}: only {} GETs qualify for this series", kept.len()))),
+        _ => Err(anyhow!("{series}: only {} GETs qualify for this series", kept.len())),
     }
 }
