@@ -135,7 +135,7 @@ impl Clients {
             if 0 < self.tally.wrong {
                 bail!("preload failed: a PUT did not succeed");
             }
-            if self.under_way.iter().all(Option::is_none) {
+            if self.under_way.iter().all(Option::is_none) && !self.mix.has_unsent() {
                 return Ok(());
             }
             if FILL_MAX < since.elapsed() {
