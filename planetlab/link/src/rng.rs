@@ -9,6 +9,18 @@ pub struct Rng(u64);
 /// What [`Rng::chance`] counts in.
 pub const MILLION: u32 = 1_000_000;
 
+/// The increment of SplitMix64's state.
+pub const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// SplitMix64's output function, a bijection.
+#[inline]
+#[must_use]
+pub fn mix(state: u64) -> u64 {
+    let number = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ number >> 31
+}
+
 impl Rng {
     /// The sequence of a seed.
     #[must_use]
@@ -28,10 +40,8 @@ impl Rng {
 
     /// The next number.
     pub fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let number = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        number ^ number >> 31
+        self.0 = self.0.wrapping_add(GAMMA);
+        mix(self.0)
     }
 
     /// A number below `limit`; 0 when there is none.

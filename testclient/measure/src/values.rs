@@ -5,16 +5,9 @@
 //! nanosecond for eight bytes. A value under the wrong key or of another version differs from its
 //! first byte. Deliberately not here: cryptographic strength, and any use of the clock.
 
+use violet_link::rng::{GAMMA, mix};
+
 use std::hash::{BuildHasher, RandomState};
-
-/// Weyl increment of SplitMix64 (Steele, Lea, Flood 2014).
-const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
-
-fn mix(mut word: u64) -> u64 {
-    word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    word ^ (word >> 31)
-}
 
 /// SplitMix64: small, fast, and the same sequence for the same seed on every machine.
 #[derive(Clone, Debug)]
