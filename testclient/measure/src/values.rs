@@ -5,9 +5,8 @@
 //! nanosecond for eight bytes. A value under the wrong key or of another version differs from its
 //! first byte. Deliberately not here: cryptographic strength, and any use of the clock.
 
-use violet_link::rng::{GAMMA, mix};
-
 use std::hash::{BuildHasher, RandomState};
+use violet_link::rng::{GAMMA, mix};
 
 /// SplitMix64: small, fast, and the same sequence for the same seed on every machine.
 #[derive(Clone, Debug)]
