@@ -299,8 +299,11 @@ impl ClusterView {
     #[must_use]
     #[inline]
     pub fn is_new_replica(&self, partition: u16) -> bool {
-        let others = self.retired.iter().chain(&self.previous).chain(&self.recent);
-        others.into_iter().any(|table| !table.replicas_of(partition).contains(&self.me))
+        // Chained iterators are slow even when empty, and each write asks this.
+        let lacks_me = |table: &PartitionTable| !table.replicas_of(partition).contains(&self.me);
+        self.retired.iter().any(lacks_me)
+            || self.previous.iter().any(lacks_me)
+            || self.recent.iter().any(lacks_me)
     }
 
     /// Members that may have completion records for a partition: former replicas and those of recently settled layouts.
