@@ -1,0 +1,27 @@
+"""The rows of the mode table in docs/guarantees.md, and what each promises."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Mode:
+    """A mode's settings, and the promises that differ between modes."""
+
+    name: str
+    flags: str
+    memory_mib: int = 64
+    linearizable: bool = False
+    survives_kill_all: bool = False
+    evicts: bool = False
+    has_snapshots: bool = True
+    value_bytes_max: int = 1 << 20
+
+
+MODES = (
+    Mode("default", ""),
+    Mode("sync", "--durability sync", survives_kill_all=True),
+    Mode("cache", "--when-full evict", memory_mib=32, evicts=True),
+    Mode("strict", "--consistency strict", linearizable=True),
+    Mode("strict-sync", "--consistency strict --durability sync", linearizable=True, survives_kill_all=True),
+    Mode("backups", "--replicas 1 --backups 2", linearizable=True, has_snapshots=False, value_bytes_max=59_000),
+)

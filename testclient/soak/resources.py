@@ -1,0 +1,62 @@
+"""Samples a node's RSS, disk use and file descriptors, and decides whether they level off."""
+
+from contextlib import suppress
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+MIB = 1 << 20
+# The windows that are compared, as shares of the samples. The time before the first is warm-up.
+EARLY, LATE = (0.3, 0.55), (0.75, 1.0)
+# The late median may exceed the early one by this share plus this amount.
+TOLERANCES = {"rss_mib": (0.05, 2), "disk_mib": (0.1, 16), "descriptors": (0.0, 4)}
+# A log grows to 64 MiB before it is compacted, so a node that has written less than this may still be warming up.
+WRITTEN_MIB_MIN = 6 * 64
+SAMPLES_MIN = 100
+# What docs/operations.md allows beyond memory-mib, plus the two queues for large frames in docs/reference/limits.md.
+RSS_EXCESS_MIB_MAX = 8 + 16
+
+
+class Sample(NamedTuple):
+    """The resources of a node at one moment, and what it has written to disk since its start."""
+
+    seconds: float
+    rss_mib: float
+    disk_mib: float
+    descriptors: int
+    written_mib: float
+
+
+def sample(pid: int, data: Path, seconds: float) -> Sample:
+    """Measures a running process and its data directory."""
+    process, disk = Path(f"/proc/{pid}"), 0
+    for path in data.rglob("*"):
+        with suppress(FileNotFoundError):
+            disk += path.stat().st_blocks * 512
+    rss_kib = int((process / "status").read_text().partition("VmRSS:")[2].split()[0])
+    written = int((process / "io").read_text().partition("write_bytes:")[2].split()[0])
+    descriptors = len(list((process / "fd").iterdir()))
+    return Sample(round(seconds), round(rss_kib / 1024, 1), round(disk / MIB, 1), descriptors, written // MIB)
+
+
+def is_warm(samples: list[Sample]) -> bool:
+    """Whether the node ran long enough, and wrote enough, for its windows to be compared."""
+    return len(samples) >= SAMPLES_MIN and samples[-1].written_mib >= WRITTEN_MIB_MIN
+
+
+def levels(samples: list[Sample]) -> dict[str, list[float]]:
+    """The early and the late median of each resource."""
+    windows = [samples[int(start * len(samples)) : int(end * len(samples)) + 1] for start, end in (EARLY, LATE)]
+    return {name: [median(getattr(one, name) for one in window) for window in windows] for name in TOLERANCES}
+
+
+def leaks(samples: list[Sample], memory_mib: int) -> list[str]:
+    """Describes each resource that has not leveled off."""
+    peak = max((one.rss_mib for one in samples), default=0)
+    found = [f"rss_mib reached {peak} with memory-mib={memory_mib}"] if peak > memory_mib + RSS_EXCESS_MIB_MAX else []
+    if is_warm(samples):
+        for name, (early, late) in levels(samples).items():
+            share, amount = TOLERANCES[name]
+            if late > early * (1 + share) + amount:
+                found.append(f"{name} grew from {early:g} to {late:g}")
+    return found
