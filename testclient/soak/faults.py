@@ -85,10 +85,9 @@ class Faults:
         self._restart_all(signal.SIGTERM)
 
     def snapshot(self) -> None:
-        """Takes a snapshot, verifies it, and checks every key in it."""
+        """Takes a snapshot, and checks every key in it. `dump --snapshot` also verifies its hashes."""
         path = self.cluster.directory / f"snapshot-{time.monotonic():.0f}"
         if self._check_backup(["snapshot", str(path)], ["dump", "--snapshot", str(path)]):
-            self.cluster.client("verify", str(path))
             shutil.rmtree(path)
 
     def dump(self) -> None:

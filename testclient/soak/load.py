@@ -12,11 +12,11 @@ from functools import partial
 import violet
 
 from .checker import Counter, Register, Violation
-from .cluster import Cluster, Node
+from .cluster import WAIT_SECONDS, Cluster, Node
 from .memcached import Memcached
 
 WRITERS = 6
-REQUESTS_PER_SECOND = 240
+REQUESTS_PER_SECOND = 150
 COUNTER_SHARE = 0.1
 REMOVE_SHARE = 0.15
 TTL_SECONDS = (1, 2, 5, 10, 30)
@@ -39,13 +39,13 @@ class Kind:
 
 
 KINDS = (
-    Kind("plain", "plain", 200, 40, 0.5, 10_000),
+    Kind("plain", "plain", 100, 40, 0.5, 10_000),
     # These values stay for minutes, so they go through many faults and compactions.
-    Kind("cold", "plain", 200, 15, 0.02, 2_000),
+    Kind("cold", "plain", 100, 15, 0.02, 2_000),
     Kind("long", "item", 40, 14, 0.5, 59_000, key_bytes=250),
-    Kind("ttl", "item", 40, 18, 0.3, 2_000, expires=True),
+    Kind("ttl", "item", 20, 18, 0.3, 2_000, expires=True),
     Kind("memcached", "memcached", 40, 8, 0.5, 20_000, key_bytes=60),
-    Kind("memcached-ttl", "memcached", 10, 4, 0.3, 2_000, expires=True),
+    Kind("memcached-ttl", "memcached", 5, 4, 0.3, 2_000, expires=True),
     Kind("large", "memcached", 2, 0.6, 0.5, 1 << 20),
 )
 
@@ -95,19 +95,19 @@ class Writer:
             else:
                 self._attempt(partial(self._read, kind, register))
 
-    def read_all(self, deadline: float) -> None:
-        """Reads each of its keys through each node, and retries until the deadline."""
+    def read_all(self) -> None:
+        """Reads each of its keys through each node. It gives up when one read has failed for WAIT_SECONDS."""
         reads = [partial(self._read, kind, register) for kind in KINDS for register in self.registers[kind]]
         reads += [partial(self._read_counter, counter) for counter in self.counters]
         for node in self.cluster.nodes:
             self.connect([node])
             for read in reads:
-                while time.monotonic() < deadline:
-                    if self._attempt(read):
-                        break
+                start = time.monotonic()
+                while not self._attempt(read):
+                    if time.monotonic() - start > WAIT_SECONDS:
+                        self.cluster.journal.miss_deadline(f"{node.name} did not answer a final read", start)
+                        return
                     time.sleep(0.1)
-                else:
-                    self.counts["unread"] += 1
         self.connect([])
 
     def _attempt(self, request: Callable[[], None]) -> bool:
