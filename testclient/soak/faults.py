@@ -71,7 +71,11 @@ class Faults:
         """Decommissions a node, and deletes its directory."""
         node = self._victim()
         self.cluster.journal.note(f"{node.name} leaves")
-        self.cluster.client("leave", node=node)
+        try:
+            self.cluster.client("leave", node=node)
+        except TooSlow as error:
+            # A timeout does not stop the leave, so the node must still exit with status 0.
+            self.cluster.journal.notes.append(self.cluster.journal.note(str(error)))
         self.cluster.stop(None, node)
         self.cluster.nodes = [other for other in self.cluster.nodes if other != node]
         shutil.rmtree(self.cluster.data(node))

@@ -17,6 +17,7 @@ class Journal:
         self._path = path
         self.failures: list[str] = []
         self.doubts: list[str] = []
+        self.notes: list[str] = []
         self.delays: list[tuple[float, float]] = []
 
     def note(self, text: str) -> str:
