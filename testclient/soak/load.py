@@ -80,10 +80,10 @@ class Writer:
             self._client = violet.Client([node.address for node in nodes], deadline=8)
 
     def run(self, stop: threading.Event) -> None:
-        """Sends requests at its share of the rate. After a stall it makes up for at most two seconds."""
+        """Sends requests at its share of the rate. After a stall it makes up for at most ten seconds."""
         due = time.monotonic()
         while not stop.wait(max(0.0, due - time.monotonic())):
-            due = max(due, time.monotonic() - 2) + WRITERS / REQUESTS_PER_SECOND
+            due = max(due, time.monotonic() - 10) + WRITERS / REQUESTS_PER_SECOND
             if self._nodes is not self.cluster.nodes:
                 self.connect(self.cluster.nodes)
             kind = self.random.choices(KINDS, [kind.weight for kind in KINDS])[0]
@@ -146,6 +146,8 @@ class Writer:
                 case _, True:
                     self._memcached.delete(key)
             acknowledged = True
+        except violet.Refused as error:
+            raise Violation(f"refused write: {key}, {write}: {error}") from error
         finally:
             register.finish(write, time.monotonic(), acknowledged)
         self.counts["writes"] += 1
