@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 
 from .checker import Violation
-from .cluster import Cluster, Failed, Node
+from .cluster import Cluster, Failed, Node, TooSlow
 from .load import Writer
 from .modes import Mode
 
