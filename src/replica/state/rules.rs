@@ -199,6 +199,14 @@ impl Rules {
         is_current && !is_promised()
     }
 
+    /// Whether this node may evaluate a condition on a key. A fallback replica may not: it lacks the keys that were written
+    /// before the outage, and would take them for missing.
+    #[must_use]
+    pub fn may_evaluate(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
+        self.state(turn.view, partition).has_current_records()
+            && self.may_read(turn, partition, key, Reader::Local)
+    }
+
     /// Whether this node may order a write of the partition.
     #[inline]
     #[must_use]

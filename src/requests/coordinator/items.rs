@@ -9,7 +9,6 @@ use super::write_op::{Found, Kind, TargetState, WriteOp};
 use crate::ids::Token;
 use crate::metrics::Metric;
 use crate::replica::numbers::token_of;
-use crate::replica::state::Reader;
 use crate::requests::shared::items::{Executed, encoded};
 use crate::requests::shared::mutation::Mutation;
 use crate::requests::{Coordinator, Turn};
@@ -38,7 +37,7 @@ impl Coordinator {
     ) -> Result<(), ColdValue> {
         let (shared, Mutation { partition, key, holders, .. }) = (&*self.shared, *mutation);
         let is_stale = crate::requests::shared::items::is_conditional(command)
-            && !shared.rules.may_read(turn, partition, &key, Reader::Local)
+            && !shared.rules.may_evaluate(turn, partition, &key)
             && !inject!(shared.replica, conditions_use_stale_copies);
         if is_stale || (command.verb.counts() && shared.replica.numbers.is_full(op.request.short())) {
             shared.reply_cache.forget(op.request);
