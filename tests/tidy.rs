@@ -117,6 +117,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "planetlab/link/src",
         &[
+            "error",
             "rng",
             "units",
             "settings",
