@@ -126,7 +126,7 @@ test-conformance:
 test-manual:
 	$(call stage,manual,$(call run_programs,'"name":"docs"'))
 
-test-long: ## The whole release check (about 6 hours); resumes after Ctrl-C; STEPS=a,b runs only those; logs in DIR/test-long
+test-long: ## The whole release check (takes hours); resumes after Ctrl-C; STEPS=a,b runs only those; logs in DIR/test-long
 	PYTHONPATH=tests exec python3 -B -m release --dir $(DIR)/test-long --steps '$(STEPS)'
 
 docs-check: ## Check the documentation, including its slow shell examples

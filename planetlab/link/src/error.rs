@@ -1,6 +1,5 @@
 //! The error type of this crate.
 
-use crate::rules::CHANGES_MAX;
 use std::fmt;
 
 /// Why a command, setting or scenario was rejected.
@@ -9,9 +8,9 @@ pub enum Error {
     /// The input is invalid. The message names the offending word and the allowed values.
     #[error("{0}")]
     Invalid(String),
-    /// The network's table of changes is full.
-    #[error("reached the limit of {CHANGES_MAX} active changes; clear them with 'reset'")]
-    TooManyChanges,
+    /// The network's table of changes is full at this size.
+    #[error("reached the limit of {0} active changes; clear them with 'reset'")]
+    TooManyChanges(usize),
 }
 
 impl Error {

@@ -86,7 +86,7 @@ impl Rules {
         self.changes.retain(|rule| !is_replaced(rule));
         self.revision += 1;
         if CHANGES_MAX <= self.changes.len() {
-            return Err(Error::TooManyChanges);
+            return Err(Error::TooManyChanges(CHANGES_MAX));
         }
         self.changes.push(Rule { from: from.clone(), to: to.clone(), change: change.clone() });
         Ok(())
