@@ -53,6 +53,8 @@ BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 14)))
 HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
 # The server's unit tests that run in virtual time, as filters. They go in the computing lane, and all others in the waiting lane.
 SIMULATED = sim:: cluster::membership:: cluster::placement:: log::tests::
+# The tests that measure milliseconds. No other real-time test runs beside them.
+TIMING = load::timing::
 INSTRUCTIONS_DEBUG = $(LINTED) $(CARGO) bench --workspace --locked --profile test --bench instructions
 # Builds a test program and links it to DIR/test: $(call keep_program,WHAT CARGO CALLS IT,NAME).
 keep_program = ln -sf "$$($(TESTS) --no-run $(1) --message-format json-render-diagnostics | \
@@ -74,7 +76,7 @@ run: build ## Build, start NODES nodes, run the conformance check and the S/R lo
 
 # Two lanes go side by side: checks that live in real time, which wait for most of it, and checks that only compute, which
 # get the processors when nobody else wants them. docs/internals/testing.md lists the stages.
-test: lint-scripts ## Everything that CI runs: format, lints, unit tests, simulation, real processes
+test: ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	$(call stage,format,$(CARGO) fmt --all --check)
 	@mkdir -p $(DIR)/test
 	$(call stage,lint and build,$(HUGE_PAGES) $(TESTS) --no-run --jobs $(BUILD_JOBS) --lib --bins --bench instructions --test '*' \
@@ -92,7 +94,7 @@ test-computing:
 	@$(MAKE) --no-print-directory -j3 --output-sync test-simulator test-reports test-instructions test-scripts
 
 .PHONY: test-simulator test-reports test-instructions test-scripts
-test-scripts:
+test-scripts: lint-scripts
 	$(call stage,scripts,PYTHONPATH=testclient:client/python python3 -B -m unittest discover -s tests -p '*_test.py')
 
 test-simulator:
@@ -104,8 +106,9 @@ test-reports:
 test-instructions:
 	$(call stage,instructions,$(call with_valgrind,$(DIR)/test/instructions --bench))
 
-# The first two stages sleep most of the time, so they can overlap.
+# Conformance and the manual sleep most of the time, so they can overlap.
 test-waiting:
+	$(call stage,timing of the load generator,$(call run_programs,'"name":"blackbox"') $(TIMING))
 	@$(MAKE) --no-print-directory -j2 --output-sync test-conformance test-manual
 	$(call stage,mass restart,$(TARGET)/debug/violet-testclient endure mass-restart --violet $(TARGET)/debug/violet \
 	  --port $(ENDURE_PORT) --dir $(DIR)/test/endure --nodes 5 --rounds 4)
@@ -113,7 +116,7 @@ test-waiting:
 	  --dir $(DIR)/test/plan)
 	$(call stage,hot path,$(FLAME_CHECK))
 	$(call stage,hot path with a planted fault,$(FLAME_CHECK) --planted)
-	$(call stage,programs,$(call run_programs,-v '"name":"docs"'))
+	$(call stage,programs,$(call run_programs,-v '"name":"docs"') --skip $(TIMING))
 	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- $(addprefix --skip ,$(SIMULATED)))
 	$(call stage,examples in the documentation,$(TESTS) --doc)
 	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)

@@ -1,5 +1,7 @@
 //! The `load` command against servers that are slow, lossy or wrong in known ways: what it says must be what they do.
 
+mod timing;
+
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, UdpSocket};
@@ -96,48 +98,6 @@ fn session_ids_work_with_a_server_that_has_no_sessions() {
 }
 
 #[test]
-fn rate_and_delay_are_those_of_the_server() {
-    let cluster = Reference::start(2, Defect::Delays);
-    let loaded = Loaded::new(
-        &cluster,
-        "delay",
-        "--rate 200 --arrivals constant --seconds 3 --warm-up 0.5 --keys 40 --seed 7",
-    );
-    assert_eq!(loaded.code, Some(0), "{}", loaded.text);
-    assert_eq!(loaded.count("offered"), 600, "{}", loaded.text);
-    assert_eq!(loaded.count("good"), 600, "{}", loaded.text);
-    assert!(is_near(loaded.percentile("get", "p50"), 50.0), "{}", loaded.text);
-    assert_eq!(loaded.result["seed"], 7);
-    assert_eq!(loaded.result["servers"].as_array().unwrap().len(), 2);
-    assert_eq!(loaded.result["incomplete"], Value::Null);
-    let phase = loaded.phases()[0];
-    assert_eq!((&phase["loop"], &phase["arrivals"]), (&Value::from("open"), &Value::from("constant")));
-}
-
-/// The pattern that fools closed loops: one second in ten nothing is answered. A tenth of the requests fall into it,
-/// and wait half a second on average.
-#[test]
-fn a_stall_is_seen_by_an_open_loop_and_not_by_a_closed_one() {
-    let cluster = Reference::start(1, Defect::Stalls);
-    // Without retries, and few enough for the buffer of the server's socket: nothing but the stall is to be measured.
-    let common = "--seconds 20 --warm-up 0 --mix get:100 --no-fill --keys 50 --waits-ms 3000";
-    let (open, closed) = thread::scope(|scope| {
-        let open = scope.spawn(|| {
-            Loaded::new(&cluster, "stall-open", &format!("{common} --rate 100 --arrivals constant"))
-        });
-        let closed = scope.spawn(|| Loaded::new(&cluster, "stall-closed", &format!("{common} --clients 4")));
-        (open.join().unwrap(), closed.join().unwrap())
-    });
-    assert_eq!((open.code, closed.code), (Some(0), Some(0)), "{}{}", open.text, closed.text);
-    assert_eq!(open.count("good"), 2_000, "{}", open.text);
-    assert!(is_near(open.percentile("get", "p95"), 500.0), "{}", open.text);
-    assert!(is_near(open.percentile("get", "p99"), 900.0), "{}", open.text);
-    assert!(closed.percentile("get", "p99") < 100.0, "{}", closed.text);
-    let line = closed.text.lines().find(|line| line.starts_with("  get: ")).unwrap();
-    assert!(line.contains("closed loop: tails not comparable"), "{line}");
-}
-
-#[test]
 fn known_loss_is_measured() {
     let cluster = Reference::start(1, Defect::LosesDatagrams);
     let loaded =
@@ -220,45 +180,6 @@ fn requests_beyond_the_limit_are_skipped_and_the_figures_called_the_generators()
     assert!(500 < loaded.count("skipped"), "{}", loaded.text);
     assert!(loaded.text.contains("GENERATOR-LIMITED"), "{}", loaded.text);
     assert!(loaded.text.contains("slots were skipped"), "{}", loaded.text);
-}
-
-#[test]
-fn saturation_and_the_overwhelmed_point_are_found() {
-    let cluster = Reference::start(1, Defect::IsSlow);
-    let loaded = Loaded::new(
-        &cluster,
-        "search",
-        "--search --search-from 300 --seconds 1 --warm-up 0 --mix get:100 --no-fill --keys 40 --waits-ms 100",
-    );
-    assert_eq!(loaded.code, Some(0), "{}", loaded.text);
-    let line =
-        loaded.text.lines().find(|line| line.starts_with("saturation: peak goodput ")).expect(&loaded.text);
-    assert!(line.contains("overwhelmed at "), "{line}");
-    let phases = loaded.phases();
-    assert!(2 < phases.len() && phases.iter().all(|phase| phase["group"] == "search"), "{}", loaded.text);
-    let rates: Vec<f64> = phases.iter().map(|phase| phase["rate"].as_f64().unwrap()).collect();
-    assert!(rates.is_sorted(), "{rates:?}");
-}
-
-/// A server that queues all that it cannot do at once, retries as well, answers nothing in time for a while after a
-/// load that was too much.
-#[test]
-fn capacity_is_found_of_a_server_whose_queue_has_no_end() {
-    let cluster = Reference::start(1, Defect::Queues);
-    let loaded = Loaded::new(
-        &cluster,
-        "queue",
-        "--search --search-from 300 --seconds 3 --warm-up 0 --mix get:100 --no-fill --keys 40",
-    );
-    let line = loaded.text.lines().find(|line| line.starts_with("saturation: ")).expect(&loaded.text);
-    let after = |words: &str| -> f64 {
-        let rest = line.split_once(words).expect(&loaded.text).1;
-        rest.split_once("/s").unwrap().0.parse().unwrap()
-    };
-    // 1,000 a second, and a step of the search on both sides.
-    for words in ["peak goodput ", "/s, at ", "overwhelmed at "] {
-        assert!((1_000.0 / 1.4..=1_000.0 * 1.4).contains(&after(words)), "{words}: {}", loaded.text);
-    }
 }
 
 /// Half of the requests go to a server that is not there. How long these would take is not known.
