@@ -53,20 +53,24 @@ pub struct Holder {
     pub awaits_buffer: bool,
 }
 
-/// Selects stalled connections to close until there is room for a large buffer: the largest first, and those that await a
-/// buffer last.
+/// Selects stalled connections to close until there is room for a large buffer, the largest first. Those that await a buffer
+/// are closed only if they alone take up that room, because they would otherwise wait for each other forever.
 #[must_use]
 pub fn to_close<T>(mut holders: Vec<(Holder, T)>, mut held_bytes: usize, bytes_max: usize) -> Vec<T> {
     holders.sort_by_key(|(holder, _)| (holder.awaits_buffer, std::cmp::Reverse(holder.bytes)));
+    let waiters = holders.iter().filter(|(holder, _)| holder.awaits_buffer);
+    let mut waiters_bytes: usize = waiters.map(|(holder, _)| holder.bytes).sum();
     let (mut selected, mut spared_large) = (Vec::new(), false);
     for (holder, connection) in holders {
         let is_large = !Room::Medium.allows(holder.bytes);
+        let blocking_bytes = if holder.awaits_buffer { waiters_bytes } else { held_bytes };
         // The connections with small buffers may only be waiting for a large one that is in use.
-        if Room::of(held_bytes, bytes_max) == Room::Ample || (spared_large && !is_large) {
+        if Room::of(blocking_bytes.min(held_bytes), bytes_max) == Room::Ample || (spared_large && !is_large) {
             break;
         }
         if holder.is_stalled {
             held_bytes = held_bytes.saturating_sub(holder.bytes);
+            waiters_bytes -= if holder.awaits_buffer { holder.bytes } else { 0 };
             selected.push(connection);
         } else {
             spared_large |= is_large;
@@ -103,7 +107,12 @@ mod tests {
     #[test]
     fn a_client_that_awaits_a_buffer_is_closed_last() {
         assert_eq!(closed(&["120w", "100s", "90s", "80s"]), ["100s", "90s", "80s"]);
-        assert_eq!(closed(&["120w", "100s", "90s"]), ["100s", "90s", "120w"]);
+    }
+
+    #[test]
+    fn waiters_are_closed_only_if_they_block_each_other() {
+        assert_eq!(closed(&["120w", "100s", "90s"]), ["100s", "90s"]);
+        assert_eq!(closed(&["120w"; 17]), ["120w"; 3]);
     }
 
     #[test]

@@ -248,8 +248,16 @@ impl Connections {
             Some((Holder { bytes, is_stalled, awaits_buffer: connection.awaits_buffer() }, entry))
         });
         let stalled = room::to_close(holders.collect(), self.held_bytes.load(Relaxed), self.held_bytes_max);
-        stalled.iter().for_each(|entry| self.close(entry));
-        stalled.len() as u64
+        let mut closed = 0;
+        for entry in stalled {
+            let socket = &mut *entry.socket.lock();
+            // A worker may have served it since.
+            if socket.as_ref().is_some_and(|(_, connection)| STALLED_AFTER <= connection.stalled_for(now)) {
+                self.close_locked(entry, socket);
+                closed += 1;
+            }
+        }
+        closed
     }
 }
 
