@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 
 from .checker import Violation
-from .cluster import Cluster, Failed, Node, TooSlow
+from .cluster import Cluster, Failed, Node
 from .load import Writer
 from .modes import Mode
 
@@ -71,11 +71,7 @@ class Faults:
         """Decommissions a node, and deletes its directory."""
         node = self._victim()
         self.cluster.journal.note(f"{node.name} leaves")
-        try:
-            self.cluster.client("leave", node=node)
-        except TooSlow as error:
-            # A timeout does not stop the leave, so the node must still exit with status 0.
-            self.cluster.journal.notes.append(self.cluster.journal.note(str(error)))
+        self.cluster.client("leave", node=node)
         self.cluster.stop(None, node)
         self.cluster.nodes = [other for other in self.cluster.nodes if other != node]
         shutil.rmtree(self.cluster.data(node))

@@ -17,7 +17,6 @@ class Journal:
         self._path = path
         self.failures: list[str] = []
         self.doubts: list[str] = []
-        self.notes: list[str] = []
         self.delays: list[tuple[float, float]] = []
 
     def note(self, text: str) -> str:

@@ -32,7 +32,7 @@ class Run:
         shared = [Counter("counter:shared", mode)] if mode.linearizable else []
         self.writers = [Writer(number, self.cluster, self.seed, shared) for number in range(WRITERS)]
         self.faults = faults.Faults(self.cluster, self.writers, self.seed)
-        self.result = Result(mode.name, self.journal.failures, self.journal.doubts, self.journal.notes)
+        self.result = Result(mode.name, self.journal.failures, self.journal.doubts)
         self.stop_load, self.stop_sampling, self.stop_all = threading.Event(), threading.Event(), threading.Event()
         self.step_began = time.monotonic()
 
