@@ -167,7 +167,8 @@ settings! {
         "Process memory limit, including values, caches and queues. At the limit, when-full applies.";
     when_full "when-full": WhenFull, "action", "refuse", ANY,
         "What a write does at the memory limit: refuse (it returns 'out of space') or evict (the cluster drops its least \
-         recently used keys). evict implies format=2. Must match on all members.";
+         recently used keys). evict implies format=2, and is refused with consistency=strict and values=disk. Must match on \
+         all members.";
     hint_after_ms "hint-after-ms": u64, "ms", "50", range(1, 60_000),
         "Replica write timeout, in addition to the RTT. The write then goes to a fallback replica for \
          hinted handoff.";
@@ -272,7 +273,8 @@ impl Config {
             ("replicas", self.replicas.to_string()),
             ("partitions-log2", self.partitions_log2.to_string()),
         ];
-        // Left out at its default, so that the frame key stays that of earlier releases.
+        // These are left out at their defaults, so that the frame key stays that of earlier releases. Greetings name a
+        // mismatch only if `OMITTED_DEFAULTS` lists the default.
         shared
             .extend((self.consistency == Consistency::Strict).then(|| ("consistency", "strict".to_owned())));
         shared.extend((self.when_full == WhenFull::Evict).then(|| ("when-full", "evict".to_owned())));

@@ -91,7 +91,10 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         "Storage and replication",
         &[
             "data",
+            "values",
+            "format",
             "consistency",
+            "backups",
             "durability",
             "flush-ms",
             "await-members-s",
@@ -105,9 +108,19 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "partitions-log2",
         ],
     ),
+    ("Memcached port", &["memcached", "memcached-connections", "memcached-flush"]),
     (
         "Limits",
-        &["memory-mib", "reply-cache-mib", "hints-mib", "hint-keep-s", "reply-window-ms", "pending-max"],
+        &[
+            "memory-mib",
+            "disk-mib",
+            "when-full",
+            "reply-cache-mib",
+            "hints-mib",
+            "hint-keep-s",
+            "reply-window-ms",
+            "pending-max",
+        ],
     ),
     (
         "Timeouts",

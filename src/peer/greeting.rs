@@ -39,7 +39,8 @@ const VALUE_BYTES_MAX: usize = 64;
 /// The shared setting that only a separate cluster has.
 const SEPARATE_CLUSTER: &str = "separate-cluster";
 /// Shared settings that are left out at their default, with that default. Releases that predate one run its default.
-const OMITTED_DEFAULTS: [(&str, &str); 1] = [("consistency", "available")];
+const OMITTED_DEFAULTS: [(&str, &str); 3] =
+    [("consistency", "available"), ("when-full", "refuse"), ("backups", "0")];
 
 /// The replica count that the cluster was founded with, which is part of the frame key for good. It starts as the `replicas`
 /// setting; a node that was started with the cluster's current count corrects it. All clones share the value.
@@ -409,6 +410,24 @@ mod tests {
         assert_eq!(difference(&available, &strict), "consistency is strict there and available here");
         assert_eq!(difference(&strict, &available), "consistency is available there and strict here");
         assert_eq!([difference(&strict, &strict), difference(&available, &available)], ["", ""]);
+    }
+
+    #[test]
+    fn every_setting_that_changes_the_frame_key_is_named() {
+        use crate::config::{Config, Consistency, Durability, WhenFull};
+        let strict = Config { consistency: Consistency::Strict, replicas: 1, ..Config::default() };
+        let accords = [
+            Config::default(),
+            Config { when_full: WhenFull::Evict, ..Config::default() },
+            Config { backups: 2, ..strict.clone() },
+            Config { backups: 2, durability: Durability::Sync, ..strict.clone() },
+            strict,
+        ]
+        .map(|config| Accord::new([1; 32], config.shared()));
+        for (here, there) in accords.iter().flat_map(|here| accords.iter().map(move |there| (here, there))) {
+            let difference = here.difference(&Greeting::open(here, &sealed(there)).expect("it is whole"));
+            assert_eq!(difference.is_some(), here.settings != there.settings, "{here:?} and {there:?}");
+        }
     }
 
     #[test]
