@@ -244,8 +244,10 @@ impl Control {
                 outbox.say(level, name, text.to_owned());
             }
         };
-        let isolated =
-            ["most members are unreachable; delaying requests", "most members are reachable again"];
+        let isolated = [
+            "most members are unreachable; delaying requests",
+            "most members are reachable again, or evicted",
+        ];
         change(&mut event_log.is_isolated, states.condition().is_isolated(), "cut-off", isolated);
         let ejected = ["out of service: peers report this node as slow", "back in service"];
         change(&mut event_log.is_ejected, states.condition().is_ejected(), "late", ejected);

@@ -344,6 +344,9 @@ impl Runner {
         if catch_unwind(AssertUnwindSafe(|| plane.tick(clock.now(), outbox))).is_err() {
             self.outbox.count(Metric::Panics);
         }
+        if self.outbox.has_news() {
+            self.log_events(plane);
+        }
         self.exit_if_asked(plane);
         self.flush();
     }

@@ -191,3 +191,18 @@ fn with_sync_durability_a_cluster_returns_alone_after_a_crash_of_all_nodes() {
     check(&mut nodes);
     assert_eq!(nodes.dump().matches("loaded").count(), 200);
 }
+
+#[test]
+fn a_node_that_receives_nothing_logs_the_loss_of_its_quorum() {
+    let mut nodes = Nodes::with_data(3, 2, STRICT);
+    nodes.client.put(b"key", b"value", 0).unwrap();
+    nodes.stop_all(Signal::TERM);
+    let log = nodes.data.as_ref().unwrap().path().join("stderr");
+    let mut survivor = nodes.serve(nodes.addresses[0]);
+    nodes.processes.push(Process::spawn(survivor.stderr(std::fs::File::create(&log).unwrap())));
+    nodes.spawn();
+    wait_until(|| nodes.client.put(b"key", b"value", 0).is_ok());
+    let start = std::fs::read_to_string(&log).unwrap().len();
+    (1..3).for_each(|index| nodes.kill(index));
+    wait_until(|| std::fs::read_to_string(&log).unwrap()[start..].contains("no majority of the voters"));
+}
