@@ -92,7 +92,7 @@ impl History {
 }
 
 /// Copies the readable entries into a new log.
-fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure> {
+fn accept_loss(slots: &mut data::Files, new: &Path, has_backups: bool) -> Result<ExitCode, Failure> {
     let Ok(found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
     let id = SysRng.try_next_u64().map_err(Failure::Random)?;
     let mut log = NewLog::create(new, (id, found.latest))?;
@@ -103,8 +103,10 @@ fn accept_loss(slots: &mut data::Files, new: &Path) -> Result<ExitCode, Failure>
     if 0 < found.missing {
         lost.push(format!("{} missing segments", found.missing));
     }
-    let lost =
-        if lost.is_empty() { "nothing".into() } else { format!("unreadable entries in {}", lost.join(", ")) };
+    let unreadable = (!lost.is_empty()).then(|| format!("unreadable entries in {}", lost.join(", ")));
+    let segments = has_backups.then(|| "the segments in backups/, which are not copied".to_owned());
+    let lost: Vec<String> = unreadable.into_iter().chain(segments).collect();
+    let lost = if lost.is_empty() { "nothing".into() } else { lost.join(", and ") };
     println!("wrote {} entries to {}", found.entries, new.display());
     println!("lost: {lost}; a deleted key reappears if its tombstone was lost");
     Ok(ExitCode::SUCCESS)
@@ -133,7 +135,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         return Err(no_log(directory));
     }
     if let Some(new) = matches.get_one::<PathBuf>("accept-loss") {
-        return accept_loss(&mut slots, new);
+        return accept_loss(&mut slots, new, data::has_backups(directory));
     }
     if data::has_backups(directory) {
         if matches.get_flag("dump") || wanted.is_some() {

@@ -27,11 +27,14 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
     let data = nodes.data.as_ref().unwrap().path().join(nodes.addresses[0].port().to_string());
     let run = |command: &mut Command| command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     finish(
-        run(Command::new(env!("CARGO_BIN_EXE_violet")).args(["log", "--dump"]).arg(data)),
+        run(Command::new(env!("CARGO_BIN_EXE_violet")).args(["log", "--dump"]).arg(&data)),
         "",
         2,
         "this node has backups",
     );
+    let mut salvage = Command::new(env!("CARGO_BIN_EXE_violet"));
+    let report = salvage.arg("log").arg(data).args(["--accept-loss", &path]).output().unwrap().stdout;
+    assert!(String::from_utf8(report).unwrap().contains("lost: the segments in backups/"));
     let settings = nodes.settings;
     for other in ["--consistency strict", ""] {
         nodes.settings = other;
