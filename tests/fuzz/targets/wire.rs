@@ -3,6 +3,7 @@
 use super::{VALUE, chunks, encoded, flip_bit, key, push_chunk, tagged};
 use violet_client::placement::Pages;
 use violet_client::wire::access::{Proof, RefusalReply, Seal, Sealed};
+use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::wire::placement::{Page, TableMember, TableShape, encode_page};
 use violet_client::wire::protobuf::{self, Envelope};
 use violet_client::wire::text_parts::{self, Reassembly};
@@ -25,6 +26,8 @@ const PLACEMENT: u8 = 6;
 const SEALED: u8 = 7;
 const REFUSAL: u8 = 8;
 const TEXT_PARTS: u8 = 9;
+const ITEM: u8 = 10;
+const ITEM_PAYLOAD: u8 = 11;
 
 pub fn check(input: &[u8]) -> Option<()> {
     match input {
@@ -52,8 +55,17 @@ pub fn check(input: &[u8]) -> Option<()> {
             let mut reassembly = Reassembly::default();
             chunks(parts).find_map(|part| reassembly.add(part)).map(|text| assert!(text.len() < parts.len()))
         }
+        [ITEM, datagram @ ..] => check_item(Format::Raw, datagram),
+        [ITEM_PAYLOAD, payload @ ..] => check_item(Format::Protobuf, &envelope(payload)),
         _ => None,
     }
+}
+
+fn check_item(format: Format, datagram: &[u8]) -> Option<()> {
+    let (key, command) = Command::decode(format, datagram).ok()?;
+    let again = encoded(|out| command.encode(format, ID, out));
+    assert_eq!(Command::decode(format, &again), Ok((key, command)));
+    Some(())
 }
 
 pub fn check_request(datagram: &[u8]) -> Option<()> {
@@ -138,6 +150,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
             tagged(REQUEST, &protobuf),
             tagged(REQUEST_PAYLOAD, payload(&protobuf)),
         ]);
+    }
+    for (verb, name, expiry, initial) in [
+        (Verb::Set, &[b'n'; 250][..], Expiry::AfterMs(1), None),
+        (Verb::Increment, b"counter", Expiry::Keep, Some(2)),
+    ] {
+        let command = Command { verb, name, value: VALUE, expiry, token: 3, delta: 4, initial };
+        let [raw, protobuf] = FORMATS.map(|format| encoded(|out| command.encode(format, ID, out)));
+        seeds.extend([tagged(ITEM, &raw), tagged(ITEM_PAYLOAD, payload(&protobuf))]);
     }
     let success = Response::of_status(ID, Status::Success);
     for (operation, reply) in [
