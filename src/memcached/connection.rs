@@ -68,7 +68,7 @@ impl Connection {
 
     /// Takes bytes from the client.
     pub fn receive(&mut self, now: Instant, bytes: &[u8]) {
-        if self.input.capacity() < self.needed {
+        if self.input.capacity() < self.needed || INPUT_BYTES_MAX <= bytes.len() {
             self.progress_at = now;
         }
         self.first_byte = self.first_byte.or(bytes.first().copied());
@@ -239,7 +239,8 @@ impl Connection {
         INPUT_BYTES_MAX.max(self.input.capacity()) < self.needed
     }
 
-    /// How long ago it started or ended a command, took a buffer, or emptied its output; zero if the cluster delays it.
+    /// How long ago it started or ended a command, took a buffer, received [`INPUT_BYTES_MAX`] at once, or emptied its output;
+    /// zero if the cluster delays it.
     #[must_use]
     pub fn stalled_for(&self, now: Instant) -> Duration {
         if self.pipeline.waits_for_cluster() { Duration::ZERO } else { now.since(self.progress_at) }
@@ -251,5 +252,20 @@ fn read_metric(verb: Verb, status: Status) -> Option<Metric> {
         (Verb::Get, Status::Success) => Some(Metric::MemcachedHits),
         (Verb::Get, Status::NoSuchKey) => Some(Metric::MemcachedMisses),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_value_that_arrives_in_full_reads_is_not_stalled() {
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+        let mut connection = Connection { needed: 500_000, ..Connection::new(1, at(0)) };
+        connection.receive(at(0), b"x");
+        connection.receive(at(2), &[0; INPUT_BYTES_MAX]);
+        connection.receive(at(3), b"x");
+        assert_eq!(connection.stalled_for(at(3)), Duration::from_secs(1));
     }
 }

@@ -238,13 +238,19 @@ impl Connections {
         self.close_stalled(now, &holders)
     }
 
+    /// Whether a connection has made no progress, and not because it waits for its turn.
+    fn is_stalled(&self, now: Instant, entry: &Entry, connection: &Connection) -> bool {
+        let can_read = entry.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(self.room());
+        STALLED_AFTER <= connection.stalled_for(now) && !can_read && !connection.may_advance()
+    }
+
     /// Closes the stalled connections that [`room::to_close`] selects, and returns their number.
     fn close_stalled(&self, now: Instant, entries: &[Arc<Entry>]) -> u64 {
         let holders = entries.iter().filter_map(|entry| {
             let socket = entry.socket.lock();
             let (_, connection) = socket.as_ref()?;
             let (bytes, is_stalled) =
-                (entry.held_bytes.load(Relaxed), STALLED_AFTER <= connection.stalled_for(now));
+                (entry.held_bytes.load(Relaxed), self.is_stalled(now, entry, connection));
             Some((Holder { bytes, is_stalled, awaits_buffer: connection.awaits_buffer() }, entry))
         });
         let stalled = room::to_close(holders.collect(), self.held_bytes.load(Relaxed), self.held_bytes_max);
@@ -252,7 +258,7 @@ impl Connections {
         for entry in stalled {
             let socket = &mut *entry.socket.lock();
             // A worker may have served it since.
-            if socket.as_ref().is_some_and(|(_, connection)| STALLED_AFTER <= connection.stalled_for(now)) {
+            if socket.as_ref().is_some_and(|(_, connection)| self.is_stalled(now, entry, connection)) {
                 self.close_locked(entry, socket);
                 closed += 1;
             }
