@@ -71,6 +71,8 @@ pub struct Bugs {
     pub hint_keeps_older: bool,
     /// The hint of a rolled-back write is still delivered.
     pub hint_survives_undo: bool,
+    /// A fallback replica without room for hints is taken for a full node.
+    pub full_hints_pause_new_keys: bool,
     /// Former replicas get no writes while their successors sync.
     pub no_dual_write: bool,
     /// Leftover partitions are dropped without confirmation.
@@ -325,6 +327,8 @@ pub struct Bugs {
     pub counters_resend_newer_values: bool,
     /// Items: a coordinator that may not serve reads evaluates conditions.
     pub conditions_use_stale_copies: bool,
+    /// Items: a fallback replica evaluates conditions.
+    pub fallbacks_evaluate_conditions: bool,
     /// Items: a failed condition is reported before the record that it saw is replicated.
     pub failed_conditions_do_not_wait: bool,
     /// Items: record format 2 is activated although a member runs an older release.

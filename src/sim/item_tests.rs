@@ -95,6 +95,7 @@ shows! {
     counters_resend_newer_values: "counter", "result lost";
     failed_conditions_do_not_wait: "conditions", "NOT_STORED";
     conditions_use_stale_copies: "lacking_copy", "NOT_STORED";
+    fallbacks_evaluate_conditions: "fallback", "0 0 1; 0\n  STORED";
     expiry_uses_the_own_clock: "expiry", "mc n0 get a b c\n  END";
     expiry_leaves_no_tombstone: "expiry", "get k via n2\n  old";
     members_expire_alone: "strict_expiry", "  EN\n";

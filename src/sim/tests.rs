@@ -334,6 +334,8 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(Bugs { hint_keeps_older: true, ..none }, include_str!("scenarios/cut_off_hints.txt"));
     check_changes(Bugs { absence_is_not_awaited: true, ..none }, include_str!("scenarios/removed_twice.txt"));
     check_changes(Bugs { hint_survives_undo: true, ..none }, include_str!("scenarios/out_of_space_hint.txt"));
+    let bug = Bugs { full_hints_pause_new_keys: true, ..none };
+    check_changes(bug, include_str!("scenarios/hints_full_new_keys.txt"));
     let larger = include_str!("scenarios/out_of_space_larger.txt");
     check_changes(Bugs { memory_is_not_reserved: true, ..none }, larger);
     let far = include_str!("scenarios/out_of_space_far.txt");

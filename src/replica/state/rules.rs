@@ -203,7 +203,8 @@ impl Rules {
     /// before the outage, and would take them for missing.
     #[must_use]
     pub fn may_evaluate(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
-        self.state(turn.view, partition).has_current_records()
+        let is_current = self.state(turn.view, partition).has_current_records();
+        (is_current || inject!(self.replica, fallbacks_evaluate_conditions))
             && self.may_read(turn, partition, key, Reader::Local)
     }
 

@@ -316,7 +316,9 @@ impl Coordinator {
             self.usual_ack.note(waited.saturating_sub(peer.round_trip()));
             peer.lateness.note(turn.now, false);
         }
-        if is_full {
+        if is_full
+            || (inject!(self.shared.replica, full_hints_pause_new_keys) && outcome == WriteOutcome::NoSpace)
+        {
             turn.view.member(from).peer.note_refused_space(turn.now);
         }
         self.follow_up(turn, token, changed);
