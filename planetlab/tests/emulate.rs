@@ -125,8 +125,15 @@ fn a_killed_run_is_cleaned_up_after_even_when_its_directory_is_gone() {
     child.kill().expect("killed");
     child.wait().expect("dead");
     fs::remove_dir_all(directory.path()).expect("mine");
-    let clean = testbed(&["clean"], directory.path());
-    assert_eq!(clean.status.code(), Some(0), "{}", error(&clean));
+    // Concurrent commands all find the record.
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                let clean = testbed(&["clean"], directory.path());
+                assert_eq!(clean.status.code(), Some(0), "{}", error(&clean));
+            });
+        }
+    });
     assert!(!names(&record).iter().any(|name| name.exists()), "left behind: {:?}", names(&record));
 }
 

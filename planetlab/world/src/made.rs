@@ -133,6 +133,8 @@ impl Made {
             let [ended, left] = process::end_all(|| self.processes());
             removal.removed.extend(ended.iter().map(|process| format!("process {}", process.pid)));
             removal.failed.extend(left.iter().map(|process| format!("process {} did not exit", process.pid)));
+            // Any `clean` removes a run whose directory is gone, so several may be at this record.
+            let _alone = hold_names();
             for namespace in &self.namespaces {
                 self.remove_namespace(namespace, &mut removal);
             }
@@ -209,7 +211,6 @@ impl Made {
     }
 
     fn leave_named_directory(&self, removal: &mut Removal) {
-        let _alone = hold_names();
         let is_empty = || fs::read_dir(NAMED).is_ok_and(|mut entries| entries.next().is_none());
         // Other programs may have put namespaces there since, and then need it as it is. Of runs side by side the last
         // one removes the mount, whichever made it.
@@ -257,7 +258,7 @@ fn mount_number(directory: &str) -> Option<String> {
     here.next_back()?.split(' ').next().map(str::to_owned)
 }
 
-/// Keeps other runs from making or leaving the directory of names for as long as the result lives.
+/// Locks the directory of namespace names against other runs, until the result is dropped.
 pub fn hold_names() -> io::Result<fs::File> {
     let above = fs::File::open("/run")?;
     above.lock()?;
