@@ -55,6 +55,8 @@ HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
 SIMULATED = sim:: cluster::membership:: cluster::placement:: log::tests::
 # The tests that measure milliseconds. No other real-time test runs beside them.
 TIMING = load::timing::
+# This test needs its own process, because other tests leave gaps in the address space.
+ALIGNMENT = memory_for_large_pages_begins_where_they_do
 INSTRUCTIONS_DEBUG = $(LINTED) $(CARGO) bench --workspace --locked --profile test --bench instructions
 # Builds a test program and links it to DIR/test: $(call keep_program,WHAT CARGO CALLS IT,NAME).
 keep_program = ln -sf "$$($(TESTS) --no-run $(1) --message-format json-render-diagnostics | \
@@ -98,7 +100,7 @@ test-scripts: lint-scripts
 	$(call stage,scripts,PYTHONPATH=testclient:client/python python3 -B -m unittest discover -s tests -p '*_test.py')
 
 test-simulator:
-	$(call stage,simulator,$(DIR)/test/violet $(SIMULATED))
+	$(call stage,simulator,$(DIR)/test/violet $(ALIGNMENT) && $(DIR)/test/violet $(SIMULATED))
 
 test-reports:
 	$(call stage,results and reports,cd testclient/results && $(abspath $(DIR))/test/violet_results)
@@ -117,7 +119,7 @@ test-waiting:
 	$(call stage,hot path,$(FLAME_CHECK))
 	$(call stage,hot path with a planted fault,$(FLAME_CHECK) --planted)
 	$(call stage,programs,$(call run_programs,-v '"name":"docs"') --skip $(TIMING))
-	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- $(addprefix --skip ,$(SIMULATED)))
+	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- $(addprefix --skip ,$(SIMULATED) $(ALIGNMENT)))
 	$(call stage,examples in the documentation,$(TESTS) --doc)
 	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
 
