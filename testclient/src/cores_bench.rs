@@ -16,15 +16,15 @@ use anyhow::{Context, Result, bail};
 
 use serde::Serialize;
 use violet_cli_support::process;
-use violet_measure::bench::clients::{
-    Clients, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, VALUE_BYTES, WARM_UP,
-};
-use violet_measure::bench::harness::{Series, interleave};
-use violet_measure::bench::speakers::{Data, Datagrams, Entry, Language};
+use violet_client::Format;
+use violet_measure::bench::harness::{Series, Times, interleave};
+use violet_measure::bench::pipelined::{Pipelined, Protocol};
 use violet_measure::bench::{BenchArguments, Machine};
+use violet_measure::load::IdKind;
 
 use violet_results::table::Table;
 
+use crate::cluster_bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, WARM_UP, workload};
 use crate::cluster_bench::sample;
 use crate::interrupt::Stop;
 use crate::report::{Preamble, Progress};
@@ -134,22 +134,23 @@ struct Bench {
     seed: u64,
     /// Of the clients.
     threads: usize,
-    /// So far; no two have the same ids.
+    /// The number of loads so far.
     loads: u32,
 }
 
 impl Bench {
-    /// Clients of a node, which draw from this mix.
-    fn clients(&mut self, server: SocketAddr, count: usize, mix: Mix) -> io::Result<Clients> {
+    fn clients(&mut self, server: SocketAddr, count: usize) -> io::Result<Pipelined> {
         self.loads += 1;
-        let data = Data { seed: self.seed, value_bytes: VALUE_BYTES, run: self.loads };
-        let speaker = Datagrams::new(Language::Raw, data, &[server], Entry::First, count)?;
-        Clients::new(Box::new(speaker), count, mix, self.seed.wrapping_add(u64::from(self.loads)))
+        Pipelined::new(
+            Protocol::Violet(Format::Raw, IdKind::Course),
+            &[server],
+            workload(self.seed, count),
+            self.loads,
+        )
     }
 
     fn fill(&mut self, server: SocketAddr) -> Result<()> {
-        let clients = self.clients(server, FILL_CLIENTS, Mix::fill(KEYS));
-        let filled = clients.map_err(Into::into).and_then(|mut clients| clients.fill());
+        let filled = self.clients(server, FILL_CLIENTS).and_then(Pipelined::preload);
         filled.with_context(|| format!("clients of {server}"))
     }
 
@@ -158,8 +159,9 @@ impl Bench {
         let cannot = || format!("clients of {server}");
         let threads = self.threads.min(clients);
         let shares = (0..threads).map(|thread| clients / threads + usize::from(thread < clients % threads));
-        let shares: io::Result<Vec<Clients>> = shares.map(|share| self.clients(server, share, MIX)).collect();
-        let run = |clients: Clients| Ok(clients.sample(sample, || ())?.tally);
+        let shares: io::Result<Vec<_>> = shares.map(|share| self.clients(server, share)).collect();
+        let times = Times { warm_up: WARM_UP, measured: sample };
+        let run = |mut clients: Pipelined| Ok(times.measure(&mut clients, || ())?.tally);
         let shares = shares.with_context(cannot)?;
         let (tallies, processors_used) = thread::scope(|scope| {
             let started: Vec<_> =

@@ -349,6 +349,7 @@ fn conduct(plan: &GridPlan, cell: Cell, clients: usize, thread: usize) -> Conduc
         overload_restarts_max: u32::MAX,
         redraw_server: cell.asked != Asked::First,
         batch: 1,
+        plain_sockets: None,
         ids: crate::load::IdKind::Course,
         seed: plan.seed ^ thread as u64,
         reply_bytes_max: MESSAGE_BYTES_MAX,

@@ -18,7 +18,6 @@ pub mod interrupt;
 pub mod load;
 pub mod machine;
 pub mod names;
-pub mod pace;
 pub mod raw_datagram;
 pub mod report;
 pub mod routes;

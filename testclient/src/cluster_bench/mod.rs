@@ -1,12 +1,13 @@
 //! `bench --cluster`: fifteen nodes of Violet beside a bare relay with the same datagrams, Redis, Valkey and etcd.
 //!
 //! All clusters run at the same time and are measured one after the other, in an order that turns with the round, by the same
-//! clients with the same keys, values and mix ([`violet_measure::bench::clients`]). Ratios are taken within a round. Besides
+//! clients with the same keys, values and mix ([`load`]). Ratios are taken within a round. Besides
 //! the rate, what a request costs is told: processor time of all processes of a cluster together, which decides where each
 //! node has a machine of its own, packets, system calls and switches. Deliberately not here: one node (`bench`), and clusters
 //! that fail (`endure`).
 
 pub mod counters;
+pub mod load;
 pub mod sample;
 pub mod subjects;
 
@@ -15,18 +16,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_client::Format;
-use violet_measure::bench::clients::{
-    Clients, FILL_CLIENTS, GET_PERCENT, KEYS, MIX, Mix, Speaker, VALUE_BYTES, WARM_UP,
-};
-use violet_measure::bench::harness::{Measured, Series, estimate_cells, interleave};
-use violet_measure::bench::speakers::{Data, Datagrams, Entry, Etcd, Language, Redis};
+use violet_measure::bench::harness::{Measured, Series, Times, estimate_cells, interleave};
+use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol};
 use violet_measure::bench::{BenchArguments, Machine, Peer};
-use violet_measure::routes::Routes;
+use violet_measure::load::IdKind;
 
 use violet_results::statistics::Estimate;
 use violet_results::table::Table;
 
 use self::counters::Counters;
+use self::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, WARM_UP};
 use self::subjects::{NODES, REPLICAS, Running};
 use crate::report::{Preamble, Progress};
 
@@ -193,48 +192,34 @@ impl Clusters {
     }
 }
 
-/// Clients of a cluster, whatever it speaks.
-fn clients(subject: Subject, cluster: &Running, cell: Cell, data: Data, mix: Mix) -> Result<Clients> {
-    let servers = &cluster.servers;
-    let any = || if cell.asks_first { Entry::First } else { Entry::Any };
-    let datagrams = |language, entry| Datagrams::new(language, data, servers, entry, cell.clients);
-    let speaker: Box<dyn Speaker> = match subject {
-        Subject::Violet => Box::new(datagrams(Language::Raw, any())?),
-        Subject::VioletRouted => {
-            let routes = Routes::learn(servers, Format::Raw)?;
-            Box::new(datagrams(Language::Raw, Entry::Holder(routes))?)
-        }
-        Subject::VioletProtobuf => Box::new(datagrams(Language::Protobuf, any())?),
-        Subject::Relay => Box::new(datagrams(Language::Relay, any())?),
-        Subject::RedisWait | Subject::ValkeyWait => {
-            Box::new(Redis::new(data, servers, REPLICAS, cell.clients)?)
-        }
-        Subject::Redis | Subject::Valkey => Box::new(Redis::new(data, servers, 0, cell.clients)?),
-        Subject::Etcd => Box::new(Etcd::new(data, servers, cell.clients)?),
+/// The clients of a subject. `run` varies their random draws.
+fn clients(subject: Subject, cluster: &Running, cell: Cell, seed: u64, run: u32) -> Result<Pipelined> {
+    let any = if cell.asks_first { Entry::First } else { Entry::Random };
+    let (protocol, entry) = match subject {
+        Subject::Violet => (Protocol::Violet(Format::Raw, IdKind::Course), any),
+        Subject::VioletRouted => (Protocol::Violet(Format::Raw, IdKind::Course), Entry::Replica),
+        Subject::VioletProtobuf => (Protocol::Violet(Format::Protobuf, IdKind::Course), any),
+        Subject::Relay => (Protocol::Relay, any),
+        Subject::RedisWait | Subject::ValkeyWait => (Protocol::Resp(REPLICAS), Entry::Owner),
+        Subject::Redis | Subject::Valkey => (Protocol::Resp(0), Entry::Owner),
+        Subject::Etcd => (Protocol::EtcdJson, Entry::Owner),
     };
-    Ok(Clients::new(speaker, cell.clients, mix, data.seed)?)
+    Ok(Pipelined::new(protocol, &cluster.servers, load::workload(seed, cell.clients), run)?.with_entry(entry))
 }
 
 struct Bench {
     clusters: Clusters,
     seed: u64,
     sample: Duration,
-    /// Of loads so far; no two have the same ids.
+    /// The number of loads so far.
     loads: u32,
 }
 
 impl Bench {
-    fn data(&mut self) -> Data {
-        self.loads += 1;
-        Data { seed: self.seed, value_bytes: VALUE_BYTES, run: self.loads }
-    }
-
     fn fill(&mut self, subject: Subject) -> Result<()> {
-        let data = self.data();
         let Some(cluster) = self.clusters.of(subject) else { return Ok(()) };
         let cell = Cell { name: "fill", clients: FILL_CLIENTS, asks_first: false };
-        let clients = clients(subject, cluster, cell, data, Mix::fill(KEYS));
-        let filled = clients.and_then(|mut clients| clients.fill());
+        let filled = clients(subject, cluster, cell, self.seed, 0).and_then(|clients| Ok(clients.preload()?));
         filled.context(subject.name())
     }
 
@@ -245,10 +230,13 @@ impl Bench {
         cell: Cell,
         look: impl Fn(&Running) -> T,
     ) -> Result<Option<Measured<T>>> {
-        let data = self.data();
+        self.loads += 1;
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
-        let clients = clients(subject, cluster, cell, data, MIX).context(subject.name())?;
-        clients.sample(self.sample, || look(cluster)).map(Some).context(subject.name())
+        let mut clients = clients(subject, cluster, cell, self.seed, self.loads).context(subject.name())?;
+        Times { warm_up: WARM_UP, measured: self.sample }
+            .measure(&mut clients, || look(cluster))
+            .map(Some)
+            .context(subject.name())
     }
 
     fn sample(&mut self, subject: Subject, cell: Cell, round: u32) -> Result<Option<Sample>> {

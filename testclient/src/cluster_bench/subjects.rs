@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use violet_cli_support::child;
-use violet_measure::bench::speakers::slots_of;
+use violet_measure::bench::slots_of;
 use violet_measure::bench::{Children, Peer, is_installed};
 
 use crate::interrupt::Stop;

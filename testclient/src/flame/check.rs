@@ -15,7 +15,7 @@ use super::groups::{self, Forbidden};
 use super::sampler::Sampler;
 use super::stacks::Stacks;
 use super::take::{self, HowArguments, UNKNOWN_SHARE_MAX};
-use violet_measure::pace::Entry;
+use violet_measure::load::steady::Entry;
 use violet_results::table::Table;
 
 /// Fewer samples on the request path say nothing about what is missing in them.

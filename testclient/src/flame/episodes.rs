@@ -8,7 +8,7 @@
 use anyhow::{Result, anyhow};
 use violet_client::Format;
 use violet_measure::load::IdKind;
-use violet_measure::pace::Entry;
+use violet_measure::load::steady::Entry;
 
 /// Settings of nodes, `(name, value)`.
 pub type Settings = &'static [(&'static str, &'static str)];

@@ -1,6 +1,6 @@
 //! Flame graphs: profiles of a cluster under a constant load, compared in pairs.
 //!
-//! A run starts a cluster ([`crate::servers::own`]), loads it at an offered rate ([`violet_measure::pace`]), samples its nodes
+//! A run starts a cluster ([`crate::servers::own`]), loads it at an offered rate ([`violet_measure::load::steady`]), samples its nodes
 //! ([`sampler`]), shortens names ([`names`]) and writes a folder ([`take`], [`record`]). Two folders are
 //! compared by [`diff`]; [`episodes`] says which pairs there are, [`index`] puts them on a page, and
 //! [`check`] looks for what may not be on the hot path. Unlike the rest of this program, it knows

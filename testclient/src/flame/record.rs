@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::groups;
 use super::stacks::Stacks;
 use crate::machine;
-use violet_measure::pace::Paced;
+use crate::tally::Tally;
 
 /// Names of the files in a profile's folder.
 pub const META_FILE: &str = "meta.json";
@@ -132,9 +132,10 @@ pub struct MachineRecord {
 
 impl ResultRecord {
     /// From what the generator counted and the processor time of the nodes per answer.
-    pub fn new(paced: &Paced, rate_offered: u32, seconds: u64, cpu_us_per_request: Option<f64>) -> Self {
-        let ms = |percentile| paced.latency.value_at_percentile(percentile) as f64 / 1e6;
-        let rate_reached = paced.succeeded as f64 / seconds as f64;
+    pub fn new(tally: &Tally, rate_offered: u32, seconds: u64, cpu_us_per_request: Option<f64>) -> Self {
+        let (counts, latency) = (tally.counts(), tally.latency(|operation| &operation.corrected));
+        let ms = |percentile| latency.ms(percentile);
+        let rate_reached = counts.good as f64 / seconds as f64;
         Self {
             rate_reached,
             offered_was_reached: f64::from(rate_offered) * REACHED_SHARE_MIN <= rate_reached,
@@ -143,10 +144,10 @@ impl ResultRecord {
             p50_ms: ms(50.0),
             p99_ms: ms(99.0),
             p999_ms: ms(99.9),
-            max_ms: paced.latency.max() as f64 / 1e6,
-            generator_late_p99_ms: paced.lateness.value_at_percentile(99.0) as f64 / 1e6,
-            lost: paced.lost(),
-            refused: paced.refused,
+            max_ms: ms(100.0),
+            generator_late_p99_ms: tally.lateness.ms(99.0),
+            lost: counts.offered - counts.answered,
+            refused: counts.refused,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -20,9 +20,10 @@ use super::stacks::Stacks;
 use super::{diff, picture};
 use crate::batch;
 use crate::interrupt::Stop;
-use crate::load::{Ask, Call};
+use crate::load::steady::Steady;
+use crate::load::{Ask, Call, Signals};
 use crate::servers::own::{Home, OwnCluster};
-use violet_measure::pace::{self, Pace, Paced, Watch};
+use crate::tally::Tally;
 
 /// From a node's UDP port to the TCP port of its admin server.
 const ADMIN_PORT_OFFSET: u16 = 500;
@@ -228,7 +229,7 @@ pub fn try_to_take(
         config: Some(side.config.to_owned()),
         commit: record::commit(),
         settings,
-        result: ResultRecord::new(&measured.paced, rate, load.seconds, cpu_us),
+        result: ResultRecord::new(&measured.tally, rate, load.seconds, cpu_us),
         load,
         sampling: SamplingRecord::new(sampler.name(), note, how.hz, &stacks),
         machine,
@@ -257,7 +258,7 @@ fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> 
     let mut number = 0;
     let mut failed = 0;
     let next = |value: &mut Vec<u8>| {
-        let key = (number < keys).then(|| Pace::key(number))?;
+        let key = (number < keys).then(|| Steady::key(number))?;
         number += 1;
         value.resize(VALUE_BYTES, b'v');
         Some((Call { server: number % servers.len(), ask: Ask::Put { key, version: 0 } }, ()))
@@ -270,7 +271,7 @@ fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> 
 }
 
 struct Measured {
-    paced: Paced,
+    tally: Tally,
     cpu_us_per_request: Option<f64>,
     recording: sampler::Recording,
 }
@@ -285,7 +286,7 @@ fn measure(
     target: &Target<'_>,
 ) -> Result<Measured> {
     let (warm_up, window) = (Duration::from_secs(load.warm_up_seconds), Duration::from_secs(load.seconds));
-    let pace = Pace {
+    let steady = Steady {
         servers: servers.to_vec(),
         entry: episode.entry,
         batch: episode.traffic.batch,
@@ -298,26 +299,25 @@ fn measure(
         gets_percent: load.gets_percent,
         warm_up,
         window,
-        seed: 1,
     };
-    let watch = Watch::default();
-    let state = || (process::cpu_nanos(target.pids), watch.answers.load(Ordering::Relaxed));
+    let (signals, answers) = (Signals::default(), AtomicU64::new(0));
+    let state = || (process::cpu_nanos(target.pids), answers.load(Ordering::Relaxed));
     thread::scope(|scope| {
-        let loading = scope.spawn(|| pace::run(&pace, &watch));
+        let loading = scope.spawn(|| steady.run(&signals, &answers));
         thread::sleep(warm_up);
         let (cpu_before, answers_before) = state();
         let recording = sampler::record(sampler, target);
         let (cpu_after, answers_after) = state();
         if recording.is_err() {
-            watch.stop.store(true, Ordering::Relaxed);
+            signals.stop.store(true, Ordering::Relaxed);
         }
-        let paced = loading.join().expect("the generator does not panic");
-        let paced = paced.context("cannot generate load")?;
+        let tally = loading.join().expect("the generator does not panic");
+        let tally = tally.context("cannot generate load")?;
         let answers = answers_after - answers_before;
         let nanos = cpu_before.zip(cpu_after).map(|(before, after)| after.saturating_sub(before));
         let cpu_us_per_request =
             nanos.filter(|_| 0 < answers).map(|nanos| nanos as f64 / 1_000.0 / answers as f64);
-        Ok(Measured { paced, cpu_us_per_request, recording: recording? })
+        Ok(Measured { tally, cpu_us_per_request, recording: recording? })
     })
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use violet_client::overview::{self, Strict as Status};
 use violet_client::{Client, Format};
-use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
+use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol, Workload};
 use violet_measure::bench::{EtcdLoad, Pinning, Stream};
 
 use super::outcome::{Measured, Outcome, Summary, skip};
@@ -186,7 +186,10 @@ impl Load {
         Ok(match self {
             Self::Course { clients } => {
                 let protocol = Protocol::Violet(Format::Raw, IdKind::Course);
-                Box::new(Pipelined::new(protocol, servers, workload(runner, clients, 1), round)?.unrouted())
+                Box::new(
+                    Pipelined::new(protocol, servers, workload(runner, clients, 1), round)?
+                        .with_entry(Entry::Random),
+                )
             }
             Self::Batches { clients, depth } => {
                 Box::new(Pipelined::new(SESSIONS, servers, workload(runner, clients, depth), round)?)

@@ -77,11 +77,6 @@ impl Mix {
         }
     }
 
-    /// Whether a fill has keys left to send, for the first time or again.
-    pub fn has_unsent(&self) -> bool {
-        matches!(self, Self::Fill { keys, next, again, .. } if next < keys || !again.is_empty())
-    }
-
     /// A filling must put this key again.
     pub fn on_lost(&mut self, key: u32) {
         if let Self::Fill { again, losses, .. } = self {
@@ -163,16 +158,6 @@ mod tests {
             assert!(expected.contains(&gets), "{get_percent}: {gets}");
             assert!((0..10).all(|key| drawn.iter().any(|&(_, drawn)| drawn == key)));
         }
-    }
-
-    #[test]
-    fn a_fill_is_not_done_while_a_lost_key_waits() {
-        let mut mix = Mix::fill(1);
-        assert!(mix.has_unsent());
-        mix.draw(&mut Random::new(1));
-        assert!(!mix.has_unsent());
-        mix.on_lost(0);
-        assert!(mix.has_unsent());
     }
 
     #[test]

@@ -9,7 +9,6 @@
 
 mod arguments;
 mod children;
-pub mod clients;
 mod codec;
 mod contents;
 mod echo;
@@ -31,7 +30,6 @@ mod processors;
 mod redis;
 mod relay;
 mod rounds;
-pub mod speakers;
 mod store;
 mod subjects;
 mod tables;
@@ -48,6 +46,7 @@ pub use peers::Peer;
 pub use plan::{OVERLOAD_FACTOR, window};
 pub use probe::Machine;
 pub use processors::{Pinning, Processors, pin_this_thread};
+pub use redis::slots_of;
 pub use relay::{RelayArguments, serve as relay};
 pub use store::StoreArguments;
 pub use subjects::{find_program, is_installed};

@@ -1,4 +1,4 @@
-//! The subset of RESP, the protocol of Redis and Valkey, that the benchmarks use.
+//! The subset of RESP and of the cluster specification of Redis and Valkey that the benchmarks use.
 
 /// One reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,9 +56,42 @@ pub fn write_request(key: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
+/// The number of slots in Redis Cluster.
+const SLOTS: usize = 16_384;
+
+/// The first slot of a master, and the one after its last.
+pub fn slots_of(master: usize, masters: usize) -> (usize, usize) {
+    (master * SLOTS / masters, (master + 1) * SLOTS / masters)
+}
+
+/// The master that owns a key.
+pub(super) fn master_of(key: &[u8], masters: usize) -> usize {
+    let slot = slot_of(key);
+    (0..masters).find(|&master| slot < slots_of(master, masters).1).unwrap_or(0)
+}
+
+/// The slot of a key: its CRC-16/XMODEM.
+fn slot_of(key: &[u8]) -> usize {
+    let step = |sum: u16, byte: &u8| {
+        (0..8)
+            .fold(sum ^ u16::from(*byte) << 8, |sum, _| sum << 1 ^ if sum & 0x8000 == 0 { 0 } else { 0x1021 })
+    };
+    usize::from(key.iter().fold(0, step)) % SLOTS
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slots_are_those_of_redis_and_each_has_a_master() {
+        // From the specification of Redis Cluster, and by `CLUSTER KEYSLOT`.
+        assert_eq!(slot_of(b"123456789"), 0x31c3);
+        assert_eq!(slot_of(b"foo"), 12_182);
+        assert_eq!(slots_of(0, 5).0, 0);
+        assert!((0..4).all(|master| slots_of(master, 5).1 == slots_of(master + 1, 5).0));
+        assert_eq!(slots_of(4, 5).1, SLOTS);
+    }
 
     #[test]
     fn replies_are_read_whole_and_never_in_part() {

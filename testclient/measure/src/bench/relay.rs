@@ -34,8 +34,8 @@ pub const PUT_REPLY_BYTES: usize = 17;
 pub const GET_REPLY_BYTES: usize = 119;
 /// How often it looks whether the process that started it is still there.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Writes under way that a node keeps in mind.
-const WRITES: usize = 1 << 12;
+/// One entry per client port, because each client has one request in flight.
+const WRITES: usize = 1 << 16;
 
 /// Options of one node.
 #[derive(Clone, Copy, Debug, Args)]
@@ -67,7 +67,7 @@ const HEAD_BYTES: usize = 2 + ID_BYTES + 6;
 struct Node {
     own: usize,
     addresses: Vec<SocketAddrV4>,
-    /// Acknowledgements that are still awaited, by the id's last bytes.
+    /// By client port: the last bytes of the write's ID, and the number of missing acknowledgements.
     awaited: Vec<(u64, u8)>,
     /// What this turn sends.
     out: Vec<(SocketAddrV4, Vec<u8>)>,
@@ -175,7 +175,7 @@ impl Node {
 
     fn coordinate(&mut self, id: &[u8], client: SocketAddrV4) {
         let number = number_of(id);
-        self.awaited[number as usize % WRITES] = (number, HOLDERS as u8 - 1);
+        self.awaited[usize::from(client.port())] = (number, HOLDERS as u8 - 1);
         for place in 1..HOLDERS {
             self.send(Kind::Write, (self.own + place) % self.addresses.len(), id, client, WRITE_BYTES);
         }
@@ -183,7 +183,7 @@ impl Node {
 
     fn on_stored(&mut self, id: &[u8], client: SocketAddrV4) {
         let number = number_of(id);
-        let (of, left) = &mut self.awaited[number as usize % WRITES];
+        let (of, left) = &mut self.awaited[usize::from(client.port())];
         if *of == number && 0 < *left {
             *left -= 1;
             if *left == 0 {

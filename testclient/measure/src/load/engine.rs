@@ -117,9 +117,12 @@ pub(super) fn conduct(
 ) -> io::Result<Tally> {
     let sockets = match &conduct.pace {
         Pace::Closed { clients, .. } => clients.div_ceil(SOCKET_CLIENTS_MAX).clamp(1, SOCKETS_MAX),
-        Pace::Open { .. } => SOCKETS_OPEN,
+        Pace::Open { .. } => conduct.plain_sockets.unwrap_or(SOCKETS_OPEN),
     };
     let mut ports = Ports::open(sockets, &conduct.servers, conduct.reply_bytes_max)?;
+    if conduct.plain_sockets.is_some() {
+        ports.disable_gso();
+    }
     let mut tally = Tally { threads: 1, batch: conduct.batch, ..Tally::new(conduct.servers.len()) };
     tally.receive_buffer_bytes = Some(ports.receive_buffer_bytes());
     let counts_from = nanos(conduct.warm_up);
@@ -306,6 +309,8 @@ impl Engine<'_> {
                 self.skip(due);
                 continue;
             }
+            let datagram = self.next_number as usize / self.conduct.batch;
+            let port = self.conduct.plain_sockets.map_or(port, |sockets| datagram % sockets);
             let slot = self.free.pop().unwrap_or_else(|| {
                 self.slots.push(Slot::new(port));
                 self.slots.len() as u32 - 1
@@ -627,6 +632,7 @@ mod tests {
             overload_restarts_max: 0,
             redraw_server: false,
             batch: 1,
+            plain_sockets: None,
             ids: IdKind::Course,
             seed: 0,
             reply_bytes_max: 1_000,
@@ -713,6 +719,7 @@ mod tests {
             overload_restarts_max: 0,
             redraw_server: false,
             batch: 1,
+            plain_sockets: None,
             ids: IdKind::Course,
             seed: 0,
             reply_bytes_max: 1_000,

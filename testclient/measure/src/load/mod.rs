@@ -22,6 +22,7 @@ mod schedule;
 mod sessions;
 mod sheet;
 mod slot;
+pub mod steady;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;

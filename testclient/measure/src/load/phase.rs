@@ -142,6 +142,7 @@ pub fn run_phase_counted(
             overload_restarts_max: plan.overload_restarts,
             redraw_server: false,
             batch: plan.batch,
+            plain_sockets: None,
             ids: plan.ids,
             seed: seed ^ thread as u64,
             reply_bytes_max,

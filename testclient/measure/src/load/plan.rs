@@ -247,6 +247,9 @@ pub struct Conduct {
     pub redraw_server: bool,
     /// See [`PhasePlan::batch`].
     pub batch: usize,
+    /// An open loop sends each datagram from the next of this many sockets, without GSO. By default the engine sends
+    /// as efficiently as it can.
+    pub plain_sockets: Option<usize>,
     /// The kind of request ID.
     pub ids: IdKind,
     /// Of those draws.
@@ -268,6 +271,7 @@ impl From<&Plan> for Conduct {
             overload_restarts_max: plan.overload_restarts_max,
             redraw_server: plan.redraw_server,
             batch: 1,
+            plain_sockets: None,
             ids: IdKind::Course,
             seed: plan.seed,
             reply_bytes_max: MESSAGE_BYTES_MAX,

@@ -100,6 +100,11 @@ mod batched {
             })
         }
 
+        /// Sends each datagram as its own message from now on.
+        pub fn disable_gso(&mut self) {
+            self.packed_bytes_max.fill(0);
+        }
+
         /// How many sockets there are.
         pub fn count(&self) -> usize {
             self.sockets.len()
@@ -297,6 +302,10 @@ mod plain {
                 received: Vec::with_capacity(BATCH),
             })
         }
+
+        /// This version never uses GSO.
+        #[cfg(not(target_os = "linux"))]
+        pub fn disable_gso(&mut self) {}
 
         /// How many sockets there are.
         pub fn count(&self) -> usize {

@@ -18,6 +18,8 @@ pub struct Schedule {
     offset_nanos: f64,
     /// Of the next request.
     index: u64,
+    /// Consecutive requests of a constant schedule that are due at once.
+    group: u64,
     random: Random,
     /// Sum of the distances so far; fractions of nanoseconds add up.
     at_nanos: f64,
@@ -32,11 +34,17 @@ impl Schedule {
             gap_nanos: gap_nanos * threads as f64,
             offset_nanos: gap_nanos * thread as f64,
             index: 0,
+            group: 1,
             random: Random::new(seed ^ (thread as u64).wrapping_mul(0xd6e8_feb8_6659_fd93)),
             at_nanos: 0.0,
         };
         schedule.at_nanos = schedule.first();
         schedule
+    }
+
+    /// Makes each `group` requests of a constant schedule due together, at the time of the first.
+    pub fn in_groups(self, group: u64) -> Self {
+        Self { group, ..self }
     }
 
     fn first(&mut self) -> f64 {
@@ -67,7 +75,9 @@ impl Schedule {
         self.index += 1;
         self.at_nanos = match self.arrivals {
             // Not by adding up: after hours that would be off.
-            Arrivals::Constant => self.offset_nanos + self.index as f64 * self.gap_nanos,
+            Arrivals::Constant => {
+                self.offset_nanos + (self.index - self.index % self.group) as f64 * self.gap_nanos
+            }
             Arrivals::Poisson => self.at_nanos + self.draw(),
         };
     }

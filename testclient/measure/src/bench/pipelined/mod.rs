@@ -1,9 +1,10 @@
-//! A closed-loop load with the same pipeline depth for Violet, Redis, Valkey and memcached.
+//! A closed-loop load with the same pipeline depth for Violet and the servers that it is compared with.
 //!
 //! Each client sends `depth` operations to the server that owns all their keys, waits for every reply, and repeats.
-//! One thread drives all clients. Only the encoding differs between servers ([`udp`], [`resp`], [`memcached`]), and the
-//! generator costs about the same for each. Nothing is retried except during a preload.
+//! One thread drives all clients. Only the encoding differs between servers ([`udp`], [`resp`], [`memcached`],
+//! [`etcd`]), and the generator costs about the same for each. Nothing is retried except during a preload.
 
+mod etcd;
 mod memcached;
 mod resp;
 mod udp;
@@ -19,7 +20,7 @@ use violet_client::{Format, Key};
 use super::codec::{Answer, Kind};
 use super::contents::Contents;
 use super::load::{Stream, Tally};
-use super::speakers::master_of;
+use super::redis::master_of;
 use crate::load::IdKind;
 use crate::routes::Routes;
 use crate::values::Random;
@@ -45,6 +46,23 @@ pub enum Protocol {
     Resp(usize),
     /// memcached's text protocol over TCP, for one server. The workload must be all GETs or all PUTs.
     Memcached,
+    /// Raw requests at depth 1 for the bare relay, whose replies are checked only by length.
+    Relay,
+    /// etcd's JSON gateway, at depth 1.
+    EtcdJson,
+}
+
+/// The node that receives a pipeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// The coordinator or master of its keys.
+    Owner,
+    /// The same for a write, and a random replica for a read. For Violet at depth 1.
+    Replica,
+    /// A random node, as with course clients. Only over UDP.
+    Random,
+    /// The first node. Only over UDP.
+    First,
 }
 
 /// The parameters that all compared servers share.
@@ -72,7 +90,7 @@ struct Operation {
 }
 
 /// One client's sockets and encoding.
-trait Transport {
+trait Transport: Send {
     fn sockets(&self) -> Vec<BorrowedFd<'_>>;
     fn send(&mut self, server: usize, operations: &[Operation], buffer: &mut Vec<u8>) -> io::Result<()>;
     /// Reads a ready socket and records the answers. Returns whether the pipeline is complete.
@@ -108,8 +126,11 @@ pub struct Pipelined {
     random: Random,
     /// Draws key ranks, unless keys are uniform.
     ranks: Option<Draw>,
-    /// Whether pipelines go to the server that owns their keys, or to a random one.
-    is_routed: bool,
+    entry: Entry,
+    servers: usize,
+    /// The placement of a Violet cluster.
+    routes: Option<Routes>,
+    contents: Contents,
     next_tick: Instant,
     send_buffer: Vec<u8>,
     receive_buffer: Vec<u8>,
@@ -123,7 +144,15 @@ impl Pipelined {
     /// If a socket cannot be opened or the placement cannot be fetched.
     pub fn new(protocol: Protocol, servers: &[SocketAddr], workload: Workload, run: u32) -> io::Result<Self> {
         let contents = Contents::new(workload.seed, workload.value_bytes);
-        let keys = keys_by_server(protocol, servers, &contents, workload.keys)?;
+        let routes = match protocol {
+            Protocol::Violet(..) | Protocol::VioletSplit(_) if 1 < servers.len() => {
+                Some(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
+            }
+            _ => None,
+        };
+        let owners =
+            if routes.is_some() || matches!(protocol, Protocol::Resp(_)) { servers.len() } else { 1 };
+        let keys = keys_by_server(routes.as_ref(), owners, &contents, workload.keys);
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut clients = Vec::new();
         for client in 0..workload.clients {
@@ -133,6 +162,10 @@ impl Pipelined {
                 Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
                 Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
                 Protocol::Memcached => Box::new(memcached::Memcached::connect(servers[0], &contents)?),
+                Protocol::Relay => Box::new(udp(Format::Raw, IdKind::Course, None)?.for_relay()),
+                Protocol::EtcdJson => {
+                    Box::new(etcd::Etcd::connect(servers[client % servers.len()], &contents)?)
+                }
             };
             for (index, socket) in transport.sockets().into_iter().enumerate() {
                 let token = epoll::EventData::new_u64((client as u64) << 32 | index as u64);
@@ -147,7 +180,10 @@ impl Pipelined {
             epoll,
             random: Random::new(workload.seed.wrapping_add(run.into())),
             ranks: None,
-            is_routed: true,
+            entry: Entry::Owner,
+            servers: servers.len(),
+            routes,
+            contents,
             next_tick: Instant::now(),
             send_buffer: Vec::new(),
             receive_buffer: vec![0; 256 << 10],
@@ -161,10 +197,10 @@ impl Pipelined {
         Self { ranks: Some(Draw::new(order, self.workload.keys as usize)), ..self }
     }
 
-    /// Sends each pipeline to a random Violet node instead of its keys' coordinator, as course clients do.
+    /// Sends pipelines to other nodes than the owners of their keys.
     #[must_use]
-    pub fn unrouted(self) -> Self {
-        Self { is_routed: false, ..self }
+    pub fn with_entry(self, entry: Entry) -> Self {
+        Self { entry, ..self }
     }
 
     /// Writes every key, retrying refused and lost writes.
@@ -277,7 +313,14 @@ impl Pipelined {
         self.tally.sent += client.operations.len() as u64;
         (client.server, client.sent_at) = (server, Instant::now());
         self.send_buffer.clear();
-        let target = if self.is_routed { server } else { self.random.below(self.keys.len()) };
+        let target = match (self.entry, &self.routes, &client.operations[..]) {
+            (Entry::Replica, Some(routes), [Operation { kind: Kind::Get, key, .. }]) => {
+                routes.server(&parse(&self.contents.key(*key)), false, &mut self.random)
+            }
+            (Entry::Owner | Entry::Replica, ..) => server,
+            (Entry::Random, ..) => self.random.below(self.servers),
+            (Entry::First, ..) => 0,
+        };
         client.transport.send(target, &client.operations, &mut self.send_buffer)
     }
 
@@ -317,29 +360,41 @@ impl Stream for Pipelined {
     }
 }
 
-fn keys_by_server(
-    protocol: Protocol,
-    servers: &[SocketAddr],
-    contents: &Contents,
-    count: u32,
-) -> io::Result<Vec<Vec<u32>>> {
-    if servers.len() == 1 {
-        return Ok(vec![(0..count).collect()]);
+fn parse(key: &[u8]) -> Key {
+    Key::parse(key).expect("32 bytes are valid")
+}
+
+/// Without `routes`, the servers are the masters of a Redis cluster.
+fn keys_by_server(routes: Option<&Routes>, servers: usize, contents: &Contents, count: u32) -> Vec<Vec<u32>> {
+    if servers == 1 {
+        return vec![(0..count).collect()];
     }
-    let routes = match protocol {
-        Protocol::Resp(_) | Protocol::Memcached => None,
-        Protocol::Violet(..) | Protocol::VioletSplit(_) => {
-            Some(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
-        }
-    };
-    let (mut keys, mut random) = (vec![Vec::new(); servers.len()], Random::new(0));
+    let (mut keys, mut random) = (vec![Vec::new(); servers], Random::new(0));
     for index in 0..count {
         let key = contents.key(index);
-        let server = match &routes {
-            Some(routes) => routes.server(&Key::parse(&key).expect("32 bytes are valid"), true, &mut random),
-            None => master_of(&key, servers.len()),
+        let server = match routes {
+            Some(routes) => routes.server(&parse(&key), true, &mut random),
+            None => master_of(&key, servers),
         };
         keys[server].push(index);
     }
-    Ok(keys)
+    keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::harness::Times;
+    use super::*;
+
+    #[test]
+    fn unanswered_requests_are_lost_even_in_a_short_run() {
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let workload =
+            Workload { seed: 1, keys: 10, value_bytes: 100, get_percent: 50, clients: 3, depth: 1 };
+        let mut load = Pipelined::new(Protocol::Relay, &[silent.local_addr().unwrap()], workload, 1).unwrap();
+        load.poll(Mode::Run).unwrap();
+        let times = Times { warm_up: Duration::ZERO, measured: Duration::ZERO };
+        let tally = times.measure(&mut load, || ()).unwrap().tally;
+        assert_eq!((tally.answered, tally.lost), (0, 3));
+    }
 }

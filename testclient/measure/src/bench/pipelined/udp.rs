@@ -13,9 +13,10 @@ use violet_client::wire::decode_response;
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, MessageId, Status};
 
-use super::super::codec::{Answer, Asked, Codec};
+use super::super::codec::{Answer, Asked, Codec, Kind};
 use super::super::contents::Contents;
 use super::super::generator::PATIENCE;
+use super::super::relay::{GET_REPLY_BYTES, PUT_REPLY_BYTES};
 use super::{Operation, Transport};
 use crate::load::IdKind;
 use crate::sockets;
@@ -30,6 +31,7 @@ pub struct Udp {
     codec: Codec,
     format: Format,
     ids: IdKind,
+    is_relay: bool,
     datagram_bytes_max: Option<u16>,
     session: u64,
     /// The sequence numbers of the current pipeline.
@@ -61,12 +63,17 @@ impl Udp {
             codec: Codec::new(format.into(), contents.clone(), 0),
             format,
             ids,
+            is_relay: false,
             datagram_bytes_max,
             sequences: 0..0,
             batches: Vec::new(),
             request: Vec::new(),
             control: nix::cmsg_space!(i32),
         })
+    }
+
+    pub fn for_relay(self) -> Self {
+        Self { is_relay: true, ..self }
     }
 
     fn id(&self, index: usize) -> MessageId {
@@ -143,6 +150,10 @@ impl Udp {
         if self.codec.id_of(reply) != Some(self.id(index)) {
             return Answer::Wrong;
         }
+        if self.is_relay {
+            let expected = if operation.kind == Kind::Get { GET_REPLY_BYTES } else { PUT_REPLY_BYTES };
+            return if reply.len() == expected { Answer::Right } else { Answer::Wrong };
+        }
         self.codec.check(&mut Asked { kind: operation.kind, key: operation.key, pieces_seen: 0 }, reply)
     }
 }
@@ -195,7 +206,6 @@ impl Transport for Udp {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Kind;
     use super::*;
     use violet_client::wire::{Accept, decode_request, encode_response};
     use violet_client::{Response, Value};

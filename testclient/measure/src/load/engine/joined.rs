@@ -209,6 +209,7 @@ mod tests {
             overload_restarts_max: 1,
             redraw_server: false,
             batch: CLIENTS,
+            plain_sockets: None,
             ids: crate::load::IdKind::Course,
             seed: 0,
             reply_bytes_max: VALUE_BYTES_MAX,
