@@ -108,6 +108,14 @@ fn disabled_commands_are_refused_even_with_the_cluster_key() {
 }
 
 #[test]
+fn strict_mode_logs_a_wipeout_as_refused() {
+    let node = Node::start("--consistency strict --data data");
+    assert_eq!(refusal(node.client().wipeout(node.address)), Refusal::CommandDisabled);
+    node.await_log("refused WIPEOUT from 127.0.0.1:");
+    assert_eq!(node.count("admin_commands"), 0);
+}
+
+#[test]
 fn only_the_current_and_the_accepted_client_key_work() {
     let node = Node::start("--client-key-file current.key --accepted-client-key-file previous.key");
     let keys: Vec<[u8; 32]> = (0..=255).map(|byte| [byte; 32]).collect();

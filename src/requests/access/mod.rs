@@ -11,7 +11,7 @@ mod cookies;
 mod echoes;
 mod replay;
 
-use crate::config::{AdminCommands, Config, Networks, Switch};
+use crate::config::{AdminCommands, Config, Consistency, Networks, Switch};
 use crate::ids::OwnAddress;
 use crate::inject::Bugs;
 use crate::metrics::Metric;
@@ -58,6 +58,7 @@ pub struct Access {
     /// Whether datagrams must pass [`Self::admit`].
     is_restricted: bool,
     admin_commands: AdminCommands,
+    is_strict: bool,
     allowed: Networks,
     accept: Accept,
     /// A sealed request that was delayed for longer is refused, so that it cannot outlast deduplication.
@@ -81,6 +82,7 @@ impl Access {
         Self {
             is_restricted: !admits_anyone || verifies || config.admin_commands == AdminCommands::Key,
             admin_commands: config.admin_commands,
+            is_strict: config.consistency == Consistency::Strict,
             allowed: config.allow_clients.clone(),
             accept,
             delay_max: Duration::from_millis(config.patience_ms),
@@ -246,6 +248,9 @@ impl Access {
         }
         let refusal = match self.admin_commands {
             AdminCommands::Off => Refusal::CommandDisabled,
+            _ if self.is_strict && admin_command_name(&Operation::Wipeout) == Some(command) => {
+                Refusal::CommandDisabled
+            }
             AdminCommands::Key if trust != Trust::Operator => Refusal::ClusterKeyRequired,
             AdminCommands::Key | AdminCommands::Open => {
                 outbox.count(Metric::AdminCommands);
