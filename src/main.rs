@@ -25,6 +25,7 @@ use violet::admin::{Admin, Options, profile as profiles};
 use violet::config::{AfterLeave, Config, SETTINGS, Setting};
 use violet::local_cluster;
 use violet::node::{Admission, Node};
+use violet::server::allocator::{self, Allocator};
 use violet::server::logging::{log_format, request_log, stderr};
 use violet::server::{Clock, IS_LOADING, Server, huge_pages, startup};
 use violet::sim::timeline::Timeline;
@@ -32,9 +33,8 @@ use violet::sim::{command, many, message_count, report, script};
 use violet_cli_support::signals::heeded;
 use violet_cli_support::{text, usage};
 
-/// Puts values on huge pages, the largest single performance gain here.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// Time limit for the graceful shutdown of an orphaned node.
 const ORPHAN_TIME_MAX: Duration = Duration::from_secs(12);
@@ -133,6 +133,7 @@ fn setting_flag(setting: &Setting) -> Arg {
 }
 
 fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+    allocator::share_one_heap();
     // A terminal that has hung up no longer answers as one, so ask before SIGHUP can arrive.
     let has_terminal = std::io::stdin().is_terminal() || std::io::stderr().is_terminal();
     let is_shutdown = |signal| {

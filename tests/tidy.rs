@@ -396,7 +396,7 @@ fn the_core_touches_nothing_outside() {
 fn unsafe_is_confined_and_explained() {
     for (path, _, code) in sources() {
         let blocks = code.matches("unsafe {").count();
-        if ["server/udp.rs", "server/udp/sending.rs", "ram/pool/page_table.rs"]
+        if ["server/allocator.rs", "server/udp.rs", "server/udp/sending.rs", "ram/pool/page_table.rs"]
             .iter()
             .any(|file| path.ends_with(file))
         {

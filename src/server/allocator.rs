@@ -1,16 +1,27 @@
-//! Has mimalloc return freed memory at once while the node loads its log or is near its memory limit.
+//! The node's allocator, and its policy for returning freed memory to the kernel.
 //!
-//! By default it returns memory lazily, a second or more later. That saves page faults, but keeps replay's buffers and
-//! outgrown hash tables resident outside the budget.
+//! mimalloc serves small blocks, and glibc large ones. mimalloc returns only empty pages and has one per size class and
+//! thread, so short-lived buffers of many sizes would make RSS creep up. glibc coalesces free blocks and can return
+//! any of them.
+//!
+//! Memory is returned about a second late, which saves page faults. While the node loads its log or is near its memory
+//! limit it is returned at once, or replay's buffers and outgrown hash tables would stay resident outside the budget.
 
-#![allow(unsafe_code, reason = "the mimalloc crate does not export its options")]
+#![allow(unsafe_code, reason = "an allocator is unsafe, and the mimalloc crate does not export its options")]
 
-use mimalloc as _;
+use mimalloc::MiMalloc;
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::ffi::{c_int, c_long};
 use std::sync::LazyLock;
 
+use crate::time::{Duration, Instant};
+
+/// The largest block of mimalloc's small pages. Without glibc, mimalloc serves all sizes.
+const SMALL_BYTES_MAX: usize = if cfg!(target_env = "gnu") { 10 << 10 } else { usize::MAX };
 /// `mi_option_purge_delay`, in milliseconds.
 const PURGE_DELAY: c_int = 15;
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+const TRIM_INTERVAL_AT_ONCE: Duration = Duration::from_millis(50);
 
 // SAFETY: the signatures are those of mimalloc.h, and both functions only access one word of its option table.
 unsafe extern "C" {
@@ -20,19 +31,137 @@ unsafe extern "C" {
 
 static USUAL_DELAY: LazyLock<c_long> = LazyLock::new(|| mi_option_get(PURGE_DELAY));
 
+/// The global allocator of the `violet` binary.
+#[derive(Debug)]
+pub struct Allocator;
+
+// SAFETY: a block's size selects its allocator, and callers pass that size back with the block.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's contract.
+        unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's contract.
+        unsafe {
+            if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the same size selected the block's allocator.
+        unsafe {
+            if is_small(layout.size()) {
+                MiMalloc.dealloc(block, layout)
+            } else {
+                System.dealloc(block, layout)
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: the caller guarantees that the new layout is valid. A move copies only what both blocks hold.
+        unsafe {
+            match (is_small(layout.size()), is_small(bytes)) {
+                (true, true) => MiMalloc.realloc(block, layout, bytes),
+                (false, false) => System.realloc(block, layout, bytes),
+                _ => {
+                    let moved = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+                    if !moved.is_null() {
+                        moved.copy_from_nonoverlapping(block, bytes.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    moved
+                }
+            }
+        }
+    }
+}
+
+#[inline]
+fn is_small(bytes: usize) -> bool {
+    bytes <= SMALL_BYTES_MAX
+}
+
+/// Makes all threads share one heap for large blocks, because glibc trims only its first heap completely. Call it
+/// before starting a thread.
+pub fn share_one_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it sets an option under the allocator's lock.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 /// Switches the delay off, or on again.
 pub(super) fn purge_at_once(at_once: bool) {
     let usual = *USUAL_DELAY;
-    let delay = if at_once { 0 } else { usual };
-    if mi_option_get(PURGE_DELAY) != delay {
-        mi_option_set(PURGE_DELAY, delay);
+    mi_option_set(PURGE_DELAY, if at_once { 0 } else { usual });
+    #[cfg(target_env = "gnu")]
+    {
+        // Larger blocks get their own mapping, and a larger free end of the heap is returned by `free`.
+        let bytes = if at_once { 128 << 10 } else { 32 << 20 };
+        // SAFETY: it sets options under the allocator's lock.
+        unsafe {
+            libc::mallopt(libc::M_MMAP_THRESHOLD, bytes);
+            libc::mallopt(libc::M_TRIM_THRESHOLD, bytes);
+        }
+    }
+}
+
+/// Applies the policy on the controller's ticks.
+#[derive(Debug, Default)]
+pub(super) struct Purger {
+    at_once: Option<bool>,
+    trimmed_at: Option<Instant>,
+}
+
+impl Purger {
+    pub(super) fn tick(&mut self, now: Instant, at_once: bool) {
+        if self.at_once.replace(at_once) != Some(at_once) {
+            purge_at_once(at_once);
+        }
+        let interval = if at_once { TRIM_INTERVAL_AT_ONCE } else { TRIM_INTERVAL };
+        if self.trimmed_at.is_none_or(|at| interval <= now.since(at)) {
+            self.trimmed_at = Some(now);
+            #[cfg(target_env = "gnu")]
+            // SAFETY: it releases only free pages, under the allocator's lock.
+            unsafe {
+                libc::malloc_trim(0);
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
     fn the_option_is_the_one_that_defaults_to_a_second() {
-        assert_eq!(*super::USUAL_DELAY, 1_000);
+        assert_eq!(*USUAL_DELAY, 1_000);
+    }
+
+    #[test]
+    fn a_block_keeps_its_content_and_alignment_when_it_moves_between_the_allocators() {
+        let layout = |bytes| Layout::from_size_align(bytes, 256).expect("valid");
+        let sizes = [100, 10 << 10, (10 << 10) + 1, 1 << 20, 10 << 10, 1 << 20, 100];
+        // SAFETY: each call gets the block's current layout, and each slice ends within the block.
+        unsafe {
+            let mut block = Allocator.alloc_zeroed(layout(sizes[0]));
+            for (step, pair) in (0..).zip(sizes.windows(2)) {
+                block = Allocator.realloc(block, layout(pair[0]), pair[1]);
+                assert!(!block.is_null() && block.addr().is_multiple_of(256));
+                let kept = std::slice::from_raw_parts(block, pair[0].min(pair[1]));
+                assert!(kept.iter().all(|&byte| byte == step), "{pair:?}");
+                block.write_bytes(step + 1, pair[1]);
+            }
+            Allocator.dealloc(block, layout(100));
+        }
     }
 }

@@ -104,6 +104,7 @@ pub(super) struct Controller {
     pub(super) shared: Arc<Shared>,
     pub(super) runner: Runner,
     pub(super) ticked_at: Instant,
+    pub(super) purger: super::allocator::Purger,
     /// Otherwise only this thread ends after a planned leave.
     pub(super) exits_after_leave: bool,
 }
@@ -253,7 +254,7 @@ impl Controller {
         if self.tick_moment() <= now {
             self.ticked_at = now;
             self.control.tick(now, &mut self.runner.outbox);
-            super::allocator::purge_at_once(self.node.is_near_memory_limit());
+            self.purger.tick(now, self.node.is_near_memory_limit());
         }
         self.runner.log_events(&*self.node);
         if self.exits_after_leave {

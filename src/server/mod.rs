@@ -13,7 +13,7 @@
 //! imports this module.
 
 mod alarm;
-mod allocator;
+pub mod allocator;
 mod backups;
 mod batch;
 mod bulk;
@@ -294,6 +294,7 @@ impl Server {
             shared: Arc::clone(&data_threads.shared),
             runner: runner(config, clock, &metrics, (controller_senders, &storage)),
             ticked_at: Instant::ZERO,
+            purger: allocator::Purger::default(),
             exits_after_leave: config.after_leave == AfterLeave::Exit,
         };
         let controller = spawn("v-control".into(), move || controller.run())?;

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 /// The allocator of the `violet` binary.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: violet::server::allocator::Allocator = violet::server::allocator::Allocator;
 
 /// Makes the program the workload.
 const WORK_FLAG: &str = "--work";
