@@ -39,6 +39,12 @@ class Verdicts(unittest.TestCase):
         self.check(Verdict.SKIPPED, 2, "SKIPPED a in 0 s\n needs root\n")
         self.check(Verdict.UNDECIDED, 2, "make[1]: *** [Makefile:9: soak] Error 75\n")
 
+    def test_a_busy_host_excuses_a_missed_speed_but_no_broken_guarantee(self):
+        slow = "BROKEN bad-node in 546 s\n  300 ms delay: goodput fell to 0.78 times the healthy baseline\n"
+        self.check(Verdict.FAILED, 2, slow)
+        self.check(Verdict.UNDECIDED, 2, slow + "\n| scenario |\n", foreign_cpu=0.5)
+        self.check(Verdict.FAILED, 2, slow + "  3 keys were lost\n", foreign_cpu=0.5)
+
     def test_each_documented_scenario_and_each_target_exists(self):
         table = (ROOT / "docs/tools/testclient.md").read_text().split("| Scenario |")[1].split("\n\n")[0]
         self.assertEqual({*re.findall(r"^\| `(\S+)`", table, re.MULTILINE)}, {"upgrade", *SCENARIOS.split()})

@@ -16,6 +16,8 @@ PAUSE_SECONDS_MAX = 2.0
 UNDECIDED_STATUS = 75
 #: How the tools report a part that they leave out.
 SKIP_LINE = re.compile(r"^SKIPPED .*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
+#: The findings of fault scenarios that compare speeds.
+SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew")
 
 
 class Verdict(str, enum.Enum):
@@ -76,13 +78,25 @@ def missing(requirements: str) -> str:
     return ", ".join(name for name in requirements.split() if not has(name))
 
 
+def disturbance(run: Run) -> str:
+    """How the host disturbed a failed run, if it did."""
+    if run.foreign_cpu > FOREIGN_CPU_MAX:
+        return f"failed while other programs took {run.foreign_cpu:.0%} of the CPUs"
+    if run.longest_pause > PAUSE_SECONDS_MAX:
+        return f"failed after the host had paused for {run.longest_pause:.0f} s"
+    return ""
+
+
 def judge(step: Step, run: Run, output: str) -> tuple[Verdict, str]:
     """The verdict on a step that has run to its end, and the reason if it has not passed."""
     skips = [line.strip() for line in SKIP_LINE.findall(output)]
     if run.status == 0:
         skips += [f"no {tools}" for tools in [missing(step.uses)] if tools]
         return (Verdict.SKIPPED, f"in part, the rest passed: {'; '.join(skips)}") if skips else (Verdict.PASSED, "")
-    # A fault scenario judges its own run, and a broken guarantee stays a failure on any host.
+    # A fault scenario judges its own run. A broken guarantee stays a failure on any host, but a missed speed does not.
+    findings = "".join(re.findall(r"^BROKEN \S+ in \d+ s\n((?: .*\n?)*)", output, re.MULTILINE)).splitlines()
+    if findings and all(map(SPEED_FINDING.search, findings)) and (excuse := disturbance(run)):
+        return Verdict.UNDECIDED, excuse
     scenarios = dict(re.findall(r"^(BROKEN|UNDECIDED|SKIPPED) \S+ in \d+ s\n?(.*)", output, re.MULTILINE))
     for word, verdict in ("BROKEN", Verdict.FAILED), ("UNDECIDED", Verdict.UNDECIDED), ("SKIPPED", Verdict.SKIPPED):
         if word in scenarios:
@@ -92,9 +106,6 @@ def judge(step: Step, run: Run, output: str) -> tuple[Verdict, str]:
     if status == UNDECIDED_STATUS:
         return Verdict.UNDECIDED, "see its log"
     # The soak, too, tells a busy host from a failure by itself.
-    if step.is_real_time and step.name != "soak":
-        if run.foreign_cpu > FOREIGN_CPU_MAX:
-            return Verdict.UNDECIDED, f"failed while other programs took {run.foreign_cpu:.0%} of the CPUs"
-        if run.longest_pause > PAUSE_SECONDS_MAX:
-            return Verdict.UNDECIDED, f"failed after the host had paused for {run.longest_pause:.0f} s"
+    if step.is_real_time and step.name != "soak" and (excuse := disturbance(run)):
+        return Verdict.UNDECIDED, excuse
     return Verdict.FAILED, f"exit status {status}"
