@@ -112,7 +112,7 @@ fn strict_mode_logs_a_wipeout_as_refused() {
     let node = Node::start("--consistency strict --data data");
     assert_eq!(refusal(node.client().wipeout(node.address)), Refusal::CommandDisabled);
     node.await_log("refused WIPEOUT from 127.0.0.1:");
-    assert_eq!(node.count("admin_commands"), 0);
+    assert!(!fs::read_to_string(node.log()).unwrap().contains("accepted WIPEOUT"));
 }
 
 #[test]
