@@ -56,6 +56,13 @@ impl Episode {
     pub fn ids(&self, side: Side) -> IdKind {
         self.traffic.ids[usize::from(side.config == self.after.config)]
     }
+
+    /// The settings of one side, as `NAME=VALUE`. Those in `overrides` replace the episode's own.
+    pub fn settings(&self, side: Side, overrides: &[String]) -> Vec<String> {
+        let is_overridden = |name| overrides.iter().any(|setting| setting.split('=').next() == Some(name));
+        let own = self.common.iter().chain(side.settings).filter(|(name, _)| !is_overridden(*name));
+        own.map(|(name, value)| format!("{name}={value}")).chain(overrides.iter().cloned()).collect()
+    }
 }
 
 /// The requests of an episode.
@@ -80,19 +87,23 @@ pub const SINGLE: Traffic =
 const BATCHED: Traffic =
     Traffic { batch: 64, format: Format::Raw, keys: 100_000, gets_percent: 50, ids: [IdKind::Session; 2] };
 
-/// The shape of the original's node: four workers, and every datagram a job of its own.
+/// With `inline-batch=0`, a node sheds requests once half of its job buffers are in use. These two settings give it
+/// over 400, so that a worker can wait for a core for 20 ms without loss.
+const LONG_QUEUE: [(&str, &str); 2] = [("job-batches", "512"), ("memory-mib", "2048")];
+/// The 2015 node: four workers, and one job per datagram.
 const AS_IN_2015: Settings =
-    &[("workers", "4"), ("inline-batch", "0"), ("batch-datagrams", "1"), ("job-batches", "64")];
-/// The same, and one of three nodes has to pass a request on.
+    &[("workers", "4"), ("inline-batch", "0"), ("batch-datagrams", "1"), LONG_QUEUE[0], LONG_QUEUE[1]];
+/// The same with two replicas, so that one of three nodes has to forward a request.
 const AS_IN_2015_TWO_COPIES: Settings = &[
     ("workers", "4"),
     ("inline-batch", "0"),
     ("batch-datagrams", "1"),
-    ("job-batches", "64"),
+    LONG_QUEUE[0],
+    LONG_QUEUE[1],
     ("replicas", "2"),
 ];
 /// All requests go through the job channel.
-const BY_WORKERS: Settings = &[("inline-batch", "0"), ("job-batches", "64")];
+const BY_WORKERS: Settings = &[("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[1]];
 
 /// All episodes; `EPISODE=1` is the first.
 pub const EPISODES: &[Episode] = &[
@@ -178,7 +189,7 @@ pub const EPISODES: &[Episode] = &[
         title: "The listener processes small batches inline instead of waking a worker",
         before: Side { config: "inline-0", settings: &[("inline-batch", "0")] },
         after: Side { config: "inline-16", settings: &[("inline-batch", "16")] },
-        common: &[],
+        common: &LONG_QUEUE,
         nodes: 5,
         entry: Entry::Random,
         rate: 6_000,
@@ -355,6 +366,16 @@ mod tests {
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));
+    }
+
+    #[test]
+    fn a_setting_on_the_command_line_replaces_that_of_the_episode() {
+        let (episode, side) = find_config("workers-4").unwrap();
+        let overrides = ["workers=2", "job-batches=16", "replicas=1"].map(String::from);
+        assert_eq!(
+            episode.settings(side, &overrides),
+            ["inline-batch=0", "memory-mib=2048", "workers=2", "job-batches=16", "replicas=1"]
+        );
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub struct HowArguments {
     /// Number of nodes. The default depends on the episode.
     #[arg(long)]
     pub nodes: Option<usize>,
-    /// An extra setting for every node, NAME=VALUE; see `violet serve --help`.
+    /// A setting for every node, which replaces the episode's own; see `violet serve --help`.
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub settings: Vec<String>,
 }
@@ -193,8 +193,7 @@ pub fn try_to_take(
     note: Option<String>,
 ) -> Result<Profile> {
     let machine = MachineRecord::here();
-    let own = episode.common.iter().chain(side.settings).map(|(name, value)| format!("{name}={value}"));
-    let settings: Vec<String> = own.chain(how.settings.iter().cloned()).collect();
+    let settings = episode.settings(side, &how.settings);
     let load = load(episode, how);
     let admin_port = how
         .port
