@@ -76,9 +76,7 @@ fn command(blocks: &[Block], directory: &Path, first_port: u16) -> Command {
     let mut bash = Command::new("bash");
     bash.env_clear();
     if blocks.iter().any(|block| block.mode == Mode::Slow) {
-        // Builds need the caller's toolchain and cache. MAKEFLAGS could override PORT and DIR.
-        let inherited = std::env::vars_os()
-            .filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"VIOLET_") && name != "MAKEFLAGS");
+        let inherited = std::env::vars_os().filter(|(name, _)| is_inherited(&name.to_string_lossy()));
         bash.envs(inherited).current_dir(crate::root());
         bash.env("PORT", first_port.to_string()).env("DIR", directory).env("CARGO_INSTALL_ROOT", directory);
         script = script.replace(".violet/", "\"$DIR\"/");
@@ -90,6 +88,13 @@ fn command(blocks: &[Block], directory: &Path, first_port: u16) -> Command {
     fs::write(&file, script).expect("writable");
     bash.arg(file);
     bash
+}
+
+/// Slow blocks need the caller's toolchain and cache. They must not get MAKEFLAGS, which could override PORT and DIR, or
+/// the test build's compiler wrapper, which would leave their release builds unoptimised.
+fn is_inherited(name: &str) -> bool {
+    !name.starts_with("VIOLET_")
+        && !["MAKEFLAGS", "RUSTC_WORKSPACE_WRAPPER", "CLIPPY_ARGS", "CARGO_INCREMENTAL"].contains(&name)
 }
 
 /// Keeps each command on its line of the page, so that the trace has the page's line numbers.
@@ -143,6 +148,16 @@ fn poll(timeout: Duration, mut is_done: impl FnMut() -> bool) -> bool {
         std::thread::sleep(Duration::from_millis(50));
     }
     true
+}
+
+#[test]
+fn slow_blocks_inherit_no_variable_of_the_test_build() {
+    let makefile = fs::read_to_string(crate::root().join("Makefile")).unwrap();
+    let variables = makefile.lines().find_map(|line| line.strip_prefix("LINTED = ")).unwrap();
+    for variable in variables.split(' ') {
+        assert!(!is_inherited(variable.split_once('=').unwrap().0), "{variable}");
+    }
+    assert!(is_inherited("CARGO_HOME"));
 }
 
 #[test]
