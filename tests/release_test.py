@@ -10,7 +10,7 @@ import unittest
 from pathlib import Path
 
 from release.process import Run
-from release.steps import SCENARIOS, STEPS, Step, Verdict, judge
+from release.steps import SCENARIOS, SPEED_FINDING, STEPS, Step, Verdict, judge
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -44,6 +44,10 @@ class Verdicts(unittest.TestCase):
         self.check(Verdict.FAILED, 2, slow)
         self.check(Verdict.UNDECIDED, 2, slow + "\n| scenario |\n", foreign_cpu=0.5)
         self.check(Verdict.FAILED, 2, slow + "  3 keys were lost\n", foreign_cpu=0.5)
+
+    def test_the_scenarios_still_word_their_speed_findings_so(self):
+        source = "".join(path.read_text() for path in (ROOT / "testclient/src/endure").rglob("*.rs"))
+        self.assertEqual({*SPEED_FINDING.findall(source)}, {*SPEED_FINDING.pattern.split("|")})
 
     def test_each_documented_scenario_and_each_target_exists(self):
         table = (ROOT / "docs/tools/testclient.md").read_text().split("| Scenario |")[1].split("\n\n")[0]
