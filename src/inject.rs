@@ -237,6 +237,8 @@ pub struct Bugs {
     pub claims_ignore_clones: bool,
     /// A process with a live member's ID is admitted without asking that member.
     pub newcomers_displace_members: bool,
+    /// A node ignores gossip from another process with its own ID.
+    pub twins_are_ignored: bool,
     /// A separate cluster contacts the addresses in its copied directories.
     pub separate_clusters_recall_members: bool,
     /// A node forms a cluster before `bootstrap-expect` is met.

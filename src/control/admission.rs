@@ -79,10 +79,17 @@ impl Control {
         theirs: ClusterTag,
         outbox: &mut Outbox,
     ) -> bool {
+        if sender.address == self.me.address {
+            return false;
+        }
         // A process of another cluster may share a member's ID without being a duplicate.
-        let is_foreign =
-            self.has_moved(sender) && !self.membership.is_same_cluster(now, sender.address, start, theirs);
-        (sender.id != self.me.id && sender.address != self.me.address)
+        let is_twin = sender.id == self.me.id;
+        let is_foreign = (is_twin || self.has_moved(sender))
+            && !self.membership.is_same_cluster(now, sender.address, start, theirs);
+        if is_twin && !is_foreign {
+            self.tell_twin(sender.address, start, outbox);
+        }
+        !is_twin
             && (is_foreign || self.has_no_incumbent(now, sender, start, outbox))
             && (is_foreign || self.is_proven(now, datagram, (sender, start), outbox))
             && self.is_same_cluster(now, datagram, (sender, start), theirs, outbox)

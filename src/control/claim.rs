@@ -3,7 +3,7 @@
 //! | The process has | Its ID | If another process has that ID |
 //! |---|---|---|
 //! | `node-id` | The one given | It is refused |
-//! | A stored ID | That one, unless it has moved while an older release may run | A copy of that process's directory is refused; another directory gets a new ID |
+//! | A stored ID | That one, unless it has moved as its cluster's only member, or while an older release may run | A copy of that process's directory is refused; another directory gets a new ID |
 //! | Neither | The one that derives from its address | It gets a new ID, also if that member is down at another address |
 //!
 //! Invariant: a process is refused only on the word of the process that has the ID. Silence lets it start, so
@@ -79,7 +79,8 @@ pub struct Claim {
     identity: Identity,
     /// The stored cluster ID; 0 if there is none.
     cluster: u64,
-    /// The stored cluster has no other member and no layout register, so nothing depends on the ID.
+    /// The stored cluster has no other member and no layout register, and no member has reported the ID, so nothing depends on
+    /// it. Seeds do not count: directories that were created on the same loopback address must be able to form a cluster.
     is_standalone: bool,
     has_met_old_release: bool,
     /// A member has answered about this candidate.
@@ -139,7 +140,7 @@ impl Claim {
             id,
             origin,
             cluster: state.cluster,
-            is_standalone: targets.is_empty()
+            is_standalone: recalled.iter().all(|name| name.id == state.id())
                 && config.consistency != Consistency::Strict
                 && state.departed.is_empty()
                 && members.all(|id| id == state.id()),
@@ -215,7 +216,7 @@ impl Claim {
         if greeting.id == id {
             return match self.origin {
                 Origin::Address(_) => self.next_candidate(now),
-                // Of two processes that start together, the members admit the first.
+                // The run-time check decides between two processes that start together.
                 Origin::Setting | Origin::Directory if report.is_claim => {}
                 Origin::Setting | Origin::Directory if is_copy => {
                     self.refusal = Some(Refusal::Clone { id, holder })
@@ -226,6 +227,7 @@ impl Claim {
         }
         self.has_met_old_release |= is_old || (report.has_joined && report.mode == IdMode::Derived);
         self.identity.mode = self.identity.mode.max(report.mode);
+        self.is_standalone &= report.holder.is_none();
         let elsewhere = report.holder.filter(|holder| *holder != self.address);
         if elsewhere.is_some() && matches!(self.origin, Origin::Address(_)) {
             return self.next_candidate(now);

@@ -414,6 +414,7 @@ fn bugs_of_identity_are_found() {
         (Bugs { ids_diverge_in_mixed_clusters: true, ..none }, mixed),
         (Bugs { old_releases_are_admitted: true, ..none }, mixed),
         (Bugs { claims_ignore_clones: true, ..none }, include_str!("scenarios/clone.txt")),
+        (Bugs { twins_are_ignored: true, ..none }, include_str!("scenarios/twins.txt")),
         (
             Bugs { separate_clusters_recall_members: true, ..none },
             include_str!("scenarios/separate_cluster.txt"),

@@ -37,6 +37,8 @@ pub struct IdReport {
     /// This generation of the receiver must exit: `holder` runs with its ID and `directory` or, if there is no holder, a
     /// member's release does not support the ID. 0 = none.
     pub refused: Generation,
+    /// The sender is the `holder` of a refusal, and is in contact with no other member.
+    pub is_alone: bool,
     /// The sender is replaying its log, and this is the number of its heartbeat; 0 otherwise.
     pub heartbeat: u64,
 }
@@ -51,6 +53,7 @@ impl IdReport {
             ("id-mode", self.mode as u64),
             ("holder-down", u64::from(self.is_holder_down)),
             ("refused", self.refused),
+            ("alone", u64::from(self.is_alone)),
             ("heartbeat", self.heartbeat),
         ];
         for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
@@ -76,6 +79,7 @@ impl IdReport {
             holder: value("holder").and_then(|address| address.parse().ok()),
             is_holder_down: number("holder-down") != 0,
             refused: number("refused"),
+            is_alone: number("alone") != 0,
             heartbeat: number("heartbeat"),
         }
     }
