@@ -23,11 +23,11 @@ pub enum ItemError {
     NoSuchKey,
     /// The key of an add exists.
     Exists,
-    /// The item has another token.
+    /// The item has another token, or the key has siblings.
     Changed,
-    /// The value of a counter is not an unsigned 64-bit decimal number.
+    /// The value of a counter is not an unsigned 64-bit decimal number, or the key has siblings.
     NotANumber,
-    /// An append or prepend would exceed the nodes' size limit.
+    /// An append or prepend would exceed the nodes' size limit, or the key has siblings.
     TooLong,
     /// The key has siblings, which conditional commands do not change.
     HasSiblings,
@@ -80,9 +80,13 @@ impl fmt::Display for ItemError {
             Self::ZeroToken => f.write_str("the token is 0, which no item has"),
             Self::NoSuchKey => f.write_str("no such key"),
             Self::Exists => f.write_str("the key exists"),
-            Self::Changed => f.write_str("the token does not match; the key was written since it was read"),
-            Self::NotANumber => f.write_str("the value is not an unsigned 64-bit decimal number"),
-            Self::TooLong => f.write_str("the value would exceed the size limit"),
+            Self::Changed => f.write_str(
+                "the token does not match; the key was written since it was read, or has siblings",
+            ),
+            Self::NotANumber => {
+                f.write_str("the value is not an unsigned 64-bit decimal number, or the key has siblings")
+            }
+            Self::TooLong => f.write_str("the value would exceed the size limit, or the key has siblings"),
             Self::HasSiblings => f.write_str("the key has siblings; put one value first"),
             Self::TooLarge => write!(
                 f,

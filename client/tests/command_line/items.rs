@@ -122,8 +122,8 @@ fn failed_conditions_and_bad_input_have_their_exit_codes() {
     ];
     expect![[r#"
         add k v => Add Never 0 0 None; out: "" err: "violet-client: the key exists\n" exit: 5
-        cas k v --token 5 --json => Set Never 5 0 None; out: "{\"error\":\"the token does not match; the key was written since it was read\",\"outcome\":\"conflict\"}\n" err: "" exit: 5
-        incr k => Increment Never 0 1 None; out: "" err: "violet-client: the value is not an unsigned 64-bit decimal number\n" exit: 5
+        cas k v --token 5 --json => Set Never 5 0 None; out: "{\"error\":\"the token does not match; the key was written since it was read, or has siblings\",\"outcome\":\"conflict\"}\n" err: "" exit: 5
+        incr k => Increment Never 0 1 None; out: "" err: "violet-client: the value is not an unsigned 64-bit decimal number, or the key has siblings\n" exit: 5
         replace k v => Replace Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
         get LONG => Get Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
         ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need record format 2; run 'violet-client activate'\n" exit: 4
