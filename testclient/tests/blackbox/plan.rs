@@ -78,7 +78,7 @@ mix = "get:1"
 do = "load"
 name = "closed"
 clients = [2, 4]
-seconds = 0.5
+seconds = 1.5
 
 [[step]]
 do = "wipe"
@@ -86,7 +86,7 @@ do = "wipe"
 [[step]]
 do = "grid"
 cells = ["S2", "R4"]
-seconds = 0.3
+seconds = 1.5
 
 [[step]]
 do = "pause"
@@ -279,7 +279,7 @@ fn await_output(child: Child) -> Output {
 #[test]
 fn an_interrupted_run_writes_what_it_has() {
     let scratch = Scratch::new("interrupted");
-    let plan = STEPS.replace("clients = [2, 4]\nseconds = 0.5", "clients = [2, 4]\nseconds = 600");
+    let plan = STEPS.replace("clients = [2, 4]\nseconds = 1.5", "clients = [2, 4]\nseconds = 600");
     let (plan, json) = (scratch.write("steps.toml", &plan), scratch.path("result.json"));
     let cluster = Reference::start(2, Defect::None);
     let mut run = start(&format!("run {plan} --servers {} --json {json}", cluster.list()));
