@@ -141,6 +141,10 @@ class ResourcesTest(unittest.TestCase):
             found = resources.leaks(samples(name, lambda second, rate=per_minute: 30 + rate * second / 60), 64)
             self.assertEqual([text.split()[0] for text in found], [name])
 
+    def test_the_state_log_may_grow_up_to_its_final_size(self) -> None:
+        self.assertEqual(resources.leaks(samples("state_log_mib", lambda second: 16 + 88 * second / 1200), 64), [])
+        self.assertTrue(resources.leaks(samples("state_log_mib", lambda second: 16 + 112 * second / 1200), 64))
+
     def test_warm_up_and_a_sawtooth_are_no_leak(self) -> None:
         self.assertEqual(resources.leaks(samples("rss_mib", lambda second: min(second / 5, 60)), 64), [])
         self.assertEqual(resources.leaks(samples("disk_mib", lambda second: 64 + second % 60), 64), [])

@@ -1,5 +1,6 @@
 """Samples a node's RSS, disk use and file descriptors, and decides whether they level off."""
 
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from statistics import median
@@ -13,30 +14,47 @@ TOLERANCES = {"rss_mib": (0.05, 2), "disk_mib": (0.1, 16), "descriptors": (0.0, 
 # A log grows to 64 MiB before it is compacted, so a node that has written less than this may still be warming up.
 WRITTEN_MIB_MIN = 6 * 64
 SAMPLES_MIN = 100
+# With backups, a node's own log holds only cluster state, and can take the whole run to reach its first compaction.
+# It is therefore held to its final size, which includes the compaction reserve, plus two log files.
+STATE_LOG_MIB_MAX = 64 + 40 + 16
 # What docs/operations.md allows beyond memory-mib, plus the two queues for large frames in docs/reference/limits.md.
 RSS_EXCESS_MIB_MAX = 8 + 16
 
 
 class Sample(NamedTuple):
-    """The resources of a node at one moment, and what it has written to disk since its start."""
+    """The resources of a node at one moment, and what it has written to disk since its start.
+
+    With backups, `disk_mib` covers the segments of other members and `state_log_mib` the node's own log.
+    """
 
     seconds: float
     rss_mib: float
     disk_mib: float
     descriptors: int
     written_mib: float
+    state_log_mib: float = 0
+
+
+def allocated_mib(paths: Iterable[Path]) -> float:
+    """The disk space of those files that still exist."""
+    blocks = 0
+    for path in paths:
+        with suppress(FileNotFoundError):
+            blocks += path.stat().st_blocks
+    return round(blocks * 512 / MIB, 1)
 
 
 def sample(pid: int, data: Path, seconds: float) -> Sample:
     """Measures a running process and its data directory."""
-    process, disk = Path(f"/proc/{pid}"), 0
-    for path in data.rglob("*"):
-        with suppress(FileNotFoundError):
-            disk += path.stat().st_blocks * 512
+    process, segments = Path(f"/proc/{pid}"), data / "backups"
+    if segments.is_dir():
+        disk, state_log = allocated_mib(segments.rglob("*")), allocated_mib(data.glob("*.slot"))
+    else:
+        disk, state_log = allocated_mib(data.rglob("*")), 0
     rss_kib = int((process / "status").read_text().partition("VmRSS:")[2].split()[0])
     written = int((process / "io").read_text().partition("write_bytes:")[2].split()[0])
     descriptors = len(list((process / "fd").iterdir()))
-    return Sample(round(seconds), round(rss_kib / 1024, 1), round(disk / MIB, 1), descriptors, written // MIB)
+    return Sample(round(seconds), round(rss_kib / 1024, 1), disk, descriptors, written // MIB, state_log)
 
 
 def is_warm(samples: list[Sample]) -> bool:
@@ -54,6 +72,9 @@ def leaks(samples: list[Sample], memory_mib: int) -> list[str]:
     """Describes each resource that has not leveled off."""
     peak = max((one.rss_mib for one in samples), default=0)
     found = [f"rss_mib reached {peak} with memory-mib={memory_mib}"] if peak > memory_mib + RSS_EXCESS_MIB_MAX else []
+    state_log = max((one.state_log_mib for one in samples), default=0)
+    if state_log > STATE_LOG_MIB_MAX:
+        found.append(f"state_log_mib reached {state_log}")
     if is_warm(samples):
         for name, (early, late) in levels(samples).items():
             share, amount = TOLERANCES[name]
