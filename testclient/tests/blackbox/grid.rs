@@ -6,8 +6,10 @@ use crate::reference::{Defect, Reference};
 use crate::{said, testclient};
 
 fn grid(defect: Defect, more: &str) -> std::process::Output {
+    // A cell without a reply fails, so it must outlast a host stall, and the retries of both clients.
+    let seconds = if matches!(defect, Defect::LosesDatagrams) { 3 } else { 1 };
     let cluster = Reference::start(3, defect);
-    testclient(&format!("grid --servers {} --seconds 0.5 --cells S2,R8 {more}", cluster.list()))
+    testclient(&format!("grid --servers {} --seconds {seconds} --cells S2,R8 {more}", cluster.list()))
 }
 
 #[test]

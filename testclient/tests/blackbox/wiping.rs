@@ -8,7 +8,7 @@ use crate::{said, testclient};
 
 const SHORT_LOAD: &str = "load --clients 4 --seconds 0.2 --warm-up 0 --keys 300";
 const COMMANDS: [&str; 4] = [
-    "grid --seconds 0.2 --cells S2,R4",
+    "grid --seconds 1 --cells S2,R4",
     "check --stages wipeout,wipeout-retry,crash-test,overwrite,key-limits,read-your-writes",
     "run smoke --set seconds=0.2 --set keys=300",
     SHORT_LOAD,
