@@ -20,6 +20,7 @@ mod replica_count;
 mod tests;
 mod tick;
 mod timekeeping;
+mod twins;
 mod warnings;
 
 use crate::cluster::admission::Applicants;
@@ -78,6 +79,7 @@ pub struct Control {
     /// The last gossip sequence number. One counter serves all receivers, because several IDs may share an address.
     sequence: u64,
     challenges: Challenges,
+    twin_notices: twins::Notices,
     refusal: Option<Refusal>,
     membership: Membership,
     applicants: Applicants,
@@ -168,6 +170,7 @@ impl Control {
             has_chosen_id: config.node_id.get().is_some(),
             sequence: 0,
             challenges: Challenges::default(),
+            twin_notices: twins::Notices::default(),
             refusal: None,
             published: membership.known().clone(),
             membership,

@@ -239,6 +239,10 @@ pub struct Bugs {
     pub newcomers_displace_members: bool,
     /// A node ignores gossip from another process with its own ID.
     pub twins_are_ignored: bool,
+    /// Two processes with one ID keep running if each is in contact with a member.
+    pub twins_with_members_stay: bool,
+    /// The only member of a cluster keeps its ID at a new address.
+    pub sole_members_keep_ids: bool,
     /// A separate cluster contacts the addresses in its copied directories.
     pub separate_clusters_recall_members: bool,
     /// A node forms a cluster before `bootstrap-expect` is met.

@@ -38,7 +38,7 @@ impl Control {
             }
             return;
         }
-        if is_member && self.on_id_greeting(datagram.from, &greeting, outbox) {
+        if is_member && self.on_id_greeting(now, datagram.from, &greeting, outbox) {
             return;
         }
         if self.reconcile_replica_count(now, datagram.from, &greeting, outbox) {

@@ -273,6 +273,7 @@ impl Claim {
             _ if self.id == MemberId::of(self.address) || inject!(self, moved_nodes_get_new_ids) => false,
             Origin::Setting if self.has_met_old_release && !is_in_use => return Err(Refusal::NotUpgraded),
             Origin::Setting | Origin::Address(_) => true,
+            Origin::Directory if inject!(self, sole_members_keep_ids) => true,
             Origin::Directory => is_in_use || (identity.mode == IdMode::Available && !self.is_standalone),
         };
         if keeps_id {

@@ -3,8 +3,7 @@
 //! Gossip from a live member's ID at another address is held back while this node challenges the known address. If the
 //! known process answers, the newcomer is told to exit. Otherwise the member has moved.
 //!
-//! A *twin*, a process with this node's own ID, may reach no member that could challenge it. Twins therefore notify each other,
-//! and one that is in contact with no member exits. If both are alone, the later one exits.
+//! [`super::twins`] handles a process with this node's own ID that no member has challenged.
 //!
 //! Invariant: a process exits only after the other one has answered its gossip, or a nonce that is newer than its first frame.
 
@@ -130,6 +129,7 @@ impl Control {
     /// Handles a signed greeting that may be about a member ID. Returns whether it was.
     pub(super) fn on_id_greeting(
         &mut self,
+        now: Instant,
         from: SocketAddr,
         greeting: &Greeting,
         outbox: &mut Outbox,
@@ -143,12 +143,8 @@ impl Control {
             self.greet(from, &answer, outbox);
         }
         let IdReport { refused, holder, directory, .. } = greeting.report;
-        if refused == self.generation && greeting.id == self.me.id && !self.yields_to(greeting) {
-            // The twin may never receive gossip from this node otherwise.
-            if greeting.report.is_alone {
-                self.tell_twin(greeting.address, greeting.start, outbox);
-            }
-        } else if refused == self.generation {
+        let is_from_twin = greeting.id == self.me.id;
+        if refused == self.generation && (!is_from_twin || self.on_twin_notice(now, greeting, outbox)) {
             let id = self.me.id;
             self.refusal = Some(match holder {
                 None => Refusal::NotUpgraded,
@@ -178,36 +174,6 @@ impl Control {
             );
         }
         greeting.report != IdReport::default()
-    }
-
-    /// Tells generation `start` of a process with this node's ID that this node is running.
-    pub(super) fn tell_twin(&self, address: SocketAddr, start: Generation, outbox: &mut Outbox) {
-        if inject!(self.node.replica(), twins_are_ignored) {
-            return;
-        }
-        let report = IdReport {
-            refused: start,
-            holder: Some(self.me.address),
-            directory: self.identity.directory,
-            is_alone: self.is_alone(),
-            ..IdReport::default()
-        };
-        self.greet(address, &Greeting { report, ..self.applicants.greeting() }, outbox);
-    }
-
-    /// Never true for both twins. If both have members, those decide.
-    fn yields_to(&self, twin: &Greeting) -> bool {
-        let is_later = (twin.start, twin.address) < (self.generation, self.me.address);
-        self.is_alone() && (is_later || !twin.report.is_alone)
-    }
-
-    fn is_alone(&self) -> bool {
-        let is_in_contact = |member: &Member| {
-            member.id != self.me.id
-                && member.state == MemberState::Alive
-                && Instant::ZERO < member.peer.heard_at()
-        };
-        !self.node.view().members().iter().any(is_in_contact)
     }
 
     /// Why this process asked to exit, if a member has refused its ID.

@@ -3,8 +3,12 @@
 use super::claim::{ASK_EVERY, ASKS_PER_ROUND_MAX, Claim, Refusal};
 use super::duplicates::CHALLENGES_MAX;
 use super::identity::FORGOTTEN_MAX;
+use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
 use crate::cluster::membership::Standing;
+use crate::node::identity::StoredIdentity;
+use crate::node::persisted_state::PersistedState;
+use crate::peer::greeting::{Greeting, IdReport};
 use crate::sim::Bugs;
 use crate::sim::host::{Host, Plan};
 use crate::sim::network::{Place, quiet};
@@ -49,6 +53,43 @@ fn reserved_ids_are_refused() {
         let boot = host.boot(BEGIN);
         assert_eq!(Claim::new(host.config(), &boot, None, BEGIN).map(drop), Err(Refusal::Reserved(id)));
     }
+}
+
+#[test]
+fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
+    let (former, seed) = (Name::at(Place::Node(8).address(), 0), Place::Node(9).address());
+    let mode = IdMode::Available;
+    for (holder, expected) in [(None, None), (Some(former.address), Some(former.id))] {
+        let mut host = Host::new(0, plan(Config::default()), vec![seed], 1);
+        let (boot, mut state, mut sends) = (host.boot(BEGIN), PersistedState::default(), Vec::new());
+        state.identity = Some(StoredIdentity {
+            name: former,
+            directory: 1,
+            mode,
+            separate_cluster: String::new(),
+            members: Vec::new(),
+            forgotten: Vec::new(),
+        });
+        let mut claim = Claim::new(host.config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
+        assert_eq!(claim.tick(BEGIN, &mut sends), None);
+        let answers = Greeting::open(&boot.accord, &sends[0].1).expect("it is a greeting").asks;
+        let report = IdReport { has_joined: true, mode, holder, is_holder_down: true, ..IdReport::default() };
+        let mut answer = Vec::new();
+        Greeting { answers, report, ..Greeting::new(seed, 1) }.seal(&boot.accord, &mut answer);
+        claim.handle(BEGIN, seed, &answer, &mut sends);
+        let identity = claim.tick(BEGIN, &mut sends).expect("the answer is final").expect("no conflict");
+        assert_eq!(identity.id, expected);
+    }
+}
+
+#[test]
+fn only_spaced_notices_of_one_twin_add_up() {
+    let mut notices = Notices::default();
+    let at = |number: u32| BEGIN + NOTICE_INTERVAL_MIN * number;
+    assert!((0..=NOTICES_MAX).all(|_| !notices.add(at(1), 7)));
+    assert!((2..NOTICES_MAX).all(|number| !notices.add(at(number), 7)));
+    assert!(notices.add(at(NOTICES_MAX), 7));
+    assert!(!notices.add(at(NOTICES_MAX + 1), 8));
 }
 
 #[test]

@@ -415,6 +415,8 @@ fn bugs_of_identity_are_found() {
         (Bugs { old_releases_are_admitted: true, ..none }, mixed),
         (Bugs { claims_ignore_clones: true, ..none }, include_str!("scenarios/clone.txt")),
         (Bugs { twins_are_ignored: true, ..none }, include_str!("scenarios/twins.txt")),
+        (Bugs { sole_members_keep_ids: true, ..none }, include_str!("scenarios/twins.txt")),
+        (Bugs { twins_with_members_stay: true, ..none }, include_str!("scenarios/twins_with_members.txt")),
         (
             Bugs { separate_clusters_recall_members: true, ..none },
             include_str!("scenarios/separate_cluster.txt"),
