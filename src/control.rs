@@ -308,6 +308,7 @@ impl Control {
             Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox: &mut *outbox };
         let verdict = node.repair(&mut turn);
         node.send_reports(&mut turn);
+        node.notify_evicted(&mut turn);
         self.advance_join(now, verdict);
         if verdict.cluster_synced && !self.layouts.is_all_full() {
             self.layouts.retire();

@@ -41,6 +41,8 @@ pub struct Bugs {
     pub fence_timeout_is_not_lowered: bool,
     /// A write skips a responsive replica after a timeout, without fencing it.
     pub late_replicas_are_not_fenced: bool,
+    /// A member that was evicted without noticing it keeps serving its old copies.
+    pub evicted_members_are_not_told: bool,
     /// A peer that sends but never replies is not bypassed.
     pub any_frame_proves_liveness: bool,
     /// A REMOVE that finds no value writes no new tombstone.

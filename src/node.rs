@@ -11,6 +11,7 @@ pub mod capacity;
 mod catch_up;
 mod cold_reads;
 pub mod disk;
+mod evictions;
 mod fencing;
 mod frames;
 pub mod health;
@@ -193,6 +194,8 @@ pub struct Node {
     needs_own_ids: AtomicBool,
     /// Members that the controller is to forget. A leaf lock.
     to_forget: Mutex<BTreeSet<MemberId>>,
+    /// A leaf lock.
+    evictions: Mutex<evictions::Evictions>,
     /// [`Node::replicas_change`].
     replicas: AtomicU64,
     /// Layouts of other members that the controller has not seen yet. A leaf lock.
@@ -336,6 +339,7 @@ impl Node {
             failover_fits: AtomicBool::new(true),
             persisted: Mutex::default(),
             needs_own_ids: AtomicBool::new(false),
+            evictions: Mutex::default(),
             to_forget: Mutex::default(),
             replicas: AtomicU64::new(0),
             received_layouts: Mutex::default(),

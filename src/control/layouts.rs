@@ -43,6 +43,7 @@ impl Control {
             let placed = self.placed();
             let sites = self.sites();
             if !self.layouts.current().is_on(&placed, &sites) {
+                self.note_evictions(&placed);
                 self.layouts.replace(Layout::on_sites(placed, &sites, self.replicas, self.partitions_log2));
                 has_changed = true;
             }
@@ -51,6 +52,16 @@ impl Control {
         if has_changed {
             self.publish(now, outbox);
         }
+    }
+
+    /// Reports the members that are down and lose their place in the next layout.
+    fn note_evictions(&self, placed: &BTreeSet<MemberId>) {
+        let expected = || self.membership.known().iter().filter(|(_, known)| !known.standing.is_gone());
+        let absent = || expected().filter(|(id, _)| !placed.contains(id));
+        let evicted = absent().filter(|(id, known)| {
+            known.state != MemberState::Alive && self.layouts.current().ids().contains(id)
+        });
+        self.node.note_evictions(evicted.map(|(id, _)| *id), 2 * absent().count() <= expected().count());
     }
 
     /// Whether to place each known member, and lastly this node. Excludes members that are leaving, have left or have been

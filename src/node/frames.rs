@@ -280,6 +280,8 @@ impl Node {
             Some(Notice::Flushed(token, floor, newest)) => {
                 self.roles.front_end.on_flushed(turn, from, token, floor, newest)
             }
+            Some(Notice::Evicted) => self.on_evicted(turn, from),
+            Some(Notice::EvictedReceived) => drop(self.evictions.lock().remove(&sender.id)),
             Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),
             None => turn.outbox.count(Metric::PeerMalformed),
         }

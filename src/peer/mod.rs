@@ -56,6 +56,8 @@ pub const OWN_IDS_SINCE: u8 = 4;
 pub const HEARTBEATS_SINCE: u8 = 4;
 /// Since this version members support record format 2: items, the eviction floor and streamed frames.
 pub const ITEMS_SINCE: u8 = 5;
+/// Since this version members tell a returning member that they had evicted it.
+pub const EVICTION_NOTICES_SINCE: u8 = 5;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -48,6 +48,10 @@ pub enum Notice {
     Flush(u64, u64),
     /// The answer, with that token and floor, and the sender's newest version.
     Flushed(u64, u64, u64),
+    /// The sender had evicted the receiver, which may have missed writes. It is resent until acknowledged.
+    Evicted,
+    /// The answer to [`Notice::Evicted`].
+    EvictedReceived,
 }
 
 /// A node's fill level and the state of its copies.

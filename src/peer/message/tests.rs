@@ -229,7 +229,13 @@ fn samples_5() -> Vec<Message<'static>> {
             roots: Roots(b""),
         },
     ];
-    let notices = [Notice::Floor(1), Notice::Flush(1, 2), Notice::Flushed(1, 2, 3)];
+    let notices = [
+        Notice::Floor(1),
+        Notice::Flush(1, 2),
+        Notice::Flushed(1, 2, 3),
+        Notice::Evicted,
+        Notice::EvictedReceived,
+    ];
     samples.extend(notices.map(|notice| Message::Notice(notice.encode().leak())));
     samples
 }
