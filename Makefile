@@ -224,7 +224,7 @@ swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everythin
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
 # The last line is about all four. Status 1 says that a seed failed, and is no reason to leave out the others.
-sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode, BACKUP_SEEDS with backups and ITEM_SEEDS with items (2.5 hours on two cores); resumes from DIR/seeds.txt after Ctrl-C
+sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode, BACKUP_SEEDS with backups and ITEM_SEEDS with items (takes hours); resumes from DIR/seeds.txt after Ctrl-C
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict; status=$$?; [ $$status -le 1 ] || exit $$status; \
