@@ -22,6 +22,7 @@ class Verdicts(unittest.TestCase):
 
     def test_a_part_that_is_left_out_is_no_pass(self):
         self.check(Verdict.PASSED, 0, "26 passed, 0 failed, 0 skipped\n")
+        self.check(Verdict.PASSED, 0, "SKIPPED   raw      versions             (not supported in this format)\n")
         self.check(Verdict.SKIPPED, 0, "policy: skipped, because there is no lintian\n")
         self.check(Verdict.SKIPPED, 0, "SKIPPED Dalli: needs ruby\n")
         self.check(Verdict.SKIPPED, 0, uses="no-such-tool")
@@ -94,6 +95,9 @@ class Resumption(unittest.TestCase):
         (self.out / "verdicts.json").write_text("[1")
         self.assertEqual(self.check("build"), (3, ["build"]))
         self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
+
+    def test_a_whole_name_is_no_prefix(self):
+        self.assertEqual(self.check("test,sim"), (3, ["test", "sim-check", "sim-long"]))
 
     def test_all_steps_must_pass(self):
         self.assertEqual(self.check("nothing"), (2, []))

@@ -45,12 +45,15 @@ def report(record: Record) -> Counter[Verdict]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make test-long", description=__doc__)
     parser.add_argument("--dir", type=Path, required=True, help="for the logs and verdicts.json")
-    parser.add_argument("--steps", default="", help="runs only the steps whose names start with one of these words")
+    parser.add_argument("--steps", default="", help="runs only these steps; a word that names no step is a prefix")
     options = parser.parse_args()
-    prefixes = tuple(options.steps.replace(",", " ").split()) or ("",)
-    for prefix in prefixes:
-        if not any(step.name.startswith(prefix) for step in STEPS):
-            parser.error(f"no step starts with '{prefix}'; the steps are {', '.join(step.name for step in STEPS)}")
+    names = [step.name for step in STEPS]
+    chosen: set[str] = set()
+    for word in options.steps.replace(",", " ").split() or [""]:
+        matches = [word] if word in names else [name for name in names if name.startswith(word)]
+        if not matches:
+            parser.error(f"no step starts with '{word}'; the steps are {', '.join(names)}")
+        chosen.update(matches)
     try:
         options.dir.mkdir(parents=True, exist_ok=True)
         fcntl.flock(os.open(options.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -66,7 +69,7 @@ def main() -> int:
             signal.signal(number, signal.default_int_handler)
     try:
         for step in STEPS:
-            if step.name.startswith(prefixes) and record.get(step.name)[0] != Verdict.PASSED:
+            if step.name in chosen and record.get(step.name)[0] != Verdict.PASSED:
                 run_step(step, record, options.dir)
             if record.get("build")[0] == Verdict.FAILED:
                 break

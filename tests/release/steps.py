@@ -14,8 +14,10 @@ FOREIGN_CPU_MAX = 0.25
 PAUSE_SECONDS_MAX = 2.0
 #: The exit status by which a tool reports that it could not decide (EX_TEMPFAIL).
 UNDECIDED_STATUS = 75
-#: How the tools report a part that they leave out.
-SKIP_LINE = re.compile(r"^SKIPPED .*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
+#: How the tools report a part that they leave out. A conformance stage that one wire format lacks is not left out.
+SKIP_LINE = re.compile(
+    r"^SKIPPED (?!.*not supported in this format).*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE
+)
 #: The findings of fault scenarios that compare speeds.
 SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew")
 
