@@ -124,12 +124,14 @@ fn datagrams_that_lack_a_fragment_do_not_keep_others_out() {
             ask("stats");
         }
         ask("reset");
-        // A few are whole. They would fill the socket, and some may still be on their way when it is empty.
-        second.set_nonblocking(true).expect("a socket");
-        while uninterrupted(|| second.recv(&mut [0; 10_000])).is_ok() {}
-        second.set_nonblocking(false).expect("a socket");
-        first.send_to(&[8; 9_999], to(1)).expect("sent");
-        while uninterrupted(|| second.recv(&mut [0; 10_000])).expect("the last one arrives") != 9_999 {}
+        // The burst may still fill the link's queue or the socket, so resend. The kernel keeps incomplete datagrams for 30 s.
+        second.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
+        let received = || uninterrupted(|| second.recv(&mut [0; 10_000])).ok();
+        let has_arrived = (0..25).any(|_| {
+            first.send_to(&[8; 9_999], to(1)).expect("sent");
+            std::iter::from_fn(received).any(|length| length == 9_999)
+        });
+        assert!(has_arrived, "the last one never arrives");
     });
 }
 
