@@ -44,6 +44,25 @@ impl Cost {
     }
 }
 
+/// The name and cost of each step of a pass, in order.
+pub type Costs = Vec<(&'static str, Cost)>;
+
+/// The first step in which a cost per key exceeds [`GROWTH_MAX`] times the baseline's.
+pub fn first_superlinear(baseline: &Costs, full: &Costs) -> Option<&'static str> {
+    baseline.iter().zip(full).find_map(|((step, baseline), (_, full))| {
+        full.growth(baseline).iter().any(|(_, ratio)| GROWTH_MAX < *ratio).then_some(*step)
+    })
+}
+
+/// Lowers each cost to that of a repeated pass, where that is lower.
+pub fn keep_lowest(costs: &mut Costs, repeated: &Costs) {
+    for ((_, cost), (_, repeated)) in costs.iter_mut().zip(repeated) {
+        cost.wall_seconds = cost.wall_seconds.min(repeated.wall_seconds);
+        cost.cpu_seconds = cost.cpu_seconds.min(repeated.cpu_seconds);
+        cost.peak_rss_mib = cost.peak_rss_mib.min(repeated.peak_rss_mib);
+    }
+}
+
 /// Samples the node processes during a step. A process that exits counts up to its last sample.
 #[derive(Default)]
 pub struct Meter {
@@ -117,6 +136,22 @@ mod tests {
         let baseline = Cost { keys: 10, wall_seconds: 2.0, cpu_seconds: 0.0, peak_rss_mib: 100.0 };
         let full = Cost { keys: 100, wall_seconds: 40.0, cpu_seconds: 0.5, peak_rss_mib: 1_000.0 };
         assert_eq!(full.growth(&baseline), [("wall time", 2.0), ("CPU time", 0.5), ("peak RSS", 1.0)]);
+    }
+
+    #[test]
+    fn growth_counts_only_if_a_repeated_pass_shows_it_in_the_same_step() {
+        let pass = |keys, [fill, dump]: [f64; 2]| {
+            let cost =
+                |seconds| Cost { keys, wall_seconds: seconds, cpu_seconds: seconds, peak_rss_mib: 1.0 };
+            vec![("fill", cost(fill)), ("dump", cost(dump))]
+        };
+        let baseline = pass(10, [1.0, 1.0]);
+        for (repeated, expected) in [([15.0, 30.0], None), ([16.0, 10.0], Some("fill"))] {
+            let mut full = pass(100, [20.0, 10.0]);
+            assert_eq!(first_superlinear(&baseline, &full), Some("fill"));
+            keep_lowest(&mut full, &pass(100, repeated));
+            assert_eq!(first_superlinear(&baseline, &full), expected);
+        }
     }
 
     #[test]

@@ -2,6 +2,9 @@
 //!
 //! For each partition count the steps run twice on fresh clusters: with a tenth of the keys as a baseline, then with all
 //! of them. `--set partitions-log2=N` selects a single partition count.
+//!
+//! If a step grows too much, both sizes run once more and the lower costs count. A superlinear cost shows in every run,
+//! while interference from the host only ever adds time.
 
 mod cost;
 mod steps;
@@ -50,17 +53,22 @@ pub fn run(trial: &mut Trial) -> StageResult {
         None => vec![("default partitions".to_owned(), false), ("partitions-log2=6".to_owned(), true)],
     };
     for (variant, is_extra_setting) in variants {
-        let mut pass = |keys: u64| {
+        let pass = |trial: &mut Trial, keys: u64, run: &str| {
             let mut settings = Vec::from_iter(is_extra_setting.then(|| variant.clone()));
             if setting(trial, "memory-mib").is_none() {
                 // Twice the data leaves room for growing hash tables and for the capacity check of `leave`.
                 settings.push(format!("memory-mib={:.0}", BASE_MIB + 2.0 * data_mib(keys)));
             }
             let dataset = Dataset { keys, seed: trial.random.next() };
-            let label = format!("{variant}, {keys} keys");
+            let label = format!("{variant}, {keys} keys{run}");
             steps::run(trial, &Setup { label, dataset, replicas, settings, client: client.clone() })
         };
-        let (baseline, full) = (pass(keys / SCALE)?, pass(keys)?);
+        let (mut baseline, mut full) = (pass(trial, keys / SCALE, "")?, pass(trial, keys, "")?);
+        if let Some(step) = cost::first_superlinear(&baseline, &full) {
+            trial.say(&format!("{variant}, {step}: above the growth limit; measuring both sizes again"));
+            cost::keep_lowest(&mut baseline, &pass(trial, keys / SCALE, ", second run")?);
+            cost::keep_lowest(&mut full, &pass(trial, keys, ", second run")?);
+        }
         for ((step, baseline), (_, full)) in baseline.iter().zip(&full) {
             judge_growth(trial, &format!("{variant}, {step}"), baseline, full);
         }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use violet_cli_support::child;
 
 use super::Setup;
-use super::cost::{Cost, JoinBudget, MIB, Meter};
+use super::cost::{Costs, JoinBudget, MIB, Meter};
 use crate::cluster::{Finding, StageResult};
 use crate::endure::trial::Trial;
 use crate::servers::health::Account;
@@ -36,11 +36,11 @@ struct Pass<'a> {
     when: String,
     meter: Meter,
     client: Option<Child>,
-    costs: Vec<(&'static str, Cost)>,
+    costs: Costs,
 }
 
 /// Runs all steps on a fresh cluster and returns their costs. No nodes or data remain afterwards.
-pub fn run(trial: &mut Trial, setup: &Setup) -> Result<Vec<(&'static str, Cost)>, Finding> {
+pub fn run(trial: &mut Trial, setup: &Setup) -> Result<Costs, Finding> {
     let all: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let (&joiner, founders) = all.split_last().expect("the scenario requires two nodes");
     let scratch = Scratch::create(trial.nodes.directory()).map_err(io_failure(trial.nodes.directory()))?;
