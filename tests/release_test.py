@@ -10,7 +10,7 @@ import unittest
 from pathlib import Path
 
 from release.process import Run
-from release.steps import SCENARIOS, SPEED_FINDING, STEPS, Step, Verdict, judge
+from release.steps import NOT_IN_FORMAT, SCENARIOS, SPEED_FINDING, STEPS, Step, Verdict, judge
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -49,6 +49,9 @@ class Verdicts(unittest.TestCase):
     def test_the_scenarios_still_word_their_speed_findings_so(self):
         source = "".join(path.read_text() for path in (ROOT / "testclient/src/endure").rglob("*.rs"))
         self.assertEqual({*SPEED_FINDING.findall(source)}, {*SPEED_FINDING.pattern.split("|")})
+
+    def test_the_conformance_check_still_words_a_format_skip_so(self):
+        self.assertIn(f'skip("{NOT_IN_FORMAT}")', (ROOT / "testclient/src/stages/mod.rs").read_text())
 
     def test_each_documented_scenario_and_each_target_exists(self):
         table = (ROOT / "docs/tools/testclient.md").read_text().split("| Scenario |")[1].split("\n\n")[0]
@@ -95,6 +98,14 @@ class Resumption(unittest.TestCase):
         (self.out / "verdicts.json").write_text("[1")
         self.assertEqual(self.check("build"), (3, ["build"]))
         self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
+
+    def test_a_changed_document_repeats_only_the_steps_that_read_it(self):
+        steps = "build,dist-check,sim-check"
+        self.assertEqual(self.check(steps), (3, ["build", "dist-upgrade-check", "sim-check"]))
+        (self.tree / "README.md").write_text("")
+        self.assertEqual(self.check("build,model-check"), (3, ["model-check"]))
+        self.assertEqual(self.check(steps), (3, ["dist-upgrade-check"]))
+        self.assertEqual(self.check(steps), (3, []))
 
     def test_a_whole_name_is_no_prefix(self):
         self.assertEqual(self.check("test,sim"), (3, ["test", "sim-check", "sim-long"]))

@@ -25,7 +25,7 @@ def run_step(step: Step, record: Record, directory: Path) -> None:
     make = [os.environ.get("MAKE", "make"), "--no-print-directory", *(step.make or step.name).split()]
     run = process.run(make, log)
     verdict, reason = judge(step, run, log.read_text(errors="replace"))
-    if fingerprint() != record.source:
+    if fingerprint() != record.tree:
         sys.exit(f"the source tree changed during {step.name}, so its verdict ({verdict.value}) is not recorded")
     record.set(step.name, verdict, run.seconds, reason)
     print(f"== {step.name}: {verdict.value} in {run.seconds:.0f} s {reason}".rstrip(), flush=True)

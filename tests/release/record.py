@@ -6,35 +6,49 @@ import os
 import re
 import subprocess
 from pathlib import Path
+from typing import NamedTuple
 
-from .steps import Verdict
+from .steps import STEPS, Verdict
+
+#: The manual and the published measurements. Only steps with `reads_documents` depend on them.
+DOCUMENT = re.compile(rb"(docs|flamegraphs|testclient/records)/.*|.*\.md")
 
 
-def fingerprint() -> str:
-    """A hash of the files that git does not ignore, and of the variables on make's command line that change a step."""
+class Fingerprint(NamedTuple):
+    #: Includes the variables on make's command line that change a step.
+    source: str
+    documents: str
+
+
+def fingerprint() -> Fingerprint:
+    """Hashes the files that git does not ignore."""
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    digest = hashlib.sha256()
+    source, documents = hashlib.sha256(), hashlib.sha256()
     for name in sorted(subprocess.check_output(listing).split(b"\0")):
         if (path := Path(os.fsdecode(name))).is_file():
+            digest = documents if DOCUMENT.fullmatch(name) else source
             digest.update(name + b"\0" + hashlib.sha256(path.read_bytes()).digest())
     variables = re.findall(r"(?:\\.|\S)+", f" {os.environ.get('MAKEFLAGS', '')}".partition(" -- ")[2])
-    digest.update(repr(sorted(it for it in variables if not it.startswith("STEPS="))).encode())
-    return digest.hexdigest()
+    source.update(repr(sorted(it for it in variables if not it.startswith("STEPS="))).encode())
+    return Fingerprint(source.hexdigest(), documents.hexdigest())
 
 
 class Record:
-    def __init__(self, path: Path, source: str) -> None:
+    def __init__(self, path: Path, tree: Fingerprint) -> None:
         """Opens the record. One that is damaged or of another source is moved aside."""
-        self.path, self.source = path, source
+        self.path, self.tree = path, tree
         self.steps: dict[str, tuple[Verdict, int, str]] = {}
         if not path.exists():
             return
         try:
             saved = json.loads(path.read_bytes())
-            if saved["source"] != source:
+            if saved["source"] != tree.source:
                 raise ValueError("the source tree or the make variables have changed")
             rows = saved["steps"].items()
             self.steps = {name: (Verdict(row["verdict"]), int(row["seconds"]), row["reason"]) for name, row in rows}
+            if saved.get("documents") != tree.documents:
+                outdated = [step.name for step in STEPS if step.reads_documents and self.steps.pop(step.name, None)]
+                print(f"the documents have changed; steps to repeat: {', '.join(outdated) or 'none'}")
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             print(f"starting over: {error}; the earlier verdicts are in {path.replace(f'{path}.old')}")
 
@@ -45,5 +59,5 @@ class Record:
         self.steps[name] = (verdict, round(seconds), reason)
         rows = {name: dict(zip(("verdict", "seconds", "reason"), row, strict=True)) for name, row in self.steps.items()}
         temporary = self.path.with_suffix(".tmp")
-        temporary.write_text(json.dumps({"source": self.source, "steps": rows}, indent=2) + "\n")
+        temporary.write_text(json.dumps({**self.tree._asdict(), "steps": rows}, indent=2) + "\n")
         temporary.replace(self.path)

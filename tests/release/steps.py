@@ -14,10 +14,10 @@ FOREIGN_CPU_MAX = 0.25
 PAUSE_SECONDS_MAX = 2.0
 #: The exit status by which a tool reports that it could not decide (EX_TEMPFAIL).
 UNDECIDED_STATUS = 75
-#: How the tools report a part that they leave out. A conformance stage that one wire format lacks is not left out.
-SKIP_LINE = re.compile(
-    r"^SKIPPED (?!.*not supported in this format).*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE
-)
+#: How the test client reports a conformance stage that one wire format lacks.
+NOT_IN_FORMAT = "not supported in this format"
+#: How the tools report a part that they leave out.
+SKIP_LINE = re.compile(rf"^SKIPPED (?!.*{NOT_IN_FORMAT}).*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
 #: The findings of fault scenarios that compare speeds.
 SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew")
 
@@ -40,6 +40,8 @@ class Step:
     uses: str = ""
     #: Its result can depend on the host's load.
     is_real_time: bool = True
+    #: It tests or packages the documents.
+    reads_documents: bool = False
 
 
 SCENARIOS = (
@@ -51,9 +53,9 @@ SCENARIOS = (
 #: Shorter steps come first. Each fault scenario is a step, so that an interruption costs little.
 STEPS = [
     Step("build", is_real_time=False),
-    Step("test", uses="root valgrind promtool perf chromium script javac protoc ip nft sshd"),
+    Step("test", uses="root valgrind promtool perf chromium script javac protoc ip nft sshd", reads_documents=True),
     Step("instructions", needs="valgrind", is_real_time=False),
-    Step("docs-check", needs="curl"),
+    Step("docs-check", needs="curl", reads_documents=True),
     Step("clients-check"),
     Step("recovery"),
     Step("snapshot-check"),
@@ -61,7 +63,7 @@ STEPS = [
     Step("upgrade", needs="git"),
     *(Step(f"endure-{name}", f"endure SCENARIO={name}") for name in SCENARIOS.split()),
     Step("testbed", needs="root sshd nsenter"),
-    Step("dist-check", "dist-upgrade-check", needs="git"),
+    Step("dist-check", "dist-upgrade-check", needs="git", reads_documents=True),
     Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv"),
     Step("soak"),
     Step("fuzz", needs="c++"),
