@@ -84,7 +84,8 @@ struct MemberSnapshot {
     /// It is down, and replays its log.
     is_loading: bool,
     is_evicted: bool,
-    is_leaving: bool,
+    /// It is down after a complete handoff. A member that crashes during its leave is only down.
+    has_left: bool,
     is_ejected: bool,
 }
 
@@ -167,7 +168,8 @@ impl Control {
                 is_down: state != MemberState::Alive,
                 is_loading: state != MemberState::Alive && self.is_loading(now, name.id),
                 is_evicted: self.is_evicted(now, name.id, state),
-                is_leaving: status.leaving || standing.is_gone(),
+                has_left: state != MemberState::Alive
+                    && (standing.is_gone() || (status.leaving && !status.joined)),
                 is_ejected: status.ejected,
             };
             (name.id, snapshot)
@@ -200,10 +202,9 @@ impl Control {
                 (MemberSnapshot { is_forgotten: false, .. }, MemberSnapshot { is_forgotten: true, .. }) => {
                     MemberChange::Forgotten
                 }
-                (
-                    MemberSnapshot { is_down: false, .. },
-                    MemberSnapshot { is_down: true, is_leaving: true, .. },
-                ) => MemberChange::Left,
+                (MemberSnapshot { has_left: false, .. }, MemberSnapshot { has_left: true, .. }) => {
+                    MemberChange::Left
+                }
                 (MemberSnapshot { is_down: false, .. }, MemberSnapshot { is_down: true, .. }) => {
                     MemberChange::Down
                 }
@@ -212,7 +213,7 @@ impl Control {
                 }
                 (
                     MemberSnapshot { is_evicted: false, .. },
-                    MemberSnapshot { is_evicted: true, is_leaving: false, .. },
+                    MemberSnapshot { is_evicted: true, has_left: false, .. },
                 ) => MemberChange::Evicted,
                 (
                     MemberSnapshot { is_ejected: false, .. },
