@@ -79,6 +79,8 @@ pub struct Bugs {
     pub no_dual_write: bool,
     /// Leftover partitions are dropped without confirmation.
     pub leftovers_are_dropped_unconfirmed: bool,
+    /// All handed-off partitions are freed in one controller tick.
+    pub drops_are_unbounded: bool,
     /// A restart reuses the writer id and resets the clock.
     pub reused_writer: bool,
     /// After a network partition, a coordinator executes a possible retry without a completion lookup.

@@ -26,6 +26,8 @@ pub struct Limits {
     pub claims_waiting: usize,
     /// Records of an outdated data directory that are examined per controller tick.
     pub discards_per_tick: usize,
+    /// Records of handed-off partitions that are freed per controller tick.
+    pub drops_per_tick: usize,
     /// With `backups`, the length at which a segment is closed, unless the memory allows only shorter ones.
     pub segment_bytes_max: usize,
 }
@@ -43,6 +45,7 @@ impl Limits {
         hints_per_tick: 64,
         claims_waiting: 16_384,
         discards_per_tick: 32_768,
+        drops_per_tick: 32_768,
         segment_bytes_max: 8 << 20,
     };
 }

@@ -43,6 +43,7 @@ impl Node {
     /// Runs the copies that are due, and returns the progress of the layout transition. In strict mode the gossip layout only
     /// guides the chains, so it needs no transition.
     pub(crate) fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
+        self.replica.resume_drops();
         let Some(strict) = &self.roles.strict else { return self.anti_entropy.tick(turn) };
         strict.tick_control(turn);
         let has_joined = self.states.condition().has_joined();

@@ -5,6 +5,7 @@ pub mod claims;
 pub mod cold;
 pub mod commit_queue;
 pub mod completeness;
+mod drops;
 pub mod eviction;
 pub mod expiry;
 pub mod hint;
@@ -64,6 +65,7 @@ pub struct Replica {
     pub numbers: Numbers,
     claims: Claims,
     commit_queue: Option<CommitQueue>,
+    drops: drops::Allowance,
     removals: removals::Removals,
     unreadable: cold::Unreadable,
     limits: std::sync::OnceLock<Limits>,
@@ -85,6 +87,7 @@ impl Replica {
             engine,
             commit_queue: log.as_ref().and_then(CommitQueue::of),
             claims: Claims::new(log.clone()),
+            drops: drops::Allowance::default(),
             removals: removals::Removals::default(),
             unreadable: cold::Unreadable::default(),
             local_log: log.clone(),
@@ -242,7 +245,7 @@ impl Replica {
         self.engine.partitions_held()
     }
 
-    /// Drops a partition of which this node is not a replica.
+    /// Drops a partition and frees its memory at once. After a handoff, use [`Replica::drop_partition`].
     pub fn forget_partition(&self, partition: u16) {
         self.engine.forget_partition(partition);
     }

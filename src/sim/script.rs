@@ -104,6 +104,7 @@ impl Script {
     ///                                      'sites=3': dealt out to so many sites in turn;
     ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first;
     ///                                      'segment-bytes=256': with 'backups', short segments
+    ///                                      'drops-per-tick=2': handed-off records are freed slowly
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
     ///                                      open lists those that have no reply yet
@@ -266,6 +267,10 @@ impl Script {
                 }
                 "segment-bytes" => {
                     limits.segment_bytes_max = value.parse().map_err(|_| "expected segment-bytes=COUNT")?;
+                    continue;
+                }
+                "drops-per-tick" => {
+                    limits.drops_per_tick = value.parse().map_err(|_| "expected drops-per-tick=COUNT")?;
                     continue;
                 }
                 "loss" | "delay" | "jitter" => {

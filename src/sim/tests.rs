@@ -256,6 +256,8 @@ fn broken_rules_of_the_state_machine_are_found() {
             include_str!("scenarios/partition_beyond_eviction.txt"),
         ),
         (Bugs { evicted_members_are_not_told: true, ..none }, include_str!("scenarios/evicted_unaware.txt")),
+        (Bugs { drops_are_unbounded: true, ..none }, include_str!("scenarios/gradual_drop.txt")),
+        (Bugs { drops_are_unbounded: true, ..none }, include_str!("scenarios/strict_gradual_drop.txt")),
         (Bugs { retries_are_shed: true, ..none }, include_str!("scenarios/shed_retry.txt")),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));

@@ -256,6 +256,14 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// the call returns.
     fn forget_partition(&self, partition: u16);
 
+    /// Like [`forget_partition`](Self::forget_partition), but the records keep their memory, and count in the
+    /// [usage](Self::usage), until [`free_detached`](Self::free_detached) has freed them.
+    fn detach_partition(&self, partition: u16);
+
+    /// Frees detached partitions, at one step per record and per partition. Returns the steps taken, which are fewer than
+    /// `steps_max` only if nothing is left.
+    fn free_detached(&self, steps_max: usize) -> usize;
+
     /// The non-empty partitions, in ascending order.
     fn partitions_held(&self) -> Vec<u16>;
 

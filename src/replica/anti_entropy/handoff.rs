@@ -49,7 +49,9 @@ impl State {
             return;
         }
         for partition in self.covered_leftovers(local, turn, self.dropping_since) {
-            local.replica.forget_partition(partition);
+            if !local.replica.drop_partition(partition) {
+                return;
+            }
             turn.outbox.count(Metric::PartitionsForgotten);
         }
     }

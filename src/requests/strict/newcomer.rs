@@ -159,7 +159,7 @@ impl Strict {
                     batch.insert(partition, chain.epoch);
                 }
             } else if is_covered && held.binary_search(&partition).is_ok() && !replica.is_behind() {
-                self.drop_copy(turn, partition, chain.epoch);
+                self.drop_copy(turn, copies, partition, chain.epoch);
             }
         }
         // The next batch waits for the last one's epoch, so that few partitions are frozen at a time.
@@ -180,11 +180,25 @@ impl Strict {
         self.begin_reorders(now, targets, headed.map(|(partition, _)| partition))
     }
 
-    fn drop_copy(&self, turn: &Turn<'_>, partition: u16, epoch: Epoch) {
+    /// Frees an incomplete copy at once, because its memory is needed.
+    fn discard_copy(&self, turn: &Turn<'_>, partition: u16, epoch: Epoch) {
         let slot = self.slots.lock(partition);
         if slot.link.is_spare(epoch) {
             turn.outbox.count(Metric::PartitionsForgotten);
             self.shared.replica.forget_partition(partition);
+        }
+    }
+
+    /// Drops a partition that has been handed off, or leaves it to the next tick.
+    fn drop_copy(&self, turn: &Turn<'_>, copies: &mut Copies, partition: u16, epoch: Epoch) {
+        let slot = self.slots.lock(partition);
+        if !slot.link.is_spare(epoch) {
+            return;
+        }
+        if self.shared.replica.drop_partition(partition) {
+            turn.outbox.count(Metric::PartitionsForgotten);
+        } else {
+            copies.scanned.2 = turn.now;
         }
     }
 
@@ -266,7 +280,7 @@ impl Strict {
                     batch
                         .partitions
                         .iter()
-                        .for_each(|(partition, epoch)| self.drop_copy(turn, *partition, *epoch));
+                        .for_each(|(partition, epoch)| self.discard_copy(turn, *partition, *epoch));
                 }
                 self.end_batch(
                     turn,

@@ -92,6 +92,7 @@ pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
         hints_per_tick: tiny(1, usual.hints_per_tick),
         claims_waiting: tiny(4, usual.claims_waiting),
         discards_per_tick: tiny(1, usual.discards_per_tick),
+        drops_per_tick: tiny(4, usual.drops_per_tick),
         ..usual
     }
 }

@@ -274,7 +274,24 @@ impl Engine for Ram {
     fn forget_partition(&self, partition: u16) {
         let (shard, slot) = self.place(partition);
         shard.lock().forget(slot, partition);
-        while shard.lock().free_doomed(FREED_MAX) {}
+        while shard.lock().free_doomed(FREED_MAX) == FREED_MAX {}
+    }
+
+    fn detach_partition(&self, partition: u16) {
+        let (shard, slot) = self.place(partition);
+        shard.lock().forget(slot, partition);
+    }
+
+    fn free_detached(&self, steps_max: usize) -> usize {
+        let mut left = steps_max;
+        for shard in &self.shards {
+            let mut steps = FREED_MAX;
+            while steps == FREED_MAX {
+                steps = shard.lock().free_doomed(left.min(FREED_MAX));
+                left -= steps;
+            }
+        }
+        steps_max - left
     }
 
     fn partitions_held(&self) -> Vec<u16> {

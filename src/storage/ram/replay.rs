@@ -86,7 +86,7 @@ fn apply(
         Entry::Gone { ref key } => shard.undo(place, key, Version { time: u64::MAX, writer: u64::MAX }),
         Entry::Forgotten { partition, .. } => {
             shard.forget(place.slot, partition);
-            while shard.free_doomed(FREED_MAX) {}
+            while shard.free_doomed(FREED_MAX) == FREED_MAX {}
         }
         Entry::Done { .. }
         | Entry::Cluster { .. }

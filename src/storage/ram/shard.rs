@@ -229,10 +229,10 @@ impl Shard {
         }
     }
 
-    /// Frees at most `records_max` records of dropped partitions; returns whether there may be more.
-    pub(super) fn free_doomed(&mut self, records_max: usize) -> bool {
-        for _ in 0..records_max {
-            let Some((index, next)) = self.doomed.last_mut() else { return false };
+    /// Frees records of dropped partitions, and then their index, one per step. Returns the steps taken.
+    pub(super) fn free_doomed(&mut self, steps_max: usize) -> usize {
+        for steps in 0..steps_max {
+            let Some((index, next)) = self.doomed.last_mut() else { return steps };
             let found = index.positions_from(*next).find_map(|(position, head)| Some((position, head?)));
             if let Some((position, head)) = found {
                 *next = position;
@@ -242,7 +242,7 @@ impl Shard {
                 self.doomed.pop();
             }
         }
-        true
+        steps_max
     }
 
     /// [Pre-sizes](Partition::presize) the index of each non-empty partition.

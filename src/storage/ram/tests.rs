@@ -229,6 +229,20 @@ fn a_forgotten_partition_is_gone_and_its_memory_serves_others() {
 }
 
 #[test]
+fn a_detached_partition_is_empty_at_once_and_is_freed_in_steps() {
+    let (engine, budget) = engine(16 << 20);
+    for partition in [3, 4] {
+        numbers_of(partition, 1_000).for_each(|number| _ = put(&engine, number, 1, b"x"));
+    }
+    engine.detach_partition(3);
+    assert_eq!((engine.partitions_held(), engine.usage().keys), (vec![4], 2_000));
+    for expected in [(600, 1_400), (401, 1_000), (0, 1_000)] {
+        assert_eq!((engine.free_detached(600), engine.usage().keys), expected);
+    }
+    assert_eq!(budget.used_bytes(), engine.usage().held_bytes);
+}
+
+#[test]
 fn partitions_without_records_cost_next_to_nothing() {
     let (engine, budget) = engine(512 << 20);
     (0..1 << 14).for_each(|partition| engine.agree(partition, 1));

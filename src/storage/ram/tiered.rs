@@ -273,6 +273,14 @@ impl Engine for Tiered {
         self.ram.forget_partition(partition);
     }
 
+    fn detach_partition(&self, partition: u16) {
+        self.ram.detach_partition(partition);
+    }
+
+    fn free_detached(&self, steps_max: usize) -> usize {
+        self.ram.free_detached(steps_max)
+    }
+
     fn partitions_held(&self) -> Vec<u16> {
         self.ram.partitions_held()
     }
