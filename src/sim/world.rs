@@ -417,7 +417,14 @@ impl World {
 
     fn step(&mut self, node: usize, plane: Plane) {
         let wiped_at = self.hosts[node].wiped_at();
+        let logged = (self.hosts[node].news.len(), self.hosts[node].events.len());
         let Some(stepped) = self.hosts[node].step(plane, self.now) else { return };
+        if self.is_traced {
+            let host = &self.hosts[node];
+            for line in host.news[logged.0..].iter().chain(&host.events[logged.1..]) {
+                println!("{:?} {} logs: {line}", self.now, trace::name(host.address));
+            }
+        }
         if let Some(until) = self.hosts[node].starved_until.take() {
             let window = Window { since: self.now, until };
             self.history.faults.outages.push(Outage { node, kind: OutageKind::Paused, window });
