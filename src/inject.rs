@@ -61,6 +61,8 @@ pub struct Bugs {
     pub batches_are_one_request: bool,
     /// The first miss is the answer.
     pub first_miss_wins: bool,
+    /// A replica whose value is older than the newest that a read knows reports a miss.
+    pub older_values_are_misses: bool,
     /// A write is acknowledged before it is replicated.
     pub early_ack: bool,
     /// A REMOVE gets "no such key" before a concurrent delete of that key is replicated.

@@ -273,6 +273,37 @@ fn the_only_copy_of_a_damaged_value_is_an_error_until_it_is_overwritten() {
     assert!(!run(Bugs { cold_values_are_missing: true, ..Bugs::default() }));
 }
 
+/// Node 0 has written to its disk a value that no other replica has received, and cannot read it back.
+#[test]
+fn an_unreadable_pending_write_does_not_turn_a_read_into_a_miss() {
+    let read = |bugs, is_new_key: bool, slow: usize| {
+        let mut cluster = Cluster::start(3, 0, bugs);
+        let host = &cluster.world.hosts[0];
+        let number = (0..).find(|it| host.preference_list(&key(*it)).0[0] == host.address).unwrap();
+        if !is_new_key {
+            cluster.put(number..number + 1);
+        }
+        cluster.world.drop_above(600, &[0], &[1, 2]);
+        cluster.begin(0, number, put_of(1_000));
+        cluster.world.run_for(Duration::from_millis(150));
+        cluster.world.hosts[0].empty_cache();
+        assert!(cluster.world.hosts[0].damage_value(&key(number)));
+        // One replica responds only after node 0 has given up on its own value.
+        cluster.world.pause(slow);
+        let get = cluster.begin(1, number, Action::Get);
+        cluster.world.run_for(Duration::from_millis(10));
+        cluster.world.resume(slow);
+        cluster.finish();
+        cluster.world.history.ops[get].seen.clone()
+    };
+    let bug = Bugs { older_values_are_misses: true, ..Bugs::default() };
+    for slow in [1, 2] {
+        assert_eq!(read(Bugs::default(), false, slow), Seen::Found(0));
+        assert_ne!(read(bug, false, slow), Seen::Found(0));
+        assert_eq!(read(Bugs::default(), true, slow), Seen::Refused(Status::InternalFailure));
+    }
+}
+
 /// A slow read returns after its key was overwritten and evicted again.
 #[test]
 fn a_read_that_an_overwrite_overtakes_is_not_cached() {

@@ -239,7 +239,7 @@ pub enum Message<'a> {
         id: MessageId,
         /// Which key.
         key: Key,
-        /// Anything older counts as a miss.
+        /// An older value is not sent. Its holder reports the version, or a miss if it runs release `5895255`.
         at_least: Version,
         /// The front end takes the replica for an owner of the key: that it has none says something.
         as_owner: bool,

@@ -148,6 +148,7 @@ impl FrontEnd {
             majority: most_of(turn.view.replicas_of(partition).len()),
             majority_of_oldest: most_of(oldest_replicas).max(1),
             removed: Version::default(),
+            unreadable: Version::default(),
             asked: asked.collect(),
         }
     }
@@ -246,6 +247,9 @@ impl FrontEnd {
 
     fn end_missing(&self, turn: &mut Turn<'_>, op: &ReadOp) {
         self.release(turn, op);
+        if op.removed() < op.unreadable {
+            return self.shared.answer_status(turn, &op.client, Status::InternalFailure);
+        }
         self.read_repair(turn, op, None);
         self.shared.reveal(turn, &op.key);
         self.reply_missing(turn, &op.client);
@@ -281,9 +285,12 @@ impl FrontEnd {
         let me = turn.view.member(turn.view.me()).id;
         let meta = self.shared.replica.meta(partition, &op.key);
         op.set(me, local_state(serves && !is_unreadable, meta));
-        if is_unreadable && (op.asked.len() == 1 || op.decide() == Decision::NoSuchKey) {
+        if is_unreadable && op.asked.len() == 1 {
             self.release(turn, &op);
             return self.shared.answer_status(turn, &op.client, Status::InternalFailure);
+        }
+        if let Some(meta) = meta.filter(|meta| is_unreadable && !meta.removed) {
+            op.unreadable = meta.version;
         }
         self.advance_read(turn, token, op);
     }

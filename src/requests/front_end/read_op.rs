@@ -25,6 +25,8 @@ pub struct ReadOp {
     pub(super) majority_of_oldest: usize,
     /// The newest tombstone reported, even with an "unknown" response. Older values are ignored.
     pub(super) removed: Version,
+    /// The version of the front end's own value if its disk does not return it, or zero.
+    pub(super) unreadable: Version,
     pub(super) asked: InlineVec<Asked>,
 }
 
@@ -281,6 +283,7 @@ mod tests {
             majority: 2,
             majority_of_oldest: 2,
             removed: Version::default(),
+            unreadable: Version::default(),
             asked: asked.collect(),
         }
     }

@@ -53,7 +53,10 @@ impl Holder {
             },
         };
         self.shared.reveal(turn, &key);
-        let hit = meta.filter(|meta| serves && !meta.removed && at_least <= meta.version);
+        let mut hit = meta.filter(|meta| serves && !meta.removed);
+        if inject!(self.shared.replica, older_values_are_misses) {
+            hit = hit.filter(|meta| at_least <= meta.version);
+        }
         let Some(meta) = hit else {
             turn.outbox.give_back(bytes);
             let removed = meta.filter(|meta| meta.removed).map_or(Version::default(), |meta| meta.version);
@@ -61,7 +64,8 @@ impl Holder {
         };
         let version = meta.version;
         let Hit { value, item, .. } = Hit::of(&meta, &bytes);
-        match role {
+        // An older value is reported by its version. The read needs it if the holder of the newer one fails.
+        match if at_least <= version { role } else { ReadRole::Confirm } {
             ReadRole::Answer => {
                 let response = match value.bytes.len() <= wire::VALUE_BYTES_MAX {
                     true => Response { value: Some(value), ..Response::of_status(id, Status::Success) },
