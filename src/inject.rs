@@ -187,6 +187,8 @@ pub struct Bugs {
     pub leftovers_are_served: bool,
     /// A restarted fallback replica does not report the data that it has yet to hand off.
     pub restored_fallback_data_is_ignored: bool,
+    /// It waits for the next periodic comparison if the confirmation of that handoff is lost.
+    pub awaited_handoffs_are_not_retried: bool,
     /// Handoffs are acknowledged before the data is durable.
     pub claims_do_not_wait: bool,
     /// A changed replica count is not gossiped.

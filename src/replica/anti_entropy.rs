@@ -45,6 +45,8 @@ const BACK_WITHIN: Duration = Duration::from_secs(10);
 
 /// The time allowed for handing off fallback data that was restored from disk.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(30);
+/// The retry timeout of such a handoff while its receiver is fenced. Each retry may cost the receiver a pull.
+const HANDOFF_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Any live member, including a new one, answers within this time: it is polled ten times a second.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -226,7 +228,8 @@ impl AntiEntropy {
     }
 
     /// How many restored partitions this node has yet to hand off to a member. It may have been that member's fallback
-    /// replica before the restart, which loses the hints but not the records.
+    /// replica before the restart, which loses the hints but not the records. The member serves nothing until then, so this
+    /// also schedules a retry, in case its confirmation was lost.
     pub fn pending_handoffs_to(&self, turn: &Turn<'_>, member: u16) -> usize {
         let (local, view) = (&self.local, turn.view);
         let is_over = |at: Instant| HANDOFF_TIMEOUT <= turn.now.since(at);
@@ -235,17 +238,21 @@ impl AntiEntropy {
         {
             return 0;
         }
-        let state = self.state.lock();
-        let partner = state.partners.get(&view.member(member).id);
+        let mut state = self.state.lock();
+        let partner = state.partners.get_mut(&view.member(member).id);
         let has_it = |partition: &u16| {
-            let covered = partner.and_then(|partner| partner.items.get(partition)?.covered);
+            let covered = partner.as_ref().and_then(|partner| partner.items.get(partition)?.covered);
             covered.is_some_and(|(root, _)| root == local.replica.digest(*partition).root())
         };
         let is_theirs = |partition: &u16| {
             view.is_replica_of(*partition, member) && !view.is_replica_of(*partition, view.me())
         };
-        let held = local.replica.partitions_held();
-        held.iter().filter(|partition| is_theirs(partition) && !has_it(partition)).count()
+        let mut pending = local.replica.partitions_held();
+        pending.retain(|partition| is_theirs(partition) && !has_it(partition));
+        if let Some(partner) = partner.filter(|_| !inject!(local.replica, awaited_handoffs_are_not_retried)) {
+            pending.iter().for_each(|partition| partner.retry_compare(*partition, HANDOFF_RETRY_AFTER));
+        }
+        pending.len()
     }
 
     /// The outstanding work.

@@ -48,6 +48,14 @@ impl Partner {
         self.unanswered_since.is_none_or(|since| turn.now.since(since) <= patience)
     }
 
+    /// Compares a partition again at most `after` the last request, plus the response time.
+    pub(super) fn retry_compare(&mut self, partition: u16, after: Duration) {
+        if let Some(item) = self.items.get_mut(&partition) {
+            item.due = item.due.min(item.asked_at + after + self.answer_took);
+            self.due = self.due.min(item.due);
+        }
+    }
+
     /// The expected response time.
     fn takes(&self, turn: &Turn<'_>, index: u16) -> Duration {
         turn.view.member(index).peer.round_trip().max(self.answer_took)
