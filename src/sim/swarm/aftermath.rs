@@ -60,6 +60,9 @@ impl Stage {
         self.run_attended(aftermath);
         self.reunite();
         if self.variant.moves {
+            // `forget` needs a node in service, and a restarted cluster waits for its dead members too.
+            let barrier = Duration::from_secs(self.config.await_members_s);
+            self.holds_within(barrier, |stage| stage.world.hosts.iter().any(Host::is_serving));
             self.world.forget_ghosts();
         }
         let rested_after = self.wait_for_rest();
@@ -69,9 +72,8 @@ impl Stage {
         rested_after
     }
 
-    /// With all troubles at once a node may be started with the name of another one that is lost itself. Then there are
-    /// two clusters, which say so, or a node that sees no other. A user who reads that starts the lost nodes anew, with
-    /// the name of a member of the larger cluster, and so does this.
+    /// In `everything`, a node may start with a seed that is itself cut off. The result is two clusters that log their
+    /// mutual refusal, or a node that is alone. Like an operator, this restarts the others with a seed in the largest cluster.
     pub(super) fn reunite(&mut self) {
         if self.profile != FaultProfile::Everything {
             return;
@@ -86,10 +88,15 @@ impl Stage {
             return;
         }
         let (hosts, living) = (&self.world.hosts, self.world.living());
-        let Some(via) = living.iter().copied().max_by_key(|node| hosts[*node].alive().len()) else { return };
-        let members = hosts[via].alive();
-        let lost = living.into_iter().filter(|node| !members.contains(&hosts[*node].address));
-        for node in lost.collect::<Vec<_>>() {
+        // A node that all others refuse is slow to declare them down, so only mutual listings count.
+        let lists = |a: usize, b: usize| hosts[a].alive().contains(&hosts[b].address);
+        let outsiders = |via: usize| -> Vec<usize> {
+            living.iter().copied().filter(|node| !(lists(via, *node) && lists(*node, via))).collect()
+        };
+        let Some(via) = living.iter().copied().rev().min_by_key(|node| outsiders(*node).len()) else {
+            return;
+        };
+        for node in outsiders(via) {
             self.world.join(node, via);
             self.mended_at = self.world.now;
         }
