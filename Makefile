@@ -220,7 +220,7 @@ generator: build ## Compare the load engine's single-core rate with the benchmar
 sim: build ## Simulate SEEDS seeds
 	$(VIOLET) sim --seeds $(SEEDS)
 
-swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everything` fault profile (45 minutes on one core)
+swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everything` fault profile (about a second per seed and core)
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
 # The last line is about all four. Status 1 says that a seed failed, and is no reason to leave out the others.

@@ -131,9 +131,9 @@ impl FaultLog {
         self.outages.iter_mut().rfind(|outage| outage.node == node && outage.window.until == Instant::FAR)
     }
 
-    /// Whether at least one direction between two nodes is cut now.
+    /// Whether at least one direction between two nodes is cut, or the failure detectors have yet to notice the heal.
     #[must_use]
     pub fn separates(&self, a: usize, b: usize) -> bool {
-        self.partitions.iter().any(|partition| partition.healed == Instant::FAR && partition.separates(a, b))
+        self.partitions.iter().any(|it| it.reconnected == Instant::FAR && it.separates(a, b))
     }
 }

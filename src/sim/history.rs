@@ -92,6 +92,10 @@ pub struct Op {
     pub replicas: Vec<usize>,
     /// The nodes to which it was sent before the reply.
     pub front_ends: BTreeSet<usize>,
+    /// The nodes to which it was forwarded before the reply. Any of them may have coordinated it.
+    pub forwarded_to: BTreeSet<usize>,
+    /// The nodes that were ejected when it was sent or answered.
+    pub ejected: BTreeSet<usize>,
     /// How often it was sent or duplicated under its current ID.
     pub copies: usize,
     /// Earlier IDs that were shed and had several copies, one of which may have executed.
@@ -211,6 +215,8 @@ impl History {
             reachable: None,
             replicas: Vec::new(),
             front_ends: BTreeSet::from([asked]),
+            forwarded_to: BTreeSet::new(),
+            ejected: BTreeSet::new(),
             copies: 0,
             abandoned_ids: 0,
             is_in_session: false,
@@ -233,14 +239,25 @@ impl History {
         }
     }
 
-    /// A request is sent or answered now: updates [`Op::reachable`].
+    /// A node forwards a request to another.
+    pub fn note_forward(&mut self, datagram: &[u8], to: usize) {
+        if let Some(&id) = self.requests.get(&RequestKey::of(datagram))
+            && self.ops[id].returned.is_none()
+        {
+            self.ops[id].forwarded_to.insert(to);
+        }
+    }
+
+    /// A request is sent or answered now: updates [`Op::reachable`] and [`Op::ejected`].
     pub fn note_reachable(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
         if self.is_strict {
             return;
         }
+        self.ops[id].ejected.extend((0..hosts.len()).filter(|node| hosts[*node].is_ejected()));
         let op = &self.ops[id];
         let (Action::Get | Action::Remove, Some(key)) = (&op.action, self.keys.get(op.key)) else { return };
-        // A member with a data directory is awaited, unless the others lost power before they had persisted its join.
+        // A GET waits for a member with a data directory, unless the others lost power before they had persisted its join.
+        // A REMOVE does not wait.
         let power_cut_at = self.power_cut_at;
         let is_known = |host: &Host, durable_within: Duration| {
             !(host.came_at..host.came_at + KNOWN_AFTER + durable_within).contains(&power_cut_at)
@@ -252,7 +269,9 @@ impl History {
                     && (is_awaited || host.started_at + KNOWN_AFTER + BACK_AFTER < now)
             }
             State::Paused => false,
-            State::Down => host.durable_within().is_some_and(|durable_within| is_known(host, durable_within)),
+            State::Down => {
+                op.action == Action::Get && host.durable_within().is_some_and(|within| is_known(host, within))
+            }
         };
         let is_reachable = |node: &usize| {
             // A partitioned node may be unable to finish its sync, even if the front end reaches it.

@@ -468,7 +468,7 @@ impl World {
         let Self { hosts, network, events, sequence, history, .. } = self;
         let (host, mut resources) = (&hosts[node], hosts[node].resources);
         let Some(process) = &host.process else { return };
-        for (address, bytes) in joined(&process.outbox, history) {
+        for (address, bytes) in joined(&process.outbox, hosts, history) {
             let Some(to) = place_of(hosts, address) else { continue };
             let bytes = &bytes[..];
             let deliveries =

@@ -102,7 +102,7 @@ impl Exemptions<'_> {
         remove
             .replicas
             .iter()
-            .all(|node| self.is_out(*node, window))
+            .all(|node| self.is_out(*node, window) || remove.ejected.contains(node))
             .then_some(Exemption::CopiesUnavailable)
             .or_else(|| self.of_separation(window))
     }
@@ -141,7 +141,7 @@ impl Exemptions<'_> {
         } else if informed.all(is_out) {
             Some(Exemption::CopiesUnavailable)
         } else if op.seen == Seen::Missing
-            && op.replicas.first().into_iter().chain(&op.answered_by).any(is_out)
+            && op.replicas.first().into_iter().chain(&op.answered_by).chain(&op.forwarded_to).any(is_out)
         {
             Some(Exemption::UnreplicatedMiss)
         } else {

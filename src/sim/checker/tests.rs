@@ -110,6 +110,30 @@ fn only_one_of_two_concurrent_removes_succeeds() {
 }
 
 #[test]
+fn a_remove_may_guess_its_status_only_if_every_replica_is_down_or_ejected() {
+    let passes = |down: &[usize], ejected: &[usize]| {
+        let mut case = Case::default().remove(100, 0, Seen::Done);
+        case.0.ops[0].ejected.extend(ejected);
+        down.iter().for_each(|node| case.0.faults.begin_outage(*node, OutageKind::Down, at(0)));
+        case.violated().is_empty()
+    };
+    assert!(passes(&[0, 1], &[2]));
+    assert!(!passes(&[0, 1], &[]) && !passes(&[0], &[2]));
+}
+
+#[test]
+fn a_retried_remove_may_find_nothing_only_if_a_possible_coordinator_failed() {
+    let passes = |forwarded_to: usize| {
+        let mut case = written().remove(100, 0, Seen::Missing);
+        case.0.ops[1].copies = 2;
+        case.0.ops[1].forwarded_to.insert(forwarded_to);
+        case.0.faults.begin_outage(2, OutageKind::Down, at(105));
+        case.violated().is_empty()
+    };
+    assert!(passes(2) && !passes(1));
+}
+
+#[test]
 fn only_a_vm_pause_exempts_reads_and_only_for_200_ms() {
     let violated = |kind, read| {
         let mut case = written().put(500, 0).get(read, 1, 0);

@@ -90,6 +90,18 @@ impl Host {
         self.process.as_ref().is_some_and(|process| process.node.is_leaving())
     }
 
+    /// Its process has ejected itself.
+    #[must_use]
+    pub fn is_ejected(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.node.states().condition().is_ejected())
+    }
+
+    /// Its process has joined, and is neither fenced nor ejected.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.node.states().condition().is_serving())
+    }
+
     /// Why it is not ready, as `/readyz` says.
     #[must_use]
     pub fn unready(&self) -> Option<String> {

@@ -8,15 +8,16 @@ use crate::outbox::Outbox;
 use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::{GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
 use crate::sim::history::History;
+use crate::sim::host::Host;
 use std::net::SocketAddr;
 
 /// The datagrams of an outbox: frames in a row to one member are joined, as a real node does.
-pub(super) fn joined(outbox: &Outbox, history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
+pub(super) fn joined(outbox: &Outbox, hosts: &[Host], history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
     let mut datagrams: Vec<(SocketAddr, Vec<u8>)> = Vec::new();
     let mut reassembly = Reassembly::default();
     for send in outbox.sends() {
         let bytes = outbox.bytes(send);
-        note_write(history, &mut reassembly, send.to, bytes);
+        note_frame(history, hosts, &mut reassembly, send.to, bytes);
         let joins = |(to, before): &&mut (SocketAddr, Vec<u8>)| {
             let are_frames = before.starts_with(&PEER_MAGIC) && bytes.starts_with(&PEER_MAGIC);
             *to == send.to && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
@@ -29,8 +30,14 @@ pub(super) fn joined(outbox: &Outbox, history: &mut History) -> Vec<(SocketAddr,
     datagrams
 }
 
-/// The simulator reads what the nodes write to each other: which version a request was given.
-fn note_write(history: &mut History, reassembly: &mut Reassembly, to: SocketAddr, bytes: &[u8]) {
+/// Records where requests are forwarded, and which versions they get.
+fn note_frame(
+    history: &mut History,
+    hosts: &[Host],
+    reassembly: &mut Reassembly,
+    to: SocketAddr,
+    bytes: &[u8],
+) {
     if !bytes.starts_with(&PEER_MAGIC) {
         return;
     }
@@ -40,6 +47,11 @@ fn note_write(history: &mut History, reassembly: &mut Reassembly, to: SocketAddr
                 && let Some((_, message)) = glance_body(&bytes)
             {
                 note_message(history, &message);
+            }
+        }
+        Some((_, Message::Forward { datagram, .. })) => {
+            if let Some(node) = Host::at(hosts, to) {
+                history.note_forward(datagram, node);
             }
         }
         Some((_, message)) => note_message(history, &message),

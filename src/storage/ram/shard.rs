@@ -222,7 +222,7 @@ impl Shard {
     pub(super) fn forget(&mut self, slot: usize, partition: u16) {
         if slot < self.partitions.len() {
             self.log_forgotten(partition);
-            // The index is briefly not charged to the budget.
+            // From now on the index is not charged to the budget, although `free_doomed` has yet to free it.
             let index = self.change(slot, |partition, _, _| partition.take());
             self.losses += u64::from(self.has_held_sets && 0 < index.len());
             self.doomed.push((index, 0));
