@@ -87,6 +87,12 @@ impl HybridClock {
         }
     }
 
+    /// Whether a version is one of this process.
+    #[must_use]
+    pub fn has_issued(&self, version: Version) -> bool {
+        version.writer == self.writer
+    }
+
     /// Cluster time.
     #[must_use]
     pub fn latest(&self, now: Instant) -> Instant {

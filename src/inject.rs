@@ -75,6 +75,12 @@ pub struct Bugs {
     pub hint_keeps_older: bool,
     /// The hint of a rolled-back write is still delivered.
     pub hint_survives_undo: bool,
+    /// A coordinator confirms a write to another one that has resumed it, and then rolls it back.
+    pub resumed_writes_are_rolled_back: bool,
+    /// A coordinator rolls back a write after a pause, during which another one may have committed it.
+    pub skipped_coordinators_roll_back: bool,
+    /// A coordinator that has resumed a write ignores its rollback by the first.
+    pub resumed_writes_survive_undo: bool,
     /// A fallback replica without room for hints is taken for a full node.
     pub full_hints_pause_new_keys: bool,
     /// Former replicas get no writes while their successors sync.

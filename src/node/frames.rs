@@ -163,6 +163,7 @@ impl Node {
             }
             Message::Witness { .. } => holder.on_witness(turn, from, message),
             Message::Witnessed { token } => front_end.on_witnessed(turn, from, token),
+            Message::Write { ref write, .. } if !coordinator.admits_write(turn, write) => {}
             Message::Write { .. } => holder.on_write(turn, from, message),
             Message::Chained { .. } => holder.on_chained(turn, message),
             Message::Stored { token, outcome, existed } => {
@@ -170,6 +171,7 @@ impl Node {
             }
             Message::Undo { token, key, version, request, tombstone } => {
                 let write = Write { key, version, value: None, form: Form::Plain, request };
+                coordinator.on_undo(turn, from, &write, tombstone);
                 holder.on_undo(turn, from, token, &write, tombstone);
             }
             Message::Writes { token, entries } => holder.on_writes(turn, from, token, entries),
@@ -267,8 +269,11 @@ impl Node {
             }
             Some(Notice::Fence { token, key, version: (time, writer), is_set }) => {
                 let Ok(key) = Key::parse(&key) else { return turn.outbox.count(Metric::PeerMalformed) };
-                self.on_fence(turn, from, &key, Version { time, writer }, is_set);
-                self.send_notice(turn, from, &Notice::Fenced(token));
+                let version = Version { time, writer };
+                if self.roles.coordinator.forgo_rollback(&key, version) {
+                    self.on_fence(turn, from, &key, version, is_set);
+                    self.send_notice(turn, from, &Notice::Fenced(token));
+                }
             }
             Some(Notice::Fenced(token)) => self.roles.coordinator.on_fenced(turn, from, token),
             Some(Notice::SuspectAfterMs(timeout)) => {

@@ -349,10 +349,11 @@ impl Coordinator {
             if !op.is_complete() {
                 return (Next::Keep, After::Nothing);
             }
-            if !op.existed() {
+            if !op.existed() && !self.may_be_skipped(op) {
                 return self.roll_back(turn, op);
             }
-            // It is an overwrite. Resend it as one, so that full holders drop their old value.
+            // Resend it as an overwrite, so that full holders drop their old value.
+            op.found = op.found.with(true);
             for target in op.targets.iter_mut().filter(|target| target.state == TargetState::Refused) {
                 target.state = TargetState::Waiting;
             }
@@ -469,7 +470,7 @@ impl Coordinator {
         self.has_write(|written, _| written == key)
     }
 
-    fn has_write(&self, is_it: impl Fn(&Key, Version) -> bool) -> bool {
+    pub(super) fn has_write(&self, is_it: impl Fn(&Key, Version) -> bool) -> bool {
         0 < self.groups.count(|group| group.writes.iter().any(|write| is_it(&write.key, write.version)))
             || 0 < self.writes.count(|op| is_it(&op.key, op.version))
     }

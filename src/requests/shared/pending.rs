@@ -85,6 +85,20 @@ impl<Op> Pending<Op> {
             .sum()
     }
 
+    /// The lowest token of a matching operation, by scanning the table.
+    pub fn find(&self, predicate: impl Fn(&Op) -> bool) -> Option<Token> {
+        let lowest = self.shards.iter().filter_map(|shard| {
+            shard
+                .lock()
+                .entries
+                .iter()
+                .filter(|(_, entry)| predicate(&entry.op))
+                .map(|(token, _)| *token)
+                .min()
+        });
+        lowest.min()
+    }
+
     /// Whether this operation is in progress.
     #[must_use]
     pub fn contains(&self, token: Token) -> bool {
