@@ -94,8 +94,8 @@ pub struct Op {
     pub front_ends: BTreeSet<usize>,
     /// The nodes to which it was forwarded before the reply. Any of them may have coordinated it.
     pub forwarded_to: BTreeSet<usize>,
-    /// The nodes that were ejected when it was sent or answered.
-    pub ejected: BTreeSet<usize>,
+    /// For a REMOVE, the replicas, current or former, that served its key both when it was sent and when it was answered.
+    pub serving: Option<BTreeSet<usize>>,
     /// How often it was sent or duplicated under its current ID.
     pub copies: usize,
     /// Earlier IDs that were shed and had several copies, one of which may have executed.
@@ -216,7 +216,7 @@ impl History {
             replicas: Vec::new(),
             front_ends: BTreeSet::from([asked]),
             forwarded_to: BTreeSet::new(),
-            ejected: BTreeSet::new(),
+            serving: None,
             copies: 0,
             abandoned_ids: 0,
             is_in_session: false,
@@ -248,12 +248,15 @@ impl History {
         }
     }
 
-    /// A request is sent or answered now: updates [`Op::reachable`] and [`Op::ejected`].
+    /// A request is sent or answered now: updates [`Op::reachable`] and [`Op::serving`].
     pub fn note_reachable(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
         if self.is_strict {
             return;
         }
-        self.ops[id].ejected.extend((0..hosts.len()).filter(|node| hosts[*node].is_ejected()));
+        if let (op @ Op { action: Action::Remove, .. }, keys) = (&mut self.ops[id], &self.keys) {
+            let serving = op.serving.get_or_insert_with(|| (0..hosts.len()).collect());
+            serving.retain(|node| hosts[*node].serves(&keys[op.key]));
+        }
         let op = &self.ops[id];
         let (Action::Get | Action::Remove, Some(key)) = (&op.action, self.keys.get(op.key)) else { return };
         // A GET waits for a member with a data directory, unless the others lost power before they had persisted its join.

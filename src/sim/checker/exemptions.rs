@@ -99,10 +99,9 @@ impl Exemptions<'_> {
         if self.is_partitioned(window) {
             return Some(Exemption::OtherSide);
         }
-        remove
-            .replicas
-            .iter()
-            .all(|node| self.is_out(*node, window) || remove.ejected.contains(node))
+        let is_out = |node: &usize| self.is_out(*node, window);
+        let is_unserved = remove.serving.as_ref().is_some_and(|serving| serving.iter().all(is_out));
+        (remove.replicas.iter().all(is_out) || (is_unserved && !self.model.is_fault_free))
             .then_some(Exemption::CopiesUnavailable)
             .or_else(|| self.of_separation(window))
     }

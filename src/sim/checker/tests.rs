@@ -110,15 +110,15 @@ fn only_one_of_two_concurrent_removes_succeeds() {
 }
 
 #[test]
-fn a_remove_may_guess_its_status_only_if_every_replica_is_down_or_ejected() {
-    let passes = |down: &[usize], ejected: &[usize]| {
+fn a_remove_may_guess_its_status_only_if_no_replica_serves() {
+    let passes = |down: &[usize], serving: &[usize]| {
         let mut case = Case::default().remove(100, 0, Seen::Done);
-        case.0.ops[0].ejected.extend(ejected);
+        case.0.ops[0].serving = Some(serving.iter().copied().collect());
         down.iter().for_each(|node| case.0.faults.begin_outage(*node, OutageKind::Down, at(0)));
         case.violated().is_empty()
     };
-    assert!(passes(&[0, 1], &[2]));
-    assert!(!passes(&[0, 1], &[]) && !passes(&[0], &[2]));
+    assert!(passes(&[0, 1], &[]) && passes(&[0], &[0]));
+    assert!(!passes(&[0, 1], &[2]) && !passes(&[0], &[0, 3]));
 }
 
 #[test]

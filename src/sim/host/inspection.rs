@@ -90,10 +90,14 @@ impl Host {
         self.process.as_ref().is_some_and(|process| process.node.is_leaving())
     }
 
-    /// Its process has ejected itself.
+    /// It is a current or former replica of a key, and is neither syncing nor ejected.
     #[must_use]
-    pub fn is_ejected(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| process.node.states().condition().is_ejected())
+    pub fn serves(&self, key: &Key) -> bool {
+        self.process.as_ref().is_some_and(|process| {
+            let view = process.node.view();
+            let partition = view.partition_of(key.as_bytes());
+            view.is_replica_of(partition, view.me()) && process.node.states().is_current(partition)
+        })
     }
 
     /// Its process has joined, and is neither fenced nor ejected.
