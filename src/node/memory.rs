@@ -37,12 +37,10 @@ const RECORD_BYTES_MIN: usize = 4 * MIB;
 /// The threads and their buffers would leave no memory for data.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "memory-mib is too low for workers={workers} and batch-datagrams={batch_datagrams}, which reserve {reserved_mib} MiB; \
-     raise memory-mib by {missing_mib} or lower these settings"
+    "memory-mib is too low for {settings}, which reserve {reserved_mib} MiB; raise memory-mib by {missing_mib} or lower these settings"
 )]
 pub struct TooLittleMemory {
-    workers: usize,
-    batch_datagrams: usize,
+    settings: String,
     reserved_mib: usize,
     missing_mib: u64,
 }
@@ -122,12 +120,23 @@ pub fn check(config: &Config) -> Result<(), TooLittleMemory> {
     match (0..).find(fits_with).expect("the reservation is bounded") {
         0 => Ok(()),
         missing_mib => Err(TooLittleMemory {
-            workers: config.workers,
-            batch_datagrams: config.batch_datagrams,
-            reserved_mib: reserved_bytes(config).div_ceil(MIB),
+            settings: reserving_settings(config),
+            reserved_mib: (overhead_bytes(config) - PROCESS_BYTES).div_ceil(MIB),
             missing_mib,
         }),
     }
+}
+
+/// The settings that [`overhead_bytes`] depends on, with their values.
+fn reserving_settings(config: &Config) -> String {
+    let mut settings = format!("workers={}", config.workers);
+    if config.memcached.is_some() {
+        settings += &format!(", memcached-connections={}", config.memcached_connections);
+    }
+    if config.values == Values::Disk {
+        settings += ", values=disk";
+    }
+    format!("{settings} and batch-datagrams={}", config.batch_datagrams)
 }
 
 #[cfg(test)]
@@ -168,5 +177,16 @@ mod tests {
         assert!(error.to_string().contains(&format!("raise memory-mib by {}", error.missing_mib)));
         assert!(check(&config(32 + error.missing_mib, 256)).is_ok());
         assert!(check(&config(31 + error.missing_mib, 256)).is_err());
+    }
+
+    #[test]
+    fn a_refusal_names_the_memcached_connections() {
+        let memcached = "127.0.0.1:11211".parse().ok();
+        let error = check(&Config { memcached, memcached_connections: 4_096, ..config(32, 1) }).unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains("memcached-connections=4096 and batch-datagrams=32, which reserve 19 MiB")
+        );
     }
 }
