@@ -147,7 +147,8 @@ impl Control {
             Some(Standing::Withdrawn) => has_data,
             standing => !standing.is_some_and(Standing::is_gone),
         });
-        if self.awaited.members.is_empty() {
+        // A node that its seeds refuse does not start without them.
+        if self.awaited.members.is_empty() || self.is_refused(now) {
             return;
         }
         let view = self.node.view();
