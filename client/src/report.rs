@@ -136,7 +136,7 @@ impl Failure {
             ),
             Self::LastMember(server) => {
                 format!(
-                    "{server} is the last member and cannot hand off its data; use 'shutdown' to stop it anyway"
+                    "{server} is the last member and cannot hand off its data; send it SIGTERM to stop it anyway"
                 )
             }
         }

@@ -246,7 +246,7 @@ fn a_server_that_left_is_0_and_one_that_stays_is_3() {
         move |server| begins(&server, Status::InternalFailure),
         expect![[r#"
             out: ""
-            err: "violet-client: SERVER is the last member and cannot hand off its data; use 'shutdown' to stop it anyway\n"
+            err: "violet-client: SERVER is the last member and cannot hand off its data; send it SIGTERM to stop it anyway\n"
             exit: 4
         "#]],
     );
