@@ -432,13 +432,14 @@ impl Control {
         if self.is_bootstrapping() {
             return self.ping_unheard(now, outbox);
         }
-        let view = self.node.view();
+        let (view, is_early) = (self.node.view(), self.awaits_member_list(now));
         // Ignore silence: to a paused or slow node all peers seem silent.
         let others = (0..view.members().len() as u16).filter(|index| *index != view.me());
         let asks_all = self.node.states().polls_down_members();
         let living = others.filter(|index| asks_all || view.is_up(*index)).map(|index| view.member(index).id);
         match self.node.states().poll_catch_up(now, living, &self.awaited.members) {
             Progress::Idle => {}
+            Progress::Complete(_) if is_early => {}
             Progress::Complete(round) => {
                 // Workers must see the members' layouts before they may coordinate again.
                 self.follow_members(now, outbox);

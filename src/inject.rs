@@ -195,6 +195,8 @@ pub struct Bugs {
     pub restored_fallback_data_is_ignored: bool,
     /// It waits for the next periodic comparison if the confirmation of that handoff is lost.
     pub awaited_handoffs_are_not_retried: bool,
+    /// A restarted node joins before gossip has told it which of its former peers are alive.
+    pub recalled_members_are_not_confirmed: bool,
     /// Handoffs are acknowledged before the data is durable.
     pub claims_do_not_wait: bool,
     /// A changed replica count is not gossiped.

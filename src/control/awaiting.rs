@@ -32,6 +32,8 @@ pub(super) struct Awaited {
     expected: usize,
     /// When to log that it is not met.
     log_bootstrap_at: Instant,
+    /// When a peer was first heard.
+    contact_at: Option<Instant>,
 }
 
 impl Awaited {
@@ -44,12 +46,15 @@ impl Awaited {
             log_wait_at: log_at,
             expected,
             log_bootstrap_at: log_at,
+            contact_at: None,
         }
     }
 }
 
 /// A wait is logged only after this long, and only if this much of it remains.
 const LOG_WAIT_AFTER: Duration = Duration::from_secs(3);
+/// A peer sends its member list on first contact, and then once a second until the lists agree.
+const MEMBER_LIST_WITHIN: Duration = Duration::from_secs(3);
 
 impl Control {
     /// Restores the persisted cluster state and awaits the members of its layouts, or the seeds if the log is new. Call it
@@ -93,6 +98,26 @@ impl Control {
         if self.identity.mode == IdMode::InUse {
             self.membership.withdraw_seeds(now, |_| true);
         }
+    }
+
+    /// Whether a running cluster has yet to say which of the recalled members are alive. Until then they count as down, so
+    /// this node would neither ask them for hints nor wait for them in its writes.
+    pub(super) fn awaits_member_list(&mut self, now: Instant) -> bool {
+        let mut heard = self.peers.values().filter(|peer| Instant::ZERO < peer.heard_at()).peekable();
+        if self.node.states().condition().has_joined()
+            || heard.peek().is_none()
+            || !self.node.needs_startup_barrier()
+            || inject!(self.node.replica(), recalled_members_are_not_confirmed)
+        {
+            return false;
+        }
+        let is_unconfirmed = |id: &MemberId| {
+            let known = self.membership.known().get(id);
+            known.is_some_and(|it| it.standing == Standing::Recalled && it.state != MemberState::Alive)
+        };
+        now.since(*self.awaited.contact_at.get_or_insert(now)) < MEMBER_LIST_WITHIN
+            && heard.any(|peer| peer.member_status().joined)
+            && self.layouts.current().ids().iter().any(is_unconfirmed)
     }
 
     /// Whether `bootstrap-expect` keeps this node from joining.

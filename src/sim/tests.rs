@@ -319,6 +319,8 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(bug, include_str!("scenarios/power_stand_in.txt"));
     let bug = Bugs { awaited_handoffs_are_not_retried: true, ..none };
     check_changes(bug, include_str!("scenarios/handoff_confirmation_lost.txt"));
+    let bug = Bugs { recalled_members_are_not_confirmed: true, ..none };
+    check_changes(bug, include_str!("scenarios/member_list_lost.txt"));
     let bug = Bugs { claims_do_not_wait: true, ..none };
     check_changes(bug, include_str!("scenarios/power_after_hints.txt"));
     let readmit = include_str!("scenarios/some_of_many_come_back.txt");
