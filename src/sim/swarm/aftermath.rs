@@ -46,18 +46,15 @@ impl Stage {
                 world.resume(node);
             }
         }
-        for node in 0..world.hosts.len() {
-            let host = &world.hosts[node];
-            if !host.has_process() && 0 < host.boots && !host.is_gone {
-                faults::revive(world, node);
-            }
+        self.restart_stopped();
+        // A node exits if an empty one has taken its address and ID, and asks to be started again.
+        let is_replaced = |host: &Host| {
+            !host.has_process() && host.news.last().is_some_and(|line| line.contains("start this node again"))
+        };
+        if self.world.hosts.iter().any(is_replaced) {
+            self.mended_at = self.world.now;
+            self.restart_stopped();
         }
-        while world.hosts.iter().any(Host::is_loading) {
-            world.run_for(REPLAY_STEP);
-            self.mended_at = world.now;
-        }
-        let aftermath = self.aftermath();
-        self.run_attended(aftermath);
         self.reunite();
         if self.variant.moves {
             // `forget` needs a node in service, and a restarted cluster waits for its dead members too.
@@ -70,6 +67,23 @@ impl Stage {
         self.world.run_for(REPEAT_WITHIN);
         self.wait_for_rest();
         rested_after
+    }
+
+    /// Starts every member that has no process, and runs until the cluster has had time to recover.
+    fn restart_stopped(&mut self) {
+        let world = &mut self.world;
+        for node in 0..world.hosts.len() {
+            let host = &world.hosts[node];
+            if !host.has_process() && 0 < host.boots && !host.is_gone {
+                faults::revive(world, node);
+            }
+        }
+        while world.hosts.iter().any(Host::is_loading) {
+            world.run_for(REPLAY_STEP);
+            self.mended_at = world.now;
+        }
+        let aftermath = self.aftermath();
+        self.run_attended(aftermath);
     }
 
     /// In `everything`, a node may start with a seed that is itself cut off. The result is two clusters that log their
