@@ -276,7 +276,8 @@ impl Host {
     /// Kills the process: memory and queues are lost.
     pub fn crash(&mut self) {
         (self.state, self.loading) = (State::Down, None);
-        if self.process.take().is_some_and(|process| process.keeper.is_some()) {
+        // Without a process, a power cut still loses what the last one left in the page cache.
+        if self.process.take().map_or(!self.kept.is_empty(), |process| process.keeper.is_some()) {
             let kept = keeper::contents(&mut self.disk);
             self.kept = kept.unwrap_or_else(|damage| panic!("unexpected log corruption: {damage}"));
         }

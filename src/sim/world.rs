@@ -219,9 +219,10 @@ impl World {
         self.note("crash", node as u64, 0);
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
+        let was_running = self.hosts[node].process.is_some();
         end(&mut self.hosts[node]);
         let lost = self.history.note_losses(&at_stake, self.now, &self.hosts);
-        if let Some(durable_within) = self.hosts[node].durable_within() {
+        if let Some(durable_within) = self.hosts[node].durable_within().filter(|_| was_running) {
             let ops = &self.history.ops;
             // The mark of a removal may go for other reasons. Whether the key is back shows to those who read it.
             let was_durable = |id: &&OpId| {
