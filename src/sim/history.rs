@@ -20,6 +20,8 @@ const BACK_AFTER: Duration = Duration::from_millis(500);
 
 /// All members know a new one after this long.
 const KNOWN_AFTER: Duration = Duration::from_millis(500);
+/// A fallback replica has handed off its records this long after a replica has restarted.
+const HANDED_OFF_WITHIN: Duration = Duration::from_secs(3);
 
 /// A place in [`History::ops`].
 pub type OpId = usize;
@@ -287,6 +289,7 @@ impl History {
             is_there(&hosts[*node])
                 && !op.front_ends.iter().any(|from| self.faults.separates(*from, *node))
                 && !is_stuck()
+                && !is_stray_copy(hosts, *node, key, now)
         };
         let reachable =
             (0..hosts.len()).filter(is_reachable).filter_map(|node| hosts[node].version_of(key)).max();
@@ -459,6 +462,22 @@ impl History {
         let holders = (0..hosts.len()).filter(holds);
         (Some(version), holders.collect())
     }
+}
+
+/// Whether a node is no replica of a key and has no hint for it, while all replicas have just restarted without data. They
+/// do not ask it, and get its copy only by anti-entropy.
+fn is_stray_copy(hosts: &[Host], node: usize, key: &Key, now: Instant) -> bool {
+    let Some(process) = &hosts[node].process else { return false };
+    let (view, replica) = (process.node.view(), process.node.replica());
+    let partition = view.partition_of(key.as_bytes());
+    let has_restarted = |index: &u16| {
+        let host = Host::at(hosts, view.member(*index).address).map(|host| &hosts[host]);
+        host.is_some_and(|host| 1 < host.boots && now < host.started_at + HANDED_OFF_WITHIN)
+    };
+    !replica.keeps_data()
+        && !view.is_replica_of(partition, view.me())
+        && view.replicas_of(partition).iter().all(has_restarted)
+        && !replica.hints.has_key(key)
 }
 
 /// The newest version of a key that any process holds, running or paused.

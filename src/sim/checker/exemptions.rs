@@ -100,7 +100,10 @@ impl Exemptions<'_> {
             return Some(Exemption::OtherSide);
         }
         let is_out = |node: &usize| self.is_out(*node, window);
-        let is_unserved = remove.serving.as_ref().is_some_and(|serving| serving.iter().all(is_out));
+        // A fallback replica coordinates before a former one, and believes any holder that has a value, even a stale one.
+        let has_fallback = remove.seen == Seen::Done && remove.replicas.iter().any(is_out);
+        let is_useless = |node: &usize| is_out(node) || (has_fallback && !remove.replicas.contains(node));
+        let is_unserved = remove.serving.as_ref().is_some_and(|serving| serving.iter().all(is_useless));
         (remove.replicas.iter().all(is_out) || (is_unserved && !self.model.is_fault_free))
             .then_some(Exemption::CopiesUnavailable)
             .or_else(|| self.of_separation(window))

@@ -118,7 +118,8 @@ fn a_remove_may_guess_its_status_only_if_no_replica_serves() {
         case.violated().is_empty()
     };
     assert!(passes(&[0, 1], &[]) && passes(&[0], &[0]));
-    assert!(!passes(&[0, 1], &[2]) && !passes(&[0], &[0, 3]));
+    assert!(!passes(&[0, 1], &[2]) && !passes(&[0], &[0, 1]));
+    assert!(passes(&[0], &[3]) && !passes(&[], &[3]), "n3 is a former replica");
 }
 
 #[test]
