@@ -197,6 +197,8 @@ pub struct Bugs {
     pub awaited_handoffs_are_not_retried: bool,
     /// A restarted node joins before gossip has told it which of its former peers are alive.
     pub recalled_members_are_not_confirmed: bool,
+    /// A catch-up does not wait for a member that is marked down, although its stale frames show that it runs.
+    pub stale_frames_of_down_members_are_ignored: bool,
     /// Handoffs are acknowledged before the data is durable.
     pub claims_do_not_wait: bool,
     /// A changed replica count is not gossiped.

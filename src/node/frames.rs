@@ -76,7 +76,9 @@ impl Node {
         if metric != Metric::PeerStale {
             return;
         }
-        self.states.on_stale_frame(view.member(from).id);
+        if view.is_up(from) || !inject!(self.replica, stale_frames_of_down_members_are_ignored) {
+            self.states.on_stale_frame(view.member(from).id);
+        }
         if view.member(from).peer.take_ping(now, self.suspect_after / 4) {
             self.link.send(now, view, from, &Message::Ping, outbox);
         }

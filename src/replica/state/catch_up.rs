@@ -22,6 +22,8 @@ pub(super) struct CatchUp {
     pub(super) answered_by: Option<Responder>,
     polled_at: Instant,
     known: BTreeSet<MemberId>,
+    /// Members whose frames were dropped as stale. They are running, even if gossip has them down.
+    stale: BTreeSet<MemberId>,
     /// Members that may have hints, with their unanswered polls; `None` before the first poll.
     waiting: Option<BTreeMap<MemberId, u32>>,
 }
@@ -68,6 +70,7 @@ impl CatchUp {
             answered_by: None,
             polled_at: Instant::ZERO,
             known: BTreeSet::new(),
+            stale: BTreeSet::new(),
             waiting: None,
         }
     }
@@ -76,10 +79,11 @@ impl CatchUp {
     pub(super) fn poll(
         &mut self,
         now: Instant,
-        members: BTreeSet<MemberId>,
+        mut members: BTreeSet<MemberId>,
         awaited: &BTreeSet<MemberId>,
         has_joined: bool,
     ) -> Progress {
+        members.extend(&self.stale);
         let adds_members = self.waiting.is_none() || !has_joined;
         let waiting = self.waiting.get_or_insert_default();
         // A new process that has had no answer cannot tell dead members from its own isolation.
@@ -122,7 +126,12 @@ impl CatchUp {
         }
     }
 
-    pub(super) fn keep_polling(&mut self, member: MemberId) {
+    pub(super) fn on_stale_frame(&mut self, member: MemberId) {
+        self.stale.insert(member);
+        self.keep_polling(member);
+    }
+
+    fn keep_polling(&mut self, member: MemberId) {
         if let Some(polls) = self.waiting.as_mut().and_then(|waiting| waiting.get_mut(&member)) {
             *polls = 0;
         }

@@ -157,7 +157,7 @@ impl ReplicaStates {
     /// not abandon it. If its clock was frozen, its frames are accepted again within a second.
     pub fn on_stale_frame(&self, member: MemberId) {
         if self.condition().is_fenced() {
-            self.history.lock().catch_up.keep_polling(member);
+            self.history.lock().catch_up.on_stale_frame(member);
         }
     }
 
