@@ -400,6 +400,7 @@ impl Client {
             Some(first) => {
                 let line = format!("op {op}: answered '{first}', then n{node} said '{}'", response.status);
                 history.conflicting_replies.insert(*op, line);
+                history.ops[*op].missed_by = (response.status == Status::NoSuchKey).then_some(node);
             }
         }
     }

@@ -96,6 +96,8 @@ pub struct Op {
     pub front_ends: BTreeSet<usize>,
     /// The nodes to which it was forwarded before the reply. Any of them may have coordinated it.
     pub forwarded_to: BTreeSet<usize>,
+    /// The node that answered another copy of this successful REMOVE with "no such key".
+    pub missed_by: Option<usize>,
     /// For a REMOVE, the replicas, current or former, that served its key both when it was sent and when it was answered.
     pub serving: Option<BTreeSet<usize>>,
     /// How often it was sent or duplicated under its current ID.
@@ -218,6 +220,7 @@ impl History {
             replicas: Vec::new(),
             front_ends: BTreeSet::from([asked]),
             forwarded_to: BTreeSet::new(),
+            missed_by: None,
             serving: None,
             copies: 0,
             abandoned_ids: 0,

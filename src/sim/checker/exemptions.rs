@@ -130,6 +130,7 @@ impl Exemptions<'_> {
         let is_out = |node: &usize| self.is_out(*node, window);
         let mut informed =
             op.replicas.iter().filter(|node| op.holders.is_empty() || op.holders.contains(node));
+        let mut coordinators = op.replicas.first().into_iter().chain(&op.answered_by).chain(&op.forwarded_to);
         if 0 < op.abandoned_ids {
             Some(Exemption::ShedRetry)
         } else if op.copies <= 1 {
@@ -142,9 +143,7 @@ impl Exemptions<'_> {
             Some(Exemption::Rollback)
         } else if informed.all(is_out) {
             Some(Exemption::CopiesUnavailable)
-        } else if op.seen == Seen::Missing
-            && op.replicas.first().into_iter().chain(&op.answered_by).chain(&op.forwarded_to).any(is_out)
-        {
+        } else if (op.seen == Seen::Missing && coordinators.any(is_out)) || op.missed_by.iter().any(is_out) {
             Some(Exemption::UnreplicatedMiss)
         } else {
             self.of_separation(window)

@@ -135,6 +135,18 @@ fn a_retried_remove_may_find_nothing_only_if_a_possible_coordinator_failed() {
 }
 
 #[test]
+fn only_a_paused_coordinator_may_report_a_miss_after_a_retry_has_succeeded() {
+    let passes = |missed_by: usize| {
+        let mut case = written().remove(100, 0, Seen::Done);
+        (case.0.ops[1].copies, case.0.ops[1].missed_by) = (2, Some(missed_by));
+        case.0.conflicting_replies.insert(1, String::new());
+        case.0.faults.begin_outage(2, OutageKind::Paused, at(105));
+        case.violated().is_empty()
+    };
+    assert!(passes(2) && !passes(1));
+}
+
+#[test]
 fn only_a_vm_pause_exempts_reads_and_only_for_200_ms() {
     let violated = |kind, read| {
         let mut case = written().put(500, 0).get(read, 1, 0);
