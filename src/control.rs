@@ -211,7 +211,8 @@ impl Control {
 
     /// Takes the addresses that the seed list resolves to now; `is_complete` unless a name has failed.
     pub fn update_seeds(&mut self, now: Instant, addresses: &[SocketAddr], is_complete: bool) {
-        self.membership.update_seeds(now, addresses, is_complete);
+        self.membership.update_seeds(addresses, is_complete);
+        self.review_seeds(now);
         self.node.update_seeds(addresses, is_complete);
     }
 

@@ -199,6 +199,8 @@ pub struct Bugs {
     pub recalled_members_are_not_confirmed: bool,
     /// A catch-up does not wait for a member that is marked down, although its stale frames show that it runs.
     pub stale_frames_of_down_members_are_ignored: bool,
+    /// A starting node withdraws a seed whose address has changed before it has reached the new one.
+    pub moved_seeds_are_not_awaited: bool,
     /// Handoffs are acknowledged before the data is durable.
     pub claims_do_not_wait: bool,
     /// A changed replica count is not gossiped.

@@ -120,6 +120,18 @@ impl Control {
             && self.layouts.current().ids().iter().any(is_unconfirmed)
     }
 
+    /// Withdraws the seeds that the list no longer names. Until a starting node has heard a peer, they stand for the
+    /// addresses that replaced them: without any member to wait for, it would found a cluster of its own at once.
+    pub(super) fn review_seeds(&mut self, now: Instant) {
+        let awaits_contact = !self.node.states().condition().has_joined()
+            && self.node.needs_startup_barrier()
+            && self.membership.has_seeds()
+            && self.peers.values().all(|peer| peer.heard_at() == Instant::ZERO);
+        if !awaits_contact || inject!(self.node.replica(), moved_seeds_are_not_awaited) {
+            self.membership.withdraw_unlisted_seeds(now);
+        }
+    }
+
     /// Whether `bootstrap-expect` keeps this node from joining.
     pub(super) fn is_bootstrapping(&self) -> bool {
         1 < self.awaited.expected && !inject!(self.node.replica(), bootstrap_expect_is_ignored)

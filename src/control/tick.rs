@@ -56,6 +56,7 @@ impl Control {
                 self.note_unreachable(now, outbox);
                 self.note_isolation(now, outbox);
                 self.follow_id_mode(now, outbox);
+                self.review_seeds(now);
                 self.follow_awaited(now, outbox);
                 self.review_challenges(now, outbox);
                 self.bury_members(now, outbox);

@@ -323,6 +323,8 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(bug, include_str!("scenarios/member_list_lost.txt"));
     let bug = Bugs { stale_frames_of_down_members_are_ignored: true, ..none };
     check_changes(bug, include_str!("scenarios/down_member_with_frozen_clock.txt"));
+    let bug = Bugs { moved_seeds_are_not_awaited: true, ..none };
+    check_changes(bug, include_str!("scenarios/seed_moves_before_contact.txt"));
     let bug = Bugs { claims_do_not_wait: true, ..none };
     check_changes(bug, include_str!("scenarios/power_after_hints.txt"));
     let readmit = include_str!("scenarios/some_of_many_come_back.txt");

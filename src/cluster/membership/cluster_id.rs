@@ -100,7 +100,7 @@ impl Membership {
     }
 
     fn expects_others(&self) -> bool {
-        !self.seeds.is_empty() || self.known.values().any(|known| known.standing == Standing::Recalled)
+        self.has_seeds() || self.known.values().any(|known| known.standing == Standing::Recalled)
     }
 
     /// The name of a packet's sender.
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn a_new_address_is_dialled_and_not_waited_for() {
         let mut process = process(&[1, 2]);
-        process.update_seeds(at(100), &[address(1), address(2), address(3)], true);
+        process.update_seeds(&[address(1), address(2), address(3)], true);
         assert_eq!(process.known().keys().collect::<Vec<_>>(), [&MemberId::of(address(2))]);
         let mut sends = Vec::new();
         process.tick(at(101), &mut sends);

@@ -127,16 +127,28 @@ impl Membership {
         self.changes += 1;
     }
 
-    /// Adds the addresses that the seed list resolves to now. If it `is_complete`, the other seeds are withdrawn.
-    pub fn update_seeds(&mut self, now: Instant, addresses: &[SocketAddr], is_complete: bool) {
+    /// Adds the addresses that the seed list resolves to now. If it `is_complete`, they replace the others.
+    pub fn update_seeds(&mut self, addresses: &[SocketAddr], is_complete: bool) {
         let addresses: BTreeSet<SocketAddr> = addresses.iter().copied().filter(|it| *it != self.me).collect();
         if is_complete {
             self.seeds.retain(|address, _| addresses.contains(address));
-            self.withdraw_seeds(now, |address| !addresses.contains(&address));
         }
         for address in addresses {
             self.seeds.entry(address).or_default();
         }
+    }
+
+    /// Whether the seed list names another node.
+    #[must_use]
+    pub fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty()
+    }
+
+    /// Withdraws the seeds that the list no longer names.
+    pub fn withdraw_unlisted_seeds(&mut self, now: Instant) {
+        let seeds = std::mem::take(&mut self.seeds);
+        self.withdraw_seeds(now, |address| !seeds.contains_key(&address));
+        self.seeds = seeds;
     }
 
     /// Stops counting the selected seeds as members. They are still dialled.
