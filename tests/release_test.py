@@ -71,11 +71,11 @@ class Resumption(unittest.TestCase):
         self.out = self.tree / "out"
         self.out.mkdir()
 
-    def check(self, steps="build,model-check,sim-check", flags=""):
+    def check(self, steps="build,model-check,sim-check", flags="", **variables):
         """Returns the exit status, and the targets that were made."""
         (self.out / "ran").write_text("")
         command = ["sh", "-c", 'echo $$ >out/pid; exec "$@"', "sh", sys.executable, "-B", "-m", "release"]
-        environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests"), "MAKEFLAGS": flags}
+        environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests"), "MAKEFLAGS": flags, **variables}
         options = ["--dir=out", f"--steps={steps}"]
         ended = subprocess.run([*command, *options], cwd=self.tree, env=environment, capture_output=True)
         return ended.returncode, (self.out / "ran").read_text().split()
@@ -98,6 +98,13 @@ class Resumption(unittest.TestCase):
         (self.out / "verdicts.json").write_text("[1")
         self.assertEqual(self.check("build"), (3, ["build"]))
         self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
+
+    def test_a_pass_with_fewer_seeds_from_the_environment_does_not_count_later(self):
+        with (self.tree / "Makefile").open("a") as makefile:
+            makefile.write("COMMAND = $(HOME)/sim --seeds $(SOME_SEEDS)\n")
+        self.assertEqual(self.check("build", SOME_SEEDS="1"), (3, ["build"]))
+        self.assertEqual(self.check("build"), (3, ["build"]))
+        self.assertEqual(self.check("build", UNRELATED="1", HOME=str(self.out)), (3, []))
 
     def test_a_changed_document_repeats_only_the_steps_that_read_it(self):
         steps = "build,dist-check,sim-check"

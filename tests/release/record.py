@@ -12,12 +12,22 @@ from .steps import STEPS, Verdict
 
 #: The manual and the published measurements. Only steps with `reads_documents` depend on them.
 DOCUMENT = re.compile(rb"(docs|flamegraphs|testclient/records)/.*|.*\.md")
+#: They change no step. The home directory differs when skipped steps are repeated as root.
+NEUTRAL_VARIABLES = ("STEPS", "HOME", "CARGO_HOME")
 
 
 class Fingerprint(NamedTuple):
-    #: Includes the variables on make's command line that change a step.
+    #: Includes the make variables.
     source: str
     documents: str
+
+
+def make_variables() -> list[str]:
+    """The assignments on make's command line, and those of the environment that the Makefile reads."""
+    arguments = re.findall(r"(?:\\.|\S)+", f" {os.environ.get('MAKEFLAGS', '')}".partition(" -- ")[2])
+    read = re.findall(r"\$\((\w+)\)", Path("Makefile").read_text())
+    assignments = {*arguments, *(f"{name}={os.environ[name]}" for name in read if name in os.environ)}
+    return sorted(it for it in assignments if it.partition("=")[0] not in NEUTRAL_VARIABLES)
 
 
 def fingerprint() -> Fingerprint:
@@ -28,8 +38,7 @@ def fingerprint() -> Fingerprint:
         if (path := Path(os.fsdecode(name))).is_file():
             digest = documents if DOCUMENT.fullmatch(name) else source
             digest.update(name + b"\0" + hashlib.sha256(path.read_bytes()).digest())
-    variables = re.findall(r"(?:\\.|\S)+", f" {os.environ.get('MAKEFLAGS', '')}".partition(" -- ")[2])
-    source.update(repr(sorted(it for it in variables if not it.startswith("STEPS="))).encode())
+    source.update(repr(make_variables()).encode())
     return Fingerprint(source.hexdigest(), documents.hexdigest())
 
 
