@@ -1,6 +1,6 @@
 //! `violet-client forget`: removes a dead member for good.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use super::dump::KeyFile;
@@ -55,6 +55,12 @@ pub fn run(
         }
         let failure = match ask_all(client, &others, &cluster_key, &request) {
             Outcome::Done { node, sentence } => return report.forgotten(&member, node, &sentence),
+            // A node name may look like an IP address, so only the nodes can rule it out.
+            Outcome::Refused(_) if member.parse::<Ipv4Addr>().is_ok() => {
+                return Err(Failure::Usage(format!(
+                    "{member} has no port; name the member as {member}:PORT"
+                )));
+            }
             Outcome::Refused(failure) | Outcome::Failed(failure) => return Err(failure),
             Outcome::NotYet(sentence) => Failure::NotReached(sentence),
             Outcome::Silent => Failure::NoReply(others.iter().map(SocketAddr::to_string).collect()),

@@ -94,6 +94,19 @@ fn it_asks_the_other_servers_before_giving_up() {
 }
 
 #[test]
+fn an_address_without_a_port_is_a_usage_error() {
+    check(
+        &[&[Some(UNKNOWN)]],
+        &["127.0.0.9"],
+        expect![[r#"
+        out: ""
+        err: "violet-client: 127.0.0.9 has no port; name the member as 127.0.0.9:PORT\n"
+        exit: 2
+    "#]],
+    );
+}
+
+#[test]
 fn an_old_release_needs_an_upgrade() {
     check(
         &[&[None]],
