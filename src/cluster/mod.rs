@@ -61,9 +61,8 @@ impl Member {
     /// return with data.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        let member_status = self.peer.member_status();
         self.state != MemberState::Alive
-            && (self.peer.is_gone() || (member_status.leaving && !member_status.joined))
+            && (self.peer.is_gone() || self.peer.member_status().has_handed_off())
     }
 }
 

@@ -168,8 +168,7 @@ impl Control {
                 is_down: state != MemberState::Alive,
                 is_loading: state != MemberState::Alive && self.is_loading(now, name.id),
                 is_evicted: self.is_evicted(now, name.id, state),
-                has_left: state != MemberState::Alive
-                    && (standing.is_gone() || (status.leaving && !status.joined)),
+                has_left: state != MemberState::Alive && (standing.is_gone() || status.has_handed_off()),
                 is_ejected: status.ejected,
             };
             (name.id, snapshot)

@@ -183,6 +183,12 @@ impl MemberStatus {
     /// The bits outside the layout hash.
     pub const FLAGS: u64 = 0xffff;
 
+    /// Whether it is leaving and has handed off all its data.
+    #[must_use]
+    pub fn has_handed_off(self) -> bool {
+        self.leaving && !self.joined
+    }
+
     /// Encodes the status word.
     #[must_use]
     pub fn pack(self) -> u64 {
