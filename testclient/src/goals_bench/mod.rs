@@ -20,6 +20,7 @@ use violet_measure::bench::{BenchArguments, Machine, Peer};
 use self::outcome::Verdict;
 use self::report::Record;
 use self::runner::Runner;
+use crate::machine::Ticks;
 use crate::report::Preamble;
 
 /// Runs the selected rows. Returns `false` if one failed; a missed goal is not a failure.
@@ -36,7 +37,10 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
     arguments.check_outputs()?;
     let (preamble, peers) = (Preamble::new(runner.seed, &[]), Peer::ALL.map(Peer::describe));
     eprintln!("{}", peers.join("; "));
-    let outcomes = rows.into_iter().map(|row| runner.measure(row));
+    let outcomes = rows.into_iter().map(|row| {
+        let before = Ticks::now();
+        runner.measure(row).with_steal(Ticks::steal_share(before, Ticks::now()))
+    });
     let rows = outcomes.inspect(|outcome| eprintln!("{}", report::progress_line(outcome))).collect();
     let record = Record {
         preamble,

@@ -14,6 +14,9 @@ use super::sample::{
 };
 use crate::load::IdKind;
 
+/// A row is marked if the hypervisor took more than this share of the CPU time.
+const STEAL_SHARE_MAX: f64 = 0.05;
+
 /// The samples of a row, and a note on its setup.
 pub type Measured = Result<(Vec<Sample>, String)>;
 
@@ -67,6 +70,13 @@ pub struct Outcome {
 impl Outcome {
     pub fn unmeasured(row: Row, verdict: Verdict, reason: &anyhow::Error) -> Self {
         Self { verdict, notes: vec![format!("{reason:#}")], ..Self::of(row, Vec::new()) }
+    }
+
+    /// Notes a high steal time, which lowers rates and raises latencies.
+    pub fn with_steal(mut self, share: Option<f64>) -> Self {
+        let high = share.filter(|share| STEAL_SHARE_MAX < *share);
+        self.notes.extend(high.map(|share| format!("busy host: steal {:.0} %", share * 100.0)));
+        self
     }
 
     /// An error from [`skip`] skips the row; any other fails it.
@@ -239,6 +249,15 @@ mod tests {
     fn check(row: &str, samples: &[Sample], median: Option<f64>, verdict: Verdict) {
         let outcome = Outcome::of(select(&[row.to_owned()]).unwrap()[0], samples.to_vec());
         assert_eq!((outcome.figure.map(|figure| figure.median), outcome.verdict), (median, verdict));
+    }
+
+    #[test]
+    fn only_a_row_with_high_steal_time_is_marked() {
+        let row = select(&["n1-d16".to_owned()]).unwrap()[0];
+        let samples = [rates(VIOLET, &[6.0]), rates("redis", &[3.0]), rates("valkey", &[2.0])].concat();
+        let notes = |share| Outcome::of(row, samples.clone()).with_steal(share).notes;
+        assert_eq!(notes(Some(0.31)), ["busy host: steal 31 %"]);
+        assert!(notes(Some(STEAL_SHARE_MAX)).is_empty() && notes(None).is_empty());
     }
 
     #[test]
