@@ -162,7 +162,7 @@ pub struct Host {
     pub preemption: Preemption,
     /// The end of a CPU stall that is not in the fault log yet.
     pub starved_until: Option<Instant>,
-    /// Back from a pause since then.
+    /// When its last pause, or the last CPU stall of its worker, ends.
     pub resumed_at: Instant,
     /// When it had its first process.
     pub came_at: Instant,
@@ -361,7 +361,7 @@ impl Host {
     pub fn resume(&mut self, now: Instant) -> Option<[(Plane, Instant); 4]> {
         let process = self.process.as_mut().filter(|_| self.state == State::Paused)?;
         self.state = State::Up;
-        self.resumed_at = now;
+        self.resumed_at = self.resumed_at.max(now);
         for thread in [&mut process.data, &mut process.controller] {
             thread.busy_until = now + self.rng.time(Duration::ZERO, RESUME_WITHIN);
             thread.wakes_at = Instant::FAR;
@@ -494,6 +494,10 @@ impl Host {
             1 => &[Plane::Control],
             _ => &[Plane::Data, Plane::Control],
         };
+        // Peers cannot distinguish a node whose worker answers no pings from a paused one.
+        if planes.contains(&Plane::Data) {
+            self.resumed_at = self.resumed_at.max(until);
+        }
         for &plane in planes {
             if let Some(thread) = self.thread_mut(plane) {
                 thread.busy_until = thread.busy_until.max(until);

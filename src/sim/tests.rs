@@ -201,6 +201,15 @@ fn seeds_that_found_rare_faults_pass() {
     }
 }
 
+/// One replica has restarted empty, one is paused, and the worker of the third stalls for longer than `suspect-after-ms`.
+#[test]
+fn a_copy_behind_a_stalled_worker_is_unavailable() {
+    let (size, trouble) = (Some(Size::exactly(15)), Duration::from_secs(10));
+    let options = Options { size, trouble, ..options(7351, Some(FaultProfile::Everything)) };
+    let run = swarm::run(&options);
+    assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+}
+
 /// Within so many seeds a planted bug must break a claim in a run that keeps all claims without it.
 fn check_is_found(bugs: Bugs, profile: FaultProfile, seeds: u64) {
     let breaks = |seed: u64, bugs: Bugs| {
