@@ -28,7 +28,7 @@ pub struct ForgetArguments {
 enum Outcome {
     Done { node: SocketAddr, sentence: String },
     NotYet(String),
-    Refused(Failure),
+    Refused { code: u8, sentence: String },
     Failed(Failure),
     Silent,
 }
@@ -56,12 +56,13 @@ pub fn run(
         let failure = match ask_all(client, &others, &cluster_key, &request) {
             Outcome::Done { node, sentence } => return report.forgotten(&member, node, &sentence),
             // A node name may look like an IP address, so only the nodes can rule it out.
-            Outcome::Refused(_) if member.parse::<Ipv4Addr>().is_ok() => {
+            Outcome::Refused { code: forget::UNKNOWN, .. } if member.parse::<Ipv4Addr>().is_ok() => {
                 return Err(Failure::Usage(format!(
                     "{member} has no port; name the member as {member}:PORT"
                 )));
             }
-            Outcome::Refused(failure) | Outcome::Failed(failure) => return Err(failure),
+            Outcome::Refused { sentence, .. } => return Err(Failure::Refused(sentence)),
+            Outcome::Failed(failure) => return Err(failure),
             Outcome::NotYet(sentence) => Failure::NotReached(sentence),
             Outcome::Silent => Failure::NoReply(others.iter().map(SocketAddr::to_string).collect()),
         };
@@ -122,7 +123,7 @@ fn ask(node: SocketAddr, cluster_key: &[u8; 32], request: &[u8]) -> Outcome {
         forget::DONE => Outcome::Done { node, sentence },
         forget::NOT_YET => Outcome::NotYet(sentence),
         // `forget::UNKNOWN`, or a code of a later release.
-        _ => Outcome::Refused(Failure::Refused(sentence)),
+        code => Outcome::Refused { code, sentence },
     }
 }
 
@@ -131,7 +132,7 @@ impl Outcome {
         match self {
             Self::Silent => 0,
             Self::Failed(_) => 1,
-            Self::Refused(_) => 2,
+            Self::Refused { .. } => 2,
             Self::NotYet(_) => 3,
             Self::Done { .. } => 4,
         }

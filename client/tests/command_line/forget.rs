@@ -107,6 +107,19 @@ fn an_address_without_a_port_is_a_usage_error() {
 }
 
 #[test]
+fn a_later_release_keeps_its_reason_for_refusing_an_address() {
+    check(
+        &[&[Some(9)]],
+        &["127.0.0.9"],
+        expect![[r#"
+        out: ""
+        err: "violet-client: 9 127.0.0.9\n"
+        exit: 4
+    "#]],
+    );
+}
+
+#[test]
 fn an_old_release_needs_an_upgrade() {
     check(
         &[&[None]],
