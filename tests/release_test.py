@@ -106,6 +106,11 @@ class Resumption(unittest.TestCase):
         self.assertEqual(self.check("build"), (3, ["build"]))
         self.assertEqual(self.check("build", UNRELATED="1", HOME=str(self.out)), (3, []))
 
+    def test_a_variable_that_only_a_tool_reads_starts_over(self):
+        self.assertEqual(self.check("build"), (3, ["build"]))
+        for name in "RUSTFLAGS", "UPDATE_EXPECT", "VIOLET_SEEDS":
+            self.assertEqual(self.check("build", **{name: "other"}), (3, ["build"]))
+
     def test_a_changed_document_repeats_only_the_steps_that_read_it(self):
         steps = "build,dist-check,sim-check"
         self.assertEqual(self.check(steps), (3, ["build", "dist-upgrade-check", "sim-check"]))

@@ -14,6 +14,8 @@ from .steps import STEPS, Verdict
 DOCUMENT = re.compile(rb"(docs|flamegraphs|testclient/records)/.*|.*\.md")
 #: They change no step. The home directory differs when skipped steps are repeated as root.
 NEUTRAL_VARIABLES = ("STEPS", "HOME", "CARGO_HOME")
+#: The compiler, the programs or the tests read these from the environment themselves.
+TOOL_VARIABLE = re.compile(r"\w*RUSTFLAGS|CFLAGS|UPDATE_EXPECT|(CARGO_PROFILE|PROPTEST|VIOLET)_\w+")
 
 
 class Fingerprint(NamedTuple):
@@ -23,9 +25,10 @@ class Fingerprint(NamedTuple):
 
 
 def make_variables() -> list[str]:
-    """The assignments on make's command line, and those of the environment that the Makefile reads."""
+    """The assignments on make's command line, and those of the environment that the Makefile or a tool reads."""
     arguments = re.findall(r"(?:\\.|\S)+", f" {os.environ.get('MAKEFLAGS', '')}".partition(" -- ")[2])
     read = re.findall(r"\$\((\w+)\)", Path("Makefile").read_text())
+    read += filter(TOOL_VARIABLE.fullmatch, os.environ)
     assignments = {*arguments, *(f"{name}={os.environ[name]}" for name in read if name in os.environ)}
     return sorted(it for it in assignments if it.partition("=")[0] not in NEUTRAL_VARIABLES)
 
