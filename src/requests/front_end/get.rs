@@ -164,13 +164,14 @@ impl FrontEnd {
         let me = turn.view.me();
         let can_be_asked =
             |holder: &&HolderInfo| holder.member != me && !self.shared.is_full(turn, holder.member);
-        let mut others: InlineVec<&HolderInfo> = holders.iter().filter(can_be_asked).collect();
         // Lowest expected latency first. Ties rotate, so that front ends do not all pick the same replica.
         let turn_of = |holder: &HolderInfo| (u64::from(holder.member) + token) % holders.len().max(1) as u64;
         let explores = token.is_multiple_of(EXPLORE_ONE_IN);
-        others.sort_by_key(|holder| {
-            let wait = rough_wait(&turn.view.member(holder.member).peer, explores);
-            (!holder.primary, !holder.former, wait, turn_of(holder))
+        // Each rank is computed once, because other workers update the latencies.
+        let ranked = holders.iter().filter(can_be_asked).map(|holder| {
+            let member = turn.view.member(holder.member);
+            let wait = rough_wait(&member.peer, explores);
+            ((!holder.primary, !holder.former, wait, turn_of(holder)), member.id)
         });
         let last_read_at = self.last_read_at.swap(turn.now.as_nanos(), Ordering::Relaxed);
         let last_read_at = Instant::from_nanos(last_read_at);
@@ -179,8 +180,12 @@ impl FrontEnd {
             FanOut::Adaptive => IDLE_AFTER <= turn.now.since(last_read_at),
             FanOut::One => false,
         };
-        let width = if wide || op.quorum { others.len() } else { 1 };
-        others.iter().take(width).map(|holder| turn.view.member(holder.member).id).collect()
+        if !wide && !op.quorum {
+            return ranked.min_by_key(|(rank, _)| *rank).map(|(_, member)| member).into_iter().collect();
+        }
+        let mut ranked: InlineVec<_> = ranked.collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.iter().map(|(_, member)| *member).collect()
     }
 
     fn ask(&self, turn: &mut Turn<'_>, token: Token, op: &mut ReadOp, best: MemberId, others: &[MemberId]) {

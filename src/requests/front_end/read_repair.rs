@@ -37,6 +37,10 @@ impl FrontEnd {
         op: &ReadOp,
         answered: Option<(MemberId, Version)>,
     ) {
+        // Most reads have one response, and nothing to compare it with.
+        if op.known().next().is_none() {
+            return;
+        }
         let mut known: InlineVec<Known> = op.known().collect();
         if let Some((member, version)) = answered {
             known.retain(|other| other.member != member);
