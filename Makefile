@@ -48,7 +48,7 @@ stage = @echo "== $(1)"; begun=$$(date +%s); ($(2)); status=$$?; \
 LINTED = CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/tests/compile' CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
 TESTS = $(LINTED) $(CARGO) test --workspace --locked
 # Cargo starts the longest job, the server's unit tests, only when nothing else is queued. Spare slots let it start early.
-BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 14)))
+BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 30)))
 # The compiler's allocator, jemalloc, then takes fewer page faults and TLB misses.
 HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
 # The server's unit tests that run in virtual time, as filters. They go in the computing lane, and all others in the waiting lane.

@@ -142,6 +142,7 @@ impl World {
         fs::write(&known_hosts, known).unwrap();
         let defaults = format!(
             "[defaults]\nuser = \"root\"\nssh_options = [\"UserKnownHostsFile={}\", \"GlobalKnownHostsFile=/dev/null\", \
+             \"KexAlgorithms=curve25519-sha256\", \
              \"StrictHostKeyChecking=yes\", \"IdentityAgent=none\"]\n[node]\nsettings = {{ memory-mib = 64, forget-after-ms = 2000 }}\n",
             known_hosts.display()
         );

@@ -142,6 +142,10 @@ impl Purger {
 mod tests {
     use super::*;
 
+    /// All unit tests of the crate run on the node's allocator, which is also faster for the simulator.
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
+
     #[test]
     fn the_option_is_the_one_that_defaults_to_a_second() {
         assert_eq!(*USUAL_DELAY, 1_000);

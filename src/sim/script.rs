@@ -509,10 +509,11 @@ fn value_of(assignment: &str) -> Result<Vec<u8>, String> {
     let (_, value) = assignment.split_once('=').ok_or("expected key=value")?;
     let Some((text, size)) = value.split_once('*') else { return Ok(value.as_bytes().to_vec()) };
     let size: usize = size.parse().map_err(|_| "expected a size after *")?;
-    Ok(text.bytes().cycle().take(size).collect())
+    let mut value = text.as_bytes().repeat(size.div_ceil(text.len().max(1)));
+    value.truncate(size);
+    Ok(value)
 }
 
-/// `5s`, `50ms` or `100us`.
 /// The key that a script means.
 fn key_named(name: &str) -> Result<Key, String> {
     if KEY_BYTES_MAX < name.len() {
@@ -521,6 +522,7 @@ fn key_named(name: &str) -> Result<Key, String> {
     Ok(key_of(name))
 }
 
+/// `5s`, `50ms` or `100us`.
 fn time_of(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|datagram: char| !datagram.is_ascii_digit());
     let number: u64 =

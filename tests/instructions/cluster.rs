@@ -48,9 +48,9 @@ const TOLD_AFTER: Duration = Duration::from_millis(9);
 /// The default of the setting.
 const SUSPECT_AFTER: Duration = Duration::from_millis(350);
 
-/// Cluster sizes that a read is counted in. From the first to the last it must not grow. Callgrind takes a minute for two
-/// clusters of 60 members that were not fully optimised.
-pub const SIZES: [usize; 3] = [5, 15, if cfg!(debug_assertions) { 30 } else { 60 }];
+/// Cluster sizes that a read is counted in. From the first to the last it must not grow. Under callgrind, the test build
+/// would take minutes to form the largest.
+pub const SIZES: &[usize] = if cfg!(debug_assertions) { &[5, 15] } else { &[5, 15, 60] };
 /// Numbers of replicas that it is counted with.
 pub const REPLICAS: [usize; 2] = [1, 3];
 
@@ -64,7 +64,7 @@ pub fn run(wanted: Wanted<'_>) {
         return;
     }
     for replicas in REPLICAS {
-        for members in SIZES {
+        for &members in SIZES {
             let mut stage = Stage::new(members, replicas);
             stage.reads_here(wanted, &holder_row(replicas, members));
             if members != 15 {
