@@ -93,11 +93,26 @@ class Resumption(unittest.TestCase):
     def test_other_sources_or_variables_or_a_damaged_record_start_over(self):
         self.assertEqual(self.check("build"), (3, ["build"]))
         self.assertEqual(self.check("build", " -- STEPS=build"), (3, []))
-        (self.tree / "new").write_text("")
+        (self.tree / "build.rs").write_text("")
         self.assertEqual(self.check("build"), (3, ["build"]))
         (self.out / "verdicts.json").write_text("[1")
         self.assertEqual(self.check("build"), (3, ["build"]))
         self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
+
+    def test_a_log_in_the_top_directory_is_no_source_unless_it_is_tracked(self):
+        (self.out / "build.sh").write_text("echo line >>nohup.out")
+        self.assertEqual(self.check("build,model-check"), (3, ["build", "model-check"]))
+        subprocess.run(["git", "add", "nohup.out"], cwd=self.tree, check=True)
+        self.assertEqual(self.check("model-check"), (3, ["model-check"]))
+
+    def test_undoing_changes_restores_the_verdicts(self):
+        self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-upgrade-check"]))
+        self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
+        (self.tree / "src").mkdir()
+        (self.tree / "src/new").write_text("")
+        self.assertEqual(self.check("build,sim-check"), (3, ["build", "sim-check"]))
+        (self.tree / "src/new").rename(self.tree / "README.md")
+        self.assertEqual(self.check("build,dist-check,sim-check"), (3, ["dist-upgrade-check", "sim-check"]))
 
     def test_a_pass_with_fewer_seeds_from_the_environment_does_not_count_later(self):
         with (self.tree / "Makefile").open("a") as makefile:

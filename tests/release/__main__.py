@@ -43,7 +43,7 @@ def report(record: Record) -> Counter[Verdict]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make test-long", description=__doc__)
+    parser = argparse.ArgumentParser("make test-long", usage="%(prog)s [STEPS=a,b] [DIR=path]", description=__doc__)
     parser.add_argument("--dir", type=Path, required=True, help="for the logs and verdicts.json")
     parser.add_argument("--steps", default="", help="runs only these steps; a word that names no step is a prefix")
     options = parser.parse_args()

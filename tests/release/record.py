@@ -12,6 +12,8 @@ from .steps import STEPS, Verdict
 
 #: The manual and the published measurements. Only steps with `reads_documents` depend on them.
 DOCUMENT = re.compile(rb"(docs|flamegraphs|testclient/records)/.*|.*\.md")
+#: Untracked files that can change a step. Others in the top directory, such as `nohup.out`, are the user's own.
+UNTRACKED_INPUT = re.compile(rb".*/.*|.*\.(md|rs|toml)|rust-toolchain|(GNU)?[Mm]akefile")
 #: They change no step. The home directory differs when skipped steps are repeated as root.
 NEUTRAL_VARIABLES = ("STEPS", "HOME", "CARGO_HOME")
 #: The compiler, the programs or the tests read these from the environment themselves.
@@ -33,11 +35,14 @@ def make_variables() -> list[str]:
     return sorted(it for it in assignments if it.partition("=")[0] not in NEUTRAL_VARIABLES)
 
 
+def git_files(kind: str) -> list[bytes]:
+    return subprocess.check_output(["git", "ls-files", "-z", "--exclude-standard", kind]).split(b"\0")
+
+
 def fingerprint() -> Fingerprint:
-    """Hashes the files that git does not ignore."""
-    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    """Hashes the tracked files and the untracked inputs."""
     source, documents = hashlib.sha256(), hashlib.sha256()
-    for name in sorted(subprocess.check_output(listing).split(b"\0")):
+    for name in sorted([*git_files("--cached"), *filter(UNTRACKED_INPUT.fullmatch, git_files("--others"))]):
         if (path := Path(os.fsdecode(name))).is_file():
             digest = documents if DOCUMENT.fullmatch(name) else source
             digest.update(name + b"\0" + hashlib.sha256(path.read_bytes()).digest())
@@ -47,22 +52,36 @@ def fingerprint() -> Fingerprint:
 
 class Record:
     def __init__(self, path: Path, tree: Fingerprint) -> None:
-        """Opens the record. One that is damaged or of another source is moved aside."""
+        """Opens the record. One of another source is archived, so that undoing the change restores its verdicts."""
         self.path, self.tree = path, tree
         self.steps: dict[str, tuple[Verdict, int, str]] = {}
-        if not path.exists():
+        self._load()
+        if not path.exists() and self._archive(tree.source).exists():
+            print("resuming an earlier run of this source tree and these variables")
+            self._archive(tree.source).replace(path)
+            self._load()
+
+    def _archive(self, source: str) -> Path:
+        return self.path.with_stem(f"{self.path.stem}-{source[:16]}")
+
+    def _load(self) -> None:
+        """Reads the verdicts, or moves the file aside if it is damaged or of another source."""
+        if not self.path.exists():
             return
         try:
-            saved = json.loads(path.read_bytes())
-            if saved["source"] != tree.source:
-                raise ValueError("the source tree or the make variables have changed")
-            rows = saved["steps"].items()
-            self.steps = {name: (Verdict(row["verdict"]), int(row["seconds"]), row["reason"]) for name, row in rows}
-            if saved.get("documents") != tree.documents:
-                outdated = [step.name for step in STEPS if step.reads_documents and self.steps.pop(step.name, None)]
-                print(f"the documents have changed; steps to repeat: {', '.join(outdated) or 'none'}")
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            print(f"starting over: {error}; the earlier verdicts are in {path.replace(f'{path}.old')}")
+            saved = json.loads(self.path.read_bytes())
+            archive, rows = self._archive(saved["source"]), saved["steps"].items()
+            steps = {name: (Verdict(row["verdict"]), int(row["seconds"]), row["reason"]) for name, row in rows}
+        except (ValueError, KeyError, TypeError, AttributeError):
+            print(f"{self.path} is damaged; moved it to {self.path.replace(f'{self.path}.old')}")
+            return
+        if saved["source"] != self.tree.source:
+            print(f"the source tree or the variables have changed; moved the verdicts to {self.path.replace(archive)}")
+            return
+        self.steps = steps
+        if saved.get("documents") != self.tree.documents:
+            outdated = [step.name for step in STEPS if step.reads_documents and self.steps.pop(step.name, None)]
+            print(f"the documents have changed; steps to repeat: {', '.join(outdated) or 'none'}")
 
     def get(self, name: str) -> tuple[Verdict, int, str]:
         return self.steps.get(name, (Verdict.NOT_RUN, 0, ""))
