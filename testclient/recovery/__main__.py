@@ -1,7 +1,9 @@
 """Fills a cluster with backups, kills a master, verifies every key, and writes recovery.html and recovery.json."""
 
 import argparse
+import fcntl
 import json
+import os
 import signal
 import sys
 from dataclasses import asdict
@@ -31,7 +33,11 @@ def main() -> None:
     given = parser.parse_args()
     if not (4 <= given.nodes <= 32 and 10 <= given.megabytes <= 10_000):
         parser.error("allowed: --nodes 4 to 32, --megabytes 10 to 10000")
-    given.dir.mkdir(parents=True, exist_ok=True)
+    try:
+        given.dir.mkdir(parents=True, exist_ok=True)
+        fcntl.flock(os.open(given.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        parser.error(f"another recovery test is running in {given.dir}")
     setup = measure.Setup(given.violet, given.dir, given.port, given.nodes, given.megabytes)
 
     pull_ns = measure.pull_cpu_ns_per_byte(setup)

@@ -1,6 +1,7 @@
 """Runs each mode under a verifying load and repeated faults, prints a table, and writes soak.json."""
 
 import argparse
+import fcntl
 import json
 import multiprocessing
 import os
@@ -49,6 +50,13 @@ def options() -> tuple[Setup, list[Mode], int]:
     for binary in (given.violet, given.client):
         if not (binary.is_file() and os.access(binary, os.X_OK)):
             parser.error(f"{binary} is not an executable file")
+    try:
+        given.dir.mkdir(parents=True, exist_ok=True)
+        fcntl.flock(os.open(given.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        parser.error(f"another soak test is running in {given.dir}")
+    except OSError as error:
+        parser.error(f"cannot use --dir: {error}")
     for port in range(given.port, given.port + 2 * len(given.modes)):
         try:
             socket.create_server(("127.0.0.2", port)).close()

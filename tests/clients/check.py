@@ -6,6 +6,7 @@ tool is SKIPPED. One whose client fails to install has FAILED.
 
 import argparse
 import contextlib
+import fcntl
 import os
 import shutil
 import signal
@@ -232,6 +233,13 @@ def main() -> int:
         "--port", type=int, default=29410, help=f"first UDP port; memcached is {MEMCACHED_OFFSET} above"
     )
     options = parser.parse_args()
+    try:
+        options.dir.mkdir(parents=True, exist_ok=True)
+        fcntl.flock(os.open(options.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        parser.error(f"another check is running in {options.dir}")
+    except OSError as error:
+        sys.exit(f"cannot use --dir: {error}")
     # Unwinding stops the cluster.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     checks = Checks(options.violet.resolve(), options.dir.resolve(), options.port)
