@@ -95,6 +95,8 @@ pub struct Bugs {
     pub no_completion_lookup_after_partition: bool,
     /// A coordinator executes a long-queued request that another member may have executed.
     pub long_waits_do_not_count: bool,
+    /// The same for a forwarded request that was delayed by less than `fence-after-ms`.
+    pub forwards_have_the_pause_limit: bool,
     /// Any number of operations may wait for one member.
     pub no_bound_per_peer: bool,
     /// A write is acknowledged while a late holder may still serve the old value.

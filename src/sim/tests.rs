@@ -289,6 +289,8 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(Bugs { witnesses_forget: true, ..none }, fast_path);
     let late = include_str!("scenarios/late_forward.txt");
     check_changes(Bugs { long_waits_do_not_count: true, ..none }, late);
+    let latency_jump = include_str!("scenarios/latency_jump.txt");
+    check_changes(Bugs { forwards_have_the_pause_limit: true, ..none }, latency_jump);
     let repeat = include_str!("scenarios/wan_repeat.txt");
     check_changes(Bugs { retries_are_witnessed: true, ..none }, repeat);
     let bug = Bugs { wiped_writes_start_over: true, ..none };

@@ -5,6 +5,9 @@
 
 use crate::time::Duration;
 
+/// A client's retry bypasses a coordinator that has been silent for `suspect_after` divided by this.
+pub const RETRY_BYPASS_DIVISOR: u32 = 3;
+
 /// A lower suspicion timeout would force a fence timeout that idle workers, which tick every 100 ms, exceed.
 const SUSPECT_AFTER_MIN: Duration = Duration::from_millis(175);
 /// The default suspicion timeout. A node with another one reports it before it joins.

@@ -12,6 +12,7 @@ use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Room};
 use crate::replica::state::Candidacy;
+use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::reply_cache::Progress;
@@ -68,8 +69,15 @@ impl Shared {
 
 impl Coordinator {
     /// Whether a request is so old, including transit, that others may have suspected this node and executed its retry.
-    pub(super) fn has_waited_long(&self, waited: Duration) -> bool {
-        self.shared.states.fence_after() < waited && !inject!(self.shared.replica, long_waits_do_not_count)
+    ///
+    /// A forwarded request has a lower limit. A slow link also delays this node's replies, so its silence can predate
+    /// the request, and no pause fences it.
+    pub(super) fn has_waited_long(&self, waited: Duration, hops: u8) -> bool {
+        let mut limit = self.shared.states.fence_after();
+        if 0 < hops && !inject!(self.shared.replica, forwards_have_the_pause_limit) {
+            limit /= RETRY_BYPASS_DIVISOR;
+        }
+        limit < waited && !inject!(self.shared.replica, long_waits_do_not_count)
     }
 
     /// Whether an earlier replica in the preference list coordinated within the reply window. Its writes may have
@@ -81,8 +89,8 @@ impl Coordinator {
     }
 
     /// Extra timeout for a path that has delayed the request by `waited`.
-    fn slowness(&self, waited: Duration) -> Duration {
-        if self.has_waited_long(waited) { waited } else { Duration::ZERO }
+    fn slowness(&self, waited: Duration, hops: u8) -> Duration {
+        if self.has_waited_long(waited, hops) { waited } else { Duration::ZERO }
     }
 
     /// Queries `others` about a mutation that has no record here.
@@ -114,8 +122,9 @@ impl Coordinator {
             room,
             lacks_room: false,
         };
-        let patience =
-            self.shared.settings.hint_after + farthest.unwrap_or_default() + self.slowness(arrival.waited);
+        let patience = self.shared.settings.hint_after
+            + farthest.unwrap_or_default()
+            + self.slowness(arrival.waited, arrival.hops);
         self.completion_checks.insert(token, turn.now + patience, op);
     }
 
@@ -154,7 +163,7 @@ impl Coordinator {
         let (now, view, suspect_after) = (turn.now, turn.view, turn.suspect_after);
         let is_usable = |index: &u16| view.is_usable(*index, now, suspect_after);
         let changed = self.completion_checks.update(token, |op| {
-            let slowness = self.slowness(op.waited);
+            let slowness = self.slowness(op.waited, op.hops);
             let waiting = op.waiting.iter().filter_map(|member| view.index_of(*member));
             let late: Vec<u16> = waiting.filter(|index| !slowness.is_zero() || is_usable(index)).collect();
             let farthest = late.iter().map(|member| view.member(*member).peer.round_trip()).max();
@@ -176,7 +185,7 @@ impl Coordinator {
                 }
             }
             // The members that timed out may have executed it.
-            Some((_, Some(op))) if self.has_waited_long(op.waited) => self.give_up(turn, &op),
+            Some((_, Some(op))) if self.has_waited_long(op.waited, op.hops) => self.give_up(turn, &op),
             Some((_, Some(op))) => self.execute(turn, &op, false),
             Some((None, None)) | None => {}
         }

@@ -54,7 +54,7 @@ impl<'a> Grouping<'a> {
             && !shared.replica.is_behind()
             && !shared.replica.is_read_only()
             && !shared.may_lack_completions(turn.now)
-            && !coordinator.has_waited_long(turn.now.since(received_at));
+            && !coordinator.has_waited_long(turn.now.since(received_at), 0);
         Self {
             coordinator,
             group: WriteGroup {

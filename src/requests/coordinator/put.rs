@@ -61,7 +61,7 @@ impl Coordinator {
         let (partition, holders) = (mutation.partition, mutation.holders);
         let room = if resumed { None } else { self.room_for(turn, mutation) };
         let may_be_known = !resumed
-            && (self.has_waited_long(arrival.waited)
+            && (self.has_waited_long(arrival.waited, arrival.hops)
                 || self.took_over_recently(turn, partition)
                 || self.shared.may_have_missed_requests(turn, partition, holders));
         let has_room = room.is_none_or(|room| self.holder.reserve_memory(turn, &room));

@@ -4,6 +4,7 @@
 
 use super::items::is_conditional;
 use crate::cluster::HolderInfo;
+use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::Turn;
 use violet_client::wire::Context;
 use violet_client::wire::item::{self, Command, Verb};
@@ -35,7 +36,8 @@ impl Mutation<'_> {
         let may_lead = |member| {
             let peer = &turn.view.member(member).peer;
             let status = peer.member_status();
-            let is_silent = || is_repeated && peer.is_silent(turn.now, turn.suspect_after / 3);
+            let is_silent =
+                || is_repeated && peer.is_silent(turn.now, turn.suspect_after / RETRY_BYPASS_DIVISOR);
             status.joined && status.layout == turn.view.layout() && !is_silent()
         };
         self.holders.iter().position(|it| it.member == turn.view.me() || may_lead(it.member)).unwrap_or(0)
