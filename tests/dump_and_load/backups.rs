@@ -12,6 +12,10 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
     let mut nodes = Nodes::with_data(4, 1, "--backups 2 --suspect-after-ms 1000");
     let check = fill(&mut nodes);
     nodes.check("load", &lines(1_000..1_200, "loaded"), 0, "200 applied");
+    let large = lines(2_000..2_001, &"v".repeat(59_001)) + &lines(2_001..2_002, &"v".repeat(59_000));
+    let refusal = "1 applied; 1 refused as too large. A cluster with backups stores values of up to 59,000 bytes, \
+                   but key \"k2000\" has 59,001";
+    nodes.check("load", &large, 2, refusal);
     nodes.kill(3);
     wait_until(|| {
         nodes.strict(0, "backups")["active_members"] == 3 && nodes.strict(0, "unavailable_partitions") == 0

@@ -7,11 +7,12 @@ use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::cluster::Cluster;
 use super::connection::Trust;
-use super::progress::{Progress, say};
+use super::progress::{Progress, grouped, say};
 use super::tally::{Count, Tally};
 use super::versions::Versions;
 use super::{LoadArguments, THREADS, chained, has_prefix, replicate};
@@ -21,6 +22,7 @@ use violet_client::members::Version;
 use violet_client::members::import::Outcome;
 use violet_client::members::questions::Copied;
 use violet_client::members::sibling_set::SiblingSet;
+use violet_client::wire::item::VALUE_BYTES_MAX;
 use violet_client::{Client, Key};
 
 /// A batch is sent at this many records or bytes of values.
@@ -96,7 +98,7 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
         Failure::NotReached(format!("cannot read the cluster's time: {error}. Nothing was loaded"))
     })?;
     let progress = Progress::new(job.rate);
-    let load = Load { cluster, versions, job, progress, tally: Tally::default() };
+    let load = Load { cluster, versions, job, progress, tally: Tally::default(), too_large: OnceLock::new() };
     let (parsed, written) = load.run(Reader::new(input));
     let tally = &load.tally;
     if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster, job.awaits_fsync)) {
@@ -111,6 +113,12 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
     }
     if 0 < tally.count(Count::Invalid) {
         return Err(Failure::Usage(format!("{name} is damaged: {tally}. Use another copy of the dump")));
+    }
+    if let Some(example) = load.too_large.get() {
+        return Err(Failure::Usage(format!(
+            "the {command} is incomplete: {tally}. A cluster with backups stores values of up to {} bytes, but {example}{undo}",
+            grouped(VALUE_BYTES_MAX as u64)
+        )));
     }
     if 0 < tally.count(Count::NoSpace) {
         return Err(Failure::NoRoom(format!(
@@ -136,6 +144,8 @@ struct Load<'a, 'c> {
     job: &'a Job<'a>,
     progress: Progress,
     tally: Tally,
+    /// Describes one of the records that are counted as [`Count::TooLarge`].
+    too_large: OnceLock<String>,
 }
 
 /// A record that is ready to be written.
@@ -297,23 +307,35 @@ impl Load<'_, '_> {
 
     /// The heads decide which records apply, also under `--missing`.
     fn write_to_chains(&self, batch: &[Entry]) -> io::Result<()> {
-        let mut records: Vec<_> = batch.iter().map(Entry::copied).collect();
-        while !records.is_empty() {
+        let mut pending: Vec<_> = batch.iter().map(|entry| (entry, entry.version)).collect();
+        while !pending.is_empty() {
+            let records: Vec<_> = pending
+                .iter()
+                .map(|(entry, version)| entry.record.copied(entry.partition, *version))
+                .collect();
             let (outcomes, result) = chained::write(&self.cluster, &records, self.job.missing);
             let mut ties = Vec::new();
-            for (record, outcome) in records.into_iter().zip(outcomes) {
+            for ((entry, version), outcome) in pending.into_iter().zip(outcomes) {
                 match outcome {
                     // An edited line has the timestamp of the original but another value.
-                    Some(Outcome::Tie) => {
-                        let version = Version { time: record.version.time + 1, ..record.version };
-                        ties.push(Copied { version, ..record });
+                    Some(Outcome::Tie) => ties.push((entry, Version { time: version.time + 1, ..version })),
+                    // A head with `backups` has no other outcome for a value above its limit.
+                    Some(Outcome::Invalid)
+                        if let Some(item) = entry.record.item()
+                            && VALUE_BYTES_MAX < item.value.len() =>
+                    {
+                        self.tally.add(Count::TooLarge, 1);
+                        self.too_large.get_or_init(|| {
+                            let key = String::from_utf8_lossy(entry.record.name());
+                            format!("key {key:?} has {}", grouped(item.value.len() as u64))
+                        });
                     }
                     Some(Outcome::Newer) if self.job.missing => self.tally.add(Count::Present, 1),
                     _ => self.tally.add_outcomes(outcome.as_slice())?,
                 }
             }
             result?;
-            records = ties;
+            pending = ties;
         }
         Ok(())
     }

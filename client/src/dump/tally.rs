@@ -17,12 +17,13 @@ pub enum Count {
     EmptySet,
     NoSpace,
     Invalid,
+    TooLarge,
     Future,
     UnderReplicated,
 }
 
 /// The counts that are printed unless they are zero.
-const LABELS: [(Count, &str); 9] = [
+const LABELS: [(Count, &str); 10] = [
     (Count::Unchanged, "already up to date"),
     (Count::Duplicate, "superseded by another line"),
     (Count::Present, "skipped because the key exists"),
@@ -30,6 +31,7 @@ const LABELS: [(Count, &str); 9] = [
     (Count::EmptySet, "skipped because the sibling set has no value"),
     (Count::NoSpace, "refused by a full replica (other replicas may hold them)"),
     (Count::Invalid, "rejected as corrupt"),
+    (Count::TooLarge, "refused as too large"),
     (Count::Future, "had a future timestamp and got the cluster's time"),
     (Count::UnderReplicated, "have a replica that is down and must catch up"),
 ];

@@ -90,7 +90,7 @@ impl fmt::Display for ItemError {
             Self::HasSiblings => f.write_str("the key has siblings; put one value first"),
             Self::TooLarge => write!(
                 f,
-                "the value has more than {VALUE_BYTES_MAX} bytes; read it through the memcached port"
+                "the value has more than {VALUE_BYTES_MAX} bytes; read it through the memcached port or with 'violet-client dump'"
             ),
             Self::NumberLost => f.write_str(
                 "the counter was changed, but the result was lost; read the key instead of retrying",
