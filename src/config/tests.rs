@@ -50,6 +50,17 @@ fn errors_name_the_source_and_the_allowed_range() {
 }
 
 #[test]
+fn an_explicit_format_1_conflicts_with_the_settings_that_activate_format_2() {
+    for activating in [("memcached", "127.0.0.1:1"), ("when-full", "evict")] {
+        let error = check("format = 1", &[], &[activating]).expect_err("a conflict").to_string();
+        assert!(error.starts_with("v.toml: format: '1': memcached and when-full=evict activate"), "{error}");
+        assert!(check("", &[], &[activating]).unwrap().wants_format_2());
+        assert!(check("format = 1", &[], &[activating, ("format", "2")]).unwrap().wants_format_2());
+    }
+    assert!(!check("format = 1", &[], &[]).unwrap().wants_format_2());
+}
+
+#[test]
 fn arrays_and_booleans_equal_their_text_forms() {
     let loaded = |file| format!("{:?}", check(file, &[], &[]).expect(file));
     for (form, text) in [
