@@ -1258,6 +1258,8 @@ public final class Violet implements AutoCloseable {
         int pauses;
         long sendByMs = NEVER;
         boolean isAlone;
+        /** It is a write with an attempt that timed out. */
+        boolean mayHaveExecuted;
         boolean wasInSilentBatch;
         /** It was resent early because the server list changed. */
         boolean wasRedirected;
@@ -1737,8 +1739,8 @@ public final class Violet implements AutoCloseable {
             request.turn++;
             request.timeouts = 0;
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
-            // ID, because a new one could execute it twice.
-            if (!hasBatchReply && !request.isExtension) {
+            // ID, because a new one could execute it twice. So does a write that another server may have executed.
+            if (!hasBatchReply && !request.isExtension && !request.mayHaveExecuted) {
                 identify(request, newId());
             }
             requeue(List.of(request), true);
@@ -1749,6 +1751,7 @@ public final class Violet implements AutoCloseable {
             isStalled = hasNames;
             List<Request> remaining = flight.remaining();
             requeue(remaining, true);
+            remaining.forEach(request -> request.mayHaveExecuted = request.isWrite);
             if (flight.isBatch()) {
                 remaining.forEach(request -> request.wasInSilentBatch = true);
                 return;

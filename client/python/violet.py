@@ -675,6 +675,8 @@ class _Request:
     pauses = 0
     send_by = math.inf
     is_alone = False
+    # It is a write with an attempt that timed out.
+    may_have_executed = False
     was_in_silent_batch = False
     # It was resent early because the server list changed.
     was_redirected = False
@@ -994,8 +996,9 @@ class _Call:
             del self.paused[request]
             request.turn, request.timeouts = request.turn + 1, 0
             # Servers other than Violet may have cached the overload reply under the old ID. They have only
-            # these three commands; any other keeps its ID, because a new one could execute it twice.
-            if not self.has_batch_reply and request.command in (_PUT, _GET, _REMOVE):
+            # these three commands; any other keeps its ID, because a new one could execute it twice. So does a write
+            # that another server may have executed.
+            if not (self.has_batch_reply or request.may_have_executed) and request.command in (_PUT, _GET, _REMOVE):
                 self.identify(request, os.urandom(_ID_BYTES))
             self.requeue([request], is_alone=True)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
@@ -1011,6 +1014,8 @@ class _Call:
         self.is_stalled = self.client._has_names
         requests = flight.remaining()
         self.requeue(requests, is_alone=True)
+        for request in requests:
+            request.may_have_executed = self.is_write
         if flight.is_batch:
             for request in requests:
                 request.was_in_silent_batch = True

@@ -14,8 +14,8 @@
 //!
 //! A mutation is never resent later than [`RESEND_AGE_MAX`](crate::exchange::RESEND_AGE_MAX) after its first attempt.
 //! After a timeout, the operation may or may not have been executed. Writes carry
-//! [session IDs](crate::wire::session). A retry after an overload reply uses a new ID, as the protocol requires;
-//! see [`Client::with_same_id_after_overload`].
+//! [session IDs](crate::wire::session). A retry after an overload reply uses a new ID, as the protocol requires, unless
+//! a [patient](Client::patient) client's earlier attempt may have executed; see also [`Client::with_same_id_after_overload`].
 //!
 //! The client has no value cache and starts threads only to [resolve names](Client::from_list). It is cheap to create; use
 //! one per thread. After a `fork`, the child's copy switches to its own session and sockets.

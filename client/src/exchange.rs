@@ -6,7 +6,8 @@
 //!
 //! An overloaded server may specify a backoff. The exchange waits and then restarts with a *new* ID, as the
 //! 2019 course client does, because the reply cache may hold the overload reply under the old one.
-//! [`successor`] derives the new ID. [`Exchange::keeping_id`] turns this off.
+//! [`successor`] derives the new ID. [`Exchange::keeping_id`] turns this off, and so does [`Exchange::patient`] for a
+//! mutation that may have executed.
 //!
 //! For server selection and sockets, see [`crate::blocking`].
 
@@ -281,6 +282,9 @@ impl Exchange {
 
     /// Retries on overload for at least [`OVERLOAD_PATIENCE`], even beyond the policy's limit. A reply
     /// without a backoff, which the course clients treat as final, is retried after 250 ms.
+    ///
+    /// A mutation keeps its ID once an attempt has timed out. The server that refuses the retry, such as one that has
+    /// just restarted, cannot know whether another has executed that attempt.
     #[must_use]
     pub fn patient(mut self) -> Self {
         self.is_patient = true;
@@ -330,7 +334,8 @@ impl Exchange {
             }
             State::Waiting { deadline, .. } => Step::WaitUntil(deadline),
             State::Pausing { until } if until <= now => {
-                if !self.keeps_id {
+                let may_have_executed = self.mutates && self.has_timed_out;
+                if !(self.keeps_id || self.is_patient && may_have_executed) {
                     self.id = successor(self.id);
                     wire::replace_id(self.format, &mut self.datagram, self.id);
                     // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
@@ -707,6 +712,27 @@ mod tests {
                 2 attempts, answered Success
             "#]],
         );
+    }
+
+    #[test]
+    fn a_patient_write_keeps_its_id_after_an_attempt_that_may_have_executed() {
+        for format in [Format::Raw, Format::Protobuf] {
+            play(
+                format,
+                Exchange::new(&put(format), &RetryPolicy::default()).patient(),
+                "0 poll; 150 poll; 151 reply 3; 401 poll; 402 reply 3; 652 poll; 653 reply 0",
+                expect![[r#"
+                    0 poll: send a
+                    150 poll: send a
+                    151 reply 3: Accepted
+                    401 poll: send a
+                    402 reply 3: Accepted
+                    652 poll: send a
+                    653 reply 0: Accepted
+                    4 attempts, answered Success
+                "#]],
+            );
+        }
     }
 
     #[test]

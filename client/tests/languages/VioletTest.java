@@ -583,6 +583,17 @@ final class VioletTest {
             fails(Violet.OverloadedException.class, () -> violet.remove("key"));
             equal(server.received.stream().map(VioletTest::id).distinct().count(), 11L);
         }
+        // The first attempt gets no reply, so it may have executed.
+        List<byte[]> asked = Collections.synchronizedList(new ArrayList<>());
+        Function<byte[], List<byte[]>> restarting = request -> {
+            asked.add(request);
+            return asked.size() == 1 ? List.of() : List.of(reply(request, 3, null, 1));
+        };
+        try (Server server = new Server(restarting);
+                Violet violet = new Violet(server.address(), Duration.ofMillis(50), PATIENT)) {
+            fails(Violet.OverloadedException.class, () -> violet.remove("key"));
+            equal(server.received.stream().map(VioletTest::id).distinct().count(), 1L);
+        }
         Function<byte[], List<byte[]>> script = request -> {
             ByteArrayOutputStream value = new ByteArrayOutputStream();
             List<byte[]> requests = batched(request);

@@ -450,6 +450,14 @@ class Scripted(unittest.TestCase):
             self.assertRaises(violet.Overloaded, self.client(server).put, "key", "value")
             self.assertEqual(len(set(server.received)), 11)
 
+    def test_a_write_that_may_have_executed_keeps_its_id_after_overload(self):
+        def script(request):
+            return [] if len(server.received) == 1 else [reply(request, 3, wait=0)]
+
+        with Server(script) as server:
+            self.assertRaises(violet.Overloaded, self.client(server, waits=(0.05, *PATIENT)).remove, "key")
+            self.assertEqual(len(set(server.received)), 1)
+
     def test_session_ids_acknowledge_earlier_replies(self) -> None:
         ids = []
 
