@@ -65,8 +65,7 @@ impl Coordinator {
         self.chains.slot(op.request).store(token, Ordering::Relaxed);
         if op.client.front_end.is_none() {
             // Another member replies, so a retry may reveal a client that needs a proxy.
-            self.shared.clients.note_asked(turn.now, op.client.address);
-            self.shared.clients.note_forwarded(turn.now, op.request, op.client.address);
+            self.shared.clients.note_forwarded(turn.now, op.request, op.client.address, false);
         }
         let Client { address, format, id, .. } = op.client;
         let message = Message::Chained {

@@ -139,8 +139,7 @@ impl Coordinator {
             return self.start_alone(turn, arrival, &mutation);
         };
         let from = arrival.client.address;
-        self.shared.clients.note_asked(turn.now, from);
-        self.shared.clients.note_forwarded(turn.now, arrival.request, from);
+        self.shared.clients.note_forwarded(turn.now, arrival.request, from, arrival.client.needs_proxy);
         // If this node is no holder, the layouts differ and the front end may have chosen the wrong witnesses.
         let fast_path = arrival.fast_path.filter(|_| my_place.is_some());
         self.shared.forward(turn, to, &Arrival { fast_path, ..*arrival });

@@ -401,10 +401,8 @@ impl FrontEnd {
         if is_repeat && self.shared.settings.reply_mode == ReplyMode::Auto {
             // The client may be unable to receive direct replies from other members.
             arrival.client.needs_proxy = true;
-        } else if !arrival.client.needs_proxy {
-            self.shared.clients.note_asked(turn.now, from);
         }
-        self.shared.clients.note_forwarded(turn.now, arrival.request, from);
+        self.shared.clients.note_forwarded(turn.now, arrival.request, from, arrival.client.needs_proxy);
         if !is_repeat && next == leader {
             arrival.fast_path = self.begin_fast_path(turn, &arrival, &mutation, to);
         }

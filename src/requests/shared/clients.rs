@@ -5,7 +5,8 @@
 //! that retries most requests is proxied for a while. Counts are per socket, and per IP address for clients that
 //! open a socket for each request.
 //!
-//! Invariant: memory is bounded, and a wrong guess costs only latency.
+//! Invariant: a retry counts only if the attempt before it was to be answered directly. The loss of a proxied reply is no
+//! evidence of NAT. Memory is bounded, and a wrong guess costs only latency.
 
 use crate::ids::RequestKey;
 use crate::requests::front_end::batch;
@@ -30,21 +31,29 @@ const REPEAT_AFTER_MIN: Duration = Duration::from_millis(80);
 /// Retries needed before proxying, so that one lost datagram or at-most-once test does not trigger it.
 const REPEATS_MIN: u32 = 4;
 
+/// The lowest bit of a time in [`Recent`]: the attempt was to be answered directly, and no retry of it has been counted.
+const DIRECT: u64 = 1;
+
 /// A direct-mapped cache of request digests and their times.
 #[derive(Debug)]
 struct Recent(Vec<(AtomicU64, AtomicU64)>);
 
 impl Recent {
-    fn note(&self, now: Instant, digest: u64) {
+    fn note(&self, now: Instant, digest: u64, is_direct: bool) {
         let (noted, at) = &self.0[digest as usize % REQUESTS];
         noted.store(digest, Ordering::Relaxed);
-        at.store(now.as_nanos(), Ordering::Relaxed);
+        at.store(now.as_nanos() & !DIRECT | u64::from(is_direct), Ordering::Relaxed);
+    }
+
+    /// Clears the [`DIRECT`] bit, and returns whether it was set.
+    fn take_direct(&self, digest: u64) -> bool {
+        self.0[digest as usize % REQUESTS].1.fetch_and(!DIRECT, Ordering::Relaxed) & DIRECT != 0
     }
 
     fn age(&self, now: Instant, digest: u64) -> Option<Duration> {
         let (noted, at) = &self.0[digest as usize % REQUESTS];
         let is_it = noted.load(Ordering::Relaxed) == digest;
-        is_it.then(|| now.since(Instant::from_nanos(at.load(Ordering::Relaxed))))
+        is_it.then(|| now.since(Instant::from_nanos(at.load(Ordering::Relaxed) & !DIRECT)))
     }
 }
 
@@ -172,30 +181,34 @@ impl Clients {
 
     /// Notes that another member answers this read.
     pub fn note_direct_read(&self, now: Instant, request: RequestKey, from: SocketAddr) {
-        self.direct_reads.note(now, digest_of(request, from));
+        self.direct_reads.note(now, digest_of(request, from), true);
     }
 
-    /// Whether this is a retry of a read that another member answered. If so, counts it.
+    /// Whether this is a retry of a read that another member answered. Counts the first one.
     #[must_use]
     pub fn is_repeated_read(&self, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
         self.is_repeat(&self.direct_reads, now, request, from)
     }
 
-    /// Records a forwarded mutation.
-    pub fn note_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr) {
-        self.forwarded.note(now, digest_of(request, from));
+    /// Records a forwarded mutation, and counts it unless its reply is proxied.
+    #[inline]
+    pub fn note_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr, needs_proxy: bool) {
+        if !needs_proxy {
+            self.note_asked(now, from);
+        }
+        self.forwarded.note(now, digest_of(request, from), !needs_proxy);
     }
 
-    /// Whether this is a retry of a forwarded mutation. If so, counts it.
+    /// Whether this is a retry of a forwarded mutation. Counts it if the last attempt was not proxied.
     #[must_use]
     pub fn is_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
         self.is_repeat(&self.forwarded, now, request, from)
     }
 
     fn is_repeat(&self, recent: &Recent, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
-        let age = recent.age(now, digest_of(request, from));
-        let is_repeat = age.is_some_and(|age| REPEAT_AFTER_MIN <= age);
-        if is_repeat {
+        let digest = digest_of(request, from);
+        let is_repeat = recent.age(now, digest).is_some_and(|age| REPEAT_AFTER_MIN <= age);
+        if is_repeat && recent.take_direct(digest) {
             self.note_repeat(now, from);
         }
         is_repeat
@@ -268,12 +281,41 @@ mod tests {
     }
 
     #[test]
+    fn many_retries_of_one_request_count_once() {
+        let (clients, start, from) = (Clients::new(1), Instant::from_nanos(1 << 60), client(1));
+        clients.note_direct_read(start, RequestKey(1), from);
+        clients.note_forwarded(start, RequestKey(2), from, false);
+        for retry in 1..=2 * REPEATS_MIN {
+            let now = start + REPEAT_AFTER_MIN * retry;
+            assert!(clients.is_repeated_read(now, RequestKey(1), from));
+            assert!(clients.is_forwarded(now, RequestKey(2), from));
+            clients.note_forwarded(now, RequestKey(2), from, true);
+            assert!(!clients.needs_proxy(now, from), "after {retry} retries");
+        }
+    }
+
+    #[test]
+    fn retries_of_proxied_requests_do_not_extend_proxying() {
+        let (clients, start, from) = (Clients::new(1), Instant::from_nanos(1 << 60), client(1));
+        let send_and_retry = |now: Instant| {
+            for request in (1..=REPEATS_MIN).map(|number| RequestKey(number.into())) {
+                clients.note_forwarded(now - REPEAT_AFTER_MIN, request, from, clients.needs_proxy(now, from));
+                assert!(clients.is_forwarded(now, request, from));
+            }
+        };
+        send_and_retry(start);
+        assert!(clients.needs_proxy(start, from));
+        send_and_retry(start + REMEMBERED_FOR / 2);
+        assert!(!clients.needs_proxy(start + REMEMBERED_FOR, from));
+    }
+
+    #[test]
     fn a_retry_needs_the_same_socket_and_a_minimum_delay() {
         let now = Instant::from_nanos(1 << 60);
         let (request, from) = (RequestKey(5), client(1));
         let clients = Clients::new(1);
         clients.note_direct_read(now, request, from);
-        clients.note_forwarded(now, RequestKey(6), from);
+        clients.note_forwarded(now, RequestKey(6), from, false);
         assert!(!clients.is_repeated_read(now, request, from), "too soon");
         let later = now + REPEAT_AFTER_MIN;
         assert!(clients.is_repeated_read(later, request, from));
@@ -293,7 +335,7 @@ mod tests {
     #[test]
     fn excess_tracked_requests_replace_older_ones() {
         let (recent, now) = (Recent::default(), Instant::ZERO);
-        (1..=REQUESTS as u64 + 1).for_each(|digest| recent.note(now, digest));
+        (1..=REQUESTS as u64 + 1).for_each(|digest| recent.note(now, digest, true));
         assert!((1..=REQUESTS as u64 + 1).all(|digest| recent.age(now, digest).is_some() == (1 < digest)));
     }
 }

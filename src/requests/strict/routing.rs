@@ -88,10 +88,8 @@ impl Strict {
         {
             // The client may be unable to receive direct replies from other members.
             client.needs_proxy = true;
-        } else if !client.needs_proxy {
-            clients.note_asked(turn.now, from);
         }
-        clients.note_forwarded(turn.now, arrival.request, from);
+        clients.note_forwarded(turn.now, arrival.request, from, client.needs_proxy);
         self.route(
             turn,
             Request { register: 0, client, hops: 0, waited_ms: 0, key, command },
