@@ -47,7 +47,7 @@ pub struct Bugs {
     pub any_frame_proves_liveness: bool,
     /// A REMOVE that finds no value writes no new tombstone.
     pub absent_keys_get_no_tombstone: bool,
-    /// An overloaded coordinator sheds the retry of a write that it has executed.
+    /// An overloaded or starting node sheds the retry of a write that it has executed.
     pub retries_are_shed: bool,
     /// A node that is no replica serves a reader that takes it for one, if the reader advertises the same layout.
     pub reader_status_is_trusted: bool,

@@ -268,6 +268,7 @@ fn broken_rules_of_the_state_machine_are_found() {
         (Bugs { drops_are_unbounded: true, ..none }, include_str!("scenarios/gradual_drop.txt")),
         (Bugs { drops_are_unbounded: true, ..none }, include_str!("scenarios/strict_gradual_drop.txt")),
         (Bugs { retries_are_shed: true, ..none }, include_str!("scenarios/shed_retry.txt")),
+        (Bugs { retries_are_shed: true, ..none }, include_str!("scenarios/retry_at_waiting_node.txt")),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
     check_is_found(Bugs { absent_keys_get_no_tombstone: true, ..none }, FaultProfile::Split, 60);

@@ -248,17 +248,27 @@ impl FrontEnd {
     #[inline(always)]
     fn may_route(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, received_at: Instant) -> bool {
         if !self.shared.states.condition().has_joined() {
-            if matches!(self.shared.states.condition().join, Join::Refused | Join::AwaitingMembers) {
-                // No backoff is suggested: the wait depends on an operator or another machine.
-                self.shared.answer_status(turn, &arrival.client, Status::Overload);
-            } else {
-                turn.outbox.count(Metric::DroppedFenced);
-            }
+            self.refuse_before_join(turn, arrival);
             return false;
         }
         let Some(time) = self.shared.states.holds_requests_for() else { return true };
         self.defer(turn, arrival, received_at, time);
         false
+    }
+
+    /// Answers "overloaded" if the join may take long, and otherwise drops the request. The retry of a logged write is always
+    /// dropped, so that its client keeps the ID.
+    #[cold]
+    fn refuse_before_join(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
+        let is_blocked = matches!(self.shared.states.condition().join, Join::Refused | Join::AwaitingMembers);
+        let is_retry = self.shared.reply_cache.look_up(turn.now, arrival.id()).is_some()
+            && !inject!(self.shared.replica, retries_are_shed);
+        if is_blocked && !is_retry {
+            // No backoff is suggested: the wait depends on an operator or another machine.
+            self.shared.answer_status(turn, &arrival.client, Status::Overload);
+        } else {
+            turn.outbox.count(Metric::DroppedFenced);
+        }
     }
 
     /// Defers a request for `time` while this node checks whether it is still isolated.
