@@ -27,6 +27,11 @@ class Verdicts(unittest.TestCase):
         self.check(Verdict.SKIPPED, 0, "SKIPPED Dalli: needs ruby\n")
         self.check(Verdict.SKIPPED, 0, uses="no-such-tool")
 
+    def test_a_limit_that_noise_hides_is_no_pass(self):
+        remark = ": inconclusive: p99 of keys on other nodes rose to"
+        self.assertIn(remark, (ROOT / "testclient/src/endure/bad_node.rs").read_text())
+        self.check(Verdict.UNDECIDED, 0, f"busy core{remark} 1.60 times the baseline\nKEPT bad-node in 546 s\n")
+
     def test_a_busy_host_excuses_only_real_time_steps(self):
         self.check(Verdict.FAILED, 2)
         self.check(Verdict.UNDECIDED, 2, foreign_cpu=0.5)

@@ -18,6 +18,8 @@ UNDECIDED_STATUS = 75
 NOT_IN_FORMAT = "not supported in this format"
 #: How the tools report a part that they leave out.
 SKIP_LINE = re.compile(rf"^SKIPPED (?!.*{NOT_IN_FORMAT}).*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
+#: How a fault scenario that exits 0 reports a limit that the host's noise kept it from checking.
+INCONCLUSIVE = ": inconclusive: "
 #: The findings of fault scenarios that compare speeds.
 SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew")
 
@@ -95,6 +97,8 @@ def judge(step: Step, run: Run, output: str) -> tuple[Verdict, str]:
     """The verdict on a step that has run to its end, and the reason if it has not passed."""
     skips = [line.strip() for line in SKIP_LINE.findall(output)]
     if run.status == 0:
+        if unchecked := [line.strip() for line in output.splitlines() if INCONCLUSIVE in line]:
+            return Verdict.UNDECIDED, "; ".join(unchecked)
         skips += [f"no {tools}" for tools in [missing(step.uses)] if tools]
         return (Verdict.SKIPPED, f"in part, the rest passed: {'; '.join(skips)}") if skips else (Verdict.PASSED, "")
     # A fault scenario judges its own run. A broken guarantee stays a failure on any host, but a missed speed does not.
