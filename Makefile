@@ -51,6 +51,7 @@ TESTS = $(LINTED) $(CARGO) test --workspace --locked
 BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 30)))
 # The compiler's allocator, jemalloc, then takes fewer page faults and TLB misses.
 HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
+RELEASE_BUILD = $(HUGE_PAGES) $(CARGO) build --release --locked
 # The server's unit tests that run in virtual time, as filters. They go in the computing lane, and all others in the waiting lane.
 SIMULATED = sim:: cluster::membership:: cluster::placement:: log::tests::
 # The tests that measure milliseconds. No other real-time test runs beside them.
@@ -72,9 +73,11 @@ IDLE := $(shell command -v chrt >/dev/null && echo chrt --idle 0 || echo nice -n
 .PHONY: run dist dist-check test test-computing test-waiting test-long docs-check cluster check grid faults capacity overload bench bench-cluster bench-quick plan testbed testbed-build generator endure endure-all endure-list upgrade sim sim-long swarm instructions instructions-debug \
   lookups flamegraph flamegraph-all flamegraph-diff flamegraph-index flamegraph-list flamegraph-check build fmt lint help clean
 
-run: build ## Build, start NODES nodes, run the conformance check and the S/R load grid (SECONDS per cell), then stop
-	$(CLUSTER) -- sh -c '$(TEST) check --json $(DIR)/check.json; checked=$$?; \
-	  $(TEST) grid --seconds $(SECONDS) --cells $(CELLS) --json $(DIR)/grid.json && exit $$checked'
+# The check does not need the command-line client, so that is built beside it. The load grid waits for an idle machine.
+run: ## Build, start NODES nodes, run the conformance check and the S/R load grid (SECONDS per cell), then stop
+	$(RELEASE_BUILD) --bin violet --bin violet-testclient
+	$(CLUSTER) -- sh -c '$(IDLE) env $(RELEASE_BUILD) --quiet & $(TEST) check --json $(DIR)/check.json; checked=$$?; \
+	  wait $$! && $(TEST) grid --seconds $(SECONDS) --cells $(CELLS) --json $(DIR)/grid.json && exit $$checked'
 
 # Two lanes go side by side: checks that live in real time, which wait for most of it, and checks that only compute, which
 # get the processors when nobody else wants them. docs/internals/testing.md lists the stages.
@@ -333,7 +336,7 @@ portable-check: ## Type-check the Rust client for Windows and macOS; needs their
 	  $(CARGO) check --locked --target $$target -p violet-client --all-features --all-targets --features blake3/pure || exit; done
 
 build: ## Build release binaries in target/release
-	$(CARGO) build --release --locked
+	$(RELEASE_BUILD)
 
 fmt: ## Format the code
 	$(CARGO) fmt --all
