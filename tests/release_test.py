@@ -51,6 +51,14 @@ class Verdicts(unittest.TestCase):
         self.check(Verdict.UNDECIDED, 2, slow + "\n| scenario |\n", foreign_cpu=0.5)
         self.check(Verdict.FAILED, 2, slow + "  3 keys were lost\n", foreign_cpu=0.5)
 
+    def test_a_missed_time_limit_is_undecided_only_on_a_busy_host(self):
+        for finding in "resumed: convergence was too slow: 69.0 s", "GETs of unchanged keys were slow: p95 1.2s":
+            late = f"BROKEN suspend in 176 s\n  {finding}\n"
+            self.check(Verdict.FAILED, 2, late)
+            self.check(Verdict.UNDECIDED, 2, late, foreign_cpu=0.5)
+        wrong = "BROKEN suspend in 176 s\n  resumed: did not converge within 60 s: 3 stale values\n"
+        self.check(Verdict.FAILED, 2, wrong, foreign_cpu=0.5)
+
     def test_the_scenarios_still_word_their_speed_findings_so(self):
         source = "".join(path.read_text() for path in (ROOT / "testclient/src/endure").rglob("*.rs"))
         self.assertEqual({*SPEED_FINDING.findall(source)}, {*SPEED_FINDING.pattern.split("|")})

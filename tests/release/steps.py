@@ -20,8 +20,8 @@ NOT_IN_FORMAT = "not supported in this format"
 SKIP_LINE = re.compile(rf"^SKIPPED (?!.*{NOT_IN_FORMAT}).*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
 #: How a fault scenario that exits 0 reports a limit that the host's noise kept it from checking.
 INCONCLUSIVE = ": inconclusive: "
-#: The findings of fault scenarios that compare speeds.
-SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew")
+#: The findings of fault scenarios that are about speed alone. A wrong result is a separate finding.
+SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew|convergence was too slow|unchanged keys were slow")
 
 
 class Verdict(str, enum.Enum):
