@@ -23,6 +23,8 @@ pub struct Bugs {
     pub replies_are_not_limited: bool,
     /// Other members answer unverified sources directly.
     pub unverified_replies_bypass_the_front_end: bool,
+    /// A front end that gets its own forwarded write back relays the reply to itself.
+    pub replies_to_self_are_sent: bool,
     /// A write group is acknowledged after one replica's response.
     pub groups_commit_on_first_response: bool,
     /// A grouped write that a replica refused counts as stored.

@@ -177,6 +177,21 @@ fn a_request_is_dropped_after_eight_forwards() {
 }
 
 #[test]
+fn a_write_that_returns_to_its_front_end_is_answered() {
+    for (is_injected, expected) in [(false, (Some(Status::Success), 0)), (true, (None, 1))] {
+        let bugs = Bugs { replies_to_self_are_sent: is_injected, ..Bugs::default() };
+        let mut cluster = Cluster::with_bugs(2, &[], bugs);
+        let (datagram, front_end) = (&put(0, cluster.key_coordinated_by(1)), cluster.node(0).me());
+        let client = ClientAddress { address: CLIENT, needs_proxy: true, asked: OwnAddress::default() };
+        let forward =
+            Message::Forward { client, front_end, waited_ms: 0, hops: 2, fast_path: None, datagram };
+        let (before, sent) = (cluster.count(0, Metric::PeerUnknown), cluster.handle_message(&forward));
+        let replies = cluster.deliver(cluster.0.hosts[0].address, sent);
+        assert_eq!((status(&replies), cluster.count(0, Metric::PeerUnknown) - before), expected);
+    }
+}
+
+#[test]
 fn more_replicas_than_a_chain_takes_are_written_directly() {
     for (replicas, direct_writes) in [(3, 0), (4, 3)] {
         let mut cluster = Cluster::new(replicas, &[("replicas", &replicas.to_string())]);

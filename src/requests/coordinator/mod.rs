@@ -91,13 +91,16 @@ impl Coordinator {
         let Ok(request) = wire::decode_request(datagram.bytes, Accept::Auto) else {
             return turn.outbox.count(Metric::DroppedTooShort);
         };
+        // A holder that may not coordinate can pass a write back to its front end, which then replies itself.
+        let is_own = front_end == turn.view.member(turn.view.me()).id
+            && !inject!(self.shared.replica, replies_to_self_are_sent);
         let arrival = Arrival {
             client: Client {
                 address: client.address,
                 asked: client.asked,
                 format: request.format,
                 id: request.id,
-                front_end: Some(front_end),
+                front_end: (!is_own).then_some(front_end),
                 mutates: true,
                 wants_item: matches!(request.operation, Operation::Unknown(item::COMMAND)),
                 needs_proxy: client.needs_proxy,
