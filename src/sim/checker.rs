@@ -10,10 +10,12 @@ mod story;
 pub mod strict;
 #[cfg(test)]
 mod tests;
+pub mod verbs;
 
 pub use exemptions::Exemption;
 pub use story::{name_of, tell};
 
+use super::fault_log::Window;
 use super::history::{Action, History, Op, OpId, Seen};
 use super::host::Host;
 use crate::time::{Duration, Instant};
@@ -80,9 +82,14 @@ impl Coverage {
 
 impl Display for Coverage {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "{} checked, {} exempt", self.checked, self.exempt.values().sum::<usize>())?;
-        let reasons: Vec<String> =
-            self.exempt.iter().map(|(it, count)| format!("{count} {}", it.name())).collect();
+        let exempt: usize = self.exempt.values().sum();
+        write!(f, "{} checked, {exempt} exempt", self.checked)?;
+        let percent = |count: usize| 100.0 * count as f64 / (self.checked + exempt) as f64;
+        let reasons: Vec<String> = self
+            .exempt
+            .iter()
+            .map(|(it, count)| format!("{count} {} {:.2}%", it.name(), percent(*count)))
+            .collect();
         if reasons.is_empty() { Ok(()) } else { write!(f, " ({})", reasons.join(", ")) }
     }
 }
@@ -102,6 +109,10 @@ pub struct Findings {
     pub statuses: Coverage,
     /// Mutations that were sent or delivered more than once.
     pub retries: Coverage,
+    /// The same for item commands, sibling reads and reads of flushed keys, by name.
+    pub verbs: BTreeMap<&'static str, Coverage>,
+    /// How often a cache has evicted.
+    pub evictions: usize,
     /// For each stale read, exempt or not, the age of the write that it missed.
     pub staleness: Vec<Duration>,
     /// Acknowledged writes that lost all their copies.
@@ -184,6 +195,11 @@ impl KeyChecker<'_> {
             .any(|id| since <= self.first_end(*id) && self.op(*id).invoked <= read.window().until)
     }
 
+    /// Whether a request found nothing where the cluster had flushed or evicted a write.
+    fn finds_dropped(&self, read: &Op, write: OpId) -> bool {
+        read.seen == Seen::Missing && self.history.is_dropped(self.op(write), read.window().until)
+    }
+
     /// Records a violation, once per key and guarantee.
     fn report(&self, findings: &mut Findings, claim: &'static str, focus: &[OpId], what: &str) {
         let prefix = format!("key {}: ", name_of(self.history, self.key));
@@ -210,9 +226,16 @@ impl KeyChecker<'_> {
             }
             Seen::Found(put) => {
                 self.check_wiped(id, put, findings);
+                self.check_flushed(id, put, findings);
                 self.check_read(id, findings);
             }
-            Seen::Missing if !op.is_mutation() => self.check_read(id, findings),
+            Seen::Missing if !op.is_mutation() => {
+                let latest = self.acknowledged_before(op).next_back();
+                if let Some(put) = latest.filter(|write| self.op(*write).action != Action::Remove) {
+                    self.check_flushed(id, put, findings);
+                }
+                self.check_read(id, findings);
+            }
             Seen::Done => self.check_replicated(id, findings),
             Seen::Missing | Seen::Nothing | Seen::Refused(_) => {}
         }
@@ -225,16 +248,43 @@ impl KeyChecker<'_> {
 
     fn check_wiped(&self, read: OpId, put: OpId, findings: &mut Findings) {
         let (written, invoked) = (self.first_end(put), self.op(read).invoked);
-        let is_wiped = self.wipe_rounds.iter().any(|(begun, ended)| written < *begun && *ended < invoked);
+        // A cache refreshes a record by writing it again, which can carry it past the WIPEOUTs of one node after another.
+        let is_refreshed = |during: Window| {
+            let is_hit = |op: &Op| op.seen == Seen::Found(put) && op.window().overlaps(during);
+            self.op(put).version < self.op(read).version && self.history.ops.iter().any(is_hit)
+        };
+        let is_wiped = self.wipe_rounds.iter().any(|&(since, until)| {
+            written < since && until < invoked && !is_refreshed(Window { since, until })
+        });
         if is_wiped && self.retries[put].is_none() {
             let what = format!("op {read} read what op {put} wrote before all nodes were wiped");
             self.report(findings, "wiped data does not reappear", &[put, read], &what);
         }
     }
 
+    /// Checks a read that would return this PUT if there had been no flush.
+    fn check_flushed(&self, id: OpId, put: OpId, findings: &mut Findings) {
+        let read = self.op(id);
+        let mut flushes =
+            self.history.floors.flushes.iter().filter(|it| it.is_acknowledged).map(|it| it.window);
+        let Some(flush) = flushes.find(|it| self.first_end(put) < it.since && it.until < read.invoked) else {
+            return;
+        };
+        let exemption = self.retries[put].or_else(|| self.exemptions.of_flush(self.op(put), flush, read));
+        findings.verbs.entry("reads of flushed keys").or_default().count(exemption);
+        if exemption.is_none() && read.seen != Seen::Missing {
+            let what = format!("op {id} read what op {put} wrote before a flush");
+            self.report(findings, "flushed data does not reappear", &[put, id], &what);
+        }
+    }
+
     fn check_replicated(&self, id: OpId, findings: &mut Findings) {
         let op = self.op(id);
-        if !self.model.is_fault_free || self.model.is_quorum || op.version.is_none() {
+        if !self.model.is_fault_free
+            || self.model.is_quorum
+            || op.version.is_none()
+            || self.history.is_dropped(op, op.window().until)
+        {
             return;
         }
         if let Some(node) = op.replicas.iter().find(|node| !op.holders.contains(node)) {

@@ -499,12 +499,12 @@ fn pick(rng: &mut Rng, hosts: &[Host]) -> usize {
     const TRIES_MAX: usize = 8;
     let mut node = rng.index(hosts.len());
     for _ in 0..TRIES_MAX {
-        if 0 < hosts[node].boots && !hosts[node].is_gone {
+        if 0 < hosts[node].boots && !hosts[node].is_gone && !hosts[node].is_foreign {
             break;
         }
         node = rng.index(hosts.len());
     }
-    node
+    if hosts[node].is_foreign { 0 } else { node }
 }
 
 /// A key that both layouts write alike: as long as the raw one.

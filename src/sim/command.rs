@@ -1,6 +1,7 @@
 //! The command line of the simulator: its flags, what they mean, and the command that repeats a run.
 
 use super::Bugs;
+use super::features::Draw;
 use super::profile::FaultProfile;
 use super::size::Size;
 use super::swarm::{Options, Run};
@@ -62,9 +63,7 @@ pub fn command() -> Command {
             flag(
                 "consistency",
                 "mode",
-                "Consistency mode of the nodes; strict runs are checked for linearizability.",
-            )
-            .default_value("available")
+                "Consistency mode of the nodes; chosen by the seed by default. Strict runs are checked for linearizability.",)
             .value_parser(["available", "strict"])
             .conflicts_with_all(["count", "script"]),
         )
@@ -80,7 +79,8 @@ pub fn command() -> Command {
                 .help("Add memcached clients with counters, expiring items and large values.")
                 .conflicts_with_all(["count", "script"]),
         )
-        .arg(
+        .arg(Arg::new("plain").long("plain").action(ArgAction::SetTrue)
+.help("Use only the features that the profile and the other flags need; the seed chooses none.").conflicts_with_all(["count", "script"])).arg(
             flag("seconds", "s", "Duration of fault injection in virtual time, 1 to 3600.")
                 .default_value("10")
                 .value_parser(value_parser!(u64).range(1..=3_600)),
@@ -169,6 +169,13 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     let backups = matches.get_one::<u64>("backups").map_or(0, |count| *count as usize);
     let is_strict =
         0 < backups || matches.get_one::<String>("consistency").is_some_and(|mode| mode == "strict");
+    let draw = if matches.get_flag("plain") || timeline.is_some() {
+        Draw::Plain
+    } else if is_strict || matches.contains_id("consistency") {
+        Draw::WithinMode
+    } else {
+        Draw::All
+    };
     let options = Options {
         seed: number("seed"),
         size: matches.get_one("nodes").copied(),
@@ -177,6 +184,7 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
         consistency: if is_strict { Consistency::Strict } else { Consistency::Available },
         backups,
         has_items: matches.get_flag("items"),
+        draw,
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
@@ -219,11 +227,12 @@ pub fn flags(options: &Options) -> String {
     if let Some(profile) = options.profile {
         flags.push_str(&format!(" --profile {}", profile.name()));
     }
-    flags + &mode_flag(options)
+    flags + &mode_flag(options) + if options.draw == Draw::Plain { " --plain" } else { "" }
 }
 
 fn mode_flag(options: &Options) -> String {
     let mode = match (options.consistency, options.backups) {
+        (Consistency::Available, _) if options.draw == Draw::WithinMode => " --consistency available".into(),
         (Consistency::Available, _) => String::new(),
         (Consistency::Strict, 0) => " --consistency strict".into(),
         (Consistency::Strict, backups) => format!(" --backups {backups}"),
@@ -244,7 +253,12 @@ mod tests {
 
     #[test]
     fn the_command_that_is_printed_repeats_the_run() {
-        for flags in ["--nodes 3-12 --seconds 2", "--nodes 4-9 --mood calm", "--nodes 5 --mood rough", ""] {
+        for flags in [
+            "--nodes 3-12 --seconds 2",
+            "--nodes 4-9 --mood calm --plain",
+            "--nodes 5 --mood rough --consistency available",
+            "",
+        ] {
             let request = read(&format!("violet sim --seed 20 {flags} --threads 2"));
             let run = swarm::run(&request.options);
             let repeated = swarm::run(&read(&repeating(&run, &request.options)).options);

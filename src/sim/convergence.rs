@@ -195,7 +195,7 @@ fn records(
     for &node in owners {
         let Some(process) = &hosts[node].process else { continue };
         process.node.replica().scan(partition, ALL_LEAVES, &mut |key, meta| {
-            if floor < meta.version.time {
+            if floor < meta.version.time && !process.node.replica().is_evicted(meta) {
                 held.entry(*key).or_default().insert(node, (meta.version, meta.removed));
             }
         });
@@ -229,14 +229,19 @@ fn difference(hosts: &[Host], owners: &[usize], partition: u16) -> Option<String
 pub fn judge(history: &History, hosts: &[Host], now: Instant, grace: Duration) -> Vec<Violation> {
     let nodes = living(hosts);
     let mut violations = Vec::new();
+    // What a used node was told before it joined does not count.
+    let has_wiped = history.ops.iter().any(|op| matches!(op.action, Action::Wipe { .. }));
     for (key, version, id) in history.newest_kept() {
         let may_be_gone =
             version.time < (cluster_time(hosts, now) - grace).as_nanos() && is_removed(history, key);
         let name = &history.keys[key];
         let Some(process) = nodes.first().and_then(|node| hosts[*node].process.as_ref()) else { continue };
         let owners = owners(hosts, &nodes, process.node.view().partition_of(name.as_bytes()));
-        let floor = owners.iter().map(|node| hosts[*node].wiped_at()).max().unwrap_or(0);
+        let wiped_at = owners.iter().filter(|_| has_wiped).map(|node| hosts[*node].wiped_at());
+        let floor = wiped_at.fold(history.floors.at(now), u64::max);
         let is_wrong = |node: &&usize| match hosts[**node].version_of(name) {
+            // An older tombstone means the same as the one that was collected.
+            Some(_) if may_be_gone && matches!(hosts[**node].record(name), Some((_, None))) => false,
             Some(held) => held < version,
             None => owners.contains(node) && !may_be_gone && floor < version.time,
         };

@@ -108,11 +108,19 @@ pub struct FaultLog {
     pub separate_clusters: Vec<Window>,
     /// When nodes started a release without sessions.
     pub old_release_starts: Vec<Instant>,
+    /// When clocks moved apart, and by how much.
+    pub clock_shifts: Vec<(Instant, Duration)>,
     /// A disk was lost, damaged, restored or replaced, or a member was forgotten.
     pub has_lost_state: bool,
 }
 
 impl FaultLog {
+    /// A bound on the difference between two clocks until then.
+    #[must_use]
+    pub fn clock_error(&self, until: Instant) -> Duration {
+        self.clock_shifts.iter().filter(|(at, _)| *at <= until).map(|(_, by)| *by).sum()
+    }
+
     /// A node stops running. This ends its previous outage.
     pub fn begin_outage(&mut self, node: usize, kind: OutageKind, now: Instant) {
         self.end_outage(node, now);

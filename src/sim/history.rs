@@ -7,6 +7,7 @@
 //! runs do not track losses: without tombstones, a lost write looks like a removed one.
 
 use super::fault_log::{FaultLog, Window};
+use super::floors::Floors;
 use super::host::{Host, State};
 use crate::ids::{RequestKey, Version};
 use crate::peer::Write;
@@ -172,6 +173,12 @@ pub struct History {
     pub shed_mutations: BTreeSet<OpId>,
     /// For each key, when a recovery named its partition.
     pub rollbacks: BTreeMap<usize, Vec<Instant>>,
+    /// When an operator accepted a loss.
+    pub recoveries: Vec<Instant>,
+    /// The cluster's flushes and evictions.
+    pub floors: Floors,
+    /// For each key with a round of the verb load in progress, the writers of its replicated versions.
+    pub watched: BTreeMap<Key, BTreeSet<u64>>,
     /// The faults that happened.
     pub faults: FaultLog,
     /// When machines lost power for the last time.
@@ -304,6 +311,9 @@ impl History {
     /// A coordinator sends a write to a holder. A write that is sent again may be a newer one under the old request's
     /// name. So the value of a PUT is compared, and only the first version of a removal counts.
     pub fn note_write(&mut self, write: &Write<'_>) {
+        if let Some(writers) = self.watched.get_mut(&write.key) {
+            writers.insert(write.version.writer);
+        }
         let Some(&id) = self.requests.get(&write.request).filter(|_| !self.is_strict) else { return };
         let op = &mut self.ops[id];
         let is_it = match (&op.action, &write.value) {
@@ -326,6 +336,15 @@ impl History {
     pub fn is_removed_after(&self, key: usize, version: Option<Version>, until: Instant) -> bool {
         let removals = self.removals.get(&key).into_iter().flatten();
         removals.into_iter().any(|removal| version < Some(*removal) && removal.time <= until.as_nanos())
+    }
+
+    /// Whether a flush or an eviction of the cluster may have dropped a write by then.
+    #[must_use]
+    pub fn is_dropped(&self, write: &Op, moment: Instant) -> bool {
+        match write.given.iter().copied().chain(write.version).min() {
+            Some(version) => self.floors.covers(version, moment),
+            None => self.floors.at(write.invoked) < self.floors.at(moment),
+        }
     }
 
     /// A request is answered, or given up.
@@ -387,7 +406,7 @@ impl History {
         for id in &lost {
             self.ops[*id].lost_at = Some(now);
         }
-        lost.retain(|id| self.ops[*id].is_lost());
+        lost.retain(|id| self.ops[*id].is_lost() && !self.is_dropped(&self.ops[*id], now));
         lost
     }
 

@@ -170,6 +170,8 @@ pub struct Host {
     pub started_at: Instant,
     /// It left as planned, and is not expected back.
     pub is_gone: bool,
+    /// It is not part of the cluster under test yet, so clients and monitors ignore it.
+    pub is_foreign: bool,
     /// What its processes had written for their user.
     pub news: Vec<String>,
     /// What else it told its user, with the level of each.
@@ -227,6 +229,7 @@ impl Host {
             came_at: Instant::ZERO,
             started_at: Instant::ZERO,
             is_gone: false,
+            is_foreign: false,
             news: Vec::new(),
             events: Vec::new(),
             unheard: 0,

@@ -3,7 +3,8 @@
 //! It drives the same core as the server, over a network and machines that fail as the dice say (FoundationDB,
 //! TigerBeetle). [`world`] is the event loop, [`network`] and [`host`] are what can go wrong, [`client`] asks,
 //! [`history`] and [`checker`] judge, [`swarm`] is one seed from beginning to end, [`many`] runs many of them side by
-//! side, [`record`] remembers them, [`timeline`] plays scenario files of the testbed. Scripts under `scenarios/` play
+//! side, [`features`] is what a seed turns on, [`verbs`] sends item and sibling commands,
+//! [`record`] remembers them, [`timeline`] plays scenario files of the testbed. Scripts under `scenarios/` play
 //! single cases.
 //!
 //! Deliberately not here: races between workers. Each datagram, and each step of a controller tick, is atomic.
@@ -16,6 +17,8 @@ pub mod disk;
 pub mod failover;
 pub mod fault_log;
 pub mod faults;
+pub mod features;
+pub mod floors;
 pub mod history;
 pub mod host;
 pub mod item_load;
@@ -34,6 +37,7 @@ pub mod size;
 pub mod swarm;
 pub mod timeline;
 pub mod trace;
+pub mod verbs;
 pub mod world;
 
 pub use crate::inject::Bugs;
@@ -50,6 +54,8 @@ mod bad_node_tests;
 mod cold_tests;
 #[cfg(test)]
 mod disk_tests;
+#[cfg(test)]
+mod feature_tests;
 #[cfg(test)]
 mod item_tests;
 #[cfg(test)]

@@ -60,6 +60,12 @@ pub enum FaultProfile {
     Sync,
     /// As disks, with `values=disk`, caches of a few values, packet loss, and reads that are slow, fail or are misdirected.
     Cold,
+    /// Spares that have flushed, evicted or been wiped as a cluster of their own join, with their directories or while they run.
+    Used,
+    /// Short-lived items keep the nodes full, and keys are deleted while a member is away.
+    Expiry,
+    /// Items expire while all nodes are stopped, and one node returns before the others.
+    Restarts,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -77,7 +83,7 @@ pub struct Variant {
     pub preemption: bool,
     /// Nodes often restart on another address.
     pub moves: bool,
-    /// The nodes have `durability=sync`.
+    /// The nodes have `durability=sync`, unless the seed draws their features.
     pub sync: bool,
     /// Log replay takes seconds, and may stall.
     pub slow_replay: bool,
@@ -121,7 +127,7 @@ impl Variant {
 
 impl FaultProfile {
     /// All profiles that a seed may choose.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 27] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -146,6 +152,9 @@ impl FaultProfile {
         Self::Moves,
         Self::Sync,
         Self::Cold,
+        Self::Used,
+        Self::Expiry,
+        Self::Restarts,
     ];
 
     /// Its name on the command line.
@@ -176,6 +185,9 @@ impl FaultProfile {
             Self::Moves => "moves",
             Self::Sync => "sync",
             Self::Cold => "cold",
+            Self::Used => "used",
+            Self::Expiry => "expiry",
+            Self::Restarts => "restarts",
             Self::Timeline => "timeline",
         }
     }
@@ -194,9 +206,9 @@ impl FaultProfile {
             | Self::Crashes
             | Self::Upgrades => 1,
             Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
-            Self::Everything => 15,
+            Self::Everything | Self::Used => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks | Self::Cold => 20,
-            Self::Forget | Self::Clocks | Self::Moves => 30,
+            Self::Forget | Self::Clocks | Self::Moves | Self::Expiry | Self::Restarts => 30,
             Self::Tombstones | Self::Full | Self::Restores => 60,
         })
     }
@@ -205,6 +217,19 @@ impl FaultProfile {
     #[must_use]
     pub fn is_far(self) -> bool {
         matches!(self, Self::Far | Self::FarCrashes)
+    }
+
+    /// Whether its faults need data directories.
+    #[must_use]
+    pub fn needs_disks(self) -> bool {
+        use FaultProfile::{Clocks, Cold, Disks, Moves, Power, Restarts, Restores, Sync};
+        matches!(self, Power | Disks | Sync | Cold | Restores | Clocks | Moves | Restarts)
+    }
+
+    /// Whether it fills the memory of the nodes with values.
+    #[must_use]
+    pub fn fills_memory(self) -> bool {
+        matches!(self, Self::Full | Self::Expiry)
     }
 
     /// Whether machines beside the first members take part.
@@ -221,6 +246,7 @@ impl FaultProfile {
                 | Self::Full
                 | Self::Restores
                 | Self::Moves
+                | Self::Used
         )
     }
 

@@ -5,6 +5,7 @@ use super::command;
 use super::faults::Tally;
 use super::swarm::{Options, Run};
 use crate::time::Duration;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use violet_link::{Cause, Counts};
 
@@ -23,6 +24,10 @@ pub struct Summary {
     reads: Coverage,
     statuses: Coverage,
     retries: Coverage,
+    verbs: BTreeMap<&'static str, Coverage>,
+    /// The number of runs with each feature.
+    features: BTreeMap<&'static str, u64>,
+    evictions: usize,
     oversized: u64,
     staleness: Vec<Duration>,
     lost_writes: usize,
@@ -48,12 +53,16 @@ impl Summary {
         self.reads.add(&findings.reads);
         self.statuses.add(&findings.statuses);
         self.retries.add(&findings.retries);
+        findings.verbs.iter().for_each(|(name, coverage)| self.verbs.entry(name).or_default().add(coverage));
+        run.features.names().into_iter().for_each(|name| *self.features.entry(name).or_default() += 1);
+        self.evictions += findings.evictions;
         self.oversized += run.oversized;
         self.staleness.extend_from_slice(&findings.staleness);
         self.lost_writes += findings.lost_writes;
         self.undecided += findings.undecided;
         self.snapshots += findings.snapshots;
-        self.recoveries = findings.recoveries.map(|count| count + self.recoveries.unwrap_or(0));
+        self.recoveries =
+            findings.recoveries.map(|count| count + self.recoveries.unwrap_or(0)).or(self.recoveries);
         self.counts.add(&run.counts);
         self.tally.pauses += run.tally.pauses;
         self.tally.crashes += run.tally.crashes;
@@ -95,15 +104,23 @@ impl Summary {
         let (lost, cut) = (self.counts.lost(Cause::Chance), self.counts.lost(Cause::Cut));
         let Tally { pauses, crashes, power_cuts, disks_lost, starved, burdened, splits, joins, leaves } =
             self.tally;
-        let outcome = match self.recoveries {
-            Some(recoveries) => format!("{recoveries} recoveries by the operator"),
-            None => {
-                format!("{}, {} writes lost with all their copies", self.staleness_text(), self.lost_writes)
-            }
-        };
+        let available = self.features.contains_key("available").then(|| {
+            let Self { lost_writes, evictions, .. } = self;
+            format!(
+                "{}, {lost_writes} writes lost with all their copies, {evictions} evictions",
+                self.staleness_text()
+            )
+        });
+        let strict = self.recoveries.map(|recoveries| format!("{recoveries} recoveries by the operator"));
+        let outcome = available.into_iter().chain(strict).collect::<Vec<_>>().join(", ");
+        let features =
+            self.features.iter().map(|(name, runs)| format!("{runs} {name}")).collect::<Vec<_>>().join(", ");
+        let verbs: String =
+            self.verbs.iter().map(|(name, coverage)| format!("{name}: {coverage}\n")).collect();
         format!(
             "{} runs, {} failed\n\
              {} requests, {} unanswered\n\
+             features: {features}\n\
              faults: {pauses} pauses, {crashes} crashes, {power_cuts} power cuts, {disks_lost} lost or damaged disks, {splits} network partitions, {starved} starved and {burdened} overloaded nodes, {joins} \
              joins, {leaves} leaves\n\
              network: {sent} datagrams sent, {lost} lost, {cut} blocked, {duplicated} duplicated, {reordered} \
@@ -111,7 +128,7 @@ impl Summary {
              reads: {reads}\n\
              REMOVE statuses: {statuses}\n\
              retried writes: {retries}\n\
-             snapshots: {snapshots} checked\n\
+             {verbs}snapshots: {snapshots} checked\n\
              {outcome}, {} keys with undecided order\n\
              {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,
@@ -132,11 +149,12 @@ impl Summary {
 pub fn story_of(run: &Run, options: &Options) -> String {
     let violations = &run.findings.violations;
     let mut text = format!(
-        "seed {} failed ({}, {} nodes): {} invariant violations\nreproduce with: {}\n",
+        "seed {} failed ({}, {} nodes): {} invariant violations\nfeatures: {}\nreproduce with: {}\n",
         run.seed,
         run.profile.name(),
         run.nodes,
         violations.len(),
+        run.features.names().join(", "),
         command::repeating(run, options)
     );
     for violation in violations.iter().take(STORIES_MAX) {

@@ -7,7 +7,7 @@
 use super::checker::name_of;
 use super::history::{Action, Op};
 use super::world::{BEGIN, World};
-use crate::config::{Config, Durability, WriteRule};
+use crate::config::{Config, Durability, Values, WhenFull, WriteRule};
 use crate::time::{Duration, Instant};
 
 /// What 'nodes' waits before the first command.
@@ -31,8 +31,14 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
             let segment_bytes = world.hosts[0].limits.segment_bytes_max;
             script.push_str(&format!(" backups={} segment-bytes={segment_bytes}", config.backups));
         }
-        script.push_str(if config.durability == Durability::Sync { " durability=sync" } else { "" });
     }
+    let settings = [
+        (config.durability == Durability::Sync, " durability=sync"),
+        (config.values == Values::Disk, " values=disk"),
+        (config.when_full == WhenFull::Evict, " when-full=evict"),
+        (config.format == 2, " format=2"),
+    ];
+    script.extend(settings.into_iter().filter_map(|(is_set, setting)| is_set.then_some(setting)));
     for (node, host) in world.hosts.iter().enumerate() {
         for (name, value) in timeouts(host.config()).into_iter().filter(|it| !timeouts(config).contains(it)) {
             script.push_str(&format!(" n{node}:{name}={value}"));

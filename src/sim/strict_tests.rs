@@ -1,6 +1,7 @@
 //! Strict mode: every fault profile is linearizable, and the absence of each rule is detected.
 
 use super::Bugs;
+use super::features::Draw;
 use super::profile::FaultProfile;
 use super::report::story_of;
 use super::script::play_with;
@@ -17,6 +18,7 @@ pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
         consistency: Consistency::Strict,
         backups: 0,
         has_items: false,
+        draw: Draw::Plain,
         timeline: None,
         trouble,
         is_traced: false,

@@ -6,6 +6,7 @@
 //! Invariant: the same seed and options give the same run.
 
 mod aftermath;
+mod expiry;
 mod items;
 mod load;
 mod moves;
@@ -13,22 +14,23 @@ mod operations;
 mod settings;
 mod strict;
 mod sync;
+mod used;
 
 use super::Bugs;
 use super::checker::{self, Findings, Model, Violation};
 use super::faults::{self, Fault, Tally};
+use super::features::{Draw, Features};
 use super::history::OpId;
-use super::host::{Host, LOG_BYTES, Plan};
+use super::host::{Host, Plan};
 use super::profile::{FaultProfile, Variant};
 use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
-use crate::config::{Config, Consistency, CutFrames, Durability, Values, WriteRule};
+use crate::config::{Config, Consistency, CutFrames, Values, WriteRule};
 use crate::metrics::Metric;
-use crate::node::disk::new_log;
 use crate::time::{Duration, Instant};
-use settings::{config_of, draw_timeouts, limits_of};
+use settings::{config_of, draw_timeouts, limits_of, shrink_memory};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_link::{Counts, Jitter, Rng};
@@ -54,6 +56,8 @@ const MENDED_WITHIN: Duration = Duration::from_secs(4);
 const PROBES_MAX: usize = 20_000;
 /// At rest every request is answered within this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// With `values=disk` a cache is emptied in this many per million steps of the disk thread. Otherwise no read would reach the disk.
+const CACHE_EMPTIED: u32 = 100_000;
 /// The longest preemption of a controller.
 const PREEMPTION_MAX: Duration = Duration::from_millis(60);
 
@@ -66,7 +70,9 @@ pub struct Options {
     pub size: Option<Size>,
     /// The kind of trouble; chosen by the seed if not given.
     pub profile: Option<FaultProfile>,
-    /// The mode of the nodes, which also selects the checks.
+    /// Which features the seed chooses.
+    pub draw: Draw,
+    /// The mode of the nodes, unless the seed chooses it.
     pub consistency: Consistency,
     /// Their `backups`, which need strict mode.
     pub backups: usize,
@@ -91,6 +97,8 @@ pub struct Run {
     pub profile: FaultProfile,
     /// Its nodes.
     pub nodes: usize,
+    /// Its features.
+    pub features: Features,
     /// What was found.
     pub findings: Findings,
     /// What the network did.
@@ -122,6 +130,7 @@ pub fn run(options: &Options) -> Run {
     stage.look();
     stage.probe();
     stage.check_items();
+    stage.probe_verbs();
     stage.judge(rested_after)
 }
 
@@ -133,7 +142,9 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     }
     let profile = options.profile.unwrap_or(FaultProfile::ALL[rng.index(FaultProfile::ALL.len())]);
     let nodes = options.size.map(|size| size.of_run(options.seed));
-    let nodes = nodes.unwrap_or((options.backups + 2).max(3) + rng.index(6));
+    // Each node that has to be filled costs time, and a node that returns alone serves only its own share of the keys.
+    let sizes = if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts) { 2 } else { 6 };
+    let nodes = nodes.unwrap_or((Features::of(options, profile).backups + 2).max(3) + rng.index(sizes));
     (profile, nodes, rng)
 }
 
@@ -146,6 +157,7 @@ pub fn panicked(options: &Options, story: String) -> Run {
         seed: options.seed,
         profile,
         nodes,
+        features: Features::of(options, profile),
         findings: Findings { violations, ..Findings::default() },
         counts: Counts::default(),
         oversized: 0,
@@ -161,6 +173,8 @@ pub fn panicked(options: &Options, story: String) -> Run {
 struct Stage {
     world: World,
     variant: Variant,
+    features: Features,
+    has_item_load: bool,
     profile: FaultProfile,
     timeline: Option<Arc<Timeline>>,
     /// The members that are there from the first.
@@ -187,27 +201,20 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let mut limits = limits_of(options.seed, &mut config);
-        let is_strict = options.consistency == Consistency::Strict;
+        let features = Features::of(options, profile);
+        features.apply(&mut config);
+        let is_strict = features.consistency == Consistency::Strict;
         let variant = if is_strict { Variant::of_strict } else { Variant::of }(profile, options.seed);
-        if is_strict {
-            (config.consistency, config.data) = (Consistency::Strict, Some("yes".into()));
-            (config.write_rule, config.read_rule) =
-                (Config::default().write_rule, Config::default().read_rule);
-        }
-        if 0 < options.backups {
-            (config.backups, config.replicas, config.values) = (options.backups, 1, Values::Memory);
+        if 0 < features.backups {
             limits.segment_bytes_max = [512, 4 << 10, 64 << 10][rng.index(3)];
         }
         // Activation would end the rollbacks of that profile.
-        if options.has_items && (is_strict || profile != FaultProfile::Upgrades) {
+        let has_item_load = options.has_items && (is_strict || profile != FaultProfile::Upgrades);
+        if has_item_load {
             config.format = 2;
         }
-        if variant.sync {
-            config.durability = Durability::Sync;
-        }
-        if is_strict && profile == FaultProfile::Full {
-            // Records must keep their one chunk beside the log's buffers and the caches' larger share.
-            config.memory_mib += (new_log(&config, LOG_BYTES).limit_bytes() >> 20) as u64 + 1;
+        if features.evicts || profile.fills_memory() {
+            shrink_memory(&mut config);
         }
         let mut links = profile.links(&mut rng);
         if variant.size_loss || (variant.preemption && profile == FaultProfile::Rolling) {
@@ -235,7 +242,13 @@ impl Stage {
             plans.iter_mut().for_each(|plan| draw_timeouts(&mut plan.config, &mut rng));
         }
         let mut world = World::new(options.seed, plans, nodes, links);
-        world.hosts.iter_mut().for_each(|host| host.limits = limits);
+        for (node, host) in world.hosts.iter_mut().enumerate() {
+            host.limits = limits;
+            host.is_foreign = profile == FaultProfile::Used && !is_strict && nodes <= node;
+            if features.values == Values::Disk && profile != FaultProfile::Cold {
+                host.read_faults.eviction = CACHE_EMPTIED;
+            }
+        }
         world.is_traced = options.is_traced;
         if let Some(timeline) = &options.timeline {
             timeline.lay(&mut world);
@@ -243,6 +256,8 @@ impl Stage {
         Self {
             world,
             variant,
+            features,
+            has_item_load,
             profile,
             timeline: options.timeline.clone(),
             first: nodes,
@@ -287,6 +302,7 @@ impl Stage {
             self.world.take_snapshots(until + self.aftermath());
         }
         self.add_items(until);
+        self.add_verbs(until);
         let mut contentions = 0..if self.is_strict() { CONTENTIONS_MAX } else { 0 };
         if contentions.next().is_some() {
             self.add_contention(until);
@@ -296,6 +312,10 @@ impl Stage {
         }
         match self.profile {
             FaultProfile::Rolling => self.roll(until),
+            FaultProfile::Used if self.is_strict() => self.roll(until),
+            FaultProfile::Used => self.join_used_nodes(until),
+            FaultProfile::Expiry => self.delete_under_churn(until),
+            FaultProfile::Restarts => self.restart_after_expiry(until),
             FaultProfile::Full => self.operate_nearly_full(until),
             FaultProfile::Restores => self.restore_backups(until),
             FaultProfile::Sync => self.cut_power_at_replies(until),
@@ -341,6 +361,9 @@ impl Stage {
             | FaultProfile::Restores
             | FaultProfile::Moves
             | FaultProfile::Sync
+            | FaultProfile::Used
+            | FaultProfile::Expiry
+            | FaultProfile::Restarts
             | FaultProfile::Clocks => Duration::ZERO,
             FaultProfile::Rough
             | FaultProfile::Split
@@ -424,6 +447,9 @@ impl Stage {
                 self.violations.push(Violation { claim: "no healthy member is declared down", story });
             }
         }
+        if let Some(story) = self.world.self_addressed.take() {
+            self.fail("no frame is addressed to its sender", story);
+        }
         self.violations.append(&mut self.world.snapshots.violations);
         let mut findings = if self.is_strict() {
             self.check_strictly()
@@ -432,6 +458,10 @@ impl Stage {
         };
         let world = &self.world;
         findings.snapshots = world.snapshots.checked;
+        findings.evictions = world.history.floors.evictions;
+        if let Some(load) = &world.verbs {
+            checker::verbs::check(&load.keys, &world.history, &self.model(), &mut findings);
+        }
         // What the simulator saw itself explains more than what clients saw of it.
         self.violations.append(&mut findings.violations);
         findings.violations = self.violations;
@@ -444,6 +474,7 @@ impl Stage {
             seed: world.seed,
             profile: self.profile,
             nodes: self.first,
+            features: self.features,
             findings,
             counts: world.network.counts(),
             oversized: world.network.oversized,

@@ -2,6 +2,7 @@
 //! every planted bug is found.
 
 use super::Bugs;
+use super::features::Draw;
 use super::many::run_many;
 use super::profile::FaultProfile;
 use super::report::{Summary, story_of};
@@ -20,6 +21,7 @@ fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         consistency: Consistency::Available,
         backups: 0,
         has_items: false,
+        draw: Draw::Plain,
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,

@@ -3,6 +3,7 @@
 //! Invariant: one queue, ordered by virtual time and then by insertion, drives everything, so a run depends only on its
 //! seed. [`World::trace_hash`] covers the time, place and bytes of every event.
 
+mod background;
 mod bulk;
 mod cold_reads;
 mod datagrams;
@@ -15,6 +16,8 @@ mod partitions;
 mod snapshots;
 mod strict;
 
+pub use background::Stream;
+
 use super::client::{Client, ClientDatagram};
 use super::fault_log::{Outage, OutageKind, Window};
 use super::faults;
@@ -24,15 +27,18 @@ use super::item_load::ItemLoad;
 use super::message_count;
 use super::network::{Network, Place};
 use super::trace;
+use super::verbs::VerbLoad;
 use crate::backup::message::Request;
 use crate::config::Consistency;
+use crate::ids::MemberId;
+use crate::peer::PEER_MAGIC;
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
 use datagrams::{damaged, joined, note_duplicate};
 use events::{Entry, Event};
 use snapshots::Snapshots;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
 use violet_link::{Control, Endpoint, Rng, Settings};
 use xxhash_rust::xxh3::xxh3_64;
@@ -69,6 +75,10 @@ pub struct World {
     pub sessions: Vec<memcached::Session>,
     /// See `sessions`.
     pub items: Option<ItemLoad>,
+    /// The load that [`World::add_verbs`] has started.
+    pub verbs: Option<VerbLoad>,
+    /// The first frame that a node sent to itself.
+    pub self_addressed: Option<String>,
     events: BinaryHeap<Reverse<Entry>>,
     sequence: u64,
     hash: u64,
@@ -77,6 +87,8 @@ pub struct World {
     claim_rng: Rng,
     /// New addresses handed out so far.
     moves: usize,
+    /// The members that have run on each address.
+    tenants: BTreeMap<SocketAddr, BTreeSet<MemberId>>,
     monitored_at: Instant,
 }
 
@@ -89,6 +101,10 @@ impl World {
         let host = |(number, plan)| Host::new(number, plan, members.clone(), seed);
         let mut history = History::default();
         history.is_strict = plans.iter().any(|plan| plan.config.consistency == Consistency::Strict);
+        let skews = || plans.iter().map(|plan| plan.skew_nanos);
+        let apart =
+            skews().max().zip(skews().min()).map_or(0, |(fastest, slowest)| fastest.abs_diff(slowest));
+        history.faults.clock_shifts.push((BEGIN, Duration::from_nanos(apart)));
         Self {
             seed,
             now: BEGIN,
@@ -103,6 +119,8 @@ impl World {
             snapshots: Snapshots::default(),
             sessions: Vec::new(),
             items: None,
+            verbs: None,
+            self_addressed: None,
             events: BinaryHeap::new(),
             sequence: 0,
             hash: seed,
@@ -110,6 +128,7 @@ impl World {
             bulk_rng: Rng::of_part(seed, "bulk", 0),
             claim_rng: Rng::of_part(seed, "claims", 0),
             moves: 0,
+            tenants: BTreeMap::new(),
             monitored_at: BEGIN,
         }
     }
@@ -139,6 +158,7 @@ impl World {
     }
 
     fn on_started(&mut self, node: usize) {
+        self.tenants.entry(self.hosts[node].address).or_default().insert(self.hosts[node].id);
         if self.hosts[node].state == State::Up {
             self.history.faults.end_outage(node, self.now);
         }
@@ -268,7 +288,9 @@ impl World {
         if let Some(outage) = self.history.faults.open_outage(node).filter(|it| it.kind == OutageKind::Paused)
         {
             outage.kind = OutageKind::Frozen;
-            self.hosts[node].lose_time(self.now, self.now.since(outage.window.since));
+            let lost = self.now.since(outage.window.since);
+            self.hosts[node].lose_time(self.now, lost);
+            self.history.faults.clock_shifts.push((self.now, lost));
         }
         self.write_down(format!("resume n{node} unaware"));
         self.go_on(node);
@@ -359,7 +381,13 @@ impl World {
                 Event::Received { ask, response } => self.receive_bulk_answer(ask, response),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
                 Event::Snapshot(taker) => self.step_snapshot(taker),
-                Event::Session { index, reply } => self.step_session(index, reply),
+                Event::Session { index, reply } => {
+                    self.step_session(index, reply);
+                    self.end_flushes();
+                }
+                Event::Verbs => self.verbs.take().into_iter().for_each(|load| self.add_verbs(load)),
+                Event::Stream(stream) => self.write_stream(stream),
+                Event::Flush => self.begin_flush(),
                 Event::Items => self.items.take().into_iter().for_each(|load| self.add_items(load)),
             }
         }
@@ -404,6 +432,9 @@ impl World {
                 }
             }
             Some(Place::Client(client)) => {
+                if let Some(load) = self.verbs.as_mut().filter(|load| load.client == client) {
+                    return load.on_datagram(self.now, to.port(), &bytes);
+                }
                 let Self { clients, history, now, hosts, .. } = self;
                 let (Some(recipient), Some(node)) = (clients.get_mut(client), Host::at(hosts, from)) else {
                     return;
@@ -464,6 +495,8 @@ impl World {
 
     /// Sends what a node wants sent.
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
+        self.history.floors.observe(self.now, &self.hosts[node]);
+        self.note_self_addressed(node);
         self.start_cold_reads(node, leaves_at);
         self.divert(node, leaves_at);
         let Self { hosts, network, events, sequence, history, .. } = self;
@@ -500,6 +533,19 @@ impl World {
             *sequence += 1;
             let event = Event::Question { ask, request: bulk.request };
             events.push(Reverse(Entry { at, sequence: *sequence, event }));
+        }
+    }
+
+    fn note_self_addressed(&mut self, node: usize) {
+        let Host { address, process: Some(process), .. } = &self.hosts[node] else { return };
+        // On a reused address, a frame may be for the member that had it before.
+        let is_reused = || self.tenants.get(address).is_some_and(|members| 1 < members.len());
+        let own = process.outbox.sends().iter().filter(|send| send.to == *address && !is_reused());
+        if let Some(frame) = own.map(|send| process.outbox.bytes(send)).find(|it| it.starts_with(&PEER_MAGIC))
+        {
+            let at = self.now.since(BEGIN);
+            self.self_addressed
+                .get_or_insert_with(|| format!("+{at:?} {}", trace::datagram(*address, *address, frame)));
         }
     }
 
@@ -552,10 +598,12 @@ impl World {
         self.hash
     }
 
-    /// The machines that have a process.
+    /// The machines of the cluster that have a process.
     #[must_use]
     pub fn living(&self) -> Vec<usize> {
-        (0..self.hosts.len()).filter(|node| self.hosts[*node].state != State::Down).collect()
+        (0..self.hosts.len())
+            .filter(|node| self.hosts[*node].state != State::Down && !self.hosts[*node].is_foreign)
+            .collect()
     }
 
     /// What every process says of itself.

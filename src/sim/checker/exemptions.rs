@@ -211,10 +211,7 @@ impl Exemptions<'_> {
             return false;
         }
         let between = Window { since: write.invoked, until: read.window().until };
-        let has_crashed = |node: usize| {
-            let mut outages = self.faults.outages.iter();
-            outages.any(|it| it.node == node && it.kind == OutageKind::Down && it.window.overlaps(between))
-        };
+        let has_crashed = |node: usize| self.has_outage(node, OutageKind::Down, between);
         let holders =
             read.replicas.iter().filter(|node| write.holders.contains(node) && !has_crashed(**node));
         (write.version.is_some() && 2 * holders.count() <= read.replicas.len())
@@ -222,8 +219,48 @@ impl Exemptions<'_> {
             || self.is_partitioned(read.window())
     }
 
+    /// Why the nodes may have worked on different copies of any key during a window.
+    pub(super) fn of_division(self, window: Window) -> Option<Exemption> {
+        let is_healing =
+            |it: &Partition| it.until(it.recovered.min(self.model.recovered_by)).overlaps(window);
+        self.is_partitioned(window)
+            .then_some(Exemption::OtherSide)
+            .or_else(|| self.faults.partitions.iter().any(is_healing).then_some(Exemption::HintsPending))
+            .or_else(|| self.of_separation(window))
+    }
+
+    /// Why `read` may return what `write` stored before an acknowledged flush.
+    pub(super) fn of_flush(self, write: &Op, flush: Window, read: &Op) -> Option<Exemption> {
+        let between = Window { since: flush.since, until: read.window().until };
+        let is_uninformed = |node: &usize| {
+            self.is_out(*node, flush)
+                || self.is_out(*node, read.window())
+                || self.has_outage(*node, OutageKind::Down, between)
+        };
+        let is_unavailable = read.replicas.iter().all(is_uninformed)
+            || write.holders.iter().all(|node| self.is_out(*node, flush));
+        let is_frozen = read.replicas.iter().any(|node| self.is_unaware(*node, read.window()));
+        self.of_division(flush)
+            .and(self.of_division(read.window()))
+            .or(is_unavailable.then_some(Exemption::CopiesUnavailable))
+            .or(is_frozen.then_some(Exemption::VmPause))
+    }
+
+    /// Whether a node's VM had resumed during a window, and could not know of its pause yet.
+    pub(super) fn is_unaware(self, node: usize, window: Window) -> bool {
+        let mut pauses =
+            self.faults.outages.iter().filter(|it| it.node == node && it.kind == OutageKind::Frozen);
+        pauses.any(|it| {
+            Window { since: it.window.until, ..it.window }.extended(VM_PAUSE_NOTICED_WITHIN).overlaps(window)
+        })
+    }
+
+    pub(super) fn has_outage(self, node: usize, kind: OutageKind, window: Window) -> bool {
+        self.faults.outages.iter().any(|it| it.node == node && it.kind == kind && it.window.overlaps(window))
+    }
+
     /// Whether a node was unavailable at some moment of the window.
-    fn is_out(self, node: usize, window: Window) -> bool {
+    pub(super) fn is_out(self, node: usize, window: Window) -> bool {
         let catch_up = CAUGHT_UP_WITHIN + 4 * self.model.round_trip;
         self.faults.outages.iter().any(|it| it.node == node && it.window.extended(catch_up).overlaps(window))
     }

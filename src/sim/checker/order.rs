@@ -49,7 +49,8 @@ impl KeyChecker<'_> {
     /// What a request must have done between its start and its reply.
     fn certain_effect(&self, id: OpId, findings: &mut Findings) -> Option<Effect> {
         let op = self.op(id);
-        let is_checked = || !self.overlaps_mutation(op) && self.exemption_of(id).is_none();
+        let is_dropped = || self.predecessors_of(id).any(|write| self.finds_dropped(op, write));
+        let is_checked = || !self.overlaps_mutation(op) && !is_dropped() && self.exemption_of(id).is_none();
         match (&op.action, &op.seen) {
             (Action::Put { .. }, Seen::Done) => Some(Effect::Write(id as u32)),
             (Action::Remove, Seen::Done | Seen::Missing) => {
@@ -61,7 +62,7 @@ impl KeyChecker<'_> {
                     });
                 findings.statuses.count(exemption);
                 let checked = if op.seen == Seen::Done { Effect::Remove } else { Effect::SawNone };
-                Some(if exemption.is_some() { Effect::MayRemove } else { checked })
+                Some(if exemption.is_some() || is_dropped() { Effect::MayRemove } else { checked })
             }
             (Action::Get, Seen::Missing) if is_checked() => Some(Effect::SawNone),
             (Action::Get, Seen::Found(put)) if self.op(*put).is_acknowledged() && is_checked() => {
@@ -79,16 +80,22 @@ impl KeyChecker<'_> {
         })
     }
 
-    /// Why a request need not reflect one of the mutations that can directly precede it.
-    fn exemption_of(&self, id: OpId) -> Option<Exemption> {
+    /// The mutations that can directly precede a request.
+    fn predecessors_of(&self, id: OpId) -> impl Iterator<Item = OpId> {
         let read = self.op(id);
         let latest = self.acknowledged_before(read).next_back();
         let since = latest.map_or(Instant::ZERO, |latest| self.op(latest).invoked);
         let started =
-            self.mutations.iter().take_while(|write| self.op(**write).invoked <= read.window().until);
-        started
-            .filter(|write| **write != id && since <= self.first_end(**write))
-            .find_map(|write| self.exemptions.of_read(read, self.op(*write)))
+            self.mutations.iter().take_while(move |write| self.op(**write).invoked <= read.window().until);
+        started.copied().filter(move |write| *write != id && since <= self.first_end(*write))
+    }
+
+    /// Why a request need not reflect one of them.
+    fn exemption_of(&self, id: OpId) -> Option<Exemption> {
+        let read = self.op(id);
+        let latest = self.acknowledged_before(read).next_back();
+        self.predecessors_of(id)
+            .find_map(|write| self.exemptions.of_read(read, self.op(write)))
             .or_else(|| self.is_wiped_between(latest, read).then_some(Exemption::Wipeout))
     }
 }

@@ -52,7 +52,8 @@ impl KeyChecker<'_> {
     /// The writes that supersede what a read returned, if mutations have no effect after `end_of`.
     fn missed_by(&self, read: &Op, end_of: impl Fn(OpId) -> Instant) -> Vec<OpId> {
         let written_by = self.sources_of(read).map(end_of).max().unwrap_or(Instant::ZERO);
-        self.acknowledged_before(read).filter(|id| written_by < self.op(*id).invoked).collect()
+        let newer = self.acknowledged_before(read).filter(|id| written_by < self.op(*id).invoked);
+        newer.filter(|id| !self.finds_dropped(read, *id)).collect()
     }
 
     /// When a mutation has no effect any more, including exempt re-executions that `read` may have seen.

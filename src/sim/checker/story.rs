@@ -49,11 +49,16 @@ pub fn tell(history: &History, hosts: &[Host], key: usize, focus: &[OpId]) -> St
 
 /// The faults during and shortly before these requests.
 fn faults_around(history: &History, focus: &[OpId]) -> String {
-    const SHORTLY: Duration = Duration::from_secs(3);
     let ops = || focus.iter().map(|id| &history.ops[*id]);
     let since = ops().map(|op| op.invoked).min().unwrap_or(Instant::FAR);
     let until = ops().map(|op| op.window().until.max(op.last_sent)).max().unwrap_or(Instant::ZERO);
-    let is_near = |window: Window| window.extended(SHORTLY).overlaps(Window { since, until });
+    faults_during(history, Window { since, until })
+}
+
+/// The faults and flushes during and shortly before this time.
+pub(super) fn faults_during(history: &History, during: Window) -> String {
+    const SHORTLY: Duration = Duration::from_secs(3);
+    let is_near = |window: Window| window.extended(SHORTLY).overlaps(during);
     let time = |at: Instant| {
         if at == Instant::FAR { "never".into() } else { format!("+{:.3}s", at.since(BEGIN).as_secs_f64()) }
     };
@@ -70,7 +75,10 @@ fn faults_around(history: &History, focus: &[OpId]) -> String {
         let [since, evicted, healed, reconnected, recovered] = [it.since, it.evicted, it.healed, it.reconnected, it.recovered].map(time);
         format!("  fault: partition {since} .. {healed}, evicted {evicted}, reconnected {reconnected}, recovered {recovered}\n")
     });
-    outages.chain(partitions).collect()
+    let flushes = history.floors.flushes.iter().filter(|it| is_near(it.window));
+    let flushes =
+        flushes.map(|it| format!("  flush_all {} .. {}\n", time(it.window.since), time(it.window.until)));
+    outages.chain(partitions).chain(flushes).collect()
 }
 
 pub(super) fn line_of(history: &History, id: OpId, matters: bool) -> String {

@@ -81,7 +81,7 @@ fn only_a_concurrent_read_may_return_the_old_value() {
 fn a_partition_exempts_only_writes_of_the_other_side() {
     let case = |write, via| written().partition_until(2_000).put(write, 1).get(1_500, via, 0);
     assert_eq!(case(1_100, 0).violated(), PASSES);
-    assert_eq!(case(1_100, 0).findings().reads.to_string(), "0 checked, 1 exempt (1 other-side)");
+    assert_eq!(case(1_100, 0).findings().reads.to_string(), "0 checked, 1 exempt (1 other-side 100.00%)");
     assert_eq!(case(1_100, 2).violated(), STALE);
     assert_eq!(case(900, 0).violated(), STALE);
 }

@@ -1,7 +1,7 @@
 //! What an operator does to a machine: backup, restore, and changes of its address, clock and settings.
 
 use super::{Host, State, keeper};
-use crate::config::Setting;
+use crate::config::{Config, Setting};
 use crate::sim::disk::Disk;
 use crate::time::Instant;
 use std::net::SocketAddr;
@@ -62,6 +62,11 @@ impl Host {
     /// Moves the clock. Only for a machine without a process: the clock of a process never steps.
     pub fn shift_clock(&mut self, nanos: i64) {
         self.plan.skew_nanos += nanos;
+    }
+
+    /// Replaces the settings of its next process, except for the address.
+    pub fn set_config(&mut self, config: &Config) {
+        self.plan.config = Config { listen: self.address, ..config.clone() };
     }
 
     /// Changes a setting of its next process.

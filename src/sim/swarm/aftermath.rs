@@ -3,7 +3,7 @@
 use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES_WITHIN};
 use crate::sim::checker::Violation;
 use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
-use crate::sim::history::{Action, Op, OpId, Seen};
+use crate::sim::history::{Action, OpId, Seen};
 use crate::sim::host::{Host, Preemption, REPLAY_STEP, ReadFaults, State};
 use crate::sim::network::quiet;
 use crate::sim::profile::FaultProfile;
@@ -164,8 +164,11 @@ impl Stage {
             return;
         }
         // A full node collects tombstones after five seconds.
-        let grace =
-            Duration::from_secs(if self.profile == FaultProfile::Full { 5 } else { self.config.hint_keep_s });
+        let grace = Duration::from_secs(if self.profile.fills_memory() || self.features.evicts {
+            5
+        } else {
+            self.config.hint_keep_s
+        });
         let World { history, hosts, now, .. } = &self.world;
         self.violations.extend(convergence::judge(history, hosts, *now, grace));
         for id in &history.lost_by_leaving {
@@ -178,7 +181,10 @@ impl Stage {
             let story = format!("op {id}\n{}", checker::tell(history, hosts, key, &[*id]));
             self.violations.push(Violation { claim: "acknowledged writes become durable in time", story });
         }
-        let lost = history.ops.iter().position(Op::is_lost);
+        let lost = history
+            .ops
+            .iter()
+            .position(|op| op.lost_at.is_some_and(|at| op.is_lost() && !history.is_dropped(op, at)));
         if let Some(id) = lost.filter(|_| self.profile == FaultProfile::Rolling) {
             let story = checker::tell(history, hosts, history.ops[id].key, &[id]);
             self.violations.push(Violation { claim: "one failure at a time loses nothing", story });

@@ -1,15 +1,60 @@
-//! What a run with `--items` adds: the [item load](crate::sim::item_load), and which of its checks the run's faults allow.
+//! The loads that the features of a run add, and the [item load](crate::sim::item_load) of `--items`.
 
-use super::Stage;
+use super::{REST_WITHIN, Stage};
+use crate::sim::features::Verb;
 use crate::sim::history::Action;
 use crate::sim::item_load::ItemLoad;
-use crate::sim::profile::FaultProfile::{Clocks, Everything, Full, Guests};
-use crate::time::Instant;
+use crate::sim::profile::FaultProfile::{Clocks, Everything, Guests};
+use crate::sim::verbs::VerbLoad;
+use crate::sim::verbs::history::Answer;
+use crate::sim::world::Stream;
+use crate::storage::chunks::CHUNK_BYTES;
+use crate::time::{Duration, Instant};
+
+/// Clients write this many times the capacity of a cache during a run.
+const CACHE_FILLS: usize = 2;
 
 impl Stage {
+    pub(super) fn add_verbs(&mut self, until: Instant) {
+        let (now, trouble) = (self.world.now, until.since(self.world.now));
+        if self.features.has_items() || self.features.has(Verb::Siblings) {
+            let client = self.add_probe_client();
+            self.world.add_verbs(VerbLoad::new(
+                &self.world,
+                client,
+                &self.features,
+                until + self.aftermath(),
+            ));
+        }
+        if self.features.has(Verb::Flush) {
+            for _ in 0..=self.rng.index(2) {
+                self.world.flush_at(now + self.rng.time(Duration::ZERO, trouble));
+            }
+        }
+        if self.features.evicts && !self.profile.fills_memory() {
+            let bytes = CACHE_FILLS * CHUNK_BYTES * self.first / self.config.replicas.min(self.first);
+            let bytes_per_second = bytes / trouble.as_secs().max(5) as usize;
+            self.world.write_stream(Stream { until, bytes_per_second, ttls_s: &[0, 0, 0, 1] });
+        }
+    }
+
+    /// Reads every key of the verb load through a cluster at rest.
+    pub(super) fn probe_verbs(&mut self) {
+        let is_done = |it: &mut Self| it.world.verbs.as_ref().is_none_or(|load| load.is_done(it.world.now));
+        self.holds_within(REST_WITHIN, is_done);
+        let Some(mut load) = self.world.verbs.take() else { return };
+        load.read_all();
+        self.world.add_verbs(load);
+        self.holds_within(REST_WITHIN, is_done);
+        let mut keys = self.world.verbs.iter().flat_map(|load| &load.keys);
+        if let Some(key) = keys.find(|key| key.calls.last().is_some_and(|it| it.answer == Answer::Unknown)) {
+            self.fail("a cluster at rest answers item commands", format!("{}\n{key}", key.name));
+        }
+    }
+
     pub(super) fn add_items(&mut self, until: Instant) {
-        if self.config.format == 2 {
-            let has_large_values = self.config.backups == 0 && self.profile != Full;
+        if self.has_item_load {
+            let has_large_values = self.config.backups == 0 && !self.profile.fills_memory();
             self.world.add_items(ItemLoad::new(self.world.rng("items", 0), until, has_large_values));
         }
     }
@@ -17,7 +62,8 @@ impl Stage {
     pub(super) fn check_items(&mut self) {
         let Some(mut load) = self.world.items.take() else { return };
         load.probe(&mut self.world);
-        let has_wiped = self.world.history.ops.iter().any(|op| matches!(op.action, Action::Wipe { .. }));
+        let has_wiped = self.world.history.ops.iter().any(|op| matches!(op.action, Action::Wipe { .. }))
+            || self.has_dropped_records();
         let is_exact =
             if self.is_strict() { !self.has_recovered() } else { self.is_harmless() && !has_wiped };
         // These profiles freeze or move the clocks of most nodes, and with them the median.

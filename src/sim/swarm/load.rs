@@ -5,13 +5,11 @@
 use super::Stage;
 use crate::config::ReplyMode;
 use crate::sim::client::{Client, ClientProfile, Habits, key_of};
+use crate::sim::history::Action;
 use crate::sim::profile::FaultProfile;
 use crate::time::{Duration, Instant};
 use violet_client::{Format, RetryPolicy};
 
-/// The last digits of the seeds in which clients batch most requests, and in which they use sessions.
-const BATCH_SEEDS: [u64; 3] = [0, 5, 6];
-const SESSION_SEEDS: [u64; 3] = [0, 6, 9];
 /// Clients wipe nodes in one run out of this many, in the profiles that allow it.
 const WIPES_ONE_IN: u64 = 4;
 
@@ -21,9 +19,13 @@ impl Stage {
             FaultProfile::Forget | FaultProfile::Churn | FaultProfile::Rolling | FaultProfile::Moves => {
                 30 + self.rng.index(120)
             }
-            FaultProfile::Tombstones | FaultProfile::Full | FaultProfile::Restores | FaultProfile::Clocks => {
-                8 + self.rng.index(40)
-            }
+            FaultProfile::Tombstones
+            | FaultProfile::Full
+            | FaultProfile::Used
+            | FaultProfile::Expiry
+            | FaultProfile::Restarts
+            | FaultProfile::Restores
+            | FaultProfile::Clocks => 8 + self.rng.index(40),
             FaultProfile::Everything => 3 + self.rng.index(60),
             FaultProfile::Split | FaultProfile::Timeline => 3 + self.rng.index(30),
             FaultProfile::Calm
@@ -103,15 +105,35 @@ impl Stage {
         self.start_client(profile, habits);
     }
 
+    /// Writes keys that no other client uses. Those soon overwrite their own, which would hide a lost or revived value.
+    pub(super) fn write_cold_keys(&mut self) -> Vec<usize> {
+        const KEYS: usize = 24;
+        let first = self.world.history.keys.len();
+        let keys: Vec<usize> =
+            (first..first + KEYS).map(|it| self.world.history.key(key_of(&format!("cold{it}")))).collect();
+        for &key in &keys {
+            let via = self.any_living();
+            self.send_once(key, Action::Put { value: format!("cold {key} ").into_bytes(), version: 0 }, via);
+            self.world.run_for(Duration::from_millis(20));
+        }
+        keys
+    }
+
+    /// Starts a request from a client of its own, and does not wait for the reply.
+    pub(super) fn send_once(&mut self, key: usize, action: Action, via: usize) {
+        let (client, world) = (self.add_probe_client(), &mut self.world);
+        world.clients[client].begin(world.now, key, action, via, &mut world.history);
+        world.poke(client);
+    }
+
     fn start_client(&mut self, profile: ClientProfile, habits: Habits) {
         let (world, is_writer) = (&mut self.world, 0 < habits.put);
         let mut client =
             Client::new(world.clients.len(), world.hosts.len(), profile, Some(habits), world.seed);
-        // Derived from the seed, so that later random draws do not shift.
-        if BATCH_SEEDS.contains(&(world.seed % 10)) && is_writer {
+        if self.features.entry.has_batches() && is_writer {
             client = client.in_batches(world.seed);
         }
-        if SESSION_SEEDS.contains(&(world.seed % 10)) {
+        if self.features.entry.has_sessions() {
             client = client.in_session();
         }
         let client = world.add_client(client);

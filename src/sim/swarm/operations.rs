@@ -76,7 +76,8 @@ impl Stage {
 
     pub(super) fn operate_nearly_full(&mut self, until: Instant) {
         let mut is_settled = self.settle();
-        let ballast = self.add_ballast();
+        let percent = 60 + self.rng.index(31);
+        let ballast = self.add_ballast(percent);
         self.world.run_for(Duration::from_secs(1));
         while self.world.now < until {
             let node = self.any_living();
@@ -113,7 +114,7 @@ impl Stage {
         };
         let is_gone = |key: &&Key| hosts.iter().all(|host| host.version_of(key).is_none()) && !is_in_log(key);
         let lost = ballast.iter().filter(is_gone).count();
-        if 0 < lost && !self.has_recovered() {
+        if 0 < lost && !self.has_dropped_records() && !self.has_recovered() {
             self.fail(
                 "one failure at a time loses nothing",
                 format!("{lost} of {} keys are gone", ballast.len()),
@@ -133,11 +134,12 @@ impl Stage {
         }
     }
 
-    /// Writes old records directly to their replicas until one node is 60 to 90 % full.
-    fn add_ballast(&mut self) -> Vec<Key> {
-        let (percent, mut keys) = (60 + self.rng.index(31), Vec::new());
+    /// Writes old records directly to their replicas until one node is this full, or a flush drops them.
+    pub(super) fn add_ballast(&mut self, percent: usize) -> Vec<Key> {
+        let mut keys = Vec::new();
         let version = Version { time: (BEGIN - DETECTED_WITHIN).as_nanos(), writer: 0 };
-        while self.world.hosts.iter().all(|host| host.fill_percent() < percent) {
+        while self.world.hosts.iter().all(|host| host.fill_percent() < percent) && !self.has_dropped_records()
+        {
             let key = key_of(&format!("ballast{}", keys.len()));
             let (list, replicas) = self.world.hosts[0].preference_list(&key);
             for node in
@@ -159,8 +161,13 @@ impl Stage {
         keys
     }
 
+    /// Whether the cluster has flushed or evicted, which takes the ballast first.
+    pub(super) fn has_dropped_records(&self) -> bool {
+        0 < self.world.history.floors.at(self.world.now)
+    }
+
     fn write_directly(&self, node: usize, key: Key, version: Version, value: Option<Value<'_>>) {
-        let node = &self.world.hosts[node].process.as_ref().expect("it holds the key").node;
+        let Some(node) = self.world.hosts[node].process.as_ref().map(|process| &process.node) else { return };
         let write = Write { key, version, value, form: Form::Plain, request: RequestKey(0) };
         assert_eq!(
             node.replica().replace(node.view().partition_of(key.as_bytes()), &write),

@@ -2,8 +2,10 @@
 //!
 //! Invariant: a node accepts every drawn setting, so the guarantees must hold with it.
 
-use crate::config::{Config, FanOut, ReadRule, ReplyMode, Values, WriteRule};
+use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::limits::Limits;
+use crate::node::disk::new_log;
+use crate::sim::host::LOG_BYTES;
 use crate::sim::profile::FaultProfile;
 use violet_link::Rng;
 
@@ -21,26 +23,23 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
     };
     match profile {
         FaultProfile::Power | FaultProfile::Disks | FaultProfile::Sync | FaultProfile::Cold => {
-            config.values = if profile == FaultProfile::Cold { Values::Disk } else { Values::Memory };
-            config.data = Some("yes".into());
             config.flush_ms = [20, 100, 1_000][rng.index(3)];
             config.hint_keep_s = [10, 3_600][rng.index(2)];
             config.forget_after_ms = [2_000, 8_000][rng.index(2)];
         }
         FaultProfile::Full => {
-            // One chunk of 2 MiB for records.
-            (config.memory_mib, config.forget_after_ms) = (12, 2_000);
+            config.forget_after_ms = 2_000;
             config.replicas = 2 + rng.index(2);
         }
         FaultProfile::Restores | FaultProfile::Clocks => {
-            config.data = Some("yes".into());
             config.hint_keep_s = 10;
             config.forget_after_ms = [2_000, 8_000][rng.index(2)];
         }
         FaultProfile::Moves => {
-            config.data = Some("yes".into());
             config.forget_after_ms = [8_000, 300_000][rng.index(2)];
         }
+        FaultProfile::Expiry => config.forget_after_ms = [2_000, 8_000][rng.index(2)],
+        FaultProfile::Restarts => config.await_members_s = 2,
         FaultProfile::Forget | FaultProfile::Churn => config.forget_after_ms = 2_000 + rng.below(3_000),
         FaultProfile::Rolling => config.forget_after_ms = 2_000 + rng.below(8_000),
         FaultProfile::Tombstones => {
@@ -62,6 +61,7 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         | FaultProfile::FarCrashes
         | FaultProfile::Busy
         | FaultProfile::Upgrades
+        | FaultProfile::Used
         | FaultProfile::Timeline => {}
     }
     if profile != FaultProfile::Skewed && rng.chance(100_000) {
@@ -69,6 +69,15 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         config.read_rule = ReadRule::Quorum;
     }
     config
+}
+
+/// Leaves one chunk of 2 MiB for records.
+pub(super) fn shrink_memory(config: &mut Config) {
+    config.memory_mib = 12;
+    if config.data.is_some() {
+        // The log's buffers and the caches' larger share come on top.
+        config.memory_mib += (new_log(config, LOG_BYTES).limit_bytes() >> 20) as u64 + 1;
+    }
 }
 
 /// In every third run, each limit is tiny with a probability of one half.

@@ -50,7 +50,10 @@ impl Stage {
         if is_proven && self.await_all_ready() {
             let checker = self.add_single_shot_client();
             let found = self.complete(checker, key, Action::Get);
-            if matches!(found, Seen::Missing | Seen::Found(_)) && found != expected {
+            let history = &self.world.history;
+            let is_dropped =
+                found == Seen::Missing && history.is_dropped(&history.ops[write], self.world.now);
+            if matches!(found, Seen::Missing | Seen::Found(_)) && found != expected && !is_dropped {
                 self.fail(
                     "sync loses nothing acknowledged or read",
                     format!("cut{round}: expected {expected:?}, read {found:?}"),

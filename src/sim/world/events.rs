@@ -1,5 +1,6 @@
 //! The queue of events, ordered by time and then by when they were made.
 
+use super::background::Stream;
 use super::bulk::Ask;
 use super::cold_reads::Read;
 use super::snapshots::Taker;
@@ -50,6 +51,12 @@ pub(super) enum Event {
     },
     /// The clients of [`World::items`](super::World::items) make their next step.
     Items,
+    /// So do those of [`World::verbs`](super::World::verbs).
+    Verbs,
+    /// The next write of a stream.
+    Stream(Stream),
+    /// A client sends `flush_all`.
+    Flush,
     /// The client that takes snapshots makes its next step.
     Snapshot(Box<Taker>),
 }

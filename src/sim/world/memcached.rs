@@ -11,6 +11,7 @@ use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::sim::host::{Host, Plane, State};
 use crate::sim::item_load::{ItemLoad, STEP_EVERY};
 use crate::sim::network::Place;
+use crate::sim::verbs::{self, VerbLoad};
 use crate::time::{Duration, Instant};
 
 /// How often a connection checks whether its paused node has resumed.
@@ -55,6 +56,15 @@ impl World {
             self.push(self.now + STEP_EVERY, Event::Items);
         }
         self.items = Some(load);
+    }
+
+    /// Runs a verb load until it has ended.
+    pub fn add_verbs(&mut self, mut load: VerbLoad) {
+        load.step(self);
+        if !load.is_done(self.now) {
+            self.push(self.now + verbs::STEP_EVERY, Event::Verbs);
+        }
+        self.verbs = Some(load);
     }
 
     pub(super) fn step_session(&mut self, index: usize, reply: Option<Box<[u8]>>) {

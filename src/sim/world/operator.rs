@@ -2,12 +2,21 @@
 
 use super::World;
 use crate::sim::fault_log::OutageKind;
+use crate::time::Duration;
 
 impl World {
     /// Cancels a node's planned leave; `false` if there is none or it is too late.
     pub fn cancel_leave(&mut self, node: usize) -> bool {
         self.write_down(format!("cancel n{node}"));
         self.hosts[node].process.as_ref().is_some_and(|process| process.node.cancel_leave().is_ok())
+    }
+
+    /// Adds a machine to the seed list of a running process.
+    pub fn add_seed(&mut self, node: usize, via: usize) {
+        self.write_down(format!("# n{via} becomes a seed of n{node}"));
+        let seed = self.hosts[via].address;
+        self.hosts[node].members.push(seed);
+        self.hosts[node].rename_seeds(self.now, |seed| seed);
     }
 
     /// Copies a machine's disk.
@@ -31,5 +40,6 @@ impl World {
     pub fn shift_clock(&mut self, node: usize, nanos: i64) {
         self.write_down(format!("clock n{node} {:+}ms", nanos / 1_000_000));
         self.hosts[node].shift_clock(nanos);
+        self.history.faults.clock_shifts.push((self.now, Duration::from_nanos(nanos.unsigned_abs())));
     }
 }

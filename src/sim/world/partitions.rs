@@ -91,7 +91,12 @@ impl World {
     /// A node that starts without data while all members that it knows are unavailable founds a cluster of its own.
     fn monitor_separate_clusters(&mut self, previous: Instant) {
         let faults = &self.history.faults;
-        let nodes = || self.hosts.iter().filter_map(|host| Some((host, &host.process.as_ref()?.node)));
+        let nodes = || {
+            self.hosts
+                .iter()
+                .filter(|host| !host.is_foreign)
+                .filter_map(|host| Some((host, &host.process.as_ref()?.node)))
+        };
         let is_open = faults.separate_clusters.last().is_some_and(|window| window.until == Instant::FAR);
         let joined = || nodes().filter(|(_, node)| node.states().condition().has_joined());
         let is_unknown = |node: &Node, peer: &Node| {

@@ -15,11 +15,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use violet_client::Key;
+use violet_client::members::item::Item;
 use violet_client::members::snapshot::{Error, Refusal, Snapshot, Step};
 use violet_link::Rng;
 
 /// The longest time between two snapshots, and between pinning and copying.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The next snapshot waits that much longer for each such amount of values, so that full nodes do not slow a run down.
+const BYTES_PER_PAUSE: usize = 256 << 10;
 /// As in the client.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
@@ -66,7 +69,7 @@ impl World {
                     taker.attempt = Some(attempt);
                 }
                 Some(Err(_)) => attempt.snapshot.release(ask),
-                None => self.finish_snapshot(&attempt),
+                None => pause += PAUSE_MAX * (self.finish_snapshot(&attempt) / BYTES_PER_PAUSE) as u32,
             }
         }
         if self.now < taker.until || taker.attempt.is_some() {
@@ -76,17 +79,22 @@ impl World {
 
     /// Uses the placement of a random node, if that is running.
     fn begin_snapshot(&self, rng: &mut Rng) -> Option<Attempt> {
-        let seed = &self.hosts[rng.index(self.hosts.len())];
+        let seed = Some(&self.hosts[rng.index(self.hosts.len())]).filter(|host| !host.is_foreign)?;
         let (view, members) = (seed.process.as_ref()?.node.view(), seed.alive());
-        let is_only_elsewhere = |key: usize, version: Version| {
+        let is_only_elsewhere = |key: usize, version: Version, id: OpId| {
             let holds = |host: &&Host| Some(version) <= host.version_of(&self.history.keys[key]);
             let mut holders = self.hosts.iter().filter(holds).peekable();
-            holders.peek().is_some() && holders.all(|host| !members.contains(&host.address))
+            let is_outside = |host: &Host| !members.contains(&host.address);
+            match holders.peek() {
+                Some(_) => holders.all(is_outside),
+                // Its holders have flushed or collected it.
+                None => self.history.ops[id].holders.iter().all(|node| is_outside(&self.hosts[*node])),
+            }
         };
         let mut required: Vec<_> = self
             .history
             .newest_kept()
-            .filter(|(key, version, _)| !is_only_elsewhere(*key, *version))
+            .filter(|(key, version, id)| !is_only_elsewhere(*key, *version, *id))
             .collect();
         if self.history.is_strict {
             // Only in a settled cluster are the replicas of the placement also the chains.
@@ -96,12 +104,16 @@ impl World {
         Some(Attempt { snapshot, is_pinned: false, required })
     }
 
-    fn finish_snapshot(&mut self, Attempt { snapshot, required, .. }: &Attempt) {
+    /// Copies and checks a snapshot. Returns the bytes of its values.
+    fn finish_snapshot(&mut self, Attempt { snapshot, required, .. }: &Attempt) -> usize {
         let (mut copied, ask) =
             (BTreeMap::new(), &mut |member, request: &[u8]| ask(&self.hosts, member, request));
         let result = snapshot.copy(ask, &mut |step| {
             if let Step::Fetched(record, _) = step {
-                copied.insert(record.key, (record.version, record.value.unwrap_or_default().bytes.to_vec()));
+                // A cache turns a plain record into an item when a read refreshes it.
+                let bytes = record.value.unwrap_or_default().bytes;
+                let item = Item::decode(bytes).filter(|_| record.is_set);
+                copied.insert(record.key, (record.version, item.map_or(bytes, |item| item.value).to_vec()));
             }
             Ok(())
         });
@@ -122,6 +134,7 @@ impl World {
                 .violations
                 .push(Violation { claim: "a snapshot holds every earlier write", story });
         }
+        copied.values().map(|(_, bytes)| bytes.len()).sum()
     }
 
     /// Describes what is wrong with a key in a snapshot.
@@ -140,7 +153,8 @@ impl World {
             Some((_, bytes)) if matches!(history.writer_of(key, bytes, None), Seen::Invented(_)) => {
                 "an invented value"
             }
-            _ if write.lost_at.is_some() => return None,
+            // A snapshot copies the logs, which have flushed and evicted records until the sweep.
+            _ if write.lost_at.is_some() || history.floors.covers(version, self.now) => return None,
             // A replaced head may have given the write a version that was never committed.
             Some((_, bytes)) if history.is_strict => match history.writer_of(key, bytes, None) {
                 Seen::Found(copied)

@@ -33,6 +33,7 @@ impl World {
         let node = &self.hosts[via].process.as_ref().ok_or("not running")?.node;
         let (plan, view) = (node.recover(accepts_loss)?, node.view());
         if accepts_loss {
+            self.history.recoveries.push(self.now);
             self.write_down(format!("recover via n{via}"));
             self.note("recover", via as u64, (plan.rolled_back.len() + plan.emptied.len()) as u64);
             for (number, key) in self.history.keys.iter().enumerate() {

@@ -1,0 +1,119 @@
+//! Runs in which used nodes join: spares that ran as a cluster of their own, and flushed, evicted or were wiped there.
+//!
+//! Invariant: the cluster's clients do not use a spare before it has joined, so nothing that the spare did exempts a request.
+
+use super::settings::shrink_memory;
+use super::{REST_WITHIN, Stage};
+use crate::config::{Config, Switch, Values, WhenFull};
+use crate::sim::convergence;
+use crate::time::{Duration, Instant};
+use violet_client::{Format, MessageId, Operation, Request, wire};
+
+/// Time for a command to reach the disks of all spares.
+const SPREAD: Duration = Duration::from_millis(500);
+/// This many values of this size overfill the smallest cache.
+const OVERFILL: (usize, usize) = (60, 50_000);
+
+/// How the spares lost their first key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Past {
+    Flush,
+    Eviction,
+    Wipeout,
+}
+
+impl Stage {
+    pub(super) fn join_used_nodes(&mut self, until: Instant) {
+        let mut spares: Vec<usize> = (self.first..self.world.hosts.len()).collect();
+        while self.world.now < until && !spares.is_empty() && self.settle() {
+            self.write_cold_keys();
+            let group = spares.split_off(spares.len().saturating_sub(1 + self.rng.index(3)));
+            let restarts = self.config.data.is_some() && self.rng.index(3) != 0;
+            // A running node joins only with the cluster's `when-full`.
+            let pasts = if restarts || self.features.evicts { 3 } else { 2 };
+            let past = [Past::Flush, Past::Wipeout, Past::Eviction][self.rng.index(pasts)];
+            self.start_apart(&group, past);
+            let name = format!("trial{}", group[0]);
+            let read = format!("mg {name}\r\n");
+            let stored = self.ask_memcached(group[0], &format!("ms {name} 1\r\nx\r\n"));
+            self.erase(&group, past);
+            if stored != "HD\r\n" || self.ask_memcached(group[0], &read) != "EN\r\n" {
+                self.fail("a spare stores and erases a key", format!("{name} with {past:?} on {group:?}"));
+            }
+            self.merge(&group, restarts);
+            if self.settle() && self.ask_memcached(group[0], &read) == "HD\r\n" {
+                self.fail(
+                    "what a used node has erased stays erased",
+                    format!("{name} after {past:?} on {group:?}"),
+                );
+            }
+        }
+    }
+
+    fn start_apart(&mut self, group: &[usize], past: Past) {
+        let mut config = Config { format: 2, memcached_flush: Switch::On, ..self.config.clone() };
+        if past == Past::Eviction {
+            (config.when_full, config.values) = (WhenFull::Evict, Values::Memory);
+            shrink_memory(&mut config);
+        }
+        let seeds: Vec<_> = group.iter().map(|node| self.world.hosts[*node].address).collect();
+        for &node in group {
+            self.world.hosts[node].set_config(&config);
+            self.world.hosts[node].members.clone_from(&seeds);
+            self.world.start(node);
+        }
+        self.holds_within(REST_WITHIN, |it| {
+            group.iter().all(|node| it.world.hosts[*node].unready().is_none())
+        });
+        self.world.run_for(SPREAD);
+    }
+
+    fn erase(&mut self, group: &[usize], past: Past) {
+        match past {
+            Past::Flush => _ = self.ask_memcached(group[0], "flush_all\r\n"),
+            Past::Eviction => {
+                let ((count, bytes), node) = (OVERFILL, group[0]);
+                for number in 0..count {
+                    self.ask_memcached(
+                        node,
+                        &format!("ms fill{node}.{number} {bytes} T3\r\n{}\r\n", "f".repeat(bytes)),
+                    );
+                }
+            }
+            Past::Wipeout => {
+                let client = self.add_probe_client();
+                for &node in group {
+                    let (id, mut datagram) =
+                        (MessageId(u128::from(self.rng.roll()).to_be_bytes()), Vec::new());
+                    let request = Request { format: Format::Protobuf, id, operation: Operation::Wipeout };
+                    wire::encode_request(&request, &mut datagram);
+                    self.world.send_by_hand(client, 7_000, node, datagram);
+                }
+            }
+        }
+        self.world.run_for(SPREAD);
+    }
+
+    /// Gives the spares a seed in the cluster, at a restart with their directories or while they run.
+    fn merge(&mut self, group: &[usize], restarts: bool) {
+        let via = self.any_living();
+        self.tally.joins += group.len() as u64;
+        group.iter().filter(|_| restarts).for_each(|node| self.world.stop(*node));
+        for &node in group {
+            if restarts {
+                self.world.hosts[node].set_config(&self.config);
+                self.world.join(node, via);
+            } else {
+                self.world.add_seed(node, via);
+            }
+        }
+        self.holds_within(REST_WITHIN, |stage| convergence::is_calm(&stage.world));
+        group.iter().for_each(|node| self.world.hosts[*node].is_foreign = false);
+    }
+
+    fn ask_memcached(&mut self, node: usize, command: &str) -> String {
+        let session = self.world.send_memcached(node, command.as_bytes());
+        self.holds_within(REST_WITHIN, |stage| stage.world.sessions[session].is_closed);
+        String::from_utf8_lossy(&self.world.sessions[session].received).into()
+    }
+}

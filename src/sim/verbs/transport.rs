@@ -1,0 +1,220 @@
+//! Sends one command of the [verb load](super) at a time, as a datagram with the client library's retries or to the memcached port.
+
+use super::history::{Answer, Command, KeyHistory, Kind};
+use super::pick;
+use crate::sim::features::Entry;
+use crate::sim::world::{BEGIN, World};
+use crate::time::{Duration, Instant};
+use violet_client::wire::item::{self, CONFLICT, Expiry, Verb};
+use violet_client::wire::session::SessionId;
+use violet_client::wire::{Context, Siblings};
+use violet_client::{
+    Exchange, Format, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value,
+};
+use violet_link::Rng;
+
+/// The port of the first caller.
+const PORT: u16 = 6_000;
+/// Values are padded to this length, because `values=disk` keeps short ones in memory.
+const VALUE_BYTES: usize = 200;
+
+/// One client.
+#[derive(Debug)]
+pub(super) struct Caller {
+    client: usize,
+    port: u16,
+    entry: Entry,
+    rng: Rng,
+    last_id: SessionId,
+    /// The call in progress.
+    open: Option<(usize, Channel)>,
+}
+
+#[derive(Debug)]
+enum Channel {
+    Native(Box<Exchange>),
+    /// With `touches`, the command also executes the call before its own.
+    Memcached {
+        session: usize,
+        touches: bool,
+    },
+}
+
+impl Caller {
+    pub(super) fn new(world: &World, client: usize, number: usize, entry: Entry) -> Self {
+        let mut rng = world.rng("caller", number as u64);
+        let last_id = SessionId { session: rng.roll(), sequence: 0, lag: 0 };
+        Self { client, port: PORT + number as u16, entry, rng, last_id, open: None }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.open.is_none()
+    }
+
+    pub(super) fn send(&mut self, world: &mut World, key: &KeyHistory, call: usize) {
+        let value = format!("{call:0VALUE_BYTES$}");
+        let value = Value { bytes: value.as_bytes(), version: 0 };
+        let (format, id, policy) = (Format::Protobuf, self.next_id(), RetryPolicy::default());
+        let native = |exchange: Exchange| Channel::Native(Box::new(exchange.keeping_id()));
+        let channel = if key.kind == Kind::Siblings {
+            native(Exchange::new(
+                &Request { format, id, operation: sibling_operation(key, call, value) },
+                &policy,
+            ))
+        } else if self.entry == Entry::Memcached {
+            let text = memcached_command(&item_command(key, call, value));
+            Channel::Memcached {
+                session: world.send_memcached(key.calls[call].node, text.as_bytes()),
+                touches: false,
+            }
+        } else {
+            native(Exchange::of_item(&item_command(key, call, value), format, id, &policy))
+        };
+        self.open = Some((call, channel));
+    }
+
+    /// Sends a read and the touch before it as one memcached command.
+    pub(super) fn get_and_touch(&mut self, world: &mut World, key: &KeyHistory, call: usize, ttl: Duration) {
+        let text = format!("gats {} {}\r\n", ttl.as_secs(), key.name);
+        let session = world.send_memcached(key.calls[call].node, text.as_bytes());
+        self.open = Some((call, Channel::Memcached { session, touches: true }));
+    }
+
+    fn next_id(&mut self) -> MessageId {
+        self.last_id.sequence += 1;
+        match self.entry.has_sessions() {
+            true => self.last_id.encode(),
+            false => MessageId((1 << 127 | u128::from(self.rng.roll())).to_be_bytes()),
+        }
+    }
+
+    pub(super) fn on_datagram(&mut self, now: Instant, port: u16, bytes: &[u8]) {
+        if let Some((_, Channel::Native(exchange))) = self.open.as_mut().filter(|_| port == self.port) {
+            exchange.on_datagram(now.since(BEGIN), bytes);
+        }
+    }
+
+    /// Sends what is due, and records the answer if the call has ended.
+    pub(super) fn poll(&mut self, world: &mut World, key: &mut KeyHistory) {
+        let Some((call, channel)) = &mut self.open else { return };
+        key.calls[*call].answer = match channel {
+            Channel::Native(exchange) => match exchange.poll(world.now.since(BEGIN)) {
+                Step::Send => {
+                    let node = if exchange.attempts() == 1 {
+                        key.calls[*call].node
+                    } else {
+                        pick(&mut self.rng, world)
+                    };
+                    return world.send_by_hand(self.client, self.port, node, exchange.datagram().to_vec());
+                }
+                Step::WaitUntil(_) => return,
+                Step::Done => native_answer(exchange.outcome(), key.kind, key.calls[*call].command),
+            },
+            Channel::Memcached { session, .. } if !world.sessions[*session].is_closed => return,
+            Channel::Memcached { session, touches } => {
+                let answer = memcached_answer(&String::from_utf8_lossy(&world.sessions[*session].received));
+                if *touches && answer != Answer::Unknown {
+                    key.calls[*call - 1].answer = Answer::Executed;
+                }
+                answer
+            }
+        };
+        self.open = None;
+    }
+}
+
+fn sibling_operation<'a>(key: &'a KeyHistory, call: usize, value: Value<'a>) -> Operation<'a> {
+    let Command::Merge { read } = key.calls[call].command else {
+        return Operation::GetSiblings { key: key.key };
+    };
+    let context = match read.map(|read| &key.calls[read].answer) {
+        Some(Answer::Found { context, .. }) => &context[..],
+        _ => &[],
+    };
+    Operation::PutWithContext {
+        key: key.key,
+        context: Context::parse(context).expect("a reply had it"),
+        value,
+    }
+}
+
+fn item_command<'a>(key: &'a KeyHistory, call: usize, value: Value<'a>) -> item::Command<'a> {
+    let base = |verb, ttl: Option<Duration>| item::Command {
+        verb,
+        name: key.name.as_bytes(),
+        expiry: ttl.map_or(Expiry::Never, |ttl| Expiry::AfterMs(ttl.as_millis() as u64)),
+        ..item::Command::default()
+    };
+    match key.calls[call].command {
+        Command::Get => base(Verb::Get, None),
+        Command::Set(ttl) => item::Command { value, ..base(Verb::Set, ttl) },
+        Command::Add(ttl) => item::Command { value, ..base(Verb::Add, ttl) },
+        Command::Swap { read, ttl } => {
+            let Answer::Found { token, .. } = key.calls[read].answer else {
+                unreachable!("only a hit has a token")
+            };
+            item::Command { value, token, ..base(Verb::Set, ttl) }
+        }
+        Command::Touch(ttl) => base(Verb::Touch, Some(ttl)),
+        Command::Delete => base(Verb::Remove, None),
+        Command::Increment => item::Command { delta: 1, initial: Some(1), ..base(Verb::Increment, None) },
+        Command::Merge { .. } => unreachable!("siblings are no items"),
+    }
+}
+
+fn memcached_command(command: &item::Command<'_>) -> String {
+    let (name, value, token) =
+        (command.name.escape_ascii(), command.value.bytes.escape_ascii(), command.token);
+    let ttl = if let Expiry::AfterMs(ms) = command.expiry { ms / 1_000 } else { 0 };
+    match command.verb {
+        Verb::Get => format!("gets {name}\r\n"),
+        Verb::Touch => format!("touch {name} {ttl}\r\n"),
+        Verb::Remove => format!("delete {name}\r\n"),
+        Verb::Increment => format!("ma {name} N0 J1 v\r\n"),
+        Verb::Add => format!("add {name} 0 {ttl} {VALUE_BYTES}\r\n{value}\r\n"),
+        _ if token != 0 => format!("cas {name} 0 {ttl} {VALUE_BYTES} {token}\r\n{value}\r\n"),
+        _ => format!("set {name} 0 {ttl} {VALUE_BYTES}\r\n{value}\r\n"),
+    }
+}
+
+fn memcached_answer(reply: &str) -> Answer {
+    match reply.split_whitespace().collect::<Vec<_>>()[..] {
+        ["VALUE", _, _, _, token, value, ..] => found(value.as_bytes(), token.parse().unwrap_or_default()),
+        ["VA", _, value] => found(value.as_bytes(), 0),
+        ["STORED" | "TOUCHED" | "DELETED"] => Answer::Done,
+        ["END" | "NOT_FOUND"] => Answer::Missing,
+        ["EXISTS" | "NOT_STORED"] => Answer::Conflict,
+        [] | ["SERVER_ERROR", ..] => Answer::Unknown,
+        _ => panic!("unexpected memcached reply {reply:?}"),
+    }
+}
+
+fn native_answer(outcome: Option<Outcome>, kind: Kind, command: Command) -> Answer {
+    let Some(Outcome::Answered(reply)) = outcome else { return Answer::Unknown };
+    let bytes = reply.value.unwrap_or_default();
+    match (reply.status, command) {
+        (Status::Success, Command::Get) if kind == Kind::Siblings => {
+            let Siblings { context, values } = Siblings::decode(&bytes).expect("a node encodes its replies");
+            let values = values.iter().map(|value| number_of(value.bytes)).collect();
+            Answer::Found { values, token: 0, context: context.as_bytes().to_vec() }
+        }
+        // A retried increment may have lost its number.
+        (Status::Success, Command::Increment) if bytes.is_empty() => Answer::Executed,
+        (Status::Success, Command::Get | Command::Increment) => {
+            let reply = item::Reply::decode(&bytes).unwrap_or_default();
+            found(reply.value.bytes, reply.token)
+        }
+        (Status::Success, _) => Answer::Done,
+        (Status::NoSuchKey, _) => Answer::Missing,
+        (CONFLICT, _) => Answer::Conflict,
+        _ => Answer::Unknown,
+    }
+}
+
+fn found(value: &[u8], token: u64) -> Answer {
+    Answer::Found { values: vec![number_of(value)], token, context: Vec::new() }
+}
+
+fn number_of(value: &[u8]) -> usize {
+    item::number_of(value).map_or(usize::MAX, |number| number as usize)
+}
