@@ -14,8 +14,11 @@ DIR     ?= .violet
 SEEDS   ?= 2000
 SNAPSHOTS ?= 100
 SWARM_SEEDS ?= 20000
-# What `make upgrade` tests against: the oldest compatible commit and the previous release.
-RELEASE ?= 5d1e898 5895255
+# What `make upgrade` tests against: the oldest compatible commit and each release since, oldest first.
+RELEASE ?= 5d1e898 5895255 111c48e
+UPGRADE_MODES ?= default items strict backups
+# Releases before this one have only the default mode.
+MODES_SINCE = 111c48e
 OLD     = $(DIR)/releases/$$release
 MOOD_SEEDS ?= 3000
 STRICT_SEEDS ?= 1000
@@ -176,12 +179,17 @@ endure: build ## Run one fault scenario (SCENARIO=name): crashes, pauses, joins 
 endure-all: build ## Run all fault scenarios except many-keys (10 to 30 minutes); results in DIR/endure.json
 	$(ENDURE) --allow-skip --json $(DIR)/endure.json all
 
-upgrade: build ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one)
+upgrade: build ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one; UPGRADE_MODES='default items strict backups')
 	@set -e; for release in $(or $(RELEASE),$(error RELEASE is empty; name a commit)); do \
 	  echo "== upgrade from $$release"; \
 	  mkdir -p $(OLD)/source; git archive $$release | tar -x -C $(OLD)/source; \
 	  $(CARGO) build --release --locked --manifest-path $(OLD)/source/Cargo.toml --target-dir $(OLD)/target --bin violet; \
-	  $(ENDURE) --other $(OLD)/target/release/violet upgrade; \
+	  for mode in $(or $(UPGRADE_MODES),$(error UPGRADE_MODES is empty; name a mode)); do \
+	    if [ $$mode = default ]; then $(ENDURE) --other $(OLD)/target/release/violet upgrade; \
+	    elif git merge-base --is-ancestor $$release $(MODES_SINCE)^; then echo "$$release has no $$mode mode"; \
+	    else PYTHONPATH=testclient:client/python python3 -B -m upgrade --violet $(VIOLET) --client $(BIN)/violet-client \
+	      --other $(OLD)/target/release/violet --port $(ENDURE_PORT) --dir $(DIR)/upgrade $$mode; fi; \
+	  done; \
 	done
 
 endure-list: build ## List the fault scenarios
@@ -191,7 +199,7 @@ bench: build ## Benchmark against an echo server, memcached, Redis and Valkey (2
 	$(BENCH)
 
 .PHONY: bench-goals
-bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b or ROWS=storage selects rows); results in DIR/bench-goals.md
+bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
 	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md

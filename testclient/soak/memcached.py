@@ -27,6 +27,10 @@ class Memcached:
         """Removes a key."""
         self._ask(f"delete {key}".encode(), b"DELETED", b"NOT_FOUND")
 
+    def flush_all(self) -> None:
+        """Erases all keys of the cluster."""
+        self._ask(b"flush_all", b"OK")
+
     def get(self, key: str) -> bytes | None:
         """Reads a value."""
         line = self._ask(f"get {key}".encode(), b"END", f"VALUE {key} 0 ".encode())

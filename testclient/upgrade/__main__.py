@@ -1,0 +1,64 @@
+"""Upgrades a cluster of each mode node by node, and rolls it back, under the soak test's verifying load."""
+
+import argparse
+import os
+import random
+import shutil
+import signal
+import sys
+import time
+from pathlib import Path
+
+from soak.cluster import Setup
+from soak.report import Result, exit_status
+
+from .run import MODES, Run
+
+# The words of `violet-testclient endure`, which the release check reads.
+VERDICTS = {"passed": "KEPT", "failed": "BROKEN", "undecided": "UNDECIDED"}
+
+
+def binary(text: str) -> Path:
+    """Parses the path of a program."""
+    if not (Path(text).is_file() and os.access(text, os.X_OK)):
+        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
+    return Path(text).resolve()
+
+
+def main() -> int:
+    """Runs the command, and returns its exit status."""
+    parser = argparse.ArgumentParser(prog="upgrade", description=__doc__)
+    parser.add_argument("modes", nargs="+", choices=MODES)
+    parser.add_argument("--violet", type=binary, required=True, help="the server's binary")
+    parser.add_argument("--other", type=binary, required=True, help="that of the earlier release")
+    parser.add_argument("--client", type=binary, required=True, help="the binary of violet-client")
+    parser.add_argument("--dir", type=Path, required=True, help="for the nodes' files")
+    parser.add_argument("--port", type=int, default=25410, help="the first of two (default: %(default)s)")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: random")
+    given, results = parser.parse_args(), []
+    for name in given.modes:
+        directory, start = given.dir.resolve() / name, time.monotonic()
+        try:
+            if (directory / "timeline.log").exists():
+                shutil.rmtree(directory)
+            directory.mkdir(parents=True)
+        except OSError as error:
+            parser.error(f"cannot use --dir: {error}")
+        print(f"upgrade-{name}: --seed {given.seed}; progress is in {directory}/timeline.log", flush=True)
+        run = Run(Setup(given.other, given.client, directory, given.port, 0, given.seed), MODES[name], given.violet)
+        run.run()
+        results.append(result := Result(name, run.journal.failures, run.journal.doubts))
+        print(f"{run.counts['checks']:,} checks, {run.counts['unanswered']:,} unanswered requests")
+        print(f"{VERDICTS[result.verdict]} upgrade-{name} in {time.monotonic() - start:.0f} s")
+        for reason in result.failures[:5] + result.doubts:
+            print(f"          {reason}")
+    return exit_status(results)
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        print("upgrade: interrupted", file=sys.stderr)
+        sys.exit(130)
