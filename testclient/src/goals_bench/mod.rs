@@ -2,13 +2,14 @@
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
 //! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk,
-//! and [`strict`] those of strict mode. See "Speed goals" in `docs/benchmarks.md`.
+//! [`strict`] those of strict mode, and [`steady`] those that look for stalls. See "Speed goals" in `docs/benchmarks.md`.
 
 mod outcome;
 mod report;
 mod rows;
 mod runner;
 mod sample;
+mod steady;
 mod storage;
 mod strict;
 

@@ -47,7 +47,7 @@ pub enum Verdict {
     Measured,
     /// A peer or a privilege is missing.
     Skipped,
-    /// A server failed, a reply was wrong or a datagram was fragmented.
+    /// A server failed, a reply was wrong, a datagram was fragmented, or a steady row had a second without service.
     Failed,
 }
 
@@ -61,6 +61,9 @@ pub struct Outcome {
     pub baseline: Option<&'static str>,
     /// Violet relative to each other series.
     pub ratios: BTreeMap<&'static str, Summary>,
+    /// Only in the steady rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_without_service: Option<usize>,
     pub verdict: Verdict,
     pub notes: Vec<String>,
     /// In chronological order.
@@ -104,7 +107,7 @@ impl Outcome {
         let figure = match row.method {
             Method::LoadCommand => Summary::of([unserved as f64 / (sum + unserved as f64)]),
             Method::SustainedBatches(IdKind::Session) => Summary::of(range.map(|range| mean / range.max)),
-            Method::SustainedBatches(IdKind::Course) | Method::SustainedOpen(_) => {
+            Method::SustainedBatches(IdKind::Course) | Method::SustainedOpen(_) | Method::Steady(_) => {
                 Summary::of(range.map(|range| range.min / mean))
             }
             Method::Compare(_)
@@ -118,9 +121,11 @@ impl Outcome {
                 Summary::of(samples.iter().map(compared).reduce(f64::max))
             }
         };
+        let seconds_without_service = (matches!(row.method, Method::Steady(_)) && !samples.is_empty())
+            .then(|| rates().filter(|rate| *rate == 0.0).count());
         let mut notes = faults(row.method, &samples);
         let verdict = match (figure.map(|figure| figure.median), row.goal) {
-            _ if !notes.is_empty() => Verdict::Failed,
+            _ if !notes.is_empty() || Some(0) < seconds_without_service => Verdict::Failed,
             (None, _) => Verdict::Skipped,
             (Some(_), None) => Verdict::Measured,
             (Some(median), Some(Goal::AtLeast(goal))) if goal <= median => Verdict::Reached,
@@ -130,8 +135,9 @@ impl Outcome {
             }
             (Some(_), Some(_)) => Verdict::Missed,
         };
+        notes.extend(seconds_without_service.map(|seconds| format!("{seconds} s without service")));
         notes.extend(caveats(row.method, &samples));
-        Self { row, figure, baseline, ratios, verdict, notes, samples }
+        Self { row, figure, baseline, ratios, seconds_without_service, verdict, notes, samples }
     }
 }
 
@@ -225,7 +231,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     for name in [own, MEMCACHED, DEFAULT_MODE, ETCD] {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
-        if 0 < refused + lost {
+        if 0 < refused + lost || (name == own && matches!(method, Method::Steady(_))) {
             notes.push(format!("{name}: {refused} refused, {lost} lost"));
         }
     }
@@ -258,6 +264,16 @@ mod tests {
         let notes = |share| Outcome::of(row, samples.clone()).with_steal(share).notes;
         assert_eq!(notes(Some(0.31)), ["busy host: steal 31 %"]);
         assert!(notes(Some(STEAL_SHARE_MAX)).is_empty() && notes(None).is_empty());
+    }
+
+    #[test]
+    fn a_second_without_service_fails_a_steady_row() {
+        check("steady-incr", &rates(VIOLET, &[3.0, 5.0]), Some(0.75), Verdict::Reached);
+        check("steady-ttl", &rates(VIOLET, &[1.0, 7.0]), Some(0.25), Verdict::Missed);
+        let stalled =
+            Outcome::of(select(&["steady".to_owned()]).unwrap()[2], rates(VIOLET, &[0.0, 8.0, 0.0]));
+        assert_eq!(stalled.verdict, Verdict::Failed);
+        assert_eq!(stalled.notes, ["2 s without service", "violet: 0 refused, 0 lost"]);
     }
 
     #[test]

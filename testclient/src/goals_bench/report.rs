@@ -80,7 +80,7 @@ fn section(outcome: &Outcome) -> String {
         Method::Compare(_) | Method::Overload(_) | Method::Strict(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells)
         }
-        Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) => {
+        Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) | Method::Steady(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }
         Method::Storage(storage) => match storage.quantity() {

@@ -14,6 +14,8 @@ pub const CLIENTS: usize = 16;
 pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
 /// Selects every row with a [`Storage`] method.
 const STORAGE: &str = "storage";
+/// Selects every row with a [`Steady`] method.
+const STEADY: &str = "steady";
 
 /// The target for a row's median.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -49,6 +51,15 @@ pub enum Method {
     Memory,
     Storage(Storage),
     Strict(Strict),
+    Steady(Steady),
+}
+
+/// A sustained load that must be served in every second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Steady {
+    Increments,
+    Expiring,
+    StrictFull,
 }
 
 /// What `consistency=strict` is compared with.
@@ -279,17 +290,40 @@ pub const ROWS: &[Row] = &[
         method: Method::Strict(Strict::Etcd),
         goal: Some(Goal::AtLeast(4.0)),
     },
+    Row {
+        name: "steady-incr",
+        what: "3 nodes, memcached increments: worst second / mean",
+        method: Method::Steady(Steady::Increments),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "steady-ttl",
+        what: "one node, memcached sets with a 1 s TTL: worst second / mean",
+        method: Method::Steady(Steady::Expiring),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "steady-strict-full",
+        what: "3 strict nodes at 90% memory, memcached overwrites: worst second / mean",
+        method: Method::Steady(Steady::StrictFull),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
 ];
 
 /// The named rows, or all of them.
 pub fn select(names: &[String]) -> Result<Vec<Row>> {
     let mut rows = if names.is_empty() { ROWS.to_vec() } else { Vec::new() };
     for name in names {
-        let is_named =
-            |row: &&Row| row.name == name || (name == STORAGE && matches!(row.method, Method::Storage(_)));
+        let is_named = |row: &&Row| {
+            row.name == name
+                || matches!(
+                    (name.as_str(), row.method),
+                    (STORAGE, Method::Storage(_)) | (STEADY, Method::Steady(_))
+                )
+        };
         if !ROWS.iter().any(|row| is_named(&row)) {
             let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
-            bail!("unknown row \"{name}\"; choose from {}, or {STORAGE}", known.join(", "));
+            bail!("unknown row \"{name}\"; choose from {}, {STEADY}, or {STORAGE}", known.join(", "));
         }
         rows.extend(ROWS.iter().filter(is_named));
     }

@@ -19,7 +19,7 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
-use super::{storage, strict};
+use super::{steady, storage, strict};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
@@ -84,6 +84,7 @@ impl<'a> Runner<'a> {
             Method::Overload(format) => self.overload(format),
             Method::Memory => self.memory(),
             Method::Storage(method) => return storage::measure(self, row, method),
+            Method::Steady(method) => return Outcome::of_measured(row, steady::measure(self, method)),
             Method::Strict(method) => return strict::measure(self, row, method),
         };
         match samples {
@@ -180,8 +181,8 @@ impl<'a> Runner<'a> {
         sample::take(series, load, &cluster.pids, Times::of(self.sample).warm_up, self.sample, 1)
     }
 
-    fn take_seconds(&self, load: &mut dyn Stream, cluster: &Running) -> Result<Vec<Sample>> {
-        sample::take(VIOLET, load, &cluster.pids, Duration::ZERO, SECOND, self.sustained_seconds)
+    pub fn take_seconds(&self, load: &mut dyn Stream, pids: &[u32]) -> Result<Vec<Sample>> {
+        sample::take(VIOLET, load, pids, Duration::ZERO, SECOND, self.sustained_seconds)
     }
 
     fn compare(&self, Comparison { nodes, clients, depth, mtu, is_sync }: Comparison) -> Result<Vec<Sample>> {
@@ -208,7 +209,7 @@ impl<'a> Runner<'a> {
         self.preloaded_node()?.run(|node| {
             let pace = Pace::Open { rate };
             with_bursts(node.servers[0], Format::Raw, self.workload(0), pace, 0, |load| {
-                self.take_seconds(load, node)
+                self.take_seconds(load, &node.pids)
             })
         })
     }
@@ -216,7 +217,7 @@ impl<'a> Runner<'a> {
     fn sustained_batches(&self, ids: IdKind) -> Result<Vec<Sample>> {
         self.preloaded_node()?.run(|node| {
             let protocol = Protocol::Violet(Format::Raw, ids);
-            self.take_seconds(&mut Pipelined::new(protocol, &node.servers, self.workload(0), 0)?, node)
+            self.take_seconds(&mut Pipelined::new(protocol, &node.servers, self.workload(0), 0)?, &node.pids)
         })
     }
 

@@ -22,7 +22,7 @@ use crate::load::IdKind;
 use crate::servers::own::Home;
 use crate::servers::scratch::Scratch;
 
-const STRICT: &str = "consistency=strict";
+pub const STRICT: &str = "consistency=strict";
 /// As in `bench --cluster`. etcd takes about a second to store them.
 const KEYS: u32 = 10_000;
 /// The requests in flight that are tried against etcd. Each of Violet's needs a socket, and the usual limit is 1,024.
@@ -156,22 +156,7 @@ impl Subject {
 
     /// Returns at once for the baselines, which have no chains.
     fn await_complete_chains(&self) -> Result<()> {
-        if self.series != VIOLET {
-            return Ok(());
-        }
-        let (servers, since) = (&self.cluster.servers, Instant::now());
-        let mut client = Client::new(servers.clone())?;
-        let is_complete = |answer: Option<overview::Answer>| {
-            let stats = answer.and_then(|answer| serde_json::from_str(&answer.stats).ok());
-            stats.and_then(|stats| Status::parse(&stats)).is_some_and(|status| status.is_fully_replicated())
-        };
-        while !overview::ask(&mut client, servers).into_iter().all(is_complete) {
-            if SETTLE_TIME_MAX < since.elapsed() {
-                bail!("chains are incomplete after {} s", SETTLE_TIME_MAX.as_secs());
-            }
-            std::thread::sleep(SETTLE_POLL);
-        }
-        Ok(())
+        if self.series == VIOLET { await_complete_chains(&self.cluster.servers) } else { Ok(()) }
     }
 
     /// Runs `work`, checks that no process exited meanwhile, and names the series in errors.
@@ -211,6 +196,21 @@ impl std::fmt::Display for Load {
             Self::Grpc { clients, is_leader_only: false } => write!(f, "{clients} in flight to all members"),
         }
     }
+}
+
+pub fn await_complete_chains(servers: &[SocketAddr]) -> Result<()> {
+    let (mut client, since) = (Client::new(servers.to_vec())?, Instant::now());
+    let is_complete = |answer: Option<overview::Answer>| {
+        let stats = answer.and_then(|answer| serde_json::from_str(&answer.stats).ok());
+        stats.and_then(|stats| Status::parse(&stats)).is_some_and(|status| status.is_fully_replicated())
+    };
+    while !overview::ask(&mut client, servers).into_iter().all(is_complete) {
+        if SETTLE_TIME_MAX < since.elapsed() {
+            bail!("chains are incomplete after {} s", SETTLE_TIME_MAX.as_secs());
+        }
+        std::thread::sleep(SETTLE_POLL);
+    }
+    Ok(())
 }
 
 fn leader(members: &[SocketAddr]) -> Result<SocketAddr> {

@@ -52,6 +52,19 @@ impl OwnCluster {
     /// # Errors
     /// One sentence.
     pub fn start(home: &Home, count: usize, stop: &Stop) -> Result<Self> {
+        Self::start_with(home, count, stop, |_| None)
+    }
+
+    /// The same, with a setting that differs by node.
+    ///
+    /// # Errors
+    /// One sentence.
+    pub fn start_with(
+        home: &Home,
+        count: usize,
+        stop: &Stop,
+        own_setting: impl Fn(usize) -> Option<String>,
+    ) -> Result<Self> {
         let nth = |first: u16, index: usize| match u16::try_from(usize::from(first) + index) {
             Ok(port) => Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
             Err(_) => {
@@ -75,7 +88,8 @@ impl OwnCluster {
             let admin = home.admin_port.map(|first| nth(first, node)).transpose()?;
             let admin = admin.map(|address| format!("admin={address}"));
             let data = cluster.data(node).map(|path| format!("data={}", path.display()));
-            cluster.nodes.set(node, &admin.iter().chain(&data).map(String::as_str).collect::<Vec<_>>());
+            let own = [admin, data, own_setting(node)];
+            cluster.nodes.set(node, &own.iter().flatten().map(String::as_str).collect::<Vec<_>>());
             cluster.nodes.start(node, &everyone)?;
         }
         cluster.await_members(stop)?;

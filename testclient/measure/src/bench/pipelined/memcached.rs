@@ -7,9 +7,52 @@ use std::time::Duration;
 
 use super::super::codec::{Answer, Kind};
 use super::super::contents::{Contents, KEY_BYTES};
-use super::super::memcached::set_text;
 use super::resp::{TIMEOUT, connect};
 use super::{Operation, Transport};
+
+/// The command that a PUT becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// `set` without a TTL.
+    Set,
+    /// `set` with a TTL of 1 s.
+    SetForSecond,
+    /// `set` of a counter to 0.
+    SetZero,
+    /// `incr` by 1.
+    Increment,
+}
+
+impl Verb {
+    fn encode(self, contents: &Contents, key: u32, out: &mut Vec<u8>) -> io::Result<()> {
+        out.extend_from_slice(if self == Self::Increment { b"incr " } else { b"set " });
+        out.extend_from_slice(&contents.key(key));
+        match self {
+            Self::Set | Self::SetForSecond => {
+                write!(out, " 0 {} {}\r\n", u8::from(self == Self::SetForSecond), contents.value_bytes())?;
+                out.extend(contents.value(key, 0));
+            }
+            Self::SetZero => out.extend_from_slice(b" 0 0 1\r\n0"),
+            Self::Increment => out.extend_from_slice(b" 1"),
+        }
+        out.write_all(b"\r\n")
+    }
+
+    /// `None` if the line is neither this command's success nor a refusal.
+    fn answer(self, line: &[u8]) -> Option<Answer> {
+        let is_right = match self {
+            Self::Set | Self::SetForSecond | Self::SetZero => line == b"STORED\r\n",
+            Self::Increment => {
+                matches!(line, [b'1'..=b'9', rest @ .., b'\r', b'\n'] if rest.iter().all(u8::is_ascii_digit))
+            }
+        };
+        if is_right {
+            Some(Answer::Right)
+        } else {
+            line.starts_with(b"SERVER_ERROR ").then_some(Answer::Refused)
+        }
+    }
+}
 
 pub struct Memcached {
     stream: TcpStream,
@@ -19,6 +62,7 @@ pub struct Memcached {
 /// Matches replies to the operations of one pipeline.
 struct Replies {
     contents: Contents,
+    verb: Verb,
     /// The first operation that the next reply can belong to.
     next: usize,
     /// The start of an incomplete reply.
@@ -26,8 +70,8 @@ struct Replies {
 }
 
 impl Memcached {
-    pub fn connect(server: SocketAddr, contents: &Contents) -> io::Result<Self> {
-        let replies = Replies { contents: contents.clone(), next: 0, unparsed: Vec::new() };
+    pub fn connect(server: SocketAddr, contents: &Contents, verb: Verb) -> io::Result<Self> {
+        let replies = Replies { contents: contents.clone(), verb, next: 0, unparsed: Vec::new() };
         Ok(Self { stream: connect(&server)?, replies })
     }
 }
@@ -49,7 +93,7 @@ impl Transport for Memcached {
         } else {
             for &Operation { kind, key, .. } in operations {
                 assert_eq!(kind, Kind::Put, "a pipeline does not mix reads and writes");
-                buffer.extend(set_text(&contents.key(key), &contents.value(key, 0)));
+                self.replies.verb.encode(contents, key, buffer)?;
             }
         }
         self.replies.next = 0;
@@ -99,11 +143,7 @@ impl Replies {
             } else {
                 let write =
                     open.first_mut().filter(|first| first.kind == Kind::Put).ok_or_else(unexpected)?;
-                write.answer = Some(match line {
-                    b"STORED\r\n" => Answer::Right,
-                    _ if line.starts_with(b"SERVER_ERROR out of memory") => Answer::Refused,
-                    _ => return Err(unexpected()),
-                });
+                write.answer = Some(self.verb.answer(line).ok_or_else(unexpected)?);
                 self.next += 1;
                 is_complete = self.next == operations.len();
             }
@@ -119,6 +159,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_number_answers_an_increment() {
+        let answers = ["12\r\n", "SERVER_ERROR busy\r\n", "NOT_FOUND\r\n", "STORED\r\n"]
+            .map(|line| Verb::Increment.answer(line.as_bytes()));
+        assert_eq!(answers, [Some(Answer::Right), Some(Answer::Refused), None, None]);
+    }
+
+    #[test]
     fn only_a_hit_with_the_right_value_is_served() {
         let contents = Contents::new(1, 100);
         let hit = |key, value| {
@@ -126,7 +173,7 @@ mod tests {
         };
         let text = [hit(0, 0), hit(2, 9), hit(0, 0), b"END\r\n".to_vec()].concat();
         let mut operations = [0, 1, 2, 0].map(|key| Operation { kind: Kind::Get, key, answer: None });
-        let mut replies = Replies { contents, next: 0, unparsed: Vec::new() };
+        let mut replies = Replies { contents, verb: Verb::Set, next: 0, unparsed: Vec::new() };
         let complete = text.chunks(7).position(|bytes| replies.on_bytes(bytes, &mut operations).unwrap());
         assert_eq!(complete, Some(text.chunks(7).count() - 1));
         let expected = [Some(Answer::Right), None, Some(Answer::Wrong), Some(Answer::Right)];

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{Timespec, epoll};
 use violet_client::{Format, Key};
 
+pub use self::memcached::Verb;
 use super::codec::{Answer, Kind};
 use super::contents::Contents;
 use super::load::{Stream, Tally};
@@ -46,6 +47,8 @@ pub enum Protocol {
     Resp(usize),
     /// memcached's text protocol over TCP, for one server. The workload must be all GETs or all PUTs.
     Memcached,
+    /// The same with this command for each PUT, and with the clients spread over the servers.
+    MemcachedWrites(Verb),
     /// Raw requests at depth 1 for the bare relay, whose replies are checked only by length.
     Relay,
     /// etcd's JSON gateway, at depth 1.
@@ -161,7 +164,12 @@ impl Pipelined {
                 Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
                 Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
                 Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
-                Protocol::Memcached => Box::new(memcached::Memcached::connect(servers[0], &contents)?),
+                Protocol::Memcached => {
+                    Box::new(memcached::Memcached::connect(servers[0], &contents, Verb::Set)?)
+                }
+                Protocol::MemcachedWrites(verb) => {
+                    Box::new(memcached::Memcached::connect(servers[client % servers.len()], &contents, verb)?)
+                }
                 Protocol::Relay => Box::new(udp(Format::Raw, IdKind::Course, None)?.for_relay()),
                 Protocol::EtcdJson => {
                     Box::new(etcd::Etcd::connect(servers[client % servers.len()], &contents)?)

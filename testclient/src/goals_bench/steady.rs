@@ -1,0 +1,98 @@
+//! The rows in which a node's bookkeeping must keep up with saturating writes on the memcached port.
+//!
+//! See "Steady service" in `docs/benchmarks.md`.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Context, Result, anyhow, bail};
+use violet_client::Client;
+use violet_measure::bench::Pinning;
+use violet_measure::bench::pipelined::{Pipelined, Protocol, Verb, Workload};
+
+use super::outcome::Measured;
+use super::rows::Steady;
+use super::runner::Runner;
+use super::strict::{STRICT, await_complete_chains};
+use crate::cluster_bench::PORTS;
+use crate::interrupt::Stop;
+use crate::servers::own::{Home, OwnCluster};
+
+const CONNECTIONS: usize = 12;
+const DEPTH: usize = 32;
+const HOT_KEYS: u32 = 3_000;
+/// So many that nearly all items expire before they are overwritten.
+const EXPIRING_KEYS: u32 = 10_000_000;
+const FILL_SHARE: f64 = 0.9;
+const FILL_VALUE_BYTES: usize = 1_000;
+/// More than such a record takes, so that the fill approaches its share from below.
+const FILL_RECORD_BYTES: f64 = 1_250.0;
+const FILL_ROUNDS_MAX: u64 = 30;
+
+pub fn measure(runner: &Runner<'_>, method: Steady) -> Measured {
+    let (nodes, pinning) = if method == Steady::Expiring { (1, Pinning::Apart) } else { (3, Pinning::Free) };
+    let (is_strict, port) = (method == Steady::StrictFull, runner.arguments.port);
+    let home = Home {
+        violet: runner.violet.clone(),
+        directory: runner.directory.join("violet-steady"),
+        port,
+        admin_port: None,
+        settings: runner.arguments.settings.iter().cloned().chain(is_strict.then(|| STRICT.into())).collect(),
+        has_data: is_strict,
+    };
+    let ports: Vec<SocketAddr> =
+        (port + PORTS..).take(nodes).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
+    let own_setting = |node: usize| Some(format!("memcached={}", ports[node]));
+    let mut cluster =
+        runner.pinned(pinning, || OwnCluster::start_with(&home, nodes, &Stop::default(), own_setting))?;
+    let measured = load(runner, method, &cluster, &ports);
+    cluster.nodes.dead_by_themselves().pop().map_or(measured, |exit| Err(anyhow!(exit)))
+}
+
+fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[SocketAddr]) -> Measured {
+    let open = |verb, workload| Pipelined::new(Protocol::MemcachedWrites(verb), ports, workload, 0);
+    let hot = Workload { keys: HOT_KEYS, clients: CONNECTIONS, depth: DEPTH, ..runner.workload(0) };
+    let mut note = format!("{CONNECTIONS} connections at depth {DEPTH}");
+    // A preload also waits for the activation of items.
+    let mut load = match method {
+        Steady::Increments => {
+            open(Verb::SetZero, hot)?.preload()?;
+            open(Verb::Increment, hot)?
+        }
+        Steady::Expiring => {
+            open(Verb::SetForSecond, hot)?.preload()?;
+            open(Verb::SetForSecond, Workload { keys: EXPIRING_KEYS, ..hot })?
+        }
+        Steady::StrictFull => {
+            await_complete_chains(&cluster.servers)?;
+            open(Verb::Set, hot)?.preload()?;
+            note += &format!("; memory {:.1} % full", 100.0 * fill(cluster.servers[0], ports, hot)?);
+            await_complete_chains(&cluster.servers)?;
+            open(Verb::Set, hot)?
+        }
+    };
+    Ok((runner.take_seconds(&mut load, &cluster.pids())?, note))
+}
+
+/// Adds keys until records take [`FILL_SHARE`] of a node's capacity, and returns the exact share.
+fn fill(node: SocketAddr, ports: &[SocketAddr], hot: Workload) -> Result<f64> {
+    let mut client = Client::new(vec![node])?.patient();
+    for round in 1..=FILL_ROUNDS_MAX {
+        let stats: serde_json::Value = serde_json::from_str(&client.stats(node)?)?;
+        let bytes =
+            |name| stats["memory"][name].as_f64().with_context(|| format!("stats lack memory.{name}"));
+        let (live, capacity) = (bytes("live_bytes")?, bytes("capacity_bytes")?);
+        let keys = ((FILL_SHARE * capacity - live) / FILL_RECORD_BYTES) as u32;
+        if keys == 0 {
+            return Ok(live / capacity);
+        }
+        let more = Workload {
+            seed: hot.seed.wrapping_add(round),
+            keys,
+            value_bytes: FILL_VALUE_BYTES,
+            depth: 4,
+            ..hot
+        };
+        Pipelined::new(Protocol::MemcachedWrites(Verb::Set), ports, more, 0)?.preload()?;
+    }
+    bail!("memory did not fill in {FILL_ROUNDS_MAX} rounds")
+}
