@@ -1,5 +1,6 @@
 //! `violet log`: offline inspection, verification and salvage of a data directory, which it never modifies.
 
+use super::salvage_target::Target;
 use crate::Failure;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use rand::TryRng;
@@ -33,8 +34,8 @@ pub fn command() -> Command {
                 .long("accept-loss")
                 .value_name("new directory")
                 .help(
-                    "Salvage the readable entries of a corrupt log into a new directory. The original is \
-                     not modified.",
+                    "Salvage the readable entries of a corrupt log into a new or empty directory. The \
+                     original is not modified.",
                 )
                 .conflicts_with("key")
                 .value_parser(super::home::path()),
@@ -93,12 +94,14 @@ impl History {
 
 /// Copies the readable entries into a new log.
 fn accept_loss(slots: &mut data::Files, new: &Path, has_backups: bool) -> Result<ExitCode, Failure> {
+    let target = Target::choose(new)?;
     let Ok(found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
     let id = SysRng.try_next_u64().map_err(Failure::Random)?;
-    let mut log = NewLog::create(new, (id, found.latest))?;
+    let mut log = NewLog::create(&target.staging, (id, found.latest))?;
     log.note_wiped(found.wiped_at);
     salvage(slots, &mut |entry| log.append(entry))?;
     log.finish()?;
+    target.commit()?;
     let mut lost = found.damaged.clone();
     if 0 < found.missing {
         lost.push(format!("{} missing segments", found.missing));

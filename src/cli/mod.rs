@@ -11,4 +11,5 @@ pub mod notify;
 pub mod print_command;
 pub mod recorded;
 pub mod resolve;
+mod salvage_target;
 pub mod settings;

@@ -26,7 +26,10 @@ pub fn try_boot(matches: &ArgMatches, config: &mut Config, clock: Clock) -> Resu
     (config.listen, config.advertise) = (listen, advertise);
     match startup::boot(config, clock.now()) {
         Err(error) if error.is_unresolved() => Ok(Err(error.to_string())),
-        booted => Ok(Ok(booted?)),
+        booted => {
+            settings::key_warnings(config).for_each(|line| eprintln!("violet: {}", text::shown(&line)));
+            Ok(Ok(booted?))
+        }
     }
 }
 

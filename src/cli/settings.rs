@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use violet::config::{Config, SETTINGS, Setting};
 use violet::server::startup;
 use violet_cli_support::{text, words};
+use violet_client::members::key;
 
 /// Longest file of settings, and longest script or scenario.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
@@ -68,6 +69,16 @@ fn look_up(name: &str) -> Result<SocketAddr, String> {
     let is_foreign = |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_err();
     let best = addresses.min_by_key(|address| (is_foreign(address), address.is_ipv6()));
     best.ok_or_else(|| "the host has no address".to_owned())
+}
+
+/// Warnings about key files that look like another key. A pipe is skipped, because it can be read only once.
+pub fn key_warnings(config: &Config) -> impl Iterator<Item = String> {
+    let files =
+        [("cluster-key-file", &config.cluster_key_file), ("accepted-key-file", &config.accepted_key_file)];
+    files.into_iter().filter_map(|(setting, path)| {
+        let (_, warning) = key::read_with_warning(path.as_ref().filter(|path| path.is_file())?).ok()?;
+        Some(format!("warning: {setting}: {}", warning?))
+    })
 }
 
 /// Warnings about misspelt variables, which would otherwise be ignored silently.

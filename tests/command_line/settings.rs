@@ -155,3 +155,17 @@ fn a_node_exits_when_its_terminal_hangs_up() {
         panic!("the hangup was taken for a reload");
     }
 }
+
+#[test]
+fn a_key_file_with_invisible_characters_warns() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let errors = |flag: &str, text: &str| {
+        let (listen, key) = (free_address().to_string(), write(directory.path(), "key", text));
+        start_and_stop(&mut violet(&["serve", "--listen", &listen, flag, &key])).1
+    };
+    assert!(
+        errors("--cluster-key-file", "\u{feff}sixteen letters and more").contains("has a byte order mark")
+    );
+    assert!(errors("--accepted-key-file", "sixteen letters and more\n\n").contains("has a blank line"));
+    assert!(!errors("--cluster-key-file", "sixteen letters and more\r\n").contains("part of the key"));
+}

@@ -142,3 +142,21 @@ fn a_data_directory_is_dumped_offline() {
     fs::File::options().write(true).open(directory.join("0001.slot")).unwrap().set_len(8_192).unwrap();
     assert_eq!(offline("violet", &command, 1, "0001.slot is damaged"), "");
 }
+
+#[test]
+fn a_new_volume_takes_a_snapshot_or_a_salvaged_log() {
+    let (mut nodes, [(_first, snapshot), (_second, salvaged)]) =
+        (Nodes::with_data(1, 1, ""), [scratch(), scratch()]);
+    for volume in [&snapshot, &salvaged] {
+        fs::create_dir_all(format!("{volume}/lost+found")).unwrap();
+    }
+    nodes.check("load", &lines(0..5, "v"), 0, "");
+    nodes.check(&format!("snapshot {snapshot}"), "", 0, "5 keys");
+    let dump = nodes.dump();
+    nodes.stop_all(Signal::TERM);
+    let data = nodes.data.as_ref().unwrap().path().join(nodes.addresses[0].port().to_string());
+    let salvage = format!("log {} --accept-loss {salvaged}", data.display());
+    offline("violet", &salvage, 0, "");
+    offline("violet", &salvage, 2, "is not empty");
+    assert_eq!(sorted(&offline("violet", &format!("log {salvaged} --dump"), 0, "")), sorted(&dump));
+}

@@ -2,6 +2,7 @@
 //! dispositions, ephemeral port checks, text decoding and one-line usage errors.
 
 pub mod child;
+pub mod directory;
 #[cfg(feature = "cli")]
 pub mod manual;
 pub mod ports;

@@ -17,10 +17,25 @@ const DEVELOPMENT_KEY: &[u8] = b"development only, loopback only";
 /// # Errors
 /// A one-line message naming the file, if it is unreadable or not 16 to 4,096 bytes long.
 pub fn read(path: &Path) -> Result<[u8; 32], String> {
+    read_with_warning(path).map(|(key, _)| key)
+}
+
+/// Like [`read`], and also returns a warning if a text key has characters that an editor does not show. They stay part of
+/// the key, because running clusters derive their key from them.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_with_warning(path: &Path) -> Result<([u8; 32], Option<String>), String> {
     let read = text::read_bytes(path, *FILE_BYTES.end());
     let bytes = read.map_err(|error| format!("{}: {error}", path.display()))?;
     if FILE_BYTES.contains(&bytes.len()) {
-        return Ok(blake3::derive_key(CONTEXT, without_line_end(&bytes)));
+        let warning = invisible_part(&bytes).map(|part| {
+            format!(
+                "{} has {part}, which is part of the key: a file without it is another key",
+                path.display()
+            )
+        });
+        return Ok((blake3::derive_key(CONTEXT, without_line_end(&bytes)), warning));
     }
     let (min, max) = (FILE_BYTES.start(), FILE_BYTES.end());
     Err(format!("{} has {} bytes; allowed: {min} to {max}", path.display(), bytes.len()))
@@ -41,17 +56,58 @@ pub fn for_programs(cluster_key: &[u8; 32]) -> [u8; 32] {
 
 /// A text is the same key whether its editor has ended its last line or not. Other bytes are taken as they are.
 fn without_line_end(bytes: &[u8]) -> &[u8] {
-    let is_of_text = |character: char| !character.is_control() || matches!(character, '\t' | '\r' | '\n');
-    if !std::str::from_utf8(bytes).is_ok_and(|text| text.chars().all(is_of_text)) {
+    if as_text(bytes).is_none() {
         return bytes;
     }
     let line = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    let is_of_text = |character: char| !character.is_control() || matches!(character, '\t' | '\r' | '\n');
+    std::str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_of_text))
+}
+
+/// What makes a text key differ from one that looks the same.
+fn invisible_part(bytes: &[u8]) -> Option<&'static str> {
+    if matches!(bytes, [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..]) {
+        return Some("UTF-16 encoding");
+    }
+    let text = as_text(without_line_end(bytes))?;
+    let lines = || text.split('\n').map(|line| line.trim_end_matches('\r'));
+    let parts = [
+        (text.starts_with('\u{feff}'), "a byte order mark"),
+        (lines().any(|line| line.trim().is_empty()), "a blank line"),
+        (lines().any(|line| line.ends_with(char::is_whitespace)), "trailing whitespace"),
+        (lines().any(|line| line.starts_with(char::is_whitespace)), "leading whitespace"),
+        (text.contains('\r'), "a carriage return between its lines"),
+        (text.contains(['\u{a0}', '\u{200b}', '\u{feff}']), "an invisible character"),
+    ];
+    parts.into_iter().find_map(|(is_there, part)| is_there.then_some(part))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invisible_characters_are_named_and_stay_in_the_key() {
+        for (bytes, part) in [
+            (&b"\xef\xbb\xbfkey"[..], "a byte order mark"),
+            (b"\xff\xfek\0e\0y\0", "UTF-16 encoding"),
+            (b"key ", "trailing whitespace"),
+            (b"\tkey", "leading whitespace"),
+            (b"\nkey", "a blank line"),
+            (b"two\r\nlines", "a carriage return between its lines"),
+            (b"k\xe2\x80\x8bey", "an invisible character"),
+        ] {
+            assert_eq!((invisible_part(bytes), without_line_end(bytes)), (Some(part), bytes));
+        }
+        assert_eq!(invisible_part(b"key\r\n\r\n"), Some("a blank line"));
+        for bytes in [&b"a key\r\n"[..], b"two\nlines\n", b"\0 binary ", b"\xff\xfebinary"] {
+            assert_eq!(invisible_part(bytes), None);
+        }
+    }
 
     #[test]
     fn a_line_end_is_no_part_of_a_text_and_a_part_of_all_else() {

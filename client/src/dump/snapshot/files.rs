@@ -11,6 +11,7 @@ use super::manifest::{Manifest, hex};
 use crate::dump_line;
 use crate::report::Failure;
 use sha2::{Digest, Sha256};
+use violet_cli_support::directory;
 use violet_client::members::questions::Copied;
 
 /// The keys, as a dump.
@@ -21,16 +22,16 @@ const UNFINISHED_MANIFEST: &str = "manifest.json.tmp";
 /// Lines are written when there are this many bytes.
 const FLUSH_BYTES: usize = 256 * 1024;
 
-/// Fails unless the directory is absent or empty.
+/// Fails unless the directory is absent or empty, as a new volume is.
 pub fn check_unused(directory: &Path) -> Result<(), Failure> {
-    let problem = match fs::read_dir(directory).map(|mut entries| entries.next()) {
-        Ok(None) => return Ok(()),
+    let problem = match directory::is_empty(directory) {
+        Ok(true) => return Ok(()),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => error.to_string(),
-        Ok(Some(_)) if directory.join(RECORDS).exists() && !directory.join(MANIFEST).exists() => {
+        Ok(false) if directory.join(RECORDS).exists() && !directory.join(MANIFEST).exists() => {
             "it holds an unfinished snapshot; delete it, or choose another directory".into()
         }
-        Ok(Some(_)) => "it is not empty; choose a new directory".into(),
+        Ok(false) => "it is not empty; choose a new directory".into(),
     };
     Err(Failure::Usage(format!("cannot write a snapshot to {}: {problem}", directory.display())))
 }
