@@ -4,7 +4,10 @@ mod chained;
 mod cluster;
 mod connection;
 mod copies;
+mod expiry;
 mod export;
+mod floor;
+mod holders;
 mod load;
 mod progress;
 mod replicate;
@@ -15,6 +18,7 @@ mod versions;
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use super::report::Failure;
 pub use cluster::{fetch_placement, has_format_2};
@@ -115,7 +119,17 @@ pub struct KeyFile {
     cluster_key_file: Option<PathBuf>,
 }
 
+/// A cluster key, and the warning about its file.
+type ReadKey = ([u8; 32], Option<String>);
+/// The session and the command both ask for the key, and a pipe can be read only once.
+static KEY: OnceLock<Result<ReadKey, String>> = OnceLock::new();
+
 impl KeyFile {
+    /// Why the file that was read may not be the key that it seems to be.
+    pub fn warning() -> Option<&'static str> {
+        KEY.get()?.as_ref().ok()?.1.as_deref()
+    }
+
     /// Whether a file was named.
     pub fn is_given(&self) -> bool {
         self.cluster_key_file.is_some()
@@ -123,11 +137,13 @@ impl KeyFile {
 
     /// Reads it; `list` is how the servers were given.
     pub fn read(&self, list: &str) -> Result<[u8; 32], Failure> {
-        // The session and the command both ask, and a pipe can be read only once.
-        static KEY: std::sync::OnceLock<Result<[u8; 32], String>> = std::sync::OnceLock::new();
         let beside = || Some(Path::new(list).with_file_name("cluster.key")).filter(|path| path.is_file());
         match self.cluster_key_file.clone().or_else(beside) {
-            Some(path) => KEY.get_or_init(|| key::read(&path)).clone().map_err(Failure::Usage),
+            Some(path) => KEY
+                .get_or_init(|| key::read_with_warning(&path))
+                .clone()
+                .map(|(key, _)| key)
+                .map_err(Failure::Usage),
             None => Ok(key::development()),
         }
     }

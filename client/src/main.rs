@@ -47,6 +47,9 @@ fn main() -> ExitCode {
     if let Err(failure) = run(arguments, &mut report) {
         report.failure(&failure);
     }
+    if let Some(warning) = dump::KeyFile::warning().filter(|_| report.has_server_failure()) {
+        report.hint(&format!("cluster key: {warning}"));
+    }
     report.exit_code()
 }
 

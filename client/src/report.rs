@@ -187,6 +187,11 @@ impl Report {
         ExitCode::from(self.exit_code)
     }
 
+    /// Whether a server has refused something or was not reached, as happens with a wrong key.
+    pub fn has_server_failure(&self) -> bool {
+        matches!(self.exit_code, EXIT_TIMED_OUT | EXIT_REFUSED)
+    }
+
     /// A key was stored or removed: nothing to say but in JSON.
     pub fn done(&self, key: &[u8]) -> Result<(), Failure> {
         self.line("", || with_bytes(json!({ "outcome": "success" }), "key", key))

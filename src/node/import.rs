@@ -35,6 +35,7 @@ impl Node {
             let log_durable = self.replica.local_log().map_or(0, Log::durable_offset);
             NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
             response.extend(self.roles.strict.as_ref().map(|_| strict::STATUS_MARK));
+            response.extend(self.replica.eviction.is_on().then_some(import::CACHE_MARK));
             return true;
         }
         let time_max = time.saturating_add(AHEAD_NANOS_MAX);

@@ -34,6 +34,17 @@ fn dump_reads_the_cluster_key_from_standard_input() {
 }
 
 #[test]
+fn a_refused_key_is_explained_by_its_invisible_characters() {
+    let key = "development only, loopback only \n";
+    Nodes::start(1, 1).check(
+        "--cluster-key-file - dump",
+        key,
+        3,
+        "has trailing whitespace, which is part of the key",
+    );
+}
+
+#[test]
 fn dump_and_load_follow_a_layout_change() {
     let (mut nodes, value) = (Nodes::start(1, 1), "v".repeat(200));
     // Both commands block on their pipes while the cluster grows.

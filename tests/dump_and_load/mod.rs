@@ -2,16 +2,19 @@
 //! packages must be built, as they are by a plain `cargo test`.
 
 mod backups;
+mod caches;
 mod capacity;
 mod failures;
 mod leaves;
 mod node;
+mod restarts;
 mod restores;
 mod snapshots;
 mod snapshots_under_load;
 mod strict;
 
 use crate::fixture::{Process, free_address, serve};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -45,6 +48,13 @@ impl Nodes {
 
     fn with_data(count: usize, replicas: u8, settings: &'static str) -> Self {
         Self::launch(count, replicas, settings, Some(TempDir::new().unwrap()))
+    }
+
+    /// One node with record format 2.
+    fn with_items(settings: &'static str) -> Self {
+        let nodes = Self::with_settings(1, 1, settings);
+        nodes.check("activate", "", 0, "");
+        nodes
     }
 
     fn launch(count: usize, replicas: u8, settings: &'static str, data: Option<TempDir>) -> Self {
@@ -124,6 +134,20 @@ impl Nodes {
 
     fn dump(&self) -> String {
         self.check("dump", "", 0, "")
+    }
+
+    /// The numbers of all keys, which must come from [`lines`].
+    fn keys(&self) -> BTreeSet<usize> {
+        let number = |line: &str| line.trim_matches(|it: char| !it.is_ascii_digit()).parse().unwrap();
+        self.check("dump --keys", "", 0, "").lines().map(number).collect()
+    }
+
+    /// A figure of a node's memory statistics; 0 if it does not answer.
+    fn memory(&mut self, index: usize, field: &str) -> u64 {
+        let stats = self.client.stats(self.addresses[index]).unwrap_or_default();
+        serde_json::from_str::<serde_json::Value>(&stats).unwrap_or_default()["memory"][field]
+            .as_u64()
+            .unwrap_or(0)
     }
 
     /// All values of a key, newest first.

@@ -78,6 +78,8 @@ impl Batch<'_> {
                     // The next head finds a record that has survived the end of its epoch.
                     let is_own = state.was_stored && outcome == Outcome::Unchanged;
                     let outcome = if is_own { Outcome::Stored } else { outcome };
+                    // Only the ends of the chain are known here.
+                    cluster.holders().note_copies(if chain.head == chain.tail { 1 } else { 2 });
                     state.outcome = (sequence <= chain.confirmed).then_some(outcome);
                 }
                 _ if WINDOW_RECORDS_MAX <= window.records || WINDOW_BYTES_MAX <= window.bytes => continue,

@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
+use super::holders::Holders;
 use super::progress::say;
 use super::{Options, not_reached};
 use crate::report::Failure;
+use violet_client::members::Generation;
 use violet_client::members::import::NodeStatus;
 use violet_client::members::strict::Chains;
 use violet_client::{Client, Error, Placement, overview};
@@ -31,6 +33,9 @@ const SKIP_MAX: Duration = Duration::from_secs(15);
 pub struct Cluster<'a> {
     /// It runs with `consistency=strict`, so its [chains](Self::chains) hold the data, and not the placement's replicas.
     pub is_strict: bool,
+    /// It runs with `when-full=evict`.
+    pub is_cache: bool,
+    holders: Mutex<Holders>,
     placement: Mutex<(Arc<Placement>, Instant)>,
     client: Mutex<&'a mut Client>,
     pools: Mutex<BTreeMap<SocketAddr, Pool>>,
@@ -50,6 +55,7 @@ struct Pool {
 /// One node's answer to [`Cluster::statuses`].
 pub struct Reading {
     pub node: SocketAddr,
+    pub generation: Generation,
     pub status: NodeStatus,
     pub is_legacy: bool,
 }
@@ -62,6 +68,8 @@ impl<'a> Cluster<'a> {
         let placement = Arc::new(fetch_placement(client, &mut servers)?);
         let cluster = Self {
             is_strict: false,
+            is_cache: false,
+            holders: Mutex::default(),
             placement: Mutex::new((Arc::clone(&placement), Instant::now())),
             client: Mutex::new(client),
             pools: Mutex::default(),
@@ -73,8 +81,8 @@ impl<'a> Cluster<'a> {
         };
         let mut failure = io::Error::other("no node is up");
         for node in live_nodes(&placement) {
-            match cluster.with(node, |connection| Ok(connection.is_strict)) {
-                Ok(is_strict) => return Ok(Self { is_strict, ..cluster }),
+            match cluster.with(node, |connection| Ok((connection.is_strict, connection.is_cache))) {
+                Ok((is_strict, is_cache)) => return Ok(Self { is_strict, is_cache, ..cluster }),
                 Err(error) => failure = error,
             }
         }
@@ -116,6 +124,16 @@ impl<'a> Cluster<'a> {
         self.is_strict || *self.accepts_items.get_or_init(ask)
     }
 
+    /// The processes that were asked since the last [`Self::start_over`].
+    pub fn holders(&self) -> MutexGuard<'_, Holders> {
+        lock(&self.holders)
+    }
+
+    /// Forgets what it knows of the nodes' processes. One without a data directory also restarts in record format 1.
+    pub fn start_over(&mut self) {
+        (self.holders, self.pools, self.accepts_items) = Default::default();
+    }
+
     /// The client for requests over UDP.
     pub fn client(&self) -> MutexGuard<'_, &'a mut Client> {
         lock(&self.client)
@@ -129,6 +147,7 @@ impl<'a> Cluster<'a> {
     ) -> io::Result<T> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{node}: {error}"));
         let mut connection = self.take_connection(node).map_err(named)?;
+        self.holders().note_process((node, connection.generation()));
         let result = run(&mut connection);
         self.pool(node, |pool| if result.is_ok() { pool.idle.push(connection) } else { pool.idle.clear() });
         result.map_err(named)
@@ -154,7 +173,12 @@ impl<'a> Cluster<'a> {
     pub fn statuses(&self, placement: &Placement) -> io::Result<Vec<Reading>> {
         let read = |node| {
             self.with(node, |connection| {
-                Ok(Reading { node, status: connection.status()?, is_legacy: connection.is_legacy })
+                Ok(Reading {
+                    node,
+                    generation: connection.generation(),
+                    status: connection.status()?,
+                    is_legacy: connection.is_legacy,
+                })
             })
         };
         std::thread::scope(|scope| {

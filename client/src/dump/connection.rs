@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use violet_client::Key;
+use violet_client::members::Generation;
 use violet_client::members::conversation::LARGE_FRAME_BYTES_MAX;
 use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
 use violet_client::members::item;
@@ -35,6 +36,7 @@ pub struct Connection {
     line: Line,
     pub is_legacy: bool,
     pub is_strict: bool,
+    pub is_cache: bool,
 }
 
 impl Connection {
@@ -44,12 +46,22 @@ impl Connection {
         let open = || Line::open(node, cluster_key).and_then(|mut line| line.ask(&TIME).map(|_| line));
         let mut line = open()?;
         match line.ask(&STATUS) {
-            Ok(status) => Ok(Self { line, is_legacy: false, is_strict: strict::is_strict(&status) }),
+            Ok(status) => Ok(Self {
+                line,
+                is_legacy: false,
+                is_strict: strict::is_strict(&status),
+                is_cache: import::is_cache(&status),
+            }),
             Err(error) if error.kind() == ErrorKind::ConnectionReset => {
-                Ok(Self { line: open()?, is_legacy: true, is_strict: false })
+                Ok(Self { line: open()?, is_legacy: true, is_strict: false, is_cache: false })
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// The generation of the node's process.
+    pub fn generation(&self) -> Generation {
+        self.line.generation()
     }
 
     /// The node's status. A legacy node reports only the time of its last write.

@@ -1,33 +1,33 @@
 //! `violet-client load`: writes the records of a file to their replicas, and accounts for every one.
 //!
-//! One thread parses the file and routes each record to a worker by partition, so a key's lines are applied in file order.
-//! A bad line stops the load after everything before it was applied. Repeating a load is safe.
+//! A bad line stops the load after everything before it was applied. Repeating a load is safe, so it repeats its [`pass`] over
+//! the [`input`], with the same versions, if nodes that have restarted or gone down may have had the only copies of a record.
 
-use std::cmp::Reverse;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+mod input;
+mod pass;
+
+use std::io::{self, BufReader};
 use std::path::Path;
-use std::sync::OnceLock;
-use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::cluster::Cluster;
-use super::connection::Trust;
-use super::progress::{Progress, grouped, say};
-use super::tally::{Count, Tally};
-use super::versions::Versions;
-use super::{LoadArguments, THREADS, chained, has_prefix, replicate};
+use super::expiry::ExpiryClock;
+use super::floor::Floor;
+use super::holders::Interruption;
+use super::progress::{grouped, say};
+use super::tally::{Count, ERASED};
+use super::versions::{Versions, floor_of};
+use super::{LoadArguments, replicate};
 use crate::dump_line::{BadLine, Form, Reader, Record};
 use crate::report::Failure;
-use violet_client::members::Version;
-use violet_client::members::import::Outcome;
-use violet_client::members::questions::Copied;
+pub use input::Input;
+use pass::Pass;
+use violet_client::Client;
 use violet_client::members::sibling_set::SiblingSet;
 use violet_client::wire::item::VALUE_BYTES_MAX;
-use violet_client::{Client, Key};
 
-/// A batch is sent at this many records or bytes of values.
-const BATCH_RECORDS_MAX: usize = 2_000;
-const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The input is sent at most this often, so that a node in a crash loop fails the load.
+const PASSES_MAX: usize = 3;
+const READ_BYTES: usize = 256 * 1024;
 
 /// What `load` or `restore` is to do, and the words for its messages.
 pub struct Job<'a> {
@@ -44,6 +44,8 @@ pub struct Job<'a> {
     pub rate: Option<u64>,
     /// Success means that a power cut of all nodes loses no record.
     pub awaits_fsync: bool,
+    /// No key has two lines.
+    pub has_unique_keys: bool,
 }
 
 /// Loads a dump or a hand-written file.
@@ -61,12 +63,13 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
         prefix: None,
         rate: options.rate,
         awaits_fsync: false,
+        has_unique_keys: false,
     };
     let cluster = Cluster::connect(client, list, options)?;
     // Only a regular file can be read twice.
     let path = file.as_deref().filter(|path| *path != Path::new("-") && path.is_file());
     if let Some(path) = path.filter(|_| cluster.is_strict || !cluster.accepts_items()) {
-        let mut reader = Reader::new(open(Some(path))?.1);
+        let mut reader = Reader::new(BufReader::new(open(Some(path))?.1));
         while let Ok(Some((number, record))) = reader.next_record() {
             check_storable(&cluster, &record).map_err(|reason| {
                 Failure::Usage(format!("nothing was loaded: {} line {number}: {reason}", job.source))
@@ -92,20 +95,41 @@ pub fn check_storable(cluster: &Cluster<'_>, record: &Record) -> Result<(), Stri
 }
 
 /// Writes the records of a dump to the cluster.
-pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(), Failure> {
-    let Job { command, source: name, again, undo, .. } = job;
-    let versions = Versions::read(&cluster).map_err(|error| {
-        Failure::NotReached(format!("cannot read the cluster's time: {error}. Nothing was loaded"))
-    })?;
-    let progress = Progress::new(job.rate);
-    let load = Load { cluster, versions, job, progress, tally: Tally::default(), too_large: OnceLock::new() };
-    let (parsed, written) = load.run(Reader::new(input));
-    let tally = &load.tally;
-    if let Err(error) = written.and_then(|()| replicate::await_logs(&load.cluster, job.awaits_fsync)) {
-        return Err(Failure::NotReached(format!(
-            "the {command} is incomplete: {error}. Confirmed so far: {tally}. Run {again}{undo}"
-        )));
+pub fn run(mut cluster: Cluster<'_>, job: &Job<'_>, mut input: Input) -> Result<(), Failure> {
+    let no_time =
+        |error| Failure::NotReached(format!("cannot read the cluster's time: {error}. Nothing was loaded"));
+    let clock = ExpiryClock::read(&cluster).map_err(no_time)?;
+    let versions = Versions::read(&cluster).map_err(no_time)?;
+    let Job { command, again, undo, .. } = job;
+    let incomplete =
+        |why: String| Failure::NotReached(format!("the {command} is incomplete: {why}. Run {again}{undo}"));
+    let mut passes = 0;
+    loop {
+        let pass = Pass::new(&cluster, job, &versions, &clock);
+        let (parsed, written) = pass.run(Reader::new(BufReader::with_capacity(READ_BYTES, &mut input)));
+        let readings = written
+            .and_then(|()| replicate::await_logs(&cluster, job.awaits_fsync))
+            .map_err(|error| incomplete(format!("{error}. Confirmed so far: {}", pass.tally)))?;
+        passes += 1;
+        let survivors = readings.iter().map(|reading| (reading.node, reading.generation)).collect();
+        let interruption = cluster.holders().interruption(&survivors);
+        let Some(Interruption { cause, may_have_lost_records: true }) = interruption else {
+            interruption.inspect(|it| say(&format!("{}; other replicas have the records", it.cause)));
+            return conclude(&pass, parsed, floor_of(&readings));
+        };
+        let cause = format!("{cause}, and may have lost records");
+        if passes == PASSES_MAX {
+            return Err(incomplete(format!("{cause}; they were sent {passes} times")));
+        }
+        input.rewind().map_err(|error| incomplete(format!("{cause}; {error}")))?;
+        say(&format!("{cause}; sending all records again"));
+        cluster.start_over();
     }
+}
+
+/// Reports the last pass. `floor` is that at its end.
+fn conclude(pass: &Pass<'_, '_>, parsed: Result<(), BadLine>, floor: Floor) -> Result<(), Failure> {
+    let Pass { job: Job { command, source: name, again, undo, .. }, tally, .. } = pass;
     if let Err(BadLine { number, reason }) = parsed {
         return Err(Failure::Usage(format!(
             "{name} line {number}: {reason}. Records before that line: {tally}"
@@ -114,7 +138,7 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
     if 0 < tally.count(Count::Invalid) {
         return Err(Failure::Usage(format!("{name} is damaged: {tally}. Use another copy of the dump")));
     }
-    if let Some(example) = load.too_large.get() {
+    if let Some(example) = pass.too_large.get() {
         return Err(Failure::Usage(format!(
             "the {command} is incomplete: {tally}. A cluster with backups stores values of up to {} bytes, but {example}{undo}",
             grouped(VALUE_BYTES_MAX as u64)
@@ -125,218 +149,35 @@ pub fn run(cluster: Cluster<'_>, job: &Job<'_>, input: impl BufRead) -> Result<(
             "the {command} is incomplete: {tally}. Add nodes, memory or disk space, and run {again}{undo}"
         )));
     }
-    say(&format!("{}: {tally}", load.progress.summary()));
+    let remark = check_floor(pass, floor)?;
+    say(&format!("{}: {tally}{remark}", pass.progress.summary()));
     Ok(())
 }
 
-fn open(path: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
+/// Fails if the floor has risen past records of the load, unless a cache has evicted them for its other records. Returns the
+/// end of the summary.
+fn check_floor(pass: &Pass<'_, '_>, Floor(floor): Floor) -> Result<&'static str, Failure> {
+    let Pass { job: Job { command, again, undo, .. }, cluster, versions, tally, .. } = pass;
+    let (oldest, newest) = pass.times_sent();
+    if floor < oldest {
+        Ok("")
+    } else if !cluster.is_cache || newest.max(versions.time) < floor {
+        Err(Failure::NotReached(format!("the {command} is incomplete: {ERASED}. Run {again}{undo}")))
+    } else if versions.was_empty || versions.time < oldest {
+        Ok(". The cache is full, and has evicted the oldest of these keys")
+    } else {
+        Err(Failure::NoRoom(format!(
+            "the {command} is incomplete: {tally}. The cache is full, and has evicted those of these keys that are \
+             older than its own. Pass --missing to store them as new writes"
+        )))
+    }
+}
+
+fn open(path: Option<&Path>) -> Result<(String, Input), Failure> {
     let Some(path) = path.filter(|path| *path != Path::new("-")) else {
-        return Ok(("standard input".into(), Box::new(io::stdin().lock())));
+        return Ok(("standard input".into(), Input::pipe(io::stdin().lock())));
     };
-    let file = File::open(path)
+    let input = Input::open(path)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;
-    Ok((path.display().to_string(), Box::new(BufReader::new(file))))
-}
-
-struct Load<'a, 'c> {
-    cluster: Cluster<'c>,
-    versions: Versions,
-    job: &'a Job<'a>,
-    progress: Progress,
-    tally: Tally,
-    /// Describes one of the records that are counted as [`Count::TooLarge`].
-    too_large: OnceLock<String>,
-}
-
-/// A record that is ready to be written.
-struct Entry {
-    line: u64,
-    partition: u16,
-    version: Version,
-    record: Box<Record>,
-}
-
-impl Entry {
-    fn place(&self) -> (u16, Key) {
-        (self.partition, self.record.key)
-    }
-
-    fn copied(&self) -> Copied<'_> {
-        self.record.copied(self.partition, self.version)
-    }
-}
-
-impl Load<'_, '_> {
-    fn run(&self, reader: Reader<impl BufRead>) -> (Result<(), BadLine>, io::Result<()>) {
-        std::thread::scope(|scope| {
-            let spawn = |_| {
-                let (queue, batches) = sync_channel(1);
-                (queue, scope.spawn(move || batches.into_iter().try_for_each(|batch| self.apply(batch))))
-            };
-            let (queues, workers): (Vec<_>, Vec<_>) = (0..THREADS).map(spawn).unzip();
-            let parsed = self.distribute(reader, queues);
-            (parsed, workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics")))
-        })
-    }
-
-    /// Reads until the end, a bad line, or a closed queue. A worker closes its queue only by returning an error.
-    fn distribute(
-        &self,
-        mut reader: Reader<impl BufRead>,
-        queues: Vec<SyncSender<Vec<Entry>>>,
-    ) -> Result<(), BadLine> {
-        let placement = self.cluster.placement();
-        let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
-        let parsed = loop {
-            let (line, record) = match reader.next_record() {
-                Ok(Some((_, record))) if !has_prefix(record.name(), self.job.prefix) => continue,
-                Ok(Some(next)) => next,
-                end => break end.map(drop),
-            };
-            if let Err(reason) = check_storable(&self.cluster, &record) {
-                break Err(BadLine { number: line, reason });
-            }
-            let partition = placement.partition_of(record.key.as_bytes());
-            let (batch, bytes) = &mut batches[partition % THREADS];
-            *bytes += record.value.len();
-            batch.extend(self.prepare(line, partition as u16, record));
-            if BATCH_RECORDS_MAX <= batch.len() || BATCH_BYTES_MAX <= *bytes {
-                *bytes = 0;
-                if queues[partition % THREADS].send(std::mem::take(batch)).is_err() {
-                    return Ok(());
-                }
-            }
-        };
-        for (queue, (batch, _)) in queues.into_iter().zip(batches) {
-            let _ = queue.send(batch);
-        }
-        parsed
-    }
-
-    fn prepare(&self, line: u64, partition: u16, mut record: Box<Record>) -> Option<Entry> {
-        if self.job.replace || self.job.missing {
-            record.written = None;
-        }
-        if record.written.is_some_and(|written| self.versions.time < written.time) {
-            self.tally.add(Count::Future, 1);
-        }
-        let version = self.versions.choose(record.written, line);
-        if record.form == Form::Siblings {
-            let set = SiblingSet::decode(&record.value).expect("the reader checks sibling sets");
-            let Some(newest) = set.values().last() else {
-                self.tally.add(Count::EmptySet, 1);
-                return None;
-            };
-            if self.cluster.is_strict {
-                // It is the only value; see `check_storable`.
-                (record.version, record.value, record.form) =
-                    (newest.version, newest.bytes.to_vec(), Form::Plain);
-            } else if record.written != Some(version) || !set.matches(version) {
-                record.value = set.reissue(version);
-            }
-        }
-        Some(Entry { line, partition, version, record })
-    }
-
-    fn apply(&self, mut batch: Vec<Entry>) -> io::Result<()> {
-        let lines = batch.len();
-        // Two steps, because comparing keys is slow and most partitions have few entries.
-        batch.sort_unstable_by_key(|entry| entry.partition);
-        for entries in batch.chunk_by_mut(|left, right| left.partition == right.partition) {
-            entries.sort_unstable_by_key(|entry| (entry.record.key, Reverse((entry.version, entry.line))));
-        }
-        batch.dedup_by_key(|entry| entry.record.key);
-        self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
-        if self.cluster.is_strict {
-            self.write_to_chains(&batch)?;
-        } else {
-            if self.job.missing {
-                self.skip_present(&mut batch)?;
-            } else if !self.versions.was_empty {
-                self.skip_outdated(&mut batch)?;
-            }
-            self.write(&batch)?;
-        }
-        self.progress.add(lines as u64);
-        Ok(())
-    }
-
-    /// Drops the keys that have a value, unless an earlier line of this load wrote it.
-    fn skip_present(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
-        let keys: Vec<_> = batch.iter().map(Entry::place).collect();
-        let held = replicate::read(&self.cluster, &keys, Trust::CompleteOnly)?;
-        let present = batch.extract_if(.., |entry| {
-            held.get(&entry.record.key).is_some_and(|held| {
-                held.is_live_at(self.versions.time) && held.version.writer != self.versions.writer
-            })
-        });
-        self.tally.add(Count::Present, present.count() as u64);
-        Ok(())
-    }
-
-    /// If only some nodes were wiped, the others may hold newer records from before the wipeout. A version that was moved
-    /// past the wipeout would overwrite them.
-    fn skip_outdated(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
-        let is_wiped = |version: Version| version.time <= self.versions.wiped_at;
-        let moved = batch.iter().filter(|entry| entry.record.written.is_some_and(is_wiped));
-        let held = replicate::read(&self.cluster, &moved.map(Entry::place).collect::<Vec<_>>(), Trust::Any)?;
-        let outdated = batch.extract_if(.., |entry| {
-            held.get(&entry.record.key)
-                .is_some_and(|held| is_wiped(held.version) && entry.record.written < Some(held.version))
-        });
-        self.tally.add(Count::Newer, outdated.count() as u64);
-        Ok(())
-    }
-
-    fn write(&self, batch: &[Entry]) -> io::Result<()> {
-        let records: Vec<_> = batch.iter().map(Entry::copied).collect();
-        let mut written = replicate::write(&self.cluster, &records)?;
-        self.tally.add(Count::UnderReplicated, written.under_replicated);
-        // An edited line has the timestamp of the original but another value. It needs a version of its own, because digests
-        // cover only versions. Adding the line number lets the last such line win.
-        let mut ties = Vec::new();
-        for (entry, _) in batch.iter().zip(&written.outcomes).filter(|(_, outcome)| **outcome == Outcome::Tie)
-        {
-            let writer = entry.version.writer.saturating_add(entry.line);
-            ties.push(entry.record.copied(entry.partition, Version { writer, ..entry.version }));
-        }
-        written.outcomes.retain(|outcome| *outcome != Outcome::Tie);
-        self.tally.add_outcomes(&written.outcomes)?;
-        self.tally.add_outcomes(&replicate::write(&self.cluster, &ties)?.outcomes)
-    }
-
-    /// The heads decide which records apply, also under `--missing`.
-    fn write_to_chains(&self, batch: &[Entry]) -> io::Result<()> {
-        let mut pending: Vec<_> = batch.iter().map(|entry| (entry, entry.version)).collect();
-        while !pending.is_empty() {
-            let records: Vec<_> = pending
-                .iter()
-                .map(|(entry, version)| entry.record.copied(entry.partition, *version))
-                .collect();
-            let (outcomes, result) = chained::write(&self.cluster, &records, self.job.missing);
-            let mut ties = Vec::new();
-            for ((entry, version), outcome) in pending.into_iter().zip(outcomes) {
-                match outcome {
-                    // An edited line has the timestamp of the original but another value.
-                    Some(Outcome::Tie) => ties.push((entry, Version { time: version.time + 1, ..version })),
-                    // A head with `backups` has no other outcome for a value above its limit.
-                    Some(Outcome::Invalid)
-                        if let Some(item) = entry.record.item()
-                            && VALUE_BYTES_MAX < item.value.len() =>
-                    {
-                        self.tally.add(Count::TooLarge, 1);
-                        self.too_large.get_or_init(|| {
-                            let key = String::from_utf8_lossy(entry.record.name());
-                            format!("key {key:?} has {}", grouped(item.value.len() as u64))
-                        });
-                    }
-                    Some(Outcome::Newer) if self.job.missing => self.tally.add(Count::Present, 1),
-                    _ => self.tally.add_outcomes(outcome.as_slice())?,
-                }
-            }
-            result?;
-            pending = ties;
-        }
-        Ok(())
-    }
+    Ok((path.display().to_string(), input))
 }

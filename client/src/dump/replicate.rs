@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use super::cluster::{Cluster, Reading, live_nodes, live_replicas};
 use super::connection::{Connection, Trust};
 use super::copies::Copies;
+use super::expiry::ExpiryClock;
 use violet_client::members::Version;
 use violet_client::members::dump_writer::{has_value, item_of};
 use violet_client::members::import::Outcome;
@@ -53,6 +54,7 @@ impl Batch<'_> {
             self.answered.clear();
         }
         let (mut by_node, mut under_replicated) = (BTreeMap::<SocketAddr, Vec<usize>>::new(), 0);
+        let mut copies_min = usize::MAX;
         for (index, record) in self.records.iter().enumerate() {
             let mut live = 0;
             for node in live_replicas(placement, record.partition) {
@@ -65,6 +67,7 @@ impl Batch<'_> {
                     record.partition
                 )));
             }
+            copies_min = copies_min.min(live);
             under_replicated += u64::from(live < placement.replicas_of(0).len());
         }
         for (node, indices) in by_node {
@@ -80,6 +83,7 @@ impl Batch<'_> {
                 })??;
             }
         }
+        cluster.holders().note_copies(copies_min);
         Ok(under_replicated)
     }
 
@@ -138,9 +142,9 @@ pub struct Held {
 }
 
 impl Held {
-    /// Whether a GET would find a value at this cluster time.
-    pub fn is_live_at(&self, time_nanos: u64) -> bool {
-        self.has_value && (self.expires_at == 0 || time_nanos / 1_000_000 < self.expires_at)
+    /// Whether a GET would find a value.
+    pub fn is_live(&self, clock: &ExpiryClock) -> bool {
+        self.has_value && !clock.has_passed(self.expires_at)
     }
 }
 
@@ -178,16 +182,17 @@ pub fn read(cluster: &Cluster<'_>, keys: &[(u16, Key)], trust: Trust) -> io::Res
 }
 
 /// Waits until every live node has written what it has accepted so far to its log, and if asked, fsynced it.
-pub fn await_logs(cluster: &Cluster<'_>, awaits_fsync: bool) -> io::Result<()> {
+/// Returns the readings that confirm it.
+pub fn await_logs(cluster: &Cluster<'_>, awaits_fsync: bool) -> io::Result<Vec<Reading>> {
     let mut targets = BTreeMap::new();
     cluster.retry(|placement, _| {
-        for Reading { node, status, .. } in cluster.statuses(placement)? {
+        let readings = cluster.statuses(placement)?;
+        for &Reading { node, generation, status, .. } in &readings {
             let done = if awaits_fsync { status.log_durable } else { status.log_written };
-            // A restart moves the end of the log back.
-            if done < status.log_end.min(*targets.entry(node).or_insert(status.log_end)) {
+            if done < *targets.entry((node, generation)).or_insert(status.log_end) {
                 return Err(io::Error::other(format!("{node}: it has not written the records to disk")));
             }
         }
-        Ok(())
+        Ok(readings)
     })
 }

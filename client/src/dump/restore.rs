@@ -8,7 +8,7 @@ mod capacity;
 use std::io;
 
 use super::cluster::{Cluster, live_replicas};
-use super::load::{self, Job};
+use super::load::{self, Input, Job};
 use super::snapshot::stored::Verified;
 use super::{RestoreArguments, has_prefix};
 use crate::report::Failure;
@@ -53,8 +53,9 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
         prefix: prefix.as_deref(),
         rate: options.rate,
         awaits_fsync: true,
+        has_unique_keys: true,
     };
-    load::run(cluster, &job, snapshot.into_records())
+    load::run(cluster, &job, Input::File(snapshot.into_records()))
 }
 
 /// Returns whether the cluster is empty.

@@ -6,6 +6,9 @@ use std::{fmt, io};
 use super::progress::grouped;
 use violet_client::members::import::Outcome;
 
+/// Why a load stops when nodes drop its records.
+pub const ERASED: &str = "a wipeout, flush or eviction has erased records during the load";
+
 /// Every record is counted under exactly one of these, apart from the last two, which are additional remarks.
 #[derive(Clone, Copy)]
 pub enum Count {
@@ -15,6 +18,8 @@ pub enum Count {
     Present,
     Newer,
     EmptySet,
+    Expired,
+    Evicted,
     NoSpace,
     Invalid,
     TooLarge,
@@ -23,12 +28,14 @@ pub enum Count {
 }
 
 /// The counts that are printed unless they are zero.
-const LABELS: [(Count, &str); 10] = [
+const LABELS: [(Count, &str); 12] = [
     (Count::Unchanged, "already up to date"),
     (Count::Duplicate, "superseded by another line"),
     (Count::Present, "skipped because the key exists"),
     (Count::Newer, "skipped because the key was written or deleted later (see --replace and --missing)"),
     (Count::EmptySet, "skipped because the sibling set has no value"),
+    (Count::Expired, "expired"),
+    (Count::Evicted, "evicted on arrival"),
     (Count::NoSpace, "refused by a full replica (other replicas may hold them)"),
     (Count::Invalid, "rejected as corrupt"),
     (Count::TooLarge, "refused as too large"),
@@ -58,7 +65,7 @@ impl Tally {
                 Outcome::Tie | Outcome::Newer => Count::Newer,
                 Outcome::NoSpace => Count::NoSpace,
                 Outcome::Invalid => Count::Invalid,
-                Outcome::Wiped => return Err(io::Error::other("a node was wiped out during the load")),
+                Outcome::Wiped => return Err(io::Error::other(ERASED)),
                 Outcome::NotReplica | Outcome::Future | Outcome::Busy | Outcome::WrongLayout => {
                     return Err(io::Error::other("no replica accepted a record"));
                 }

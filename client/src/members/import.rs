@@ -15,6 +15,17 @@ const IMPORT: u8 = 13;
 /// How far a version may be ahead of a node's cluster time. It covers the tick interval and skew between nodes.
 pub const AHEAD_NANOS_MAX: u64 = 500_000_000;
 
+/// Follows the [`NodeStatus`] of a node with `when-full=evict`, in the place of [`super::strict::STATUS_MARK`].
+pub const CACHE_MARK: u8 = 2;
+
+/// Whether a response to [`STATUS`] comes from a node that evicts when it is full. Release `111c48e` does not tell.
+#[must_use]
+pub fn is_cache(response: &[u8]) -> bool {
+    let mut fields = Vec::new();
+    NodeStatus::default().encode(&mut fields);
+    response.get(fields.len()) == Some(&CACHE_MARK)
+}
+
 /// What a loader needs to know about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
@@ -129,7 +140,8 @@ pub fn decode_response(response: &[u8]) -> Option<(Vec<Outcome>, bool)> {
 }
 
 /// Moves a version from before a wipeout to just after it, below all later writes. The original time becomes the
-/// tie-breaker, so records from different dumps keep their order.
+/// tie-breaker, so records from different dumps keep their order. All results share one time, so a cache evicts them
+/// together.
 #[must_use]
 pub fn after_wipeout(version: Version, wiped_at: u64) -> Version {
     if wiped_at < version.time { version } else { Version { time: wiped_at + 1, writer: version.time } }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::conversation::{BulkKey, Conversation, Fault, Heard, Hello, NONCE_BYTES};
-use super::{MemberId, key};
+use super::{Generation, MemberId, key};
 use crate::ids::random_number;
 
 /// The newest version of questions that programs of this release know.
@@ -51,6 +51,12 @@ impl Line {
         line.talk.greet(&mut line.out);
         line.send()?;
         Ok(line)
+    }
+
+    /// The generation of the node's process. It differs after a restart.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.talk.peer().map_or(0, |hello| hello.generation)
     }
 
     /// Sends a request ([`super::questions`]) and waits for the response.

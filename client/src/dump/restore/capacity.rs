@@ -1,12 +1,14 @@
 //! Checks, before a restore writes anything, that every live member has room for its share of the snapshot.
 //!
 //! The first estimate counts every record as new. Only if a merge fails that are the members asked what they hold already.
+//! Expired items need no room, and a cache makes room in memory by eviction.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use crate::dump::cluster::{Cluster, live_replicas};
+use crate::dump::expiry::ExpiryClock;
 use crate::dump::progress::say;
 use crate::dump::snapshot::stored::Verified;
 use crate::dump::{RestoreArguments, has_prefix};
@@ -32,8 +34,8 @@ pub fn check(
     snapshot: &Verified,
     arguments: &RestoreArguments,
 ) -> Result<(), Failure> {
-    let check = Check { cluster, snapshot, arguments, placement: &cluster.placement() };
-    match check.run() {
+    let run = |clock| Check { cluster, snapshot, arguments, placement: &cluster.placement(), clock }.run();
+    match ExpiryClock::read(cluster).and_then(run) {
         Ok(None) => Ok(()),
         Ok(Some(shortfall)) => Err(Failure::NoRoom(format!(
             "nothing was restored: {shortfall}. Pass --skip-capacity-check to try anyway"
@@ -47,6 +49,7 @@ struct Check<'a, 'c> {
     snapshot: &'a Verified,
     arguments: &'a RestoreArguments,
     placement: &'a Placement,
+    clock: ExpiryClock,
 }
 
 impl Check<'_, '_> {
@@ -71,7 +74,8 @@ impl Check<'_, '_> {
     /// Visits each record to restore once per live replica, with its partition.
     fn each_copy(&self, mut visit: impl FnMut(SocketAddr, u16, &Record) -> io::Result<()>) -> io::Result<()> {
         self.snapshot.each_record(|record| {
-            if !has_prefix(record.name(), self.arguments.prefix.as_deref()) {
+            if !has_prefix(record.name(), self.arguments.prefix.as_deref()) || self.clock.has_expired(record)
+            {
                 return Ok(());
             }
             let partition = self.placement.partition_of(record.key.as_bytes()) as u16;
@@ -88,7 +92,9 @@ impl Check<'_, '_> {
                     room => room.map(Some),
                 }
             })?;
-            rooms.extend(room.map(|room| (node, room)));
+            rooms.extend(
+                room.map(|room| (node, if self.cluster.is_cache { after_eviction(room) } else { room })),
+            );
         }
         Ok(rooms)
     }
@@ -125,6 +131,17 @@ impl Check<'_, '_> {
             self.cluster.with(node, |connection| connection.fetch(&keys, note)).map(|()| lengths)
         })
     }
+}
+
+/// A cache grows only by the share of the records that fits into its free memory.
+fn after_eviction(mut room: Room) -> Room {
+    let Space { needed_bytes, free_bytes } = room.capacity;
+    if free_bytes < needed_bytes {
+        room.capacity.needed_bytes = free_bytes;
+        room.disk.needed_bytes =
+            (room.disk.needed_bytes as f64 * free_bytes as f64 / needed_bytes as f64) as u64;
+    }
+    room
 }
 
 fn length_of(record: &Record) -> usize {

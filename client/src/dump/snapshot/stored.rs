@@ -46,8 +46,8 @@ impl Verified {
     }
 
     /// The records, as a dump.
-    pub fn into_records(self) -> BufReader<File> {
-        BufReader::with_capacity(READ_BYTES, self.records)
+    pub fn into_records(self) -> File {
+        self.records
     }
 }
 
@@ -66,7 +66,7 @@ pub fn verify(directory: &Path, is_json: bool) -> Result<(), Failure> {
 
 /// `violet-client dump --snapshot`.
 pub fn dump(directory: &Path, arguments: &DumpArguments) -> Result<(), Failure> {
-    let reader = Reader::new(Verified::open(directory)?.into_records());
+    let reader = Reader::new(BufReader::with_capacity(READ_BYTES, Verified::open(directory)?.into_records()));
     printed(print_records(reader, arguments))
 }
 

@@ -1,0 +1,309 @@
+//! One pass of a load over its input.
+//!
+//! One thread parses the file and routes each record to a worker by partition, so a key's lines are applied in file order.
+
+use std::cmp::Reverse;
+use std::io::{self, BufRead};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use super::{Job, check_storable};
+use crate::dump::cluster::Cluster;
+use crate::dump::connection::Trust;
+use crate::dump::expiry::ExpiryClock;
+use crate::dump::progress::{Progress, grouped};
+use crate::dump::tally::{Count, Tally};
+use crate::dump::versions::Versions;
+use crate::dump::{THREADS, chained, has_prefix, replicate};
+use crate::dump_line::{BadLine, Form, Reader, Record};
+use violet_client::Key;
+use violet_client::members::Version;
+use violet_client::members::import::Outcome;
+use violet_client::members::questions::Copied;
+use violet_client::members::sibling_set::SiblingSet;
+use violet_client::wire::item::VALUE_BYTES_MAX;
+
+/// A batch is sent at this many records or bytes of values.
+const BATCH_RECORDS_MAX: usize = 2_000;
+const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// What the threads of a pass share.
+pub struct Pass<'a, 'c> {
+    pub cluster: &'a Cluster<'c>,
+    pub job: &'a Job<'a>,
+    pub versions: &'a Versions,
+    clock: &'a ExpiryClock,
+    pub progress: Progress,
+    pub tally: Tally,
+    /// Describes one of the records that are counted as [`Count::TooLarge`].
+    pub too_large: OnceLock<String>,
+    oldest_sent: AtomicU64,
+    newest_sent: AtomicU64,
+}
+
+/// A record that is ready to be written.
+struct Entry {
+    line: u64,
+    partition: u16,
+    version: Version,
+    has_expired: bool,
+    record: Box<Record>,
+}
+
+impl Entry {
+    fn place(&self) -> (u16, Key) {
+        (self.partition, self.record.key)
+    }
+
+    /// An expired item is sent as the tombstone that a node would make of it, so that it still supersedes older values.
+    fn copied(&self, version: Version) -> Copied<'_> {
+        let copied = self.record.copied(self.partition, version);
+        if !self.has_expired {
+            return copied;
+        }
+        let version = Version { writer: version.writer.saturating_add(1), ..version };
+        Copied { version, value: None, is_set: false, ..copied }
+    }
+
+    /// Makes the timestamps inside a sibling set match its version.
+    fn reissue_set(&mut self) {
+        if self.record.form == Form::Siblings
+            && let Some(set) = SiblingSet::decode(&self.record.value)
+            && (self.record.written != Some(self.version) || !set.matches(self.version))
+        {
+            self.record.value = set.reissue(self.version);
+        }
+    }
+}
+
+impl<'a, 'c> Pass<'a, 'c> {
+    pub fn new(
+        cluster: &'a Cluster<'c>,
+        job: &'a Job<'a>,
+        versions: &'a Versions,
+        clock: &'a ExpiryClock,
+    ) -> Self {
+        Self {
+            cluster,
+            job,
+            versions,
+            clock,
+            progress: Progress::new(job.rate),
+            tally: Tally::default(),
+            too_large: OnceLock::new(),
+            oldest_sent: u64::MAX.into(),
+            newest_sent: 0.into(),
+        }
+    }
+
+    /// The oldest and newest version time of the values that were sent, except in strict mode, which has no floor.
+    pub fn times_sent(&self) -> (u64, u64) {
+        (self.oldest_sent.load(Relaxed), self.newest_sent.load(Relaxed))
+    }
+
+    /// Returns how the parsing and the writing have ended.
+    pub fn run(&self, reader: Reader<impl BufRead>) -> (Result<(), BadLine>, io::Result<()>) {
+        std::thread::scope(|scope| {
+            let spawn = |_| {
+                let (queue, batches) = sync_channel(1);
+                (queue, scope.spawn(move || batches.into_iter().try_for_each(|batch| self.apply(batch))))
+            };
+            let (queues, workers): (Vec<_>, Vec<_>) = (0..THREADS).map(spawn).unzip();
+            let parsed = self.distribute(reader, queues);
+            (parsed, workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics")))
+        })
+    }
+
+    /// Reads until the end, a bad line, or a closed queue. A worker closes its queue only by returning an error.
+    fn distribute(
+        &self,
+        mut reader: Reader<impl BufRead>,
+        queues: Vec<SyncSender<Vec<Entry>>>,
+    ) -> Result<(), BadLine> {
+        let placement = self.cluster.placement();
+        let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
+        let parsed = loop {
+            let (line, record) = match reader.next_record() {
+                Ok(Some((_, record))) if !has_prefix(record.name(), self.job.prefix) => continue,
+                Ok(Some(next)) => next,
+                end => break end.map(drop),
+            };
+            if let Err(reason) = check_storable(self.cluster, &record) {
+                break Err(BadLine { number: line, reason });
+            }
+            let partition = placement.partition_of(record.key.as_bytes());
+            let (batch, bytes) = &mut batches[partition % THREADS];
+            *bytes += record.value.len();
+            batch.extend(self.prepare(line, partition as u16, record));
+            if BATCH_RECORDS_MAX <= batch.len() || BATCH_BYTES_MAX <= *bytes {
+                *bytes = 0;
+                if queues[partition % THREADS].send(std::mem::take(batch)).is_err() {
+                    return Ok(());
+                }
+            }
+        };
+        for (queue, (batch, _)) in queues.into_iter().zip(batches) {
+            let _ = queue.send(batch);
+        }
+        parsed
+    }
+
+    fn prepare(&self, line: u64, partition: u16, mut record: Box<Record>) -> Option<Entry> {
+        if self.job.replace || self.job.missing {
+            record.written = None;
+        }
+        if record.written.is_some_and(|written| self.versions.time < written.time) {
+            self.tally.add(Count::Future, 1);
+        }
+        let version = self.versions.choose(&record.key, record.written, line);
+        if record.form == Form::Siblings {
+            let set = SiblingSet::decode(&record.value).expect("the reader checks sibling sets");
+            let Some(newest) = set.values().last() else {
+                self.tally.add(Count::EmptySet, 1);
+                return None;
+            };
+            if self.cluster.is_strict {
+                // It is the only value; see `check_storable`.
+                (record.version, record.value, record.form) =
+                    (newest.version, newest.bytes.to_vec(), Form::Plain);
+            }
+        }
+        Some(Entry { line, partition, version, has_expired: self.clock.has_expired(&record), record })
+    }
+
+    fn apply(&self, mut batch: Vec<Entry>) -> io::Result<()> {
+        let lines = batch.len();
+        // Two steps, because comparing keys is slow and most partitions have few entries.
+        batch.sort_unstable_by_key(|entry| entry.partition);
+        for entries in batch.chunk_by_mut(|left, right| left.partition == right.partition) {
+            entries.sort_unstable_by_key(|entry| (entry.record.key, Reverse((entry.version, entry.line))));
+        }
+        batch.dedup_by_key(|entry| entry.record.key);
+        self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
+        if self.cluster.is_strict {
+            self.write_to_chains(&batch)?;
+        } else {
+            if self.job.missing {
+                self.skip_present(&mut batch)?;
+            } else if !self.versions.was_empty {
+                self.skip_outdated(&mut batch)?;
+            }
+            if self.job.has_unique_keys {
+                self.skip_expired(&mut batch)?;
+            }
+            batch.iter_mut().for_each(Entry::reissue_set);
+            self.write(&batch)?;
+        }
+        self.progress.add(lines as u64);
+        Ok(())
+    }
+
+    /// Drops the keys that have a value, unless an earlier line of this load wrote it.
+    fn skip_present(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
+        let keys: Vec<_> = batch.iter().map(Entry::place).collect();
+        let held = replicate::read(self.cluster, &keys, Trust::CompleteOnly)?;
+        let present = batch.extract_if(.., |entry| {
+            held.get(&entry.record.key)
+                .is_some_and(|held| held.is_live(self.clock) && held.version.writer != self.versions.writer)
+        });
+        self.tally.add(Count::Present, present.count() as u64);
+        Ok(())
+    }
+
+    /// Drops the records whose rebased version would overwrite a newer one: a write from just after the floor, or one from
+    /// before it on a node that was not wiped.
+    fn skip_outdated(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
+        let (floor, count) = (self.versions.floor, batch.len());
+        let rebased = batch.iter().filter(|entry| entry.version.time <= floor.window_end());
+        let held = replicate::read(self.cluster, &Vec::from_iter(rebased.map(Entry::place)), Trust::Any)?;
+        batch.retain_mut(|entry| match entry.record.written.zip(held.get(&entry.record.key)) {
+            Some((written, held)) if written.time == held.version.time && floor.0 < written.time => {
+                // The cluster has this write under its original version.
+                entry.version = written;
+                true
+            }
+            Some((written, held)) => !floor.masks_newer(&entry.record.key, written, held.version),
+            None => true,
+        });
+        self.tally.add(Count::Newer, (count - batch.len()) as u64);
+        Ok(())
+    }
+
+    /// Drops the expired items that have no value to supersede.
+    fn skip_expired(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
+        let expired = batch.iter().filter(|entry| entry.has_expired && !self.versions.was_empty);
+        let held = replicate::read(self.cluster, &Vec::from_iter(expired.map(Entry::place)), Trust::Any)?;
+        let needless = batch.extract_if(.., |entry| {
+            entry.has_expired && !held.get(&entry.record.key).is_some_and(|held| held.is_live(self.clock))
+        });
+        self.tally.add(Count::Expired, needless.count() as u64);
+        Ok(())
+    }
+
+    fn write(&self, batch: &[Entry]) -> io::Result<()> {
+        let times = || batch.iter().filter(|entry| !entry.has_expired).map(|entry| entry.version.time);
+        self.oldest_sent.fetch_min(times().min().unwrap_or(u64::MAX), Relaxed);
+        self.newest_sent.fetch_max(times().max().unwrap_or(0), Relaxed);
+        let records: Vec<_> = batch.iter().map(|entry| entry.copied(entry.version)).collect();
+        let written = replicate::write(self.cluster, &records)?;
+        self.tally.add(Count::UnderReplicated, written.under_replicated);
+        let (ties, done): (Vec<_>, Vec<_>) =
+            batch.iter().zip(written.outcomes).partition(|(_, outcome)| *outcome == Outcome::Tie);
+        self.count(done)?;
+        // An edited line has the timestamp of the original but another value. It needs a version of its own, because digests
+        // cover only versions. Adding the line number lets the last such line win.
+        let edited = ties.iter().map(|(entry, _)| {
+            entry.copied(Version { writer: entry.version.writer.saturating_add(entry.line), ..entry.version })
+        });
+        let outcomes = replicate::write(self.cluster, &Vec::from_iter(edited))?.outcomes;
+        self.count(ties.into_iter().map(|(entry, _)| entry).zip(outcomes))
+    }
+
+    /// Counts final outcomes. Fails on one that must stop the load.
+    fn count<'e>(&self, outcomes: impl IntoIterator<Item = (&'e Entry, Outcome)>) -> io::Result<()> {
+        let mut others = Vec::new();
+        for (entry, outcome) in outcomes {
+            if entry.has_expired && matches!(outcome, Outcome::Stored | Outcome::Unchanged) {
+                self.tally.add(Count::Expired, 1);
+            } else if self.cluster.is_cache && outcome == Outcome::Wiped {
+                self.tally.add(Count::Evicted, 1);
+            } else {
+                others.push(outcome);
+            }
+        }
+        self.tally.add_outcomes(&others)
+    }
+
+    /// The heads decide which records apply, also under `--missing`.
+    fn write_to_chains(&self, batch: &[Entry]) -> io::Result<()> {
+        let mut pending: Vec<_> = batch.iter().map(|entry| (entry, entry.version)).collect();
+        while !pending.is_empty() {
+            let records: Vec<_> = pending.iter().map(|(entry, version)| entry.copied(*version)).collect();
+            let (outcomes, result) = chained::write(self.cluster, &records, self.job.missing);
+            let mut ties = Vec::new();
+            for ((entry, version), outcome) in pending.into_iter().zip(outcomes) {
+                match outcome {
+                    // An edited line has the timestamp of the original but another value.
+                    Some(Outcome::Tie) => ties.push((entry, Version { time: version.time + 1, ..version })),
+                    // A head with `backups` has no other outcome for a value above its limit.
+                    Some(Outcome::Invalid)
+                        if let Some(item) = entry.record.item()
+                            && VALUE_BYTES_MAX < item.value.len() =>
+                    {
+                        self.tally.add(Count::TooLarge, 1);
+                        self.too_large.get_or_init(|| {
+                            let key = String::from_utf8_lossy(entry.record.name());
+                            format!("key {key:?} has {}", grouped(item.value.len() as u64))
+                        });
+                    }
+                    Some(Outcome::Newer) if self.job.missing => self.tally.add(Count::Present, 1),
+                    _ => self.count(outcome.map(|outcome| (entry, outcome)))?,
+                }
+            }
+            result?;
+            pending = ties;
+        }
+        Ok(())
+    }
+}
