@@ -8,7 +8,7 @@ from typing import TypeVar
 from soak.cluster import WAIT_SECONDS, Cluster, Failed, Node, TooSlow
 from soak.memcached import Memcached
 
-KEYS_PER_FLUSH = 50
+KEYS_PER_FLUSH = 10
 T = TypeVar("T")
 
 

@@ -118,6 +118,6 @@ class Run:
 
     def _read_all(self, writers: list[Writer]) -> None:
         self.journal.note("reading every key through every node")
-        for writer in writers:
-            writer.read_all()
+        with ThreadPoolExecutor(WRITERS) as pool:
+            list(pool.map(Writer.read_all, writers))
         self.cluster.check_running()
