@@ -303,6 +303,16 @@ pub struct Bugs {
     pub outdated_copies_join: bool,
     /// Strict: a newcomer lacks the completion records.
     pub completions_are_not_copied: bool,
+    /// Strict: a newcomer lacks the sessions that have freed completion records.
+    pub sessions_are_not_copied: bool,
+    /// Strict: a newcomer keeps those sessions only in memory.
+    pub sessions_are_not_logged: bool,
+    /// Strict: a release that knows no sessions joins a chain whose records they have freed.
+    pub old_newcomers_do_not_wait: bool,
+    /// Strict: sessions free records while a newcomer pages through them.
+    pub frozen_records_are_freed: bool,
+    /// Strict: sessions may log more requests in a reply window than a restart can restore.
+    pub logged_requests_are_not_paced: bool,
     /// Strict: a proposal applies to a later epoch of its chain.
     pub proposals_ignore_epochs: bool,
     /// Strict: a restarted process acts for its predecessor.

@@ -290,6 +290,7 @@ impl Node {
                 window,
                 share(config.reply_cache_mib, 1),
                 memory_bytes,
+                Arc::clone(&replica.numbers),
                 Arc::clone(&budget),
                 boot.seed,
             ),

@@ -111,17 +111,17 @@ impl Recovery<'_> {
         let item = write.value.and_then(|value| Item::decode(value.bytes)).unwrap_or_default();
         self.node.replica.expiry.note(partition, item.expires_at);
         if let Some(number) = numbers::number_in(write) {
-            self.add_number((partition, write.request), write.version.time, number);
+            self.add_number(write.request, write.version.time, number);
         }
     }
 
     /// Restores the result of a counter command. The times of the entries age the earlier ones.
-    fn add_number(&mut self, (partition, request): (u16, RequestKey), time: u64, number: u64) {
+    fn add_number(&mut self, request: RequestKey, time: u64, number: u64) {
         if numbers::AGE_EVERY <= Instant::from_nanos(time).since(self.numbers_aged_at) {
             self.numbers_aged_at = Instant::from_nanos(time);
             self.node.replica.numbers.age();
         }
-        self.node.replica.numbers.insert(partition, request.short(), number);
+        self.node.replica.numbers.insert(request.short(), number);
     }
 }
 
@@ -135,9 +135,9 @@ impl Replay for Recovery<'_> {
                     self.add_item(&Write { key, version, value, form, request });
                 }
             }
-            Entry::Number { partition, request, time, number } => {
+            Entry::Number { request, time, number, .. } => {
                 self.requests.push(Instant::from_nanos(time), request, Progress::Replicated);
-                self.add_number((partition, request), time, number);
+                self.add_number(request, time, number);
             }
             Entry::Floor { time } => {
                 self.node.replica.eviction.restore(time);

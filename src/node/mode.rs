@@ -122,7 +122,7 @@ impl Node {
     }
 
     /// The memory of the completion records.
-    pub(super) fn completion_bytes(&self) -> usize {
+    pub(crate) fn completion_bytes(&self) -> usize {
         self.roles.shared.reply_cache_bytes()
             + self.roles.strict.as_ref().map_or(0, |strict| strict.record_bytes())
     }

@@ -104,7 +104,8 @@ impl Node {
                 "hints": hints,
                 "hint_bytes": hint_bytes,
                 "reply_cache_bytes": self.completion_bytes(),
-                "sessions": self.roles.shared.reply_cache().sessions(),
+                "sessions": self.roles.shared.reply_cache().sessions()
+                    + self.roles.strict.as_ref().map_or(0, |strict| strict.sessions()),
             },
             // Null without a log.
             "disk": self.replica.log_state().map(|log| serde_json::json!({

@@ -58,6 +58,8 @@ pub const HEARTBEATS_SINCE: u8 = 4;
 pub const ITEMS_SINCE: u8 = 5;
 /// Since this version members tell a returning member that they had evicted it.
 pub const EVICTION_NOTICES_SINCE: u8 = 5;
+/// Since this version a newcomer to a strict chain copies the client sessions that have freed completion records.
+pub const STRICT_SESSIONS_SINCE: u8 = 6;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +72,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 5 };
+    pub const OWN: Self = Self { oldest: 1, newest: 6 };
     /// Those of earlier releases, for simulated upgrades.
     pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 

@@ -62,7 +62,7 @@ pub struct Replica {
     /// The eviction floor.
     pub eviction: Eviction,
     /// The results of recent counter commands.
-    pub numbers: Numbers,
+    pub numbers: Arc<Numbers>,
     claims: Claims,
     commit_queue: Option<CommitQueue>,
     drops: drops::Allowance,
@@ -97,7 +97,7 @@ impl Replica {
             completeness: Completeness::default(),
             expiry: Expiry::new(0, true),
             eviction: Eviction::default(),
-            numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO),
+            numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
             limits: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
@@ -116,7 +116,7 @@ impl Replica {
     /// The same replica with the state that record format 2 needs.
     #[must_use]
     pub fn with_items(self, expiry: Expiry, eviction: Eviction, numbers: Numbers) -> Self {
-        Self { expiry, eviction, numbers, ..self }
+        Self { expiry, eviction, numbers: numbers.into(), ..self }
     }
 
     /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].

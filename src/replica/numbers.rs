@@ -1,7 +1,10 @@
 //! The results of recent increments and decrements, which a retry gets again. They complement the completion records, which
 //! store only a status, and are read only for a request that has one.
 //!
-//! Invariant: a result stays for longer than its completion record, unless the table has overflowed. Age is counted in
+//! A session frees a result together with its completion record. Other results expire, and their commands are paced to
+//! [`Numbers::review`]'s capacity.
+//!
+//! Invariant: a result stays at least as long as its completion record, unless the table has overflowed. Age is counted in
 //! calls of [`Numbers::age`], so no clock jump shortens it.
 
 use super::Replica;
@@ -10,8 +13,9 @@ use crate::log::Entry;
 use crate::peer::Write;
 use crate::storage::Budget;
 use crate::time::Duration;
+use hashbrown::HashTable;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use violet_client::members::item::Item;
@@ -19,14 +23,20 @@ use violet_client::wire::item::number_of;
 
 /// The interval between two calls of [`Numbers::age`].
 pub const AGE_EVERY: Duration = Duration::from_secs(1);
-/// Coordinators shed counter commands when the results take this fraction (1/n) of the budget. At twice that, replicas drop
-/// the oldest.
-const BUDGET_SHARE: usize = 16;
-/// A lookup scans one shard.
-const SHARDS: usize = 16;
-const RESULT_BYTES: usize = size_of::<(u64, u64)>();
-/// The low bits of a request's hash, which hold the partition instead.
-const PARTITION_MASK: u64 = u16::MAX as u64;
+/// The memory of a result in a table that is half full.
+pub const RESULT_BYTES: usize = 32;
+/// Results take half of the unused memory, within these fractions (1/n) of the budget.
+const SHARE_MIN: usize = 32;
+const SHARE_MAX: usize = 4;
+/// The table overflows at this fraction, which takes unequal nodes or a skewed load.
+const OVERFLOW_SHARE: usize = 3;
+/// The same during log replay, which also finds the results that sessions had freed.
+const REPLAY_OVERFLOW_SHARE: usize = 16;
+/// An overflow drops at most this fraction of a shard.
+const DROPPED_SHARE: usize = 8;
+const SHARDS: usize = 64;
+/// Strict mode's completion records lack so many low bits of a request's hash.
+const IGNORED_BITS: u32 = 6;
 
 /// The token of the item that the request with this hash writes. It has 53 bits, which JavaScript and PHP clients keep exact.
 #[must_use]
@@ -40,29 +50,28 @@ pub fn short_token(token: u64) -> u64 {
     (token & u64::from(u32::MAX)).max(token.min(1))
 }
 
-/// What identifies a request in [`Numbers::of_partitions`].
-#[must_use]
-pub fn key_of(partition: u16, request: u64) -> u64 {
-    request & !PARTITION_MASK | u64::from(partition)
-}
-
 /// The table.
 #[derive(Debug)]
 pub struct Numbers {
-    shards: [Mutex<Shard>; SHARDS],
-    generations: usize,
-    shard_results_max: usize,
+    shards: Box<[Mutex<Shard>]>,
+    /// A result survives this many calls of `age`.
+    ages: usize,
+    shard_results_max: AtomicUsize,
     budget: Arc<Budget>,
+    bytes: AtomicUsize,
     charged_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct Shard {
-    /// Requests and their results, oldest first.
-    results: VecDeque<(u64, u64)>,
-    /// The results that were ever added, now and at the recent calls of `age`.
-    added: usize,
-    marks: VecDeque<usize>,
+    /// Requests and their results. The low 16 bits of a request's hash hold its generation instead.
+    results: HashTable<(u64, u64)>,
+    /// Results are dropped a generation at a time.
+    generation: u16,
+    /// The number of results when that generation began.
+    older: usize,
+    /// The generations that the recent calls of `age` ended.
+    marks: VecDeque<u16>,
 }
 
 impl Numbers {
@@ -70,73 +79,138 @@ impl Numbers {
     #[must_use]
     pub fn new(budget: Arc<Budget>, window: Duration) -> Self {
         Self {
-            shards: Default::default(),
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             // Strict mode keeps a completion record for up to 5/4 of the window.
-            generations: (window * 5 / 4).div_duration_f64(AGE_EVERY).ceil() as usize + 1,
-            shard_results_max: budget.limit_bytes() / BUDGET_SHARE / RESULT_BYTES / SHARDS,
+            ages: (window * 5 / 4).div_duration_f64(AGE_EVERY).ceil() as usize + 1,
+            shard_results_max: (budget.limit_bytes() / REPLAY_OVERFLOW_SHARE / RESULT_BYTES / SHARDS).into(),
             budget,
+            bytes: AtomicUsize::new(0),
             charged_bytes: AtomicUsize::new(0),
         }
     }
 
+    /// Turns overflow off. Strict mode must not lose a result, and paces all writes so that they fit.
+    pub fn keep_all(&self) {
+        self.shard_results_max.store(usize::MAX, Relaxed);
+    }
+
+    /// How long a result stays that no session frees.
+    #[must_use]
+    pub fn lifetime(&self) -> Duration {
+        AGE_EVERY * (self.ages as u32 + 1)
+    }
+
     fn shard(&self, request: u64) -> &Mutex<Shard> {
-        &self.shards[(request >> u16::BITS) as usize % SHARDS]
+        &self.shards[(request >> IGNORED_BITS) as usize % SHARDS]
+    }
+
+    /// Changes a shard, and accounts for its memory.
+    fn change(&self, shard: &Mutex<Shard>, change: impl FnOnce(&mut Shard)) {
+        let shard = &mut *shard.lock();
+        let before = shard.results.allocation_size();
+        change(shard);
+        if before != shard.results.allocation_size() {
+            self.bytes.fetch_add(shard.results.allocation_size().wrapping_sub(before), Relaxed);
+        }
     }
 
     /// Records the result of the request with this hash. It supersedes an earlier one.
-    pub fn insert(&self, partition: u16, request: u64, number: u64) {
-        let shard = &mut *self.shard(request).lock();
-        if 2 * self.shard_results_max <= shard.results.len() {
-            shard.results.pop_front();
-        } else if shard.results.len() == shard.results.capacity() {
-            shard.results.reserve_exact(shard.results.len() / 4 + 16);
-        }
-        shard.results.push_back((key_of(partition, request), number));
-        shard.added += 1;
+    pub fn insert(&self, request: u64, number: u64) {
+        let results_max = self.shard_results_max.load(Relaxed);
+        self.change(self.shard(request), |shard| shard.insert(request, number, results_max));
     }
 
     /// The result of the request with this hash.
     #[must_use]
     pub fn get(&self, request: u64) -> Option<u64> {
-        let shard = self.shard(request).lock();
-        shard
-            .results
-            .iter()
-            .rfind(|(known, _)| (known ^ request) & !PARTITION_MASK == 0)
-            .map(|(_, number)| *number)
+        let (shard, hash) = (self.shard(request).lock(), hash_of(request));
+        shard.results.find(hash, |it| hash_of(it.0) == hash).map(|(_, number)| *number)
     }
 
-    /// The results of the partitions that `wanted` accepts, by [`key_of`].
-    pub fn of_partitions(&self, wanted: impl Fn(u16) -> bool) -> BTreeMap<u64, u64> {
-        let mut found = BTreeMap::new();
-        for shard in &self.shards {
-            found.extend(shard.lock().results.iter().filter(|(key, _)| wanted(*key as u16)).copied());
+    /// Frees the result of a request that will not be retried, if it has one.
+    #[inline]
+    pub fn remove(&self, request: u64) {
+        if self.bytes() != 0 {
+            self.remove_from_shard(request);
         }
-        found
     }
 
-    /// Whether the counter command with this hash must be shed.
-    #[must_use]
-    pub fn is_full(&self, request: u64) -> bool {
-        self.shard_results_max <= self.shard(request).lock().results.len()
+    #[inline(never)]
+    fn remove_from_shard(&self, request: u64) {
+        let (mut shard, hash) = (self.shard(request).lock(), hash_of(request));
+        if let Ok(entry) = shard.results.find_entry(hash, |it| hash_of(it.0) == hash) {
+            entry.remove();
+        }
     }
 
-    /// Drops the oldest generation, and settles with the budget.
+    /// Ages the results and drops the expired ones.
     pub fn age(&self) {
-        let mut bytes = 0;
-        for shard in &self.shards {
-            let Shard { results, added, marks } = &mut *shard.lock();
-            marks.push_back(*added);
-            if self.generations < marks.len() {
-                let kept = *added - marks.pop_front().unwrap_or(0);
-                results.drain(..results.len().saturating_sub(kept));
-                results.shrink_to(2 * results.len());
-            }
-            bytes += results.capacity() * RESULT_BYTES;
-        }
-        self.budget.charge(bytes);
-        self.budget.give(self.charged_bytes.swap(bytes, Relaxed));
+        self.shards.iter().for_each(|shard| self.change(shard, |shard| shard.age(self.ages)));
     }
+
+    /// Settles with the budget, and returns how many results the memory has room for. An excess is not charged: it expires
+    /// soon, and would meanwhile block values and completion records.
+    pub fn review(&self) -> usize {
+        let limit = self.budget.limit_bytes();
+        self.shard_results_max.fetch_max(limit / OVERFLOW_SHARE / RESULT_BYTES / SHARDS, Relaxed);
+        let available = (limit + self.charged_bytes()).saturating_sub(self.budget.used_bytes());
+        let allowed = (available / 2).clamp(limit / SHARE_MIN, limit / SHARE_MAX);
+        let bytes = self.bytes().min(allowed);
+        let before = self.charged_bytes.swap(bytes, Relaxed);
+        self.budget.charge(bytes.saturating_sub(before));
+        self.budget.give(before.saturating_sub(bytes));
+        allowed / RESULT_BYTES
+    }
+
+    /// The memory that it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    /// The part of the budget that it holds.
+    #[must_use]
+    pub fn charged_bytes(&self) -> usize {
+        self.charged_bytes.load(Relaxed)
+    }
+}
+
+impl Shard {
+    fn insert(&mut self, request: u64, number: u64, results_max: usize) {
+        if results_max <= self.results.len() {
+            let ages = self.results.iter().map(|it| self.generation.wrapping_sub(it.0 as u16));
+            self.drop_from_age(ages.max().unwrap_or(0));
+            self.begin_generation();
+        } else if self.older + results_max / DROPPED_SHARE <= self.results.len() {
+            self.begin_generation();
+        }
+        let (hash, key) = (hash_of(request), request >> u16::BITS << u16::BITS | u64::from(self.generation));
+        self.results.entry(hash, |it| hash_of(it.0) == hash, |it| hash_of(it.0)).insert((key, number));
+    }
+
+    fn age(&mut self, ages: usize) {
+        self.marks.push_back(self.generation);
+        if ages < self.marks.len()
+            && let Some(expired) = self.marks.pop_front()
+        {
+            self.drop_from_age(self.generation.wrapping_sub(expired));
+        }
+        self.results.shrink_to(self.results.len() + self.results.len() / 4, |it| hash_of(it.0));
+        self.begin_generation();
+    }
+
+    fn begin_generation(&mut self) {
+        (self.generation, self.older) = (self.generation.wrapping_add(1), self.results.len());
+    }
+
+    fn drop_from_age(&mut self, age: u16) {
+        self.results.retain(|it| self.generation.wrapping_sub(it.0 as u16) < age);
+    }
+}
+
+/// The high 48 bits of a request's hash, placed at both ends, where the table reads them.
+fn hash_of(request: u64) -> u64 {
+    (request >> u16::BITS).rotate_right(7)
 }
 
 /// The result in a write, if its request is the increment or decrement that has produced it.
@@ -149,7 +223,12 @@ pub fn number_in(write: &Write<'_>) -> Option<u64> {
 impl Replica {
     /// Records and logs a result whose write is not in this node's log. `time` is cluster time in nanoseconds.
     pub fn note_number(&self, partition: u16, request: RequestKey, time: u64, number: u64) {
-        self.numbers.insert(partition, request.short(), number);
+        self.numbers.insert(request.short(), number);
+        self.log_number(partition, request, time, number);
+    }
+
+    /// Only logs it.
+    pub fn log_number(&self, partition: u16, request: RequestKey, time: u64, number: u64) {
         if let Some(log) = &self.log {
             log.append(&Entry::Number { partition, request, time, number });
         }
@@ -166,26 +245,39 @@ mod tests {
         let numbers = Numbers::new(Arc::clone(&budget), Duration::from_secs(4));
         [(1 << 20, 5), (1 << 20, 6), (2 << 20, 7)]
             .into_iter()
-            .for_each(|(request, it)| numbers.insert(3, request, it));
+            .for_each(|(request, it)| numbers.insert(request, it));
         (0..6).for_each(|_| numbers.age());
         assert_eq!((numbers.get(1 << 20), numbers.get(3 << 20)), (Some(6), None));
-        assert_eq!(
-            (numbers.of_partitions(|it| it == 3).len(), numbers.of_partitions(|it| it == 4).len()),
-            (2, 0)
-        );
-        assert!(0 < budget.used_bytes());
+        numbers.remove(2 << 20);
+        numbers.review();
+        assert!(numbers.get(2 << 20).is_none() && 0 < budget.used_bytes());
         numbers.age();
+        numbers.review();
         assert_eq!((numbers.get(1 << 20), budget.used_bytes()), (None, 0));
     }
 
     #[test]
-    fn a_full_table_sheds_and_then_drops_its_oldest_results() {
-        let numbers =
-            Numbers::new(Arc::new(Budget::new(10 * BUDGET_SHARE * RESULT_BYTES * SHARDS)), AGE_EVERY);
-        for count in 0..21 {
-            assert_eq!(numbers.is_full(0), 10 <= count);
-            numbers.insert(0, count << 20, count);
+    fn a_full_table_drops_its_oldest_results() {
+        let stages: [(fn(&Numbers), _); 3] =
+            [(|_| {}, 24), (|numbers| _ = numbers.review(), 128), (Numbers::keep_all, 1_000)];
+        for (prepare, limit) in stages {
+            let numbers = Numbers::new(Arc::new(Budget::new(384 * RESULT_BYTES * SHARDS)), AGE_EVERY);
+            prepare(&numbers);
+            (0..1_000).for_each(|count| numbers.insert(count << 20, count));
+            let is_kept = |count: &u64| numbers.get(count << 20) == Some(*count);
+            assert!((0..1_000).filter(is_kept).count() <= limit);
+            assert!(limit - limit / DROPPED_SHARE <= (0..1_000).rev().take_while(is_kept).count());
         }
-        assert_eq!((numbers.get(0), numbers.get(1 << 20)), (None, Some(1)));
+    }
+
+    #[test]
+    fn the_capacity_follows_the_unused_memory() {
+        let budget = Arc::new(Budget::new(320 * RESULT_BYTES));
+        let numbers = Numbers::new(Arc::clone(&budget), AGE_EVERY);
+        let capacities = [0, 220, 100].map(|more| {
+            budget.charge(more * RESULT_BYTES);
+            numbers.review()
+        });
+        assert_eq!(capacities, [80, 50, 10]);
     }
 }

@@ -108,9 +108,7 @@ impl Replica {
         self.expiry.note(partition, item.map_or(0, |item| item.expires_at));
         match (numbers::number_in(write), written) {
             (Some(_), _) if inject!(self, numbers_are_not_kept) => {}
-            (Some(number), Written::Stored { .. }) => {
-                self.numbers.insert(partition, write.request.short(), number)
-            }
+            (Some(number), Written::Stored { .. }) => self.numbers.insert(write.request.short(), number),
             (Some(number), Written::Older { .. }) => {
                 self.note_number(partition, write.request, write.version.time, number)
             }

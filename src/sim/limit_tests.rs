@@ -3,6 +3,8 @@
 //! Datagrams are handed to the nodes directly while virtual time stands still, so that nothing expires.
 
 mod batches;
+mod pacing;
+mod sessions;
 mod strict;
 
 use super::Bugs;
@@ -19,11 +21,17 @@ use crate::peer::{ClientAddress, Message, Write, WriteOutcome, frames, glance};
 use crate::time::Duration;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use violet_client::wire::item::{Command, Verb};
+use violet_client::wire::session::SessionId;
 use violet_client::wire::{self, batch::Batch};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
 
 pub(super) const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7_000);
 const VALUE: Value<'static> = Value { bytes: b"v", version: 0 };
+const DEFAULT: &[(&str, &str)] = &[("format", "2"), ("memory-mib", "32")];
+const STRICT: &[(&str, &str)] = &[("consistency", "strict"), ("data", "yes"), ("memory-mib", "32")];
+const BACKUPS: &[(&str, &str)] =
+    &[("backups", "2"), ("replicas", "1"), ("data", "yes"), ("memory-mib", "32")];
 
 /// Datagrams and their destinations.
 pub(super) type Sent = Vec<(SocketAddr, Vec<u8>)>;
@@ -36,12 +44,20 @@ impl Cluster {
     }
 
     pub(super) fn with_bugs(nodes: usize, settings: &[(&str, &str)], bugs: Bugs) -> Self {
+        Self::with_plans(vec![Self::plan(settings, bugs); nodes], nodes)
+    }
+
+    fn plan(settings: &[(&str, &str)], bugs: Bugs) -> Plan {
         let settings = [settings, &[("partitions-log2", "6")]].concat();
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).unwrap();
-        let plan = Plan { config, skew_nanos: 0, bugs, is_upgraded: false };
-        let mut world = World::new(1, vec![plan; nodes], nodes, quiet());
+        Plan { config, skew_nanos: 0, bugs, is_upgraded: false }
+    }
+
+    /// Starts the first `nodes` machines.
+    fn with_plans(plans: Vec<Plan>, nodes: usize) -> Self {
+        let mut world = World::new(1, plans, nodes, quiet());
         (0..nodes).for_each(|node| world.start(node));
         // Past the reply window, in which a new coordinator asks the replicas about retries first.
         world.run_for(Duration::from_secs(14));
@@ -95,6 +111,10 @@ impl Cluster {
         replies
     }
 
+    fn ask(&mut self, node: usize, datagram: Vec<u8>) -> Sent {
+        self.deliver(CLIENT, vec![(self.0.hosts[node].address, datagram)])
+    }
+
     /// Node 0 handles a message from node 1.
     fn handle_message(&mut self, message: &Message<'_>) -> Sent {
         let (now, view) = (self.0.now, self.node(1).view());
@@ -123,6 +143,19 @@ fn request(number: u128, operation: Operation<'_>) -> Vec<u8> {
 
 fn put(number: u128, key: Key) -> Vec<u8> {
     request(number, Operation::Put { key, value: VALUE })
+}
+
+/// The counter starts so high that its length stays the same, which a full node requires.
+fn increment(number: u128, key: Key) -> Vec<u8> {
+    let (name, mut bytes) = (key.as_bytes(), Vec::new());
+    let command =
+        Command { verb: Verb::Increment, name, delta: 1, initial: Some(1_000_000), ..Command::default() };
+    command.encode(Format::Protobuf, MessageId(number.to_be_bytes()), &mut bytes);
+    bytes
+}
+
+fn in_session(sequence: u32) -> u128 {
+    u128::from_be_bytes(SessionId { session: 1, sequence, lag: 0 }.encode().0)
 }
 
 fn status(sent: &Sent) -> Option<Status> {

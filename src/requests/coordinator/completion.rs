@@ -147,9 +147,7 @@ impl Coordinator {
         });
         match changed {
             Some(((), Some(op))) => {
-                number
-                    .into_iter()
-                    .for_each(|it| self.shared.replica.numbers.insert(op.partition, op.request.short(), it));
+                number.into_iter().for_each(|it| self.shared.replica.numbers.insert(op.request.short(), it));
                 self.act_on(turn, &op, from, known);
             }
             Some(((), None)) => {}

@@ -39,9 +39,9 @@ impl Coordinator {
         let is_stale = crate::requests::shared::items::is_conditional(command)
             && !shared.rules.may_evaluate(turn, partition, &key)
             && !inject!(shared.replica, conditions_use_stale_copies);
-        if is_stale || (command.verb.counts() && shared.replica.numbers.is_full(op.request.short())) {
+        if is_stale {
             shared.reply_cache.forget(op.request);
-            turn.outbox.count(if is_stale { Metric::DroppedUnavailable } else { Metric::ShedPending });
+            turn.outbox.count(Metric::DroppedUnavailable);
             return Ok(());
         }
         let (mut item, may_add) = (Vec::new(), !self.lacks_space(turn, holders));

@@ -27,7 +27,7 @@ use crate::replica::state::Candidacy;
 use crate::requests::commit::Evidence;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::Pending;
-use crate::requests::shared::reply_cache::{Admission, Progress};
+use crate::requests::shared::reply_cache::{Admission, Cost, Progress};
 use crate::requests::{Arrival, Client, Holder, Shared, Turn};
 use crate::time::{Duration, Instant, UsualDuration};
 use completion::CompletionCheck;
@@ -164,13 +164,8 @@ impl Coordinator {
 
     /// Deduplicates a mutation. `Ok` means that it is now recorded as running, with `true` if it resumes another
     /// coordinator's write. `Err` means that it was answered, dropped or shed.
-    pub(super) fn admit(
-        &self,
-        turn: &mut Turn<'_>,
-        arrival: &Arrival<'_>,
-        holders: usize,
-    ) -> Result<bool, ()> {
-        match self.shared.reply_cache.begin(turn.now, arrival.id(), Shared::cost(turn, holders)) {
+    pub(super) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, cost: Cost) -> Result<bool, ()> {
+        match self.shared.reply_cache.begin(turn.now, arrival.id(), cost) {
             Admission::New => Ok(false),
             Admission::Known(_) if inject!(self.shared.replica, no_dedup) => Ok(false),
             Admission::Known(Progress::Replicated) => {
@@ -214,7 +209,7 @@ impl Coordinator {
             turn.outbox.count(Metric::RefusedReadOnly);
             return self.shared.answer_status(turn, &arrival.client, Status::OutOfSpace);
         }
-        if self.admit(turn, arrival, 1).is_err() {
+        if self.admit(turn, arrival, Shared::cost(turn, 1)).is_err() {
             return;
         }
         self.shared.replica.wipe(self.shared.clock.next(turn.now));

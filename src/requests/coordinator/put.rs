@@ -18,8 +18,8 @@ use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
 use crate::requests::commit::Committed;
 use crate::requests::shared::mutation::{Change, Mutation};
-use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Arrival, Client, Coordinator, InlineVec, Turn};
+use crate::requests::shared::reply_cache::{Cost, Progress};
+use crate::requests::{Arrival, Client, Coordinator, InlineVec, Shared, Turn};
 use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use violet_client::{Format, Key, Response, Status};
@@ -57,7 +57,9 @@ impl Coordinator {
             return self.shared.forward(turn, other, arrival);
         }
         let token = self.writes.token();
-        let Ok(resumed) = self.admit(turn, arrival, mutation.holders.len()) else { return };
+        let has_result = matches!(mutation.change, Change::Item(command) if command.verb.counts());
+        let cost = Cost { has_result, ..Shared::cost(turn, mutation.holders.len()) };
+        let Ok(resumed) = self.admit(turn, arrival, cost) else { return };
         let (partition, holders) = (mutation.partition, mutation.holders);
         let room = if resumed { None } else { self.room_for(turn, mutation) };
         let may_be_known = !resumed

@@ -7,6 +7,7 @@ pub mod clients;
 pub mod cold;
 pub mod items;
 pub mod mutation;
+pub mod pacer;
 pub mod pending;
 pub mod reply_cache;
 pub mod watch;
@@ -292,7 +293,7 @@ impl Shared {
 
     /// What pacing charges for a write with this many holders.
     pub(super) fn cost(turn: &Turn<'_>, holders: usize) -> Cost {
-        Cost { records: holders, is_flooder: turn.outbox.serves_flooders() }
+        Cost { records: holders, has_result: false, is_flooder: turn.outbox.serves_flooders() }
     }
 
     /// The session of a request, if the member can decode it.

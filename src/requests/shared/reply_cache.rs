@@ -8,6 +8,8 @@
 //! the write rate. Each shard paces them with a leaky bucket (GCRA) at the rate that its memory sustains. Expiry runs on
 //! the GET path, on the node's tick, and when a shard is full.
 //!
+//! The [result](Numbers) of a counter command is freed with its record, or else paced by a second bucket.
+//!
 //! Invariant: within the reply window, a recorded request is never admitted again.
 
 mod replayed;
@@ -18,7 +20,9 @@ mod tests;
 
 pub use replayed::ReplayedRequests;
 
+use super::pacer::Pacer;
 use crate::ids::RequestKey;
+use crate::replica::numbers::Numbers;
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
@@ -85,6 +89,8 @@ pub enum Admission {
 pub struct Cost {
     /// The records that it creates in the cluster. The coordinator pays for all, because replicas cannot refuse theirs.
     pub records: usize,
+    /// It is a counter command, so each record comes with a result.
+    pub has_result: bool,
     /// Flooding clients get a smaller burst, which gives the others priority.
     pub is_flooder: bool,
 }
@@ -108,7 +114,9 @@ pub struct ReplyCache {
     incomplete_until: AtomicU64,
     expiry_due: AtomicU64,
     expiry_step: AtomicUsize,
-    /// Lock order: a session, then one shard.
+    numbers: Arc<Numbers>,
+    numbers_pacer: Pacer,
+    /// Lock order: a session, then one shard, then `numbers`.
     sessions: Sessions,
     shards: Vec<CachePadded<Mutex<Shard>>>,
 }
@@ -128,6 +136,7 @@ impl ReplyCache {
         window: Duration,
         bytes_max: usize,
         memory_bytes: usize,
+        numbers: Arc<Numbers>,
         budget: Arc<Budget>,
         seed: u64,
     ) -> Self {
@@ -147,11 +156,13 @@ impl ReplyCache {
             incomplete_until: AtomicU64::new(0),
             expiry_due: AtomicU64::new(0),
             expiry_step: AtomicUsize::new(0),
+            numbers_pacer: Pacer::new(numbers.lifetime()),
+            numbers,
             sessions: Sessions::new(share_bytes / 8, Arc::clone(&budget), seed),
             shards: (0..shards).map(|_| CachePadded::default()).collect(),
             budget,
         };
-        cache.review(Instant::ZERO, false);
+        cache.adapt_rate();
         cache
     }
 
@@ -189,6 +200,8 @@ impl ReplyCache {
             return Admission::Known(known);
         }
         if session.as_ref().is_some_and(|(id, session)| session.has_retired(*id)) {
+            // A write that reaches a replica after its acknowledgement has just stored a result.
+            self.numbers.remove(hash);
             return Admission::Known(Progress::Retired);
         }
         if !is_tracked && cost.is_some_and(|cost| !self.pace(&mut shard, now, cost)) {
@@ -210,7 +223,8 @@ impl ReplyCache {
 
     fn pace(&self, shard: &mut Shard, now: Instant, cost: Cost) -> bool {
         let burst = if cost.is_flooder { self.burst_nanos / 4 * 3 } else { self.burst_nanos };
-        let conforms = shard.paced_until <= now.as_nanos() + burst;
+        let conforms =
+            shard.paced_until <= now.as_nanos() + burst && (!cost.has_result || self.pace_result(now, cost));
         if conforms {
             let charge = self.interval_nanos.load(Relaxed) * cost.records as u64;
             shard.paced_until = shard.paced_until.max(now.as_nanos()) + charge;
@@ -218,7 +232,16 @@ impl ReplyCache {
         conforms
     }
 
-    /// Frees an acknowledged record, unless an operation is still going to update it.
+    #[inline(never)]
+    fn pace_result(&self, now: Instant, cost: Cost) -> bool {
+        let conforms = self.numbers_pacer.exceeded_until(if cost.is_flooder { 750 } else { 1_000 }) <= now;
+        if conforms {
+            self.numbers_pacer.charge(now, cost.records);
+        }
+        conforms
+    }
+
+    /// Frees an acknowledged record and its result, unless an operation is still going to update it.
     #[inline]
     fn free(&self, record: Tracked) -> bool {
         let table = &mut self.shards[record.shard as usize].lock().table;
@@ -229,6 +252,7 @@ impl ReplyCache {
             }
             (_, None) => {}
         }
+        self.numbers.remove(record.hash);
         true
     }
 
@@ -302,14 +326,20 @@ impl ReplyCache {
         }
     }
 
-    /// Adapts the paced rate to the memory: the cache borrows up to half of what nothing else uses. Sessions free records
-    /// only with `frees_early`, because older members do not name the session when they ask for a record.
-    pub fn review(&self, now: Instant, frees_early: bool) {
+    /// Adapts the paced rate to the memory: the cache borrows up to half of what nothing else uses.
+    fn adapt_rate(&self) {
         let others = self.budget.used_bytes().saturating_sub(self.table_bytes.load(Relaxed));
         let available = (self.budget.limit_bytes() + OVERDRAFT_BYTES).saturating_sub(others);
         let slots = self.slots_of((available / 2).clamp(self.share_bytes, self.bytes_max).min(available));
         self.paced_slots.store(slots, Relaxed);
         self.interval_nanos.store((self.burst_nanos * 16).div_ceil(slots as u64), Relaxed);
+    }
+
+    /// Adapts the paced rates. Sessions free records only with `frees_early`, because older members do not name the session
+    /// when they ask for a record.
+    pub fn review(&self, now: Instant, frees_early: bool) {
+        self.numbers_pacer.set_capacity(self.numbers.review());
+        self.adapt_rate();
         // Requests are spread evenly, so one shard represents all.
         let is_nearly_full = now.as_nanos() + self.burst_nanos / 2 < self.shards[0].lock().paced_until;
         self.is_nearly_full.store(is_nearly_full, Relaxed);

@@ -1,7 +1,8 @@
 //! The completion records of one partition (RIFL). They are part of its replicated state: every member records each write
 //! that it applies, and a newcomer copies them with the data.
 //!
-//! Invariant: a record stays for at least the reply window. Age is counted in sweeps, so no clock jump shortens it.
+//! Invariant: a record stays for at least the reply window, unless its session frees it. Age is counted in sweeps, so no clock
+//! jump shortens it.
 
 use hashbrown::HashTable;
 use violet_client::Status;
@@ -21,6 +22,8 @@ const STATUSES: [Status; 4] = [Status::Success, Status::NoSuchKey, Status::OutOf
 pub struct Completions {
     records: HashTable<u64>,
     sweeps: u64,
+    /// The sweep that would have dropped the last freed record.
+    incomplete_until: u64,
 }
 
 /// The two-bit code of a mutation's status.
@@ -58,6 +61,26 @@ impl Completions {
         let stamp = (self.sweeps & STAMP_MASK) << STATUS_BITS;
         let record = request >> HASH_SHIFT << HASH_SHIFT | stamp | u64::from(code_of(status));
         self.records.entry(hash_of(&record), |old| (old ^ record) >> HASH_SHIFT == 0, hash_of).insert(record);
+    }
+
+    /// Frees the record of a request that its session has acknowledged.
+    pub fn remove(&mut self, request: u64) {
+        if let Ok(entry) = self.records.find_entry(hash_of(&request), |it| (it ^ request) >> HASH_SHIFT == 0)
+        {
+            entry.remove();
+        }
+        self.mark_incomplete();
+    }
+
+    /// Notes that a record of the current reply window was freed, here or on the member that these were copied from.
+    pub fn mark_incomplete(&mut self) {
+        self.incomplete_until = self.sweeps + u64::from(SWEEPS_PER_WINDOW) + 1;
+    }
+
+    /// Whether the records alone, without the sessions, detect every duplicate.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.incomplete_until <= self.sweeps
     }
 
     /// Ages the records and drops the expired ones.

@@ -38,6 +38,8 @@ pub(super) struct Timers {
     resend_from: u16,
     /// The next partition whose completion records are swept, and when the current round began.
     sweep: (u16, Instant),
+    /// The rounds that have begun since the sessions were aged.
+    rounds: u32,
     /// Writes that were committed when this node became the tail.
     committed: Vec<Unconfirmed>,
 }
@@ -117,6 +119,9 @@ impl Strict {
             self.wake_at(timers.resend_at);
         }
         let to_sweep = self.next_sweeps(now, &mut timers.sweep);
+        timers.rounds += u32::from(to_sweep.contains(&0));
+        let ages_sessions = timers.rounds == SWEEPS_PER_WINDOW;
+        timers.rounds %= SWEEPS_PER_WINDOW;
         drop(timers);
         committed
             .iter()
@@ -128,11 +133,14 @@ impl Strict {
         if resends {
             self.resend_all(turn);
         }
+        if ages_sessions {
+            self.sessions.age();
+        }
         for partition in to_sweep {
             let slot = &mut *self.slots.lock(partition);
             // A newcomer pages through the records of a frozen partition.
             if !matches!(slot.link.phase(), Phase::Frozen(_)) {
-                self.space.change(&mut slot.completions, Completions::sweep);
+                self.pacing.change(&mut slot.completions, Completions::sweep);
             }
         }
     }

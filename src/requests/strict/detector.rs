@@ -34,7 +34,7 @@ pub struct Pressure {
     pub is_short: bool,
     /// It has no space for more data.
     pub is_full: bool,
-    /// It has no memory for more completion records.
+    /// It gets completion records faster than its memory sustains.
     pub is_overloaded: bool,
 }
 

@@ -7,12 +7,13 @@ use super::Strict;
 use super::chains::{Epoch, Id};
 use super::link::{FreezeId, Offer, Phase, Sequence};
 use super::message::{Control, to_bytes};
+use super::sessions::Summary;
 use super::slots::Slot;
 use super::target::Targets;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
-use crate::replica::numbers;
 use crate::time::{Duration, Instant};
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 
@@ -31,7 +32,13 @@ pub(super) enum Question {
     /// Freezes these partitions for the sender, or keeps them frozen. The answer has a [`Freeze`] for each.
     Freeze(Vec<(u16, Epoch)>),
     /// The completion records of frozen partitions, without so many of the first. The answer is a [`RecordPage`].
+    /// It is empty while sessions stand in for some, because the releases that ask this would not copy them.
     Completions(Vec<u16>, usize),
+    /// The same from a newcomer that asks for the sessions next. Since frame version 6.
+    Records(Vec<u16>, usize),
+    /// The sessions from this ID on that have freed records of frozen partitions. The answer is a list of [`Summary`], which
+    /// is empty after the last.
+    Sessions(Vec<u16>, u64),
 }
 
 impl Question {
@@ -68,7 +75,13 @@ impl Strict {
                     items.into_iter().map(|(partition, epoch)| self.freeze(now, from.0, partition, epoch));
                 Some(to_bytes(&freezes.collect::<Vec<_>>()))
             }
-            Some(Question::Completions(partitions, skip)) => {
+            Some(Question::Sessions(partitions, first)) => {
+                self.session_page(now, from.0, &partitions, first).map(|it| to_bytes(&it))
+            }
+            Some(Question::Completions(partitions, _)) if self.needs_sessions(&partitions) => {
+                Some(to_bytes(&RecordPage::default()))
+            }
+            Some(Question::Completions(partitions, skip) | Question::Records(partitions, skip)) => {
                 self.record_page(now, from.0, &partitions, skip).map(|it| to_bytes(&it))
             }
         };
@@ -99,6 +112,31 @@ impl Strict {
             && self.shared.replica.commit_queue().is_none_or(|queue| queue.is_durable(slot.logged_until))
     }
 
+    fn needs_sessions(&self, partitions: &[u16]) -> bool {
+        partitions.iter().filter_map(|it| self.slots.get(*it)).any(|slot| !slot.completions.is_complete())
+            && !inject!(self, old_newcomers_do_not_wait)
+    }
+
+    /// Locks a partition, and renews its freeze if that is this newcomer's.
+    fn keep_frozen(&self, now: Instant, newcomer: Id, partition: u16) -> Option<MutexGuard<'_, Slot>> {
+        let mut slot = self.slots.get(partition)?;
+        if slot.frozen_for.0 == newcomer {
+            slot.frozen_for.1 = now;
+        }
+        Some(slot)
+    }
+
+    fn session_page(
+        &self,
+        now: Instant,
+        newcomer: Id,
+        partitions: &[u16],
+        first: u64,
+    ) -> Option<Vec<Summary>> {
+        partitions.iter().try_for_each(|it| self.keep_frozen(now, newcomer, *it).map(drop))?;
+        Some(self.sessions.page(partitions, first, self.shared.replica.limits().entries_per_page))
+    }
+
     fn record_page(
         &self,
         now: Instant,
@@ -107,21 +145,12 @@ impl Strict {
         mut skip: usize,
     ) -> Option<RecordPage> {
         let (mut room, mut page) = (2 * self.shared.replica.limits().entries_per_page, (Vec::new(), true));
-        let numbers = self.shared.replica.numbers.of_partitions(|partition| partitions.contains(&partition));
+        let numbers = &self.shared.replica.numbers;
         for &partition in partitions {
-            let mut slot = self.slots.get(partition)?;
-            if slot.frozen_for.0 == newcomer {
-                slot.frozen_for.1 = now;
-            }
+            let slot = self.keep_frozen(now, newcomer, partition)?;
             if 0 < room {
                 let mut records = slot.completions.records().skip(std::mem::take(&mut skip));
-                page.0.push(
-                    records
-                        .by_ref()
-                        .take(room)
-                        .map(|it| (it, numbers.get(&numbers::key_of(partition, it)).copied()))
-                        .collect::<Vec<_>>(),
-                );
+                page.0.push(records.by_ref().take(room).map(|it| (it, numbers.get(it))).collect::<Vec<_>>());
                 page.1 = records.next().is_none();
                 room -= page.0.last().map_or(0, Vec::len);
             }

@@ -5,7 +5,8 @@
 //! |---|---|---|
 //! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
 //! | Failure detection and shrinking | [`detector`], [`leader`] | `register` |
-//! | Reads and writes | [`link`], [`completions`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
+//! | Reads and writes | [`link`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
+//! | At-most-once | [`completions`], `sessions`, `pacing` | `retries` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
 //! | `backups` | [`logs`], [`crate::backup`] | [`ramcloud`] |
 //!
@@ -27,11 +28,14 @@ pub mod message;
 mod mirror;
 mod newcomer;
 mod operator;
+mod pacing;
 pub mod paxos;
 pub mod ramcloud;
 mod reads;
 mod register;
+mod retries;
 mod routing;
+mod sessions;
 mod slots;
 mod space;
 pub mod status;
@@ -78,6 +82,8 @@ pub struct Strict {
     register: Mutex<register::Register>,
     slots: slots::Slots,
     space: space::Space,
+    sessions: sessions::Sessions,
+    pacing: pacing::Pacing,
     held: Mutex<routing::Held>,
     timers: Mutex<confirmations::Timers>,
     copies: Mutex<newcomer::Copies>,
@@ -99,6 +105,7 @@ impl Strict {
     ) -> Self {
         let slots = slots::Slots::new(1 << config.partitions_log2);
         budget.charge(slots.bytes());
+        shared.replica.numbers.keep_all();
         Self {
             me: me.0,
             process: OnceLock::new(),
@@ -107,7 +114,9 @@ impl Strict {
             has_quorum: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             register: Mutex::new(register::Register::new((me.0, seed), now, shared.settings.suspect_after)),
+            sessions: sessions::Sessions::new((config.memory_mib as usize) << 20, slots.count()),
             slots,
+            pacing: pacing::Pacing::new(config, Arc::clone(&budget)),
             space: space::Space::new(config, budget),
             held: Mutex::default(),
             timers: Mutex::default(),

@@ -2,7 +2,7 @@
 //! should join, and drops those that it no longer needs.
 //!
 //! A batch of partitions is copied while its head serves, then frozen and copied again until the digests match. Its
-//! completion records follow. After an fsync this node offers the copies, and the head proposes the longer chains.
+//! completion records and sessions follow. After an fsync this node offers the copies, and the head proposes the longer chains.
 //!
 //! Invariant: a copy is offered only if its digest equals that of the drained head.
 
@@ -13,11 +13,12 @@ use super::head::{Freeze, Question, RecordPage};
 use super::link::{FreezeId, Offer, Phase, Sequence};
 use super::message::Control;
 use super::mirror::{Failure, Mirror};
-use super::stored::request_key;
+use super::sessions::Summary;
 use super::target::Targets;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::peer::STRICT_SESSIONS_SINCE;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -68,6 +69,8 @@ struct Batch {
     /// The request that is under way.
     ticket: Option<u64>,
     rounds: u32,
+    /// The head's release has sessions.
+    has_sessions: bool,
     /// The partitions whose digest matches, with their freeze, their last write and that digest.
     matched: Vec<(u16, FreezeId, Sequence, u64)>,
 }
@@ -78,6 +81,8 @@ enum Stage {
     Freeze,
     /// The remaining partitions, and how many records of the first were received.
     Completions(VecDeque<u16>, usize),
+    /// The next session ID.
+    Sessions(u64),
     /// The log must be fsynced up to this offset.
     Fsync(u64),
 }
@@ -171,9 +176,12 @@ impl Strict {
         {
             turn.outbox.count(Metric::RepairPulls);
             let stage = Stage::Mirror(Mirror::new(partitions.clone()));
-            copies
-                .batches
-                .insert(head, Batch { partitions, stage, ticket: None, rounds: 0, matched: Vec::new() });
+            let peer = turn.view.index_of(MemberId(head)).map(|index| &turn.view.member(index).peer);
+            let has_sessions = peer.is_some_and(|peer| self.shared.link.speaks(peer, STRICT_SESSIONS_SINCE));
+            copies.batches.insert(
+                head,
+                Batch { partitions, stage, ticket: None, rounds: 0, has_sessions, matched: Vec::new() },
+            );
             self.advance(turn, copies, head);
         }
         let headed = (0..).zip(&chains.chains).filter(|(_, chain)| chain.members.first() == Some(&self.me));
@@ -225,7 +233,12 @@ impl Strict {
             }),
             Stage::Freeze => Vec::new(),
             Stage::Completions(partitions, skip) => {
-                Question::Completions(partitions.iter().copied().collect(), *skip).encode()
+                let question = if batch.has_sessions { Question::Records } else { Question::Completions };
+                question(partitions.iter().copied().collect(), *skip).encode()
+            }
+            Stage::Sessions(first) => {
+                Question::Sessions(batch.matched.iter().map(|(partition, ..)| *partition).collect(), *first)
+                    .encode()
             }
             Stage::Fsync(offset) => {
                 if self.shared.replica.log().is_some_and(|log| *offset <= log.durable_offset()) {
@@ -311,12 +324,33 @@ impl Strict {
                     .ok_or(Failure::Broken)?;
                 if partitions.is_empty() {
                     batch.stage =
-                        Stage::Fsync(self.shared.replica.log().map_or(u64::MAX, |log| log.request_sync()));
-                    turn.outbox.request_commit();
+                        if batch.has_sessions { Stage::Sessions(0) } else { self.begin_fsync(turn) };
                 }
                 Ok(true)
             }
+            Stage::Sessions(_) => {
+                let page: Vec<Summary> = postcard::from_bytes(response).map_err(|_| Failure::Broken)?;
+                page.iter().for_each(|summary| self.take_session(turn.now, &batch.partitions, summary));
+                let next = page.last().and_then(|last| last.session.checked_add(1));
+                batch.stage = next.map_or_else(|| self.begin_fsync(turn), Stage::Sessions);
+                Ok(true)
+            }
             Stage::Fsync(_) => Ok(false),
+        }
+    }
+
+    fn begin_fsync(&self, turn: &mut Turn<'_>) -> Stage {
+        let offset = self.shared.replica.log().map_or(u64::MAX, |log| log.request_sync());
+        turn.outbox.request_commit();
+        Stage::Fsync(offset)
+    }
+
+    fn take_session(&self, now: Instant, epochs: &BTreeMap<u16, Epoch>, summary: &Summary) {
+        for (&partition, &epoch) in summary.partitions.iter().filter_map(|it| epochs.get_key_value(it)) {
+            let slot = &mut *self.slots.lock(partition);
+            if slot.link.is_spare(epoch) && !inject!(self, sessions_are_not_copied) {
+                self.adopt_session(now, partition, slot, summary);
+            }
         }
     }
 
@@ -370,16 +404,11 @@ impl Strict {
                 for ((hash, status), number) in
                     records.iter().filter_map(|(it, number)| Some((unpack(*it)?, *number)))
                 {
-                    self.space.change(&mut slot.completions, |completions| completions.insert(hash, status));
+                    self.pacing.change(&mut slot.completions, |completions| completions.insert(hash, status));
                     self.log_completion(now, partition, hash, status);
                     if let Some(number) = number.filter(|_| status == Status::Success) {
-                        let time = self.shared.clock.latest(now).as_nanos();
-                        self.shared.replica.note_number(
-                            partition,
-                            request_key(partition, hash),
-                            time,
-                            number,
-                        );
+                        self.shared.replica.numbers.insert(hash, number);
+                        self.log_result(now, partition, hash, number);
                     }
                 }
             }

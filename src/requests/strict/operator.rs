@@ -134,10 +134,10 @@ impl Strict {
         self.slots.get(partition).is_some_and(|slot| slot.link.place().is_some())
     }
 
-    /// The memory of the completion records.
+    /// The memory of the completion records and sessions.
     #[must_use]
     pub fn record_bytes(&self) -> usize {
-        self.space.record_bytes()
+        self.pacing.record_bytes() + self.sessions.bytes()
     }
 
     /// Whether the node may leave: it is in no chain, does not vote, most voters know that, and it is no backup.

@@ -322,6 +322,7 @@ impl Strict {
                 false => self.send_control(turn, to, Control::Vote(epoch, vote)),
             }
         }
+        self.review_records(turn);
         self.send_heartbeats(turn, register, every);
         self.send_proposals(turn, register);
         self.lead(turn, register);
@@ -366,7 +367,7 @@ impl Strict {
         let detector = &register.detector;
         register.quorum_since = has_quorum.then(|| register.quorum_since.unwrap_or(turn.now));
         let mut heartbeat =
-            Heartbeat { process: self.process(), pressure: self.pressure(), ..Heartbeat::default() };
+            Heartbeat { process: self.process(), pressure: self.pressure(turn.now), ..Heartbeat::default() };
         let Some(chains) = &register.chains else {
             let is_blank =
                 |id: Id| id == self.me || detector.connected(id).is_some_and(|it| it.register == 0);

@@ -15,6 +15,7 @@ use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use violet_client::wire::item::Verb;
+use violet_client::wire::session::SessionId;
 use violet_client::{Key, Operation, Refusal, Status};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -22,6 +23,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const HOPS_MAX: u8 = 2 * super::chains::CHAIN_MAX as u8 + 2;
 /// The limit on the memory of held requests.
 pub const HELD_BYTES_MAX: usize = 512 << 10;
+/// A paced write is held only below these limits, without and with a session, so that other requests find room.
+const PACED_BYTES_MAX: usize = HELD_BYTES_MAX / 8;
+const PACED_SESSION_BYTES_MAX: usize = HELD_BYTES_MAX / 4 * 3;
 /// What a held request takes beside its encoding.
 const HELD_OVERHEAD_BYTES: usize = 48;
 /// How often held requests are tried without a reason to expect progress.
@@ -149,6 +153,23 @@ impl Strict {
     /// The client as this node must address it.
     pub(super) fn local(&self, client: Client) -> Client {
         Client { front_end: client.front_end.filter(|front_end| front_end.0 != self.me), ..client }
+    }
+
+    /// Holds a write that exceeds the paced rate, or drops it. Sessions bound their own requests in flight, so they may wait
+    /// where a flood may not: a long queue would reach an overloaded member all at once, and prolong its next overload.
+    #[cold]
+    pub(super) fn delay(&self, turn: &Turn<'_>, request: &Request<'_>, is_overloaded: bool) -> Routed {
+        let bytes_max = match SessionId::of(request.client.id) {
+            Some(_) => PACED_SESSION_BYTES_MAX,
+            None if is_overloaded => 0,
+            None => PACED_BYTES_MAX,
+        };
+        if self.held.lock().bytes < bytes_max {
+            turn.outbox.count(Metric::WritesDelayed);
+            return Routed::Hold;
+        }
+        [Metric::WritesPaced, Metric::ShedPending].into_iter().for_each(|it| turn.outbox.count(it));
+        Routed::Done
     }
 
     fn hold(&self, turn: &Turn<'_>, request: Request<'_>) {

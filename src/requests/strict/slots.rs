@@ -109,6 +109,11 @@ impl Slots {
         self.slots[usize::from(partition)].lock()
     }
 
+    /// The same without waiting, for a thread that holds other locks.
+    pub(super) fn try_lock(&self, partition: u16) -> Option<MutexGuard<'_, Slot>> {
+        self.slots[usize::from(partition)].try_lock()
+    }
+
     /// Locks a partition that another member has named.
     pub(super) fn get(&self, partition: u16) -> Option<MutexGuard<'_, Slot>> {
         self.slots.get(usize::from(partition)).map(Mutex::lock)

@@ -4,7 +4,6 @@
 
 use super::Strict;
 use super::chains::Id;
-use super::completions::Completions;
 use super::detector::{Heartbeat, Pressure};
 use crate::config::Config;
 use crate::storage::Budget;
@@ -18,8 +17,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 const BUFFERED_SHARE: usize = 64;
 /// While a member is nearly full, the heads of its chains use this fraction of that.
 const SHORT_BUFFERED_SHARE: usize = 16;
-/// Completion records may always take this fraction, which values never get, and at most a third.
-const RECORDS_SHARE_MIN: usize = 24;
 /// A node that was full takes new keys again after this many bytes were freed.
 const FREED_BYTES_MIN: usize = 64 << 10;
 
@@ -29,8 +26,6 @@ pub(super) struct Space {
     budget: Arc<Budget>,
     pub(super) buffered_bytes: AtomicUsize,
     pub(super) buffered_bytes_max: usize,
-    record_bytes: AtomicUsize,
-    record_bytes_range: (usize, usize),
     /// The live bytes at which a write last needed the reserve; 0 if none did since memory was freed.
     full_at_bytes: AtomicUsize,
     /// The last heartbeat said that this node is nearly full.
@@ -46,13 +41,10 @@ pub(super) struct Space {
 impl Space {
     pub(super) fn new(config: &Config, budget: Arc<Budget>) -> Self {
         let memory_bytes = (config.memory_mib as usize) << 20;
-        let records_max = ((config.reply_cache_mib as usize) << 20).min(memory_bytes / 3);
         Self {
             budget,
             buffered_bytes: AtomicUsize::new(0),
             buffered_bytes_max: memory_bytes / BUFFERED_SHARE,
-            record_bytes: AtomicUsize::new(0),
-            record_bytes_range: (records_max.min(memory_bytes / RECORDS_SHARE_MIN), records_max),
             full_at_bytes: AtomicUsize::new(0),
             is_short: AtomicBool::new(false),
             is_any_limited: AtomicBool::new(false),
@@ -89,33 +81,9 @@ impl Space {
         self.buffered_bytes.fetch_sub(bytes, Relaxed);
     }
 
-    /// Changes a table of completion records, and accounts for its memory.
-    #[inline]
-    pub(super) fn change(&self, completions: &mut Completions, change: impl FnOnce(&mut Completions)) {
-        let before = completions.bytes();
-        change(completions);
-        let after = completions.bytes();
-        if after != before {
-            self.budget.charge(after);
-            self.budget.give(before);
-            self.record_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
-        }
-    }
-
     /// The part of the budget that is not allocated.
     pub(super) fn unused_bytes(&self) -> usize {
         self.budget.limit_bytes().saturating_sub(self.budget.used_bytes())
-    }
-
-    pub(super) fn record_bytes(&self) -> usize {
-        self.record_bytes.load(Relaxed)
-    }
-
-    /// Whether completion records have taken half of the memory that nothing else uses.
-    fn is_overloaded(&self) -> bool {
-        let (bytes, (least, most)) = (self.record_bytes(), self.record_bytes_range);
-        let available = (self.budget.limit_bytes() + bytes).saturating_sub(self.budget.used_bytes());
-        (available / 2).clamp(least, most) <= bytes
     }
 
     pub(super) fn follow<'a>(&self, heartbeats: impl Iterator<Item = (Id, &'a Heartbeat)>) {
@@ -152,17 +120,12 @@ impl Space {
 }
 
 impl Strict {
-    /// The most completion records that a process can have had, and so must restore from its log.
-    #[must_use]
-    pub fn records_max(&self) -> usize {
-        self.space.record_bytes_range.1 / size_of::<u64>()
-    }
-
     /// This node's pressure, for a heartbeat.
-    pub(super) fn pressure(&self) -> Pressure {
+    pub(super) fn pressure(&self, now: Instant) -> Pressure {
         let is_short = self.shared.replica.is_short();
         self.space.is_short.store(is_short, Relaxed);
-        Pressure { is_short, is_full: self.is_full(), is_overloaded: self.space.is_overloaded() }
+        let overloaded_until = self.pacing.poll_overload(now).inspect(|until| self.wake_register(*until));
+        Pressure { is_short, is_full: self.is_full(), is_overloaded: overloaded_until.is_some() }
     }
 
     /// Sends a heartbeat at once if the last write has made this node nearly full.

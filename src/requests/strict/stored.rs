@@ -108,7 +108,7 @@ impl Strict {
         register.started_at = Some((now, self.store_register(&mut register)));
         for (partition, hash, progress) in requests.into_partitioned() {
             let Some(mut slot) = self.slots.get(partition) else { continue };
-            self.space.change(&mut slot.completions, |completions| match progress {
+            self.pacing.change(&mut slot.completions, |completions| match progress {
                 _ if hash == RESET => *completions = Completions::default(),
                 Progress::Done(status) => completions.insert(hash, status),
                 _ => completions.insert(hash, Status::Success),
@@ -143,14 +143,21 @@ impl Strict {
 
     /// Logs the outcome of a request that has no record in this node's log. The caller applies the log's backpressure.
     pub(super) fn log_completion(&self, now: Instant, partition: u16, hash: u64, status: Status) {
-        let clock = &self.shared.clock;
-        let time = clock.latest(now).max(Instant::from_nanos(clock.last()));
-        self.shared.replica.force_done(time, request_key(partition, hash), status.code(Format::Protobuf));
+        self.shared.replica.force_done(
+            self.log_time(now),
+            request_key(partition, hash),
+            status.code(Format::Protobuf),
+        );
+    }
+
+    /// A time that is not behind any logged version, so that a replay takes its entry for recent.
+    pub(super) fn log_time(&self, now: Instant) -> Instant {
+        self.shared.clock.latest(now).max(Instant::from_nanos(self.shared.clock.last()))
     }
 
     /// Drops a partition's completion records. Those of a former member may name writes that were never committed.
     pub(super) fn reset_completions(&self, now: Instant, partition: u16, completions: &mut Completions) {
-        self.space.change(completions, |completions| *completions = Completions::default());
+        self.pacing.change(completions, |completions| *completions = Completions::default());
         self.log_completion(now, partition, RESET, Status::Success);
     }
 }

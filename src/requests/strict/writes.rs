@@ -10,6 +10,7 @@ use super::detector::Pressure;
 use super::link::{Arrival, Phase, Sequence};
 use super::message::{Body, Command, Effect, Request, Write};
 use super::routing::Routed;
+use super::sessions::Standing;
 use super::slots::{Slot, Unconfirmed};
 use super::stored::request_key;
 use crate::cluster::Turn;
@@ -61,10 +62,18 @@ impl Strict {
             }
             return Routed::Done;
         }
-        let Pressure { is_short, is_full, is_overloaded } = self.space.pressure_of(link.members());
-        if replica.is_behind() && !self.yields(turn, partition, slot) || is_overloaded {
-            turn.outbox.count(if is_overloaded { Metric::ShedPending } else { Metric::ShedDisk });
+        let standing = self.standing(partition, slot, request);
+        if standing == Standing::Retired {
+            self.shared.drop_retired(turn, &self.local(request.client));
             return Routed::Done;
+        }
+        if replica.is_behind() && !self.yields(turn, partition, slot) {
+            turn.outbox.count(Metric::ShedDisk);
+            return Routed::Done;
+        }
+        let Pressure { is_short, is_full, is_overloaded } = self.space.pressure_of(slot.link.members());
+        if is_overloaded || !self.pacing.admits(turn.now, standing == Standing::Tracked, request.waited_ms) {
+            return self.delay(turn, request, is_overloaded);
         }
         let link = &slot.link;
         let may_fill_up =
@@ -86,10 +95,7 @@ impl Strict {
                 return Routed::As(Command::Get { epoch: 0, vouched: 0 });
             }
             Command::Item(..) => {
-                let command = item::Command::decode(request.client.format, datagram).ok();
-                let Some((_, command)) =
-                    command.filter(|(_, it)| !it.verb.counts() || !replica.numbers.is_full(hash))
-                else {
+                let Ok((_, command)) = item::Command::decode(request.client.format, datagram) else {
                     turn.outbox.count(Metric::ShedPending);
                     return Routed::Done;
                 };
@@ -276,12 +282,7 @@ impl Strict {
         write: &Write<'_>,
         bytes: &[u8],
     ) {
-        if let Some((hash, _)) = write.request {
-            self.space.change(&mut slot.completions, |completions| completions.insert(hash, write.status));
-            if write.status != Status::Success && !self.shared.replica.is_read_only() {
-                self.log_completion(turn.now, partition, hash, write.status);
-            }
-        }
+        self.complete(turn.now, partition, slot, write);
         let sequence = self.append(turn.now, partition, slot, write, bytes);
         if let Some(next) = slot.link.successor() {
             self.send_write(turn, next, partition, slot, sequence, bytes);

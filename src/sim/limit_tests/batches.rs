@@ -4,7 +4,6 @@ use super::*;
 use crate::ids::Form;
 use crate::peer::JOINED_BYTES_MAX;
 use violet_client::wire::batch::{self, split_reply_id};
-use violet_client::wire::session::SessionId;
 
 fn batch_of(format: Format, id: MessageId, requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let (mut batch, mut bytes) = (Batch::default(), Vec::new());
@@ -22,10 +21,6 @@ fn puts(first: u128, keys: &[Key], value_bytes: usize) -> Vec<u8> {
     batch((first..).zip(keys).map(|(number, key)| request(number, Operation::Put { key: *key, value })))
 }
 
-fn in_session(sequence: u32) -> u128 {
-    u128::from_be_bytes(SessionId { session: 1, sequence, lag: 0 }.encode().0)
-}
-
 /// The statuses in batch replies, in request order. Omitted ones are left out.
 fn statuses_in(format: Format, sent: &Sent) -> Vec<Status> {
     let values = sent
@@ -40,10 +35,6 @@ fn statuses_in(format: Format, sent: &Sent) -> Vec<Status> {
 }
 
 impl Cluster {
-    fn ask(&mut self, node: usize, datagram: Vec<u8>) -> Sent {
-        self.deliver(CLIENT, vec![(self.0.hosts[node].address, datagram)])
-    }
-
     fn run_batch(&mut self, datagram: Vec<u8>) -> Vec<Status> {
         statuses_in(Format::Protobuf, &self.ask(0, datagram))
     }

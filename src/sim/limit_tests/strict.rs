@@ -1,12 +1,12 @@
 //! The limits of strict mode.
 
-use super::{CLIENT, Cluster, Sent, messages, put, request, status};
+use super::{CLIENT, Cluster, messages, put, request, status};
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::requests::strict::message::{Body, Request};
 use crate::sim::script::play;
 use crate::time::Duration;
-use violet_client::{Key, Operation, Status, Value};
+use violet_client::{Operation, Status, Value};
 
 fn cluster(nodes: usize, settings: &[(&str, &str)]) -> Cluster {
     Cluster::new(nodes, &[settings, &[("consistency", "strict"), ("data", "yes")]].concat())
@@ -18,11 +18,6 @@ fn forwarded(cluster: &mut Cluster, writes: u128, value: &[u8]) -> usize {
     let sent =
         (0..writes).map(|number| cluster.handle(0, CLIENT, &request(number, Operation::Put { key, value })));
     sent.filter(|sent| !sent.is_empty()).count()
-}
-
-fn outcome(cluster: &mut Cluster, number: u128, key: Key) -> Option<Status> {
-    let sent: Sent = vec![(cluster.0.hosts[0].address, put(number, key))];
-    status(&cluster.deliver(CLIENT, sent))
 }
 
 #[test]
@@ -58,22 +53,6 @@ fn retransmissions_have_a_budget() {
     cluster.0.run_for(Duration::from_millis(100));
     let retransmissions = cluster.count(0, Metric::Retransmissions);
     assert!((200..1_500).contains(&retransmissions), "{retransmissions}");
-}
-
-#[test]
-fn writes_are_dropped_until_excess_completion_records_expire() {
-    let mut cluster = cluster(1, &[("reply-cache-mib", "1")]);
-    let key = cluster.key_coordinated_by(0);
-    let dropped = (0..200_000).find(|&number| {
-        if number % 1_000 == 0 {
-            cluster.0.run_for(Duration::from_millis(25));
-        }
-        outcome(&mut cluster, number, key).is_none()
-    });
-    assert!(dropped.is_some_and(|number| 50_000 < number), "{dropped:?}");
-    assert_eq!(cluster.count(0, Metric::ShedPending), 1);
-    cluster.0.run_for(Duration::from_secs(14));
-    assert_eq!(outcome(&mut cluster, u128::MAX, key), Some(Status::Success));
 }
 
 #[test]

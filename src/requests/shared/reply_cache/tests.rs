@@ -6,7 +6,7 @@ use violet_link::Rng;
 
 const KIB: usize = 1024;
 const WINDOW: Duration = Duration::from_secs(10);
-const ONE: Cost = Cost { records: 1, is_flooder: false };
+const ONE: Cost = Cost { records: 1, has_result: false, is_flooder: false };
 const DONE: Progress = Progress::Done(Status::Success);
 
 fn at(millis: u64) -> Instant {
@@ -23,7 +23,9 @@ fn in_session(session: u64, sequence: u32, lag: u16) -> RequestId {
 }
 
 fn cache(bytes_max: usize) -> ReplyCache {
-    let cache = ReplyCache::new(WINDOW, bytes_max, 24 << 20, Arc::new(Budget::new(24 << 20)), 1);
+    let budget = Arc::new(Budget::new(24 << 20));
+    let numbers = Arc::new(Numbers::new(Arc::clone(&budget), WINDOW));
+    let cache = ReplyCache::new(WINDOW, bytes_max, 24 << 20, numbers, budget, 1);
     cache.review(at(0), true);
     cache
 }

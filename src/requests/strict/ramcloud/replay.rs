@@ -230,7 +230,7 @@ impl Strict {
                 let request = if is_recent { request } else { RequestKey(0) };
                 self.shared.clock.observe(version.time);
                 if request != RequestKey(0) {
-                    self.space
+                    self.pacing
                         .change(&mut slot.completions, |it| it.insert(request.short(), Status::Success));
                 }
                 return self.store(partition, &Effect { key, version, value, form }, request, false);
@@ -245,10 +245,11 @@ impl Strict {
             }
             Entry::Done { request, status, .. } if is_recent => {
                 let status = Status::from_code(status, Format::Protobuf);
-                self.space.change(&mut slot.completions, |it| it.insert(request.short(), status));
+                self.pacing.change(&mut slot.completions, |it| it.insert(request.short(), status));
                 self.log_completion(now, partition, request.short(), status);
             }
             Entry::Number { request, time, number, .. } if is_recent => {
+                self.pacing.change(&mut slot.completions, |it| it.insert(request.short(), Status::Success));
                 replica.note_number(partition, request, time, number)
             }
             Entry::Done { .. }

@@ -13,7 +13,7 @@ use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::requests::strict::chains::Chains;
-use crate::requests::strict::completions::{Completions, unpack};
+use crate::requests::strict::completions::Completions;
 use crate::requests::strict::{Strict, newcomer};
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
@@ -64,7 +64,7 @@ impl Strict {
         for partition in 0..self.slots.count() {
             let slot = &mut *self.slots.lock(partition);
             slot.link.withdraw(slot.link.epoch());
-            self.space.change(&mut slot.completions, |completions| *completions = Completions::default());
+            self.pacing.change(&mut slot.completions, |completions| *completions = Completions::default());
         }
         replica.partitions_held().into_iter().for_each(|partition| replica.forget_partition(partition));
         cloud.log.discard();
@@ -126,11 +126,7 @@ impl Strict {
         for _ in (0..PAGES_PER_STEP).take_while(|_| cloud.log.admits_background()) {
             let next = self.shared.replica.compact(*partition, *epoch, *cursor);
             if next.is_none() && *is_early {
-                let slot = self.slots.lock(*partition);
-                slot.completions
-                    .records()
-                    .filter_map(unpack)
-                    .for_each(|(hash, status)| self.log_completion(now, *partition, hash, status));
+                self.log_records_again(now, *partition);
             }
             (*partition, *cursor) = (*partition + u16::from(next.is_none()), next.unwrap_or_default());
             if *partition == self.slots.count() {

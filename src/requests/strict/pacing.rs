@@ -1,0 +1,168 @@
+//! The memory of completion records, and the write rates that it sustains. See "Pacing" in docs/internals/strict.md.
+//!
+//! A head pays for the records of its whole chain, because members cannot refuse theirs. That suffices for equal nodes under
+//! an even load. Each member also meters what it applies, and reports an overload until it is back at its own rate.
+//!
+//! Invariant: admission depends on rates and never on a table's size, so no write waits for records to expire.
+
+use super::completions::{Completions, SWEEPS_PER_WINDOW};
+use crate::config::Config;
+use crate::replica::numbers::{Numbers, RESULT_BYTES};
+use crate::requests::shared::pacer::Pacer;
+use crate::storage::Budget;
+use crate::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+/// The memory of a record in a table that is half full, and in the queue of a replay.
+const RECORD_BYTES: usize = 16;
+/// Records may always take this fraction (1/n) of `memory-mib`, which values never get, and at most a third.
+const RECORDS_SHARE_MIN: usize = 24;
+/// The records that a replay restores may exceed the unused memory by this fraction of `memory-mib`.
+const REPLAY_OVERDRAFT_SHARE: usize = 8;
+/// The thousandths of a burst that a new write may use. It gets the rest as it waits, so held writes go first.
+const NEW_WRITE_PERMILLE: u64 = 750;
+const WAIT_MS_PER_PERMILLE: u64 = 4;
+/// A member reports an overload when it is this many thousandths of a burst ahead of its rate.
+const OVERLOAD_PERMILLE: u64 = 1_250;
+/// The shortest report, which bounds the extra heartbeats.
+const OVERLOAD_MIN: Duration = Duration::from_millis(20);
+
+/// The rate limiters of a node.
+#[derive(Debug)]
+pub(super) struct Pacing {
+    budget: Arc<Budget>,
+    record_bytes: AtomicUsize,
+    record_bytes_range: (usize, usize),
+    charged_bytes: AtomicUsize,
+    replay_overdraft_bytes: usize,
+    ordered: Rates,
+    applied: Rates,
+    is_overloaded: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Rates {
+    /// The records that stay in memory for the reply window.
+    kept: Pacer,
+    /// All records. The log names no sessions, so a replay also restores those that were freed.
+    logged: Pacer,
+}
+
+/// What a write leaves on each member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cost {
+    /// Its session will free it.
+    pub(super) is_tracked: bool,
+    /// It is a counter command.
+    pub(super) has_result: bool,
+}
+
+impl Pacing {
+    pub(super) fn new(config: &Config, budget: Arc<Budget>) -> Self {
+        let memory_bytes = (config.memory_mib as usize) << 20;
+        let bytes_max = ((config.reply_cache_mib as usize) << 20).min(memory_bytes / 3);
+        let lifetime =
+            Duration::from_millis(config.reply_window_ms) * (SWEEPS_PER_WINDOW + 1) / SWEEPS_PER_WINDOW;
+        let rates = || Rates { kept: Pacer::new(lifetime), logged: Pacer::new(lifetime) };
+        Self {
+            budget,
+            record_bytes: AtomicUsize::new(0),
+            record_bytes_range: (bytes_max.min(memory_bytes / RECORDS_SHARE_MIN), bytes_max),
+            charged_bytes: AtomicUsize::new(0),
+            replay_overdraft_bytes: memory_bytes / REPLAY_OVERDRAFT_SHARE,
+            ordered: rates(),
+            applied: rates(),
+            is_overloaded: AtomicBool::new(false),
+        }
+    }
+
+    /// Changes a table of completion records, and accounts for its memory.
+    #[inline]
+    pub(super) fn change(&self, completions: &mut Completions, change: impl FnOnce(&mut Completions)) {
+        let before = completions.bytes();
+        change(completions);
+        if before != completions.bytes() {
+            self.record_bytes.fetch_add(completions.bytes().wrapping_sub(before), Relaxed);
+        }
+    }
+
+    pub(super) fn record_bytes(&self) -> usize {
+        self.record_bytes.load(Relaxed)
+    }
+
+    /// The most requests that a replay restores.
+    pub(super) fn records_max(&self) -> usize {
+        self.record_bytes_range.1 / size_of::<u64>()
+    }
+
+    /// Adapts the rates to the memory that nothing else uses, and settles with the budget. An excess of records, as after a
+    /// replay, is not charged: it expires soon, and would meanwhile block values.
+    pub(super) fn review(&self, numbers: &Numbers, session_bytes: usize) {
+        let (before, (least, most)) = (self.charged_bytes.load(Relaxed), self.record_bytes_range);
+        let available = (self.budget.limit_bytes() + before + numbers.charged_bytes())
+            .saturating_sub(self.budget.used_bytes());
+        let allowed = (available / 2).clamp(least, most);
+        let bytes = self.record_bytes().min(allowed) + session_bytes;
+        self.charged_bytes.store(bytes, Relaxed);
+        self.budget.charge(bytes.saturating_sub(before));
+        self.budget.give(before.saturating_sub(bytes));
+
+        let kept = allowed / RECORD_BYTES;
+        // The last third of a replay's limit is for a member's margin and for copied records.
+        let logged =
+            ((available + self.replay_overdraft_bytes) / RECORD_BYTES).min(self.records_max() / 3 * 2);
+        self.ordered.set_capacities(kept, logged);
+        // With this margin, heads that pace themselves do not overload an equal member.
+        self.applied.set_capacities(kept + kept / 4, logged + logged / 4);
+    }
+
+    /// Whether this head may order a write that has waited so long.
+    #[inline]
+    pub(super) fn admits(&self, now: Instant, is_tracked: bool, waited_ms: u16) -> bool {
+        let permille = (NEW_WRITE_PERMILLE + u64::from(waited_ms) / WAIT_MS_PER_PERMILLE).min(1_000);
+        self.ordered.exceeded_until(permille, is_tracked) <= now
+    }
+
+    /// Charges the head of a chain with so many members.
+    #[inline]
+    pub(super) fn on_ordered(&self, now: Instant, cost: Cost, members: usize) {
+        self.ordered.charge(now, cost, members);
+    }
+
+    /// Charges any member. Returns whether it has become overloaded.
+    #[inline]
+    pub(super) fn on_applied(&self, now: Instant, cost: Cost) -> bool {
+        self.applied.charge(now, cost, 1);
+        OVERLOAD_MIN < self.applied.exceeded_until(OVERLOAD_PERMILLE, false).since(now)
+            && !self.is_overloaded.swap(true, Relaxed)
+    }
+
+    /// When this member's overload ends, unless it has ended.
+    pub(super) fn poll_overload(&self, now: Instant) -> Option<Instant> {
+        let until = self.applied.exceeded_until(OVERLOAD_PERMILLE, false);
+        (self.is_overloaded.fetch_and(now < until, Relaxed) && now < until).then_some(until)
+    }
+}
+
+impl Rates {
+    fn set_capacities(&self, kept: usize, logged: usize) {
+        self.kept.set_capacity(kept);
+        self.logged.set_capacity(logged);
+    }
+
+    #[inline]
+    fn exceeded_until(&self, permille: u64, is_tracked: bool) -> Instant {
+        let logged = self.logged.exceeded_until(permille);
+        if is_tracked { logged } else { logged.max(self.kept.exceeded_until(permille)) }
+    }
+
+    #[inline]
+    fn charge(&self, now: Instant, cost: Cost, members: usize) {
+        let records = members * if cost.has_result { 1 + RESULT_BYTES / RECORD_BYTES } else { 1 };
+        self.logged.charge(now, records);
+        if !cost.is_tracked {
+            self.kept.charge(now, records);
+        }
+    }
+}
