@@ -28,9 +28,10 @@ pub const RESULT_BYTES: usize = 32;
 /// Results take half of the unused memory, within these fractions (1/n) of the budget.
 const SHARE_MIN: usize = 32;
 const SHARE_MAX: usize = 4;
-/// The table overflows at this fraction, which takes unequal nodes or a skewed load.
-const OVERFLOW_SHARE: usize = 3;
-/// The same during log replay, which also finds the results that sessions had freed.
+/// The table overflows at all of the unused memory, within these fractions. That takes unequal nodes or a skewed load.
+const OVERFLOW_SHARE_MIN: usize = 8;
+const OVERFLOW_SHARE_MAX: usize = 3;
+/// The fraction during log replay, which also finds the results that sessions had freed.
 const REPLAY_OVERFLOW_SHARE: usize = 16;
 /// An overflow drops at most this fraction of a shard.
 const DROPPED_SHARE: usize = 8;
@@ -152,8 +153,11 @@ impl Numbers {
     /// soon, and would meanwhile block values and completion records.
     pub fn review(&self) -> usize {
         let limit = self.budget.limit_bytes();
-        self.shard_results_max.fetch_max(limit / OVERFLOW_SHARE / RESULT_BYTES / SHARDS, Relaxed);
         let available = (limit + self.charged_bytes()).saturating_sub(self.budget.used_bytes());
+        if self.shard_results_max.load(Relaxed) != usize::MAX {
+            let bytes_max = available.clamp(limit / OVERFLOW_SHARE_MIN, limit / OVERFLOW_SHARE_MAX);
+            self.shard_results_max.store(bytes_max / RESULT_BYTES / SHARDS, Relaxed);
+        }
         let allowed = (available / 2).clamp(limit / SHARE_MIN, limit / SHARE_MAX);
         let bytes = self.bytes().min(allowed);
         let before = self.charged_bytes.swap(bytes, Relaxed);
@@ -258,8 +262,12 @@ mod tests {
 
     #[test]
     fn a_full_table_drops_its_oldest_results() {
-        let stages: [(fn(&Numbers), _); 3] =
-            [(|_| {}, 24), (|numbers| _ = numbers.review(), 128), (Numbers::keep_all, 1_000)];
+        let fill = |numbers: &Numbers| {
+            numbers.budget.charge(numbers.budget.limit_bytes());
+            numbers.review();
+        };
+        let stages: [(fn(&Numbers), _); 4] =
+            [(|_| {}, 24), (fill, 48), (|numbers| _ = numbers.review(), 128), (Numbers::keep_all, 1_000)];
         for (prepare, limit) in stages {
             let numbers = Numbers::new(Arc::new(Budget::new(384 * RESULT_BYTES * SHARDS)), AGE_EVERY);
             prepare(&numbers);

@@ -101,3 +101,23 @@ fn sessions_log_no_more_requests_than_a_restart_restores() {
         assert_eq!(cluster.count(0, Metric::RepliesRepeated), u64::from(!is_injected));
     }
 }
+
+#[test]
+fn paced_connections_are_served_evenly_and_without_errors() {
+    let [large, small] = [&[], SMALL_CACHE].map(|it| Cluster::plan(&[STRICT, it].concat(), Bugs::default()));
+    for plans in [vec![small.clone(); 3], vec![large.clone(), large, small]] {
+        let mut cluster = Cluster::with_plans(plans, 3);
+        let commands: String = (0..2_000).map(|it| format!("ma k{} N0\r\n", it % 200)).collect();
+        (0..12).for_each(|it| _ = cluster.0.send_memcached(it % 3, commands.as_bytes()));
+        let seconds = [(); 7].map(|()| {
+            cluster.0.run_for(Duration::from_secs(1));
+            let replies = cluster.0.sessions.iter_mut().map(|it| std::mem::take(&mut it.received));
+            let count = |replies: Vec<u8>| {
+                assert!(!replies.is_empty() && replies.chunks(4).all(|reply| reply == b"HD\r\n"));
+                replies.len() as u64 / 4
+            };
+            replies.map(count).sum()
+        });
+        assert_steady(&seconds, 1_500..3_000);
+    }
+}
