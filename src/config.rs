@@ -16,8 +16,8 @@ mod value;
 
 pub use choices::{
     AdminCommands, AfterLeave, BatchExecution, Consistency, CutFrames, Durability, FanOut, ForwardingSockets,
-    GossipPreset, Lanes, LogFormat, Protocol, ReadRule, ReplicationSockets, ReplyMode, ReplySockets, Switch,
-    Values, WhenFull, WriteRule,
+    GossipPreset, Lanes, LogFormat, MemcachedOrder, Protocol, ReadRule, ReplicationSockets, ReplyMode,
+    ReplySockets, Switch, Values, WhenFull, WriteRule,
 };
 pub use items::ItemConflict;
 pub use load::ConfigError;
@@ -118,6 +118,10 @@ settings! {
         "Maximum memcached connections; further ones are closed. Each reserves 4 KiB of memory-mib.";
     memcached_flush "memcached-flush": Switch, "switch", "off", ANY,
         "Allow flush_all, which erases all keys of the cluster, even with when-full=refuse. It always needs admin-commands=open.";
+    memcached_order "memcached-order": MemcachedOrder, "order", "barriers", ANY,
+        "Which commands of one connection may overlap: plain sets and gets of different keys, and runs of one verb \
+         (barriers); only consecutive reads (full); or all with different keys (per-key). Strict mode implies full and \
+         refuses the others.";
     format "format": u8, "number", "1", range(1, 2),
         "With 2, the node activates record format 2 (long keys, expiry, conditions, counters) for the cluster as soon as all \
          members support it. That ends rollback to release 5895255. Strict mode always has format 2.";

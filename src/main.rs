@@ -27,7 +27,7 @@ use violet::local_cluster;
 use violet::node::{Admission, Node};
 use violet::server::allocator::{self, Allocator};
 use violet::server::logging::{log_format, request_log, stderr};
-use violet::server::{Clock, IS_LOADING, Server, huge_pages, startup};
+use violet::server::{Clock, DRAIN_TIME_MAX, IS_LOADING, Server, huge_pages, startup};
 use violet::sim::timeline::Timeline;
 use violet::sim::{command, many, message_count, report, script};
 use violet_cli_support::signals::heeded;
@@ -37,7 +37,7 @@ use violet_cli_support::{text, usage};
 static ALLOCATOR: Allocator = Allocator;
 
 /// Time limit for the graceful shutdown of an orphaned node.
-const ORPHAN_TIME_MAX: Duration = Duration::from_secs(12);
+const ORPHAN_TIME_MAX: Duration = DRAIN_TIME_MAX.saturating_add(Duration::from_secs(12));
 /// How often a node with `--exit-with-parent` looks for its parent.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -199,6 +199,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         }
     }
     notify::send(notify::STOPPING);
+    server.drain();
     server.leave();
     if let Some(admin) = admin {
         admin.stop();

@@ -1,10 +1,12 @@
-//! The memcached port of real processes: large values, counters, limits, and clients that misbehave.
+//! The memcached port of real processes: large values, counters, limits, shutdown, and clients that misbehave.
 
 mod fixture;
 
-use fixture::{Process, cluster, ports};
+use fixture::{Process, cluster, ports, serve, wait_until};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
+use std::process::Stdio;
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
@@ -24,16 +26,20 @@ impl Cluster {
     }
 
     fn connect(&self, node: u16) -> Client {
-        let stream = TcpStream::connect(("127.0.0.1", self.port + node)).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Client(BufReader::new(stream))
+        Client::connect(self.port + node)
     }
 }
 
 struct Client(BufReader<TcpStream>);
 
 impl Client {
+    fn connect(port: u16) -> Self {
+        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.set_nodelay(true).unwrap();
+        Self(BufReader::new(stream))
+    }
+
     fn send(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
         self.0.get_mut().write_all(bytes.as_ref()).unwrap();
         self
@@ -50,9 +56,12 @@ impl Client {
         self.send(format!("set {key} 0 0 {}\r\n", value.len())).send(value).send("\r\n").line()
     }
 
-    /// The values in the reply to a `get`.
     fn get(&mut self, keys: &str) -> Vec<Vec<u8>> {
-        self.send(format!("get {keys}\r\n"));
+        self.send(format!("get {keys}\r\n")).values()
+    }
+
+    /// The values in the reply to a `get`.
+    fn values(&mut self) -> Vec<Vec<u8>> {
         let mut values = Vec::new();
         loop {
             let line = self.line();
@@ -95,7 +104,7 @@ fn any_node_serves_values_up_to_a_mebibyte_and_exact_counters() {
         let too_large = native.get_item(format!("{name}1").as_bytes());
         assert!(matches!(too_large, Err(violet_client::ItemError::TooLarge)), "{too_large:?}");
 
-        // Commands for different keys run concurrently, so these exceed the window of a connection.
+        // In the default mode sets of different keys overlap, so these exceed the window of a connection.
         client.send((0..100).map(|key| format!("ms w{key} 1 k\r\nx\r\n")).collect::<String>());
         (0..100).for_each(|key| assert_eq!(client.line(), format!("HD kw{key}")));
 
@@ -194,4 +203,78 @@ fn access_control_applies_to_the_port() {
     assert_eq!(cluster.connect(0).line(), "");
     let cluster = Cluster::start(1, &["--set=when-full=evict", "--set=admin-commands=key"]);
     assert_eq!(cluster.connect(0).send("flush_all\r\n").line(), "CLIENT_ERROR flush_all not allowed");
+}
+
+/// Separate processes, so that each can get a signal. Node `n` has the memcached port `port + n`, and a service port after
+/// those of all nodes.
+fn separate_nodes(count: u16, flags: &[&str]) -> (Vec<Process>, u16) {
+    let port = ports::free(2 * count);
+    let address = |offset| SocketAddr::from(([127, 0, 0, 1], port + offset));
+    let seeds = (count..2 * count).map(|it| address(it).to_string()).collect::<Vec<_>>().join(",");
+    let start = |node| {
+        let mut command = serve(address(count + node));
+        command.args(["--servers", &seeds, "--memcached", &address(node).to_string()]).args(flags);
+        Process::start(command.stderr(Stdio::piped()))
+    };
+    let nodes = (0..count).map(start).collect();
+    for node in 0..count {
+        wait_until("items", || Client::connect(port + node).set("probe", b"x") == "STORED");
+    }
+    (nodes, port)
+}
+
+fn await_closed(port: u16) {
+    wait_until("the port to close", || TcpStream::connect(("127.0.0.1", port)).is_err());
+}
+
+#[test]
+fn sigterm_drains_the_commands_in_the_sockets() {
+    let (mut nodes, port) = separate_nodes(2, &[]);
+    let keys: Vec<String> = (0..200).map(|key| format!("{key:0200}")).collect();
+    let (mut idle, mut accepted) = (Client::connect(port), Client::connect(port));
+    keys.iter().for_each(|key| assert_eq!(accepted.set(key, b"stale"), "STORED"));
+    // Only the kernel has these commands when the signal arrives, and one connection is still in the backlog.
+    nodes[0].signal(Signal::STOP);
+    let mut clients = [accepted, Client::connect(port)];
+    for (client, keys) in clients.iter_mut().zip(keys.chunks(100)) {
+        client
+            .send(keys.iter().map(|key| format!("delete {key} noreply\r\n")).collect::<String>() + "mn\r\n");
+    }
+    nodes[0].signal(Signal::TERM);
+    nodes[0].signal(Signal::CONT);
+    clients.iter_mut().for_each(|client| assert_eq!([client.line(), client.line()], ["MN", ""]));
+    assert_eq!(idle.line(), "");
+    assert!(nodes[0].wait().success() && !nodes[0].read_stderr().contains("drain"));
+    assert_eq!(Client::connect(port + 1).get(&keys.join(" ")).len(), 0);
+}
+
+/// A client whose `delete probe` waits behind more replies than the sockets hold.
+fn backlogged_client(port: u16) -> Client {
+    let mut client = Client::connect(port);
+    assert_eq!(client.set("large", &vec![b'x'; MIB]), "STORED");
+    client.send(format!("get{}\r\ndelete probe\r\n", " large".repeat(8)));
+    client
+}
+
+#[test]
+fn a_drain_delivers_the_replies_and_says_when_it_gives_up() {
+    let (mut nodes, port) = separate_nodes(1, &[]);
+    let (mut reading, _never_reading) = (backlogged_client(port), backlogged_client(port));
+    nodes[0].signal(Signal::TERM);
+    await_closed(port);
+    assert_eq!((reading.values().len(), reading.line().as_str()), (8, "DELETED"));
+    assert!(nodes[0].wait().success());
+    let log = nodes[0].read_stderr();
+    assert!(log.contains("drain gave up after 8 s") && log.contains("unfinished connections: 1,"), "{log}");
+}
+
+#[test]
+fn a_drain_reports_commands_that_time_out() {
+    let (mut nodes, port) = separate_nodes(2, &["--replicas=1"]);
+    nodes[1].kill();
+    // About half of these keys have lost their only replica.
+    Client::connect(port).send((0..32).map(|key| format!("touch k{key} 1 noreply\r\n")).collect::<String>());
+    nodes[0].stop();
+    let log = nodes[0].read_stderr();
+    assert!(log.contains("drain is incomplete"), "{log}");
 }

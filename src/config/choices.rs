@@ -36,6 +36,15 @@ choices! {
         /// The least recently used records are dropped.
         Evict "evict"
     }
+    /// Which commands of one memcached connection may overlap. Consecutive reads always may.
+    MemcachedOrder {
+        /// Plain sets and gets of different keys, and runs of one verb.
+        Barriers "barriers"
+        /// No others.
+        Full "full"
+        /// All that have different keys.
+        PerKey "per-key"
+    }
     /// What a cluster gives up in a network partition.
     Consistency {
         /// Every side keeps serving, and the last writer wins.

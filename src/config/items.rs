@@ -1,6 +1,6 @@
 //! The settings that depend on record format 2, and their conflicts.
 
-use super::{AdminCommands, Config, Consistency, Switch, Values, WhenFull};
+use super::{AdminCommands, Config, Consistency, MemcachedOrder, Switch, Values, WhenFull};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// An unsupported combination of settings.
@@ -51,6 +51,15 @@ impl Config {
             && (self.memcached_flush == Switch::On || self.when_full == WhenFull::Evict)
     }
 
+    /// The order of a memcached connection's commands in this consistency mode.
+    #[must_use]
+    pub fn connection_order(&self) -> MemcachedOrder {
+        match self.consistency {
+            Consistency::Available => self.memcached_order,
+            Consistency::Strict => MemcachedOrder::Full,
+        }
+    }
+
     /// The longest value of an item. With `backups` a log entry must fit one datagram.
     #[must_use]
     pub fn item_bytes_max(&self) -> usize {
@@ -79,5 +88,20 @@ mod tests {
         assert_eq!(check(&[evict, strict]), Some(ItemConflict::StrictEviction));
         assert_eq!(check(&[evict, ("values", "disk")]), Some(ItemConflict::EvictionFromDisk));
         assert_eq!(check(&[("memcached-flush", "on"), strict]), Some(ItemConflict::StrictFlush));
+    }
+
+    #[test]
+    fn strict_mode_implies_full_order_and_refuses_another() {
+        for (mode, value) in [("consistency", "strict"), ("backups", "2")] {
+            let load = |order: Option<&str>| {
+                let flag = |name: &str| match name {
+                    "memcached-order" => order.map(str::to_owned),
+                    _ => (name == mode).then(|| value.to_owned()),
+                };
+                Config::load(None, |_| None, flag).ok().map(|config| config.connection_order())
+            };
+            assert_eq!([None, Some("full")].map(load), [Some(MemcachedOrder::Full); 2]);
+            assert_eq!([Some("barriers"), Some("per-key")].map(load), [None; 2]);
+        }
     }
 }

@@ -83,6 +83,14 @@ impl Config {
         if 0 < config.backups && values.iter().all(|given| given.setting.name != "consistency") {
             config.consistency = super::Consistency::Strict;
         }
+        if config.consistency == super::Consistency::Strict
+            && config.memcached_order != super::MemcachedOrder::Full
+            && let Some(given) = values.iter().rfind(|given| given.setting.name == "memcached-order")
+        {
+            let reason =
+                "strict mode runs a connection's commands in order; remove the setting, or set it to full";
+            return Err(unusable(&given.origin, &given.text, reason));
+        }
         Ok(config)
     }
 

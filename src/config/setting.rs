@@ -108,7 +108,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "partitions-log2",
         ],
     ),
-    ("Memcached port", &["memcached", "memcached-connections", "memcached-flush"]),
+    ("Memcached port", &["memcached", "memcached-connections", "memcached-flush", "memcached-order"]),
     (
         "Limits",
         &[

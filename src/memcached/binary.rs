@@ -71,7 +71,7 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
     }
     let (key_bytes, extra_bytes, body_bytes) =
         (number(&header[2..4]) as usize, usize::from(header[4]), number(&header[8..12]) as usize);
-    let (kind, token) = (kind_of(header[1]).0, number(&header[16..]));
+    let ((kind, is_quiet), token) = (kind_of(header[1]), number(&header[16..]));
     let style = Style {
         opcode: header[1],
         opaque: [header[12], header[13], header[14], header[15]],
@@ -104,6 +104,7 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
         Kind::Get { with_key, touches } => {
             let get = Step {
                 echo: if with_key { name } else { &[] },
+                is_quiet_read: is_quiet,
                 ..step(Action::Item(Command { name, ..Command::default() }))
             };
             get.after(touches.then_some(Command { verb: Verb::Touch, token: 0, ..command }), state)

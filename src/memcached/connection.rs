@@ -1,10 +1,13 @@
 //! One client connection: buffers its input and starts its commands, as far as order and memory allow.
 //!
-//! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands for one key run in order.
+//! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands start in order.
 
+use super::order::Access;
 use super::pipeline::Pipeline;
+use super::progress::Progress;
 use super::{Action, Options, Outcome, Room, State, Step, flush_refusal, parse, statistics};
 use crate::cluster::Turn;
+use crate::config::MemcachedOrder;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::node::memory::CONNECTION_BYTES;
@@ -46,7 +49,9 @@ pub struct Connection {
     /// The next step waits for a reply, for the client to read, or for memory.
     is_blocked: bool,
     poll_at: Option<Instant>,
-    progress_at: Instant,
+    /// The last step was a quiet read, and more input has arrived with it.
+    is_in_multi_get: bool,
+    progress: Progress,
     pipeline: Pipeline,
 }
 
@@ -54,7 +59,9 @@ impl Connection {
     /// A connection with an ID that no other one of this member has had.
     #[must_use]
     pub fn new(id: u64, now: Instant) -> Self {
-        Self { needed: 1, progress_at: now, pipeline: Pipeline::new(id), ..Self::default() }
+        let mut progress = Progress::default();
+        progress.renew(now);
+        Self { needed: 1, progress, pipeline: Pipeline::new(id), ..Self::default() }
     }
 
     /// How many bytes [`Connection::receive`] takes now.
@@ -62,15 +69,19 @@ impl Connection {
     pub fn wanted_bytes(&self, room: Room) -> usize {
         let usual = if room == Room::Tight { CONNECTION_BYTES / 2 } else { INPUT_BYTES_MAX };
         let lacks_memory = self.input.capacity() < self.needed && !room.allows(self.needed);
-        let is_open = !self.has_ended && self.state != State::Closed && !self.is_blocked && !lacks_memory;
+        // A value that waits for an earlier read must not take the room for that read's reply.
+        let must_wait =
+            self.is_blocked || lacks_memory || (self.lacks_input_buffer() && self.pipeline.is_reading());
+        let is_open = !self.has_ended && self.state != State::Closed && !must_wait;
         if is_open { usual.max(self.needed).saturating_sub(self.input.len()) } else { 0 }
     }
 
     /// Takes bytes from the client.
     pub fn receive(&mut self, now: Instant, bytes: &[u8]) {
-        if self.input.capacity() < self.needed || INPUT_BYTES_MAX <= bytes.len() {
-            self.progress_at = now;
+        if self.input.capacity() < self.needed {
+            self.progress.renew(now);
         }
+        self.progress.on_received(now, bytes.len());
         self.first_byte = self.first_byte.or(bytes.first().copied());
         self.input.reserve_exact(bytes.len().max(self.needed.saturating_sub(self.input.len())));
         self.input.extend_from_slice(bytes);
@@ -102,7 +113,8 @@ impl Connection {
                 ) {
                     Err(needed) => self.needed = needed,
                     Ok(step) if self.start(&step, context, (front_end, turn), scratch) => {
-                        (self.state, self.needed, self.progress_at) = (step.next, 1, now);
+                        (self.state, self.needed, self.is_in_multi_get) = (step.next, 1, step.is_quiet_read);
+                        self.progress.renew(now);
                         consumed += step.consumed;
                     }
                     Ok(_) => {
@@ -111,15 +123,26 @@ impl Connection {
                     }
                 }
             }
-            self.pipeline.send_due(front_end, turn, context.options.timeout, context.room);
+            if self.pipeline.send_due(front_end, turn, context.options.timeout, context.room) {
+                self.unblock(now);
+            }
         });
         self.input = if consumed == 0 { input } else { input[consumed..].to_vec() };
-        let may_lack_memory = self.is_blocked || self.awaits_buffer();
-        // A timeout may have ended the command that it waits for.
-        let has_timed_out =
-            self.is_blocked && self.pipeline.deadline() == Instant::FAR && self.output().is_empty();
-        self.poll_at =
-            ((context.room != Room::Ample && may_lack_memory) || has_timed_out).then_some(now + MEMORY_POLL);
+        self.is_in_multi_get &= !self.input.is_empty();
+        let may_lack_memory = self.is_blocked || self.lacks_input_buffer();
+        self.poll_at = (context.room != Room::Ample && may_lack_memory).then_some(now + MEMORY_POLL);
+    }
+
+    /// A request has ended, which the next step may have waited for.
+    fn unblock(&mut self, now: Instant) {
+        self.is_blocked = false;
+        self.progress.renew(now);
+    }
+
+    /// Whether the step shares the timeout of the one before it. An ordinary read may end a multi-get.
+    fn continues_command(&self, step: &Step<'_>) -> bool {
+        let is_read = step.is_quiet_read || matches!(step.action, Action::Item(it) if it.verb == Verb::Get);
+        self.state != State::Command || (self.is_in_multi_get && is_read)
     }
 
     /// Returns `false` if the step must wait.
@@ -131,15 +154,24 @@ impl Connection {
         (front_end, turn): (&FrontEnd, &mut Turn<'_>),
         scratch: &mut Vec<u8>,
     ) -> bool {
+        if !self.continues_command(step) {
+            self.pipeline.begin_command();
+        }
         let (pipeline, Step { style, echo, .. }) = (&mut self.pipeline, *step);
         if !pipeline.has_room(context.room) {
             return false;
         }
+        if let (Action::Item(_), Some(status)) = (&step.action, pipeline.timed_out()) {
+            pipeline.push_done(style, echo, &Outcome { status, reply: Reply::default() });
+            return true;
+        }
+        let order = context.options.order;
         let text;
         let (status, reply) = match &step.action {
             Action::Item(command) => {
                 let key = key_of(command.name).expect("the parsers check the length");
-                if pipeline.conflicts(Some((&key, command.verb))) {
+                let access = Access::of(key, command, self.state.follows_touch(), turn.now);
+                if pipeline.conflicts(Some(&access), order) {
                     return false;
                 }
                 match front_end.execute_locally(
@@ -157,16 +189,19 @@ impl Connection {
                         (status, reply.unwrap_or_default())
                     }
                     None => {
-                        pipeline.push_request(style, echo, Some((key, command)));
+                        pipeline.push_request(style, echo, Some((access, command)));
                         return true;
                     }
                 }
             }
             Action::Flush if !context.options.allows_flush => (flush_refusal(), Reply::default()),
-            Action::Flush if pipeline.conflicts(None) => return false,
+            Action::Flush if pipeline.conflicts(None, order) => return false,
             Action::Flush => {
                 pipeline.push_request(style, echo, None);
                 return true;
+            }
+            Action::Statistics if order != MemcachedOrder::PerKey && pipeline.conflicts(None, order) => {
+                return false;
             }
             Action::Statistics => {
                 text = statistics::lines(context, turn.now);
@@ -186,8 +221,8 @@ impl Connection {
 
     /// Takes a reply that the node has addressed to this connection. Returns what to count for it.
     pub fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<Metric> {
-        let (verb, status) = self.pipeline.on_reply(datagram, room)?;
-        (self.is_blocked, self.progress_at) = (false, now);
+        let (verb, status) = self.pipeline.on_reply(now, datagram, room)?;
+        self.unblock(now);
         read_metric(verb, status)
     }
 
@@ -200,8 +235,10 @@ impl Connection {
     /// So many of those were sent.
     pub fn on_sent(&mut self, now: Instant, bytes: usize) {
         self.pipeline.on_sent(bytes);
-        if bytes != 0 && self.output().is_empty() {
-            (self.is_blocked, self.progress_at) = (false, now);
+        if bytes != 0 {
+            let has_more = !self.output().is_empty();
+            self.is_blocked &= has_more;
+            self.progress.on_sent(now, bytes, has_more);
         }
     }
 
@@ -233,17 +270,33 @@ impl Connection {
         self.input.capacity() + self.pipeline.held_bytes()
     }
 
-    /// Whether its next command needs a larger input buffer than it has.
+    /// Whether it has answered everything that it has received.
     #[must_use]
-    pub fn awaits_buffer(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
+        self.state == State::Command && self.input.is_empty() && self.pipeline.is_empty()
+    }
+
+    /// Whether it waits for the rest of a command from a client that has not stalled.
+    #[must_use]
+    pub fn is_receiving(&self, now: Instant) -> bool {
+        (self.state != State::Command || !self.input.is_empty()) && !self.has_step() && !self.is_stalled(now)
+    }
+
+    fn lacks_input_buffer(&self) -> bool {
         INPUT_BYTES_MAX.max(self.input.capacity()) < self.needed
     }
 
-    /// How long ago it started or ended a command, took a buffer, received [`INPUT_BYTES_MAX`] at once, or emptied its output;
-    /// zero if the cluster delays it.
+    /// Whether it waits for memory, for its next command or for a reply, rather than for its client or the cluster.
     #[must_use]
-    pub fn stalled_for(&self, now: Instant) -> Duration {
-        if self.pipeline.waits_for_cluster() { Duration::ZERO } else { now.since(self.progress_at) }
+    pub fn awaits_buffer(&self) -> bool {
+        let has_work = self.lacks_input_buffer() || self.is_blocked || !self.pipeline.is_empty();
+        has_work && self.output().is_empty() && !self.pipeline.waits_for_cluster()
+    }
+
+    /// Whether it neither completes commands nor moves bytes at the minimum rate, and not because of the cluster.
+    #[must_use]
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        !self.pipeline.waits_for_cluster() && self.progress.is_stalled(now)
     }
 }
 
@@ -252,20 +305,5 @@ fn read_metric(verb: Verb, status: Status) -> Option<Metric> {
         (Verb::Get, Status::Success) => Some(Metric::MemcachedHits),
         (Verb::Get, Status::NoSuchKey) => Some(Metric::MemcachedMisses),
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_value_that_arrives_in_full_reads_is_not_stalled() {
-        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let mut connection = Connection { needed: 500_000, ..Connection::new(1, at(0)) };
-        connection.receive(at(0), b"x");
-        connection.receive(at(2), &[0; INPUT_BYTES_MAX]);
-        connection.receive(at(3), b"x");
-        assert_eq!(connection.stalled_for(at(3)), Duration::from_secs(1));
     }
 }

@@ -23,6 +23,7 @@ pub(super) struct Style {
 #[derive(Default)]
 struct Flags {
     is_base64: bool,
+    is_quiet: bool,
     /// `T`, and `N`, which lets the command create the item.
     expiry: Option<Expiry>,
     created: Option<Expiry>,
@@ -69,8 +70,11 @@ pub(super) fn parse<'a>(
     command.initial = flags.created.filter(|_| creates).map(|_| flags.initial);
     command.expiry = flags.expiry.or(flags.created.filter(|_| creates)).unwrap_or_default();
     let style = super::Style::Meta(Style { verb: command.verb, has_token: command.token != 0 });
+    let is_quiet_read = verb == Verb::Get && flags.is_quiet;
     let step = match checked {
-        Ok(()) => Step { echo: arguments, ..Step::new(Action::Item(command), style, consumed) },
+        Ok(()) => {
+            Step { echo: arguments, is_quiet_read, ..Step::new(Action::Item(command), style, consumed) }
+        }
         Err(error) => say(error, consumed),
     };
     if verb == Verb::Set {
@@ -90,6 +94,7 @@ fn read_flag(word: &[u8], command: &mut Command<'_>, flags: &mut Flags) -> Optio
     let argument = &word[1..];
     match word[0] {
         b'b' => flags.is_base64 = true,
+        b'q' => flags.is_quiet = true,
         b'C' => command.token = number_of(argument).map(|token| if token == 0 { u64::MAX } else { token })?,
         b'D' => command.delta = number_of(argument)?,
         b'F' => command.value.version = text::flags(argument)?,

@@ -9,9 +9,13 @@ mod binary;
 mod connection;
 mod dry_run;
 mod meta;
+mod order;
 mod pipeline;
+mod progress;
 pub mod room;
 mod statistics;
+#[cfg(test)]
+mod tests;
 mod text;
 
 pub use crate::requests::front_end::batch::connection_of;
@@ -19,7 +23,7 @@ pub use connection::{Connection, Context};
 pub use dry_run::dry_run;
 pub use room::Room;
 
-use crate::config::Config;
+use crate::config::{Config, MemcachedOrder};
 use crate::time::{Duration, Instant};
 use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Reply};
 use violet_client::{Refusal, Status};
@@ -28,13 +32,14 @@ use violet_client::{Refusal, Status};
 const VERSION: &str = "1.6.0-violet";
 /// A larger expiry is a Unix time.
 const RELATIVE_SECONDS_MAX: i64 = 30 * 24 * 3_600;
-/// The longest wait for the cluster, which covers a failover in every mode.
+/// A command's longest wait for the cluster, which covers a failover in every mode.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// The settings of all connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     allows_flush: bool,
+    order: MemcachedOrder,
     value_bytes_max: usize,
     timeout: Duration,
     started: Instant,
@@ -49,6 +54,7 @@ impl Options {
         let timeout = TIMEOUT_MAX.min(Duration::from_millis(config.reply_window_ms) / 2);
         Self {
             allows_flush: config.allows_flush(),
+            order: config.connection_order(),
             value_bytes_max: config.item_bytes_max(),
             timeout,
             started,
@@ -105,6 +111,8 @@ struct Step<'a> {
     echo: &'a [u8],
     consumed: usize,
     next: State,
+    /// It belongs to a read that reports no miss. A run of those is the multi-get of the binary and meta protocols.
+    is_quiet_read: bool,
 }
 
 /// A step, or the length that the input needs for one.
@@ -117,9 +125,16 @@ struct Outcome<'a> {
     reply: Reply<'a>,
 }
 
+impl State {
+    /// Whether a read in this state is the second half of a get-and-touch.
+    fn follows_touch(self) -> bool {
+        matches!(self, Self::Second | Self::Keys(text::Keys { touch: Some(_), .. }))
+    }
+}
+
 impl<'a> Step<'a> {
     fn new(action: Action<'a>, style: Style, consumed: usize) -> Self {
-        Self { action, style, echo: &[], consumed, next: State::Command }
+        Self { action, style, echo: &[], consumed, next: State::Command, is_quiet_read: false }
     }
 
     fn skip(consumed: usize, next: State) -> Self {
@@ -129,7 +144,11 @@ impl<'a> Step<'a> {
     /// This step, or before it one that runs `first` on the same input.
     fn after(self, first: Option<Command<'a>>, state: State) -> Self {
         match first.filter(|_| state == State::Command) {
-            Some(command) => Self { next: State::Second, ..Self::new(Action::Item(command), Style::Part, 0) },
+            Some(command) => Self {
+                next: State::Second,
+                is_quiet_read: self.is_quiet_read,
+                ..Self::new(Action::Item(command), Style::Part, 0)
+            },
             None => self,
         }
     }

@@ -49,7 +49,7 @@ pub struct Holder {
     pub bytes: usize,
     /// It has made no progress for a while.
     pub is_stalled: bool,
-    /// It cannot read on without a larger buffer, so its client may be healthy.
+    /// It cannot proceed without a larger buffer, so its client may be healthy.
     pub awaits_buffer: bool,
 }
 

@@ -17,7 +17,7 @@ pub(super) const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decremen
 pub(super) struct Keys {
     with_tokens: bool,
     /// The expiry of a `gat`, and whether the next key has been touched.
-    touch: Option<(Expiry, bool)>,
+    pub(super) touch: Option<(Expiry, bool)>,
 }
 
 /// The reply to a text command.
@@ -158,6 +158,7 @@ fn next_key(keys: Keys, input: &[u8], from: usize) -> Parsed<'_> {
             echo: name,
             consumed: start + length,
             next: next(false),
+            is_quiet_read: false,
         }),
     }
 }
@@ -236,6 +237,10 @@ fn parse_command<'a>(
         [b"version", ..] => step(Action::Answer(Status::Success), Style::Version),
         [b"verbosity", level] if number_of(level).is_some() => say("OK", consumed),
         [b"quit", ..] => Step::skip(consumed, State::Closed),
+        // The body of an HTTP request must not run as commands.
+        [.., version] if version.starts_with(b"HTTP/") => {
+            Step { action: Action::Answer(Status::Malformed), ..Step::skip(consumed, State::Closed) }
+        }
         _ => say("ERROR", consumed),
     })
 }

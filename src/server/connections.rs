@@ -3,8 +3,8 @@
 //!
 //! Invariant: no call blocks, and a connection with work left is in the ready list or has a deadline.
 
-use super::Clock;
 use super::job::Shared;
+use super::{Clock, drain};
 use crate::config::Config;
 use crate::memcached::room::{self, Holder};
 use crate::memcached::{Connection, Context, Options, Room};
@@ -24,8 +24,10 @@ use violet_cli_support::signals::uninterrupted;
 
 /// The most bytes of one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// While there is no room for a large buffer, a connection that holds some without progress for this long is closed.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// How often a full socket is tried. The poll reports room only when a third of the send buffer is free, which hides the
+/// progress of a slow reader for many seconds.
+const WRITE_RETRY_EVERY: Duration = Duration::from_millis(200);
+/// While there is no room for a large buffer, stalled connections that hold some are closed this often.
 const STALL_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// The low bits of a connection's ID are its index in the table.
 pub(super) const INDEX_BITS: u32 = 16;
@@ -47,6 +49,9 @@ pub(super) struct Connections {
     /// The buffers beyond [`CONNECTION_BYTES`] each, and their limit.
     held_bytes: AtomicUsize,
     held_bytes_max: usize,
+    /// A [drain] was requested, and it has ended.
+    is_draining: AtomicBool,
+    is_drained: AtomicBool,
 }
 
 /// One connection.
@@ -97,6 +102,8 @@ impl Connections {
             deadline: u64::MAX.into(),
             held_bytes: 0.into(),
             held_bytes_max: memory::memcached_buffer_bytes(config),
+            is_draining: false.into(),
+            is_drained: false.into(),
         }
     }
 
@@ -158,7 +165,7 @@ impl Connections {
     fn settle(&self, entry: &Arc<Entry>, socket: &mut Option<(TcpStream, Connection)>, now: Instant) {
         let Some((stream, connection)) = socket else { return };
         write(stream, connection, now);
-        if connection.is_finished() {
+        if connection.is_finished() && !(self.is_draining() && drain::has_unsent(stream)) {
             return self.close_locked(entry, socket);
         }
         self.account(entry, connection.held_bytes());
@@ -171,6 +178,9 @@ impl Connections {
             }
         } else if is_readable && 0 < connection.wanted_bytes(Room::Ample) {
             deadline = deadline.min(now + STALL_CHECK_EVERY);
+        }
+        if !connection.output().is_empty() {
+            deadline = deadline.min(now + WRITE_RETRY_EVERY);
         }
         entry.deadline.store(deadline.as_nanos(), SeqCst);
         self.wake_at(if room != Room::Ample { deadline.min(now + STALL_CHECK_EVERY) } else { deadline });
@@ -241,7 +251,7 @@ impl Connections {
     /// Whether a connection has made no progress, and not because it waits for its turn.
     fn is_stalled(&self, now: Instant, entry: &Entry, connection: &Connection) -> bool {
         let can_read = entry.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(self.room());
-        STALLED_AFTER <= connection.stalled_for(now) && !can_read && !connection.may_advance()
+        connection.is_stalled(now) && !can_read && !connection.may_advance()
     }
 
     /// Closes the stalled connections that [`room::to_close`] selects, and returns their number.
@@ -264,6 +274,52 @@ impl Connections {
             }
         }
         closed
+    }
+}
+
+/// The interface of the [drain].
+impl Connections {
+    /// Asks the listener to drain the port, if nobody has yet. Returns whether the drain has ended.
+    pub(super) fn poll_drain(&self) -> bool {
+        if !self.is_draining.swap(true, SeqCst) {
+            self.wake_at(Instant::ZERO);
+        }
+        self.is_drained.load(SeqCst)
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.load(SeqCst)
+    }
+
+    pub(super) fn end_drain(&self) {
+        self.is_drained.store(true, SeqCst);
+    }
+
+    /// The open connections.
+    pub(super) fn entries(&self) -> Vec<Arc<Entry>> {
+        self.table.read().iter().flatten().cloned().collect()
+    }
+
+    /// The commands that have timed out so far.
+    pub(super) fn timeouts(&self) -> u64 {
+        self.node.metrics().total(Metric::MemcachedTimeouts)
+    }
+
+    /// Ends the input of a connection whose socket is empty, if it is idle or `includes_busy`. Closes it when it is done.
+    pub(super) fn wind_down(&self, entry: &Arc<Entry>, now: Instant, includes_busy: bool) {
+        let socket = &mut *entry.socket.lock();
+        let Some((stream, connection)) = socket else { return };
+        let may_end = connection.is_idle() || (includes_busy && !connection.is_receiving(now));
+        if may_end && !matches!(uninterrupted(|| stream.peek(&mut [0])), Ok(1..)) {
+            connection.end_input();
+        }
+        self.settle(entry, socket, now);
+    }
+}
+
+impl std::fmt::Debug for Connections {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Connections").field("count", &self.count).finish_non_exhaustive()
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: a connection beyond `memcached-connections` or outside `allow-clients` is closed before any byte is read.
 
 use super::connections::{Connections, Entry, INDEX_BITS};
+use super::drain::Drain;
 use crate::config::{Config, Networks};
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
@@ -29,7 +30,9 @@ const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
 /// The listening socket and the connections to serve.
 pub(super) struct MemcachedPort {
-    listener: TcpListener,
+    /// `None` from the start of the drain.
+    listener: Option<TcpListener>,
+    drain: Option<Drain>,
     pub(super) connections: Arc<Connections>,
     allowed: Networks,
     connections_max: usize,
@@ -52,7 +55,8 @@ impl MemcachedPort {
         let (allowed, connections_max) = (config.allow_clients.clone(), config.memcached_connections);
         let (accept_at, scan_at) = (Instant::ZERO, Instant::ZERO);
         Self {
-            listener,
+            listener: Some(listener),
+            drain: None,
             connections,
             allowed,
             connections_max,
@@ -64,7 +68,9 @@ impl MemcachedPort {
     }
 
     pub(super) fn register(&mut self, registry: &Registry) -> io::Result<()> {
-        registry.register(&mut self.listener, Token(FIRST_TOKEN), Interest::READABLE)
+        self.listener
+            .iter_mut()
+            .try_for_each(|it| registry.register(it, Token(FIRST_TOKEN), Interest::READABLE))
     }
 
     /// Takes an event whose token is at least [`FIRST_TOKEN`].
@@ -87,16 +93,29 @@ impl MemcachedPort {
 
     /// When [`MemcachedPort::collect`] should be called without an event.
     pub(super) fn deadline(&self) -> Instant {
-        self.accept_at.min(self.connections.deadline())
+        self.drain.as_ref().map_or(self.accept_at, |drain| drain.check_at).min(self.connections.deadline())
     }
 
-    /// Accepts connections, and adds those that are ready or overdue to `due`.
+    /// Accepts connections, adds those that are ready or overdue to `due`, and runs the drain.
     pub(super) fn collect(&mut self, now: Instant, registry: &Registry, outbox: &Outbox) {
-        for _ in 0..ACCEPTS_A_ROUND_MAX {
-            if now < self.accept_at {
-                break;
-            }
-            match self.listener.accept() {
+        self.accept(now, registry, outbox, ACCEPTS_A_ROUND_MAX);
+        outbox.count_many(
+            Metric::MemcachedStalled,
+            self.connections.take_due(now, (&mut self.scan_at, &mut self.due)),
+        );
+        if self.drain.is_none() && self.connections.is_draining() {
+            // Connections in the backlog may have delivered commands already.
+            self.accept_at = now;
+            self.accept(now, registry, outbox, BACKLOG as usize + 1);
+            (self.listener, self.drain) = (None, Some(Drain::new(now, &self.connections)));
+        }
+        self.drain.iter_mut().for_each(|drain| drain.check(now, &self.connections));
+    }
+
+    fn accept(&mut self, now: Instant, registry: &Registry, outbox: &Outbox, count_max: usize) {
+        for _ in 0..count_max {
+            let Some(listener) = self.listener.as_ref().filter(|_| self.accept_at <= now) else { break };
+            match listener.accept() {
                 Ok((stream, from)) => {
                     let is_accepted = self.admit(now, registry, stream, from).is_some();
                     outbox.count(if is_accepted {
@@ -111,10 +130,6 @@ impl MemcachedPort {
                 Err(_) => self.accept_at = now + ACCEPT_PAUSE,
             }
         }
-        outbox.count_many(
-            Metric::MemcachedStalled,
-            self.connections.take_due(now, (&mut self.scan_at, &mut self.due)),
-        );
     }
 
     fn admit(

@@ -24,6 +24,7 @@ mod connections;
 mod controller;
 pub mod data;
 mod disk;
+mod drain;
 mod floods;
 mod heartbeat;
 pub mod huge_pages;
@@ -49,6 +50,7 @@ mod udp;
 mod worker;
 
 pub use clock::Clock;
+pub use drain::DRAIN_TIME_MAX;
 pub use sockets::{Granted, OpenError};
 
 use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, Switch};
@@ -153,6 +155,7 @@ pub struct Server {
     workers: usize,
     is_steered: bool,
     data_threads: DataThreads,
+    connections: Option<Arc<Connections>>,
     controller: JoinHandle<()>,
     bulk: Bulk,
     readers: Option<Readers>,
@@ -306,6 +309,7 @@ impl Server {
             workers,
             is_steered,
             data_threads,
+            connections: storage.connections.clone(),
             controller,
             bulk,
             readers,
@@ -358,6 +362,14 @@ impl Server {
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.controller.is_finished()
+    }
+
+    /// Closes the memcached port, and waits up to [`DRAIN_TIME_MAX`] for the commands that it has received. Those need the
+    /// cluster, so this comes before [`Server::leave`].
+    pub fn drain(&self) {
+        while self.connections.as_ref().is_some_and(|connections| !connections.poll_drain()) {
+            std::thread::sleep(drain::CHECK_EVERY);
+        }
     }
 
     /// Leaves the cluster and returns when the others have been told, after about 300 ms.

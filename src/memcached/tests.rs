@@ -1,0 +1,194 @@
+//! The order, deadlines and progress of a connection, against simulated nodes.
+
+use super::{Connection, Context, Options, Room};
+use crate::config::Config;
+use crate::metrics::Metric;
+use crate::outbox::Outbox;
+use crate::sim::Bugs;
+use crate::sim::host::Plan;
+use crate::sim::network::quiet;
+use crate::sim::world::World;
+use crate::time::{Duration, Instant};
+use violet_link::Settings;
+
+const STRICT: &str = "consistency=strict data=yes";
+const BACKUPS: &str = "backups=2 replicas=1 data=yes";
+
+/// Three settled nodes with these settings.
+fn cluster(settings: &str) -> World {
+    cluster_with_links(settings, quiet())
+}
+
+fn cluster_with_links(settings: &str, links: Settings) -> World {
+    let flag = |name: &str| {
+        settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+    };
+    let config = Config { format: 2, ..Config::load(None, |_| None, flag).unwrap() };
+    let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+    let mut world = World::new(1, vec![plan; 3], 3, links);
+    (0..3).for_each(|node| world.start(node));
+    world.run_for(Duration::from_secs(10));
+    world
+}
+
+/// Lines that are separated by `; `.
+fn text(lines: &str) -> Vec<u8> {
+    (lines.replace("; ", "\r\n") + "\r\n").into()
+}
+
+fn packet(opcode: u8, extra_bytes: u8, key: &str) -> Vec<u8> {
+    let head =
+        [0x80, opcode, 0, key.len() as u8, extra_bytes, 0, 0, 0, 0, 0, 0, extra_bytes + key.len() as u8];
+    [&head[..], &vec![0; 12 + usize::from(extra_bytes)], key.as_bytes()].concat()
+}
+
+fn keys(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|key| format!("k{key}"))
+}
+
+fn key_line(verb: &str, count: usize) -> Vec<u8> {
+    text(&format!("{verb} {}", keys(count).collect::<Vec<_>>().join(" ")))
+}
+
+/// A connection that has taken this input and gets no replies, and the number of requests that it has started.
+fn unanswered(world: &World, input: &[u8]) -> (Connection, u64) {
+    let process = world.hosts[0].process.as_ref().unwrap();
+    let before = process.metrics.total(Metric::InternalRequests);
+    let options = Options::new(world.hosts[0].config(), Instant::ZERO, 0);
+    let context = Context { node: &process.node, options: &options, connections: 1, room: Room::Ample };
+    let mut connection = Connection::new(before, world.now);
+    connection.receive(world.now, input);
+    connection.advance(&context, world.now, &mut Outbox::new(process.metrics.sheet()), &mut Vec::new());
+    (connection, process.metrics.total(Metric::InternalRequests) - before)
+}
+
+/// The replies to this input, and the milliseconds that they took.
+fn run(world: &mut World, input: &[u8]) -> (String, u128) {
+    let (started, session) = (world.now, world.send_memcached(0, input));
+    while !world.sessions[session].is_closed {
+        world.run_for(Duration::from_millis(10));
+    }
+    (String::from_utf8_lossy(&world.sessions[session].received).into(), world.now.since(started).as_millis())
+}
+
+#[test]
+fn only_the_commands_that_the_order_allows_overlap() {
+    // The requests that start at once with full, barriers and per-key.
+    let mut cases = vec![
+        (text("get a b a; mn; mg c"), [4, 4, 4]),
+        (text("set a 0 0 1; x; get b; ms c 1 T9; x"), [1, 3, 3]),
+        (text("set a 0 0 1; x; get a; get b"), [1, 1, 1]),
+        (text("delete a; md b; mn; delete c; incr d 1"), [1, 3, 4]),
+        (text("incr a 1; ma b; incr a 1"), [1, 2, 2]),
+        (text("cas a 0 0 1 7; x; ms b 1 C7; x; add c 0 0 1; x"), [1, 2, 3]),
+        (text("md a; md b C7"), [1, 1, 2]),
+        (text("set a 0 0 1; x; stats; set b 0 0 1; x"), [1, 1, 2]),
+    ];
+    let barriers = "delete b noreply|add b 0 0 1; x|replace b 0 0 1; x|cas b 0 0 1 7; x|append b 0 0 1; x|\
+        prepend b 0 0 1; x|incr b 1|decr b 1|touch b 9|set b 0 -1 1; x|set b 0 2592001 1; x|md b q|ma b|\
+        ms b 1 C7; x|ms b 1 ME; x|ms b 1 MA; x";
+    for barrier in barriers.split('|') {
+        for plain in ["set a 0 0 1; x", "get a"] {
+            cases.push((text(&format!("{plain}; {barrier}")), [1, 1, 2]));
+            cases.push((text(&format!("{barrier}; {plain}")), [1, 1, 2]));
+        }
+    }
+    cases.extend(["get a; gat 9 b", "get a; mg b T9"].map(|lines| (text(lines), [1, 1, 2])));
+    for (opcode, extra_bytes) in [(0x12, 8), (0x14, 0), (0x15, 20), (0x19, 0), (0x1e, 4)] {
+        cases.push(([packet(0x11, 8, "a"), packet(opcode, extra_bytes, "b")].concat(), [1, 1, 2]));
+    }
+    for (settings, column) in
+        [(STRICT, 0), (BACKUPS, 0), ("memcached-order=full", 0), ("", 1), ("memcached-order=per-key", 2)]
+    {
+        // A quorum read is never answered locally.
+        let is_strict = settings.contains("data");
+        let world = cluster(&format!("{settings}{}", if is_strict { "" } else { " read-rule=quorum" }));
+        for (input, expected) in &cases {
+            assert_eq!(unanswered(&world, input).1, expected[column], "{settings}: {}", input.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn a_command_has_one_deadline() {
+    let packets = |opcode, extra_bytes| keys(200).flat_map(|key| packet(opcode, extra_bytes, &key)).collect();
+    let inputs = [
+        key_line("get", 200),
+        key_line("gats 9", 200),
+        keys(200).flat_map(|key| text(&format!("mg {key} v q"))).collect(),
+        packets(0x0d, 0),
+        packets(0x1e, 4),
+    ];
+    for settings in ["replicas=1 suspect-after-ms=5000", STRICT, BACKUPS] {
+        for input in &inputs {
+            let mut world = cluster(settings);
+            (1..3).for_each(|node| world.pause(node));
+            let (replies, ms) = run(&mut world, input);
+            assert!(replies.contains("timeout") && !replies.contains("END"), "{settings}: {replies}");
+            assert!((3_000..3_100).contains(&ms), "{settings}: {ms} ms for {}", input[..9].escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn the_command_after_a_timeout_has_its_own_deadline() {
+    let mut world = cluster(STRICT);
+    (1..3).for_each(|node| world.pause(node));
+    let (replies, ms) = run(&mut world, &text("mg a T9 q; ma b T9; mn"));
+    assert_eq!((replies.matches("timeout").count(), replies.ends_with("MN\r\n"), ms / 100), (2, true, 60));
+}
+
+#[test]
+fn slow_round_trips_add_up_to_the_deadline_and_prompt_ones_do_not() {
+    for (delay, reply, times) in
+        [("delay=20ms", "END", 4_000..20_000), ("delay=150ms", "SERVER_ERROR", 3_000..4_000)]
+    {
+        let mut links = quiet();
+        links.apply(&Settings::parse_change(delay).unwrap());
+        let (replies, ms) = run(&mut cluster_with_links("replicas=1", links), &key_line("get", 5_000));
+        assert!(replies.starts_with(reply) && times.contains(&ms), "{delay}: {replies} after {ms} ms");
+    }
+}
+
+#[test]
+fn the_transfer_of_large_values_does_not_use_up_the_deadline() {
+    let mut links = quiet();
+    links.apply(&Settings::parse_change("delay=150ms").unwrap());
+    let (mut world, value) = (cluster_with_links("replicas=1", links), "x".repeat(100_000));
+    run(
+        &mut world,
+        &keys(100).flat_map(|key| text(&format!("set {key} 0 0 100000; {value}"))).collect::<Vec<_>>(),
+    );
+    let (replies, ms) = run(&mut world, &key_line("get", 100));
+    assert_eq!((replies.matches("VALUE").count(), 5_000 < ms), (100, true), "{ms} ms");
+}
+
+#[test]
+fn small_reads_and_writes_add_up_to_progress() {
+    let mut world = cluster("");
+    run(&mut world, &text(&format!("set k 0 0 500000; {}", "x".repeat(500_000))));
+    let [mut upload, mut download] = ["set k 0 0 500000", "get k"].map(|it| unanswered(&world, &text(it)).0);
+    for now in (0..100).map(|step| world.now + Duration::from_millis(step * 100)) {
+        upload.receive(now, &[0; 4_000]);
+        download.on_sent(now, 4_000);
+        assert_eq!([upload.is_stalled(now), download.is_stalled(now)], [false; 2]);
+    }
+    let later = world.now + Duration::from_secs(20);
+    assert!(upload.is_stalled(later) && download.is_stalled(later));
+}
+
+#[test]
+fn a_large_value_takes_no_buffer_while_an_earlier_read_may_need_one() {
+    let world = cluster(STRICT);
+    let wanted = |lines| unanswered(&world, &text(lines)).0.wanted_bytes(Room::Ample);
+    assert_eq!(["get a; set b 0 0 500000", "delete a; set b 0 0 500000"].map(wanted), [0, 500_002]);
+}
+
+#[test]
+fn an_http_request_closes_the_connection() {
+    let mut world = cluster("");
+    for line in ["POST / HTTP/1.1", "GET /a?b HTTP/1.0", "PRI * HTTP/2.0"] {
+        assert_eq!(run(&mut world, &text(&format!("mn; {line}; Host: a; ; set k 0 0 1; x"))).0, "MN\r\n");
+    }
+    assert_eq!(run(&mut world, &text("get k HTTP/1.1; delete HTTP/1.1")).0, "END\r\nNOT_FOUND\r\n");
+}
