@@ -229,12 +229,12 @@ fn await_closed(port: u16) {
 
 #[test]
 fn sigterm_drains_the_commands_in_the_sockets() {
-    let (mut nodes, port) = separate_nodes(2, &[]);
+    let (mut nodes, port) = separate_nodes(2, &["--suspect-after-ms=1000"]);
     let keys: Vec<String> = (0..200).map(|key| format!("{key:0200}")).collect();
     let (mut idle, mut accepted) = (Client::connect(port), Client::connect(port));
     keys.iter().for_each(|key| assert_eq!(accepted.set(key, b"stale"), "STORED"));
     // Only the kernel has these commands when the signal arrives, and one connection is still in the backlog.
-    nodes[0].signal(Signal::STOP);
+    nodes.iter().for_each(|node| node.signal(Signal::STOP));
     let mut clients = [accepted, Client::connect(port)];
     for (client, keys) in clients.iter_mut().zip(keys.chunks(100)) {
         client
@@ -242,9 +242,13 @@ fn sigterm_drains_the_commands_in_the_sockets() {
     }
     nodes[0].signal(Signal::TERM);
     nodes[0].signal(Signal::CONT);
+    // No delete can complete before the shutdown has reached the port.
+    await_closed(port);
+    nodes[1].signal(Signal::CONT);
     clients.iter_mut().for_each(|client| assert_eq!([client.line(), client.line()], ["MN", ""]));
     assert_eq!(idle.line(), "");
     assert!(nodes[0].wait().success() && !nodes[0].read_stderr().contains("drain"));
+    wait_until("the failover", || Client::connect(port + 1).send("mg missing\r\n").line() == "EN");
     assert_eq!(Client::connect(port + 1).get(&keys.join(" ")).len(), 0);
 }
 
