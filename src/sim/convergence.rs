@@ -170,7 +170,11 @@ pub fn missing_copies(world: &World, age: Duration) -> Vec<String> {
         hosts.iter().filter_map(|host| host.cluster_time(world.now)).min().unwrap_or(world.now) - age;
     for partition in 0..partitions(hosts, &nodes) {
         let owners = owners(hosts, &nodes, partition);
-        let floor = owners.iter().map(|node| hosts[*node].wiped_at()).max().unwrap_or(0);
+        // A flush or an eviction may still be on its way to some replicas.
+        let floor = owners
+            .iter()
+            .map(|node| hosts[*node].wiped_at())
+            .fold(world.history.floors.at(world.now), u64::max);
         for (key, marks) in records(hosts, &owners, partition, floor) {
             let newest = marks
                 .values()
@@ -195,7 +199,7 @@ fn records(
     for &node in owners {
         let Some(process) = &hosts[node].process else { continue };
         process.node.replica().scan(partition, ALL_LEAVES, &mut |key, meta| {
-            if floor < meta.version.time && !process.node.replica().is_evicted(meta) {
+            if floor < meta.version.time {
                 held.entry(*key).or_default().insert(node, (meta.version, meta.removed));
             }
         });

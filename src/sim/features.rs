@@ -119,7 +119,11 @@ impl Features {
             durability: [None, Some(Durability::Buffered), Some(Durability::Sync)][rng.index(3)],
             values: if rng.index(3) == 0 { Values::Disk } else { Values::Memory },
             evicts: rng.index(3) == 0,
-            verbs: Verb::ALL.into_iter().filter(|_| rng.index(2) == 0).collect(),
+            // A flush erases the evidence of earlier faults, so it is rarer.
+            verbs: Verb::ALL
+                .into_iter()
+                .filter(|verb| rng.index(if *verb == Verb::Flush { 4 } else { 2 }) == 0)
+                .collect(),
             entry: if options.has_items { Memcached } else { entry },
         }
     }

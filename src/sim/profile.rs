@@ -157,6 +157,13 @@ impl FaultProfile {
         Self::Restarts,
     ];
 
+    /// Draws a profile. Those that fit only one or two faults into a run count twice.
+    #[must_use]
+    pub fn draw(rng: &mut Rng) -> Self {
+        let profiles = [&Self::ALL[..], &[Self::Used, Self::Expiry, Self::Restarts]].concat();
+        profiles[rng.index(profiles.len())]
+    }
+
     /// Its name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {

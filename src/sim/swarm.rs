@@ -140,7 +140,7 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     if let Some(timeline) = &options.timeline {
         return (FaultProfile::Timeline, timeline.nodes(), rng);
     }
-    let profile = options.profile.unwrap_or(FaultProfile::ALL[rng.index(FaultProfile::ALL.len())]);
+    let profile = options.profile.unwrap_or(FaultProfile::draw(&mut rng));
     let nodes = options.size.map(|size| size.of_run(options.seed));
     // Each node that has to be filled costs time, and a node that returns alone serves only its own share of the keys.
     let sizes = if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts) { 2 } else { 6 };

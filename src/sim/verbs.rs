@@ -181,7 +181,7 @@ impl VerbLoad {
         world.history.watched.entry(key.key).or_default();
         for &command in commands {
             let (node, round) = (pick(&mut self.rng, world), key.rounds.len() - 1);
-            key.calls.push(Call { command, node, round, answer: Answer::Unknown });
+            key.calls.push(Call { command, node, round, answer: Answer::Unknown, holders: Vec::new() });
         }
         if let (Entry::Memcached, [Command::Touch(ttl), Command::Get]) = (self.features.entry, commands) {
             return callers[0].get_and_touch(world, key, calls.start + 1, *ttl);

@@ -51,6 +51,15 @@ impl Host {
         Some((meta.version, (!meta.removed).then_some(value)))
     }
 
+    /// Whether the record of a key in its memory contains these bytes, as a set does each of its siblings.
+    #[must_use]
+    pub fn has_in_record(&self, key: &Key, bytes: &[u8]) -> bool {
+        let Some(process) = &self.process else { return false };
+        let (partition, mut stored) = (process.node.view().partition_of(key.as_bytes()), Vec::new());
+        process.node.replica().read_stored(partition, key, &mut stored).is_ok()
+            && stored.windows(bytes.len()).any(|it| it == bytes)
+    }
+
     /// The version that this machine holds under a key, as a value or as the mark of a removal. Without a process it is what
     /// its disk has.
     #[must_use]

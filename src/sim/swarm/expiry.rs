@@ -37,13 +37,15 @@ impl Stage {
                 ttls_s: &[1, 2, 10],
             });
             fault.strike(&mut self.world, &mut self.tally);
-            for (key, via) in keys.into_iter().step_by(2).zip(others.into_iter().cycle()) {
+            for (&key, via) in keys.iter().step_by(2).zip(others.into_iter().cycle()) {
                 self.world.run_for(self.rng.time(Duration::ZERO, back_at.since(self.world.now) / 10));
                 self.send_once(key, Action::Remove, via);
             }
             self.world.run_until(back_at);
             end.strike(&mut self.world, &mut self.tally);
+            self.read_back(&keys);
             self.world.run_for(Duration::from_secs(5));
+            self.read_back(&keys);
         }
     }
 

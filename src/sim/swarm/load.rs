@@ -119,6 +119,15 @@ impl Stage {
         keys
     }
 
+    /// Reads keys now, before a later flush or eviction can hide what has happened to them.
+    pub(super) fn read_back(&mut self, keys: &[usize]) {
+        for &key in keys {
+            let via = self.any_living();
+            self.send_once(key, Action::Get, via);
+            self.world.run_for(Duration::from_millis(20));
+        }
+    }
+
     /// Starts a request from a client of its own, and does not wait for the reply.
     pub(super) fn send_once(&mut self, key: usize, action: Action, via: usize) {
         let (client, world) = (self.add_probe_client(), &mut self.world);

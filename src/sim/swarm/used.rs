@@ -26,7 +26,7 @@ impl Stage {
     pub(super) fn join_used_nodes(&mut self, until: Instant) {
         let mut spares: Vec<usize> = (self.first..self.world.hosts.len()).collect();
         while self.world.now < until && !spares.is_empty() && self.settle() {
-            self.write_cold_keys();
+            let keys = self.write_cold_keys();
             let group = spares.split_off(spares.len().saturating_sub(1 + self.rng.index(3)));
             let restarts = self.config.data.is_some() && self.rng.index(3) != 0;
             // A running node joins only with the cluster's `when-full`.
@@ -41,6 +41,7 @@ impl Stage {
                 self.fail("a spare stores and erases a key", format!("{name} with {past:?} on {group:?}"));
             }
             self.merge(&group, restarts);
+            self.read_back(&keys);
             if self.settle() && self.ask_memcached(group[0], &read) == "HD\r\n" {
                 self.fail(
                     "what a used node has erased stays erased",

@@ -49,6 +49,8 @@ pub struct Call {
     pub round: usize,
     /// What was answered.
     pub answer: Answer,
+    /// The nodes that had a written sibling at the time of the reply.
+    pub holders: Vec<usize>,
 }
 
 /// What was asked. Durations are TTLs.

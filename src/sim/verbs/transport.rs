@@ -52,7 +52,7 @@ impl Caller {
     }
 
     pub(super) fn send(&mut self, world: &mut World, key: &KeyHistory, call: usize) {
-        let value = format!("{call:0VALUE_BYTES$}");
+        let value = value_of(call);
         let value = Value { bytes: value.as_bytes(), version: 0 };
         let (format, id, policy) = (Format::Protobuf, self.next_id(), RetryPolicy::default());
         let native = |exchange: Exchange| Channel::Native(Box::new(exchange.keeping_id()));
@@ -119,6 +119,10 @@ impl Caller {
                 answer
             }
         };
+        if let Command::Merge { .. } = key.calls[*call].command {
+            let holds = |node: &usize| world.hosts[*node].has_in_record(&key.key, value_of(*call).as_bytes());
+            key.calls[*call].holders = (0..world.hosts.len()).filter(holds).collect();
+        }
         self.open = None;
     }
 }
@@ -213,6 +217,10 @@ fn native_answer(outcome: Option<Outcome>, kind: Kind, command: Command) -> Answ
 
 fn found(value: &[u8], token: u64) -> Answer {
     Answer::Found { values: vec![number_of(value)], token, context: Vec::new() }
+}
+
+fn value_of(call: usize) -> String {
+    format!("{call:0VALUE_BYTES$}")
 }
 
 fn number_of(value: &[u8]) -> usize {

@@ -55,7 +55,9 @@ impl KeyChecker<'_> {
     fn may_miss(&self, write: usize, read: usize) -> Option<Exemption> {
         let (written, round) = (self.key.round_of(write), self.key.round_of(read));
         let between = Window { since: written.window.since, ..round.window };
-        let holders = || written.after.holders.iter();
+        // No node has it in memory if it was replaced, flushed or moved to disk before its reply.
+        let known = &self.key.calls[write].holders;
+        let holders = || if known.is_empty() { &written.after.replicas } else { known }.iter();
         if holders().all(|node| self.exemptions.has_outage(*node, OutageKind::Down, between)) {
             return Some(Exemption::CopiesLost);
         }

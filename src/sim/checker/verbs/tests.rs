@@ -32,6 +32,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
         key.calls.extend(calls.iter().cloned().map(|(_, command, answer)| Call {
             command,
             node: 0,
+            holders: vec![0],
             round,
             answer,
         }));
