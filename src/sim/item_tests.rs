@@ -62,7 +62,7 @@ fn a_flush_that_waits_too_long_is_dropped_and_retried() {
 }
 
 #[test]
-fn increments_that_a_full_result_table_sheds_time_out_and_do_not_count() {
+fn sustained_increments_do_not_time_out() {
     let (keys, increments) = (32, 4_500);
     let client = |key| {
         let increments = format!("incr n{key} 1 noreply; ").repeat(increments);
@@ -74,7 +74,7 @@ fn increments_that_a_full_result_table_sheds_time_out_and_do_not_count() {
         let played = play(&format!("{start}\n{clients}run 60s\nmc-await\ncount memcached_timeouts")).unwrap();
         let number = |line: &str| line.trim_end_matches("; END").rsplit(' ').next().unwrap().parse().unwrap();
         let numbers: Vec<usize> = played.lines().filter(|line| line.starts_with(' ')).map(number).collect();
-        assert!(0 < numbers[keys], "{nodes}: {numbers:?}");
+        assert_eq!(numbers[keys], 0, "{nodes}: {numbers:?}");
         assert_eq!(numbers.iter().sum::<usize>(), keys * increments, "{nodes}: {numbers:?}");
     }
 }
