@@ -200,6 +200,14 @@ impl KeyChecker<'_> {
         read.seen == Seen::Missing && self.history.is_dropped(self.op(write), read.window().until)
     }
 
+    /// Why a request need not reflect a write.
+    fn exemption_from(&self, read: &Op, write: OpId) -> Option<Exemption> {
+        let may_lose = || read.seen != Seen::Missing && self.history.may_lose_conflict(self.op(write));
+        self.exemptions
+            .of_read(read, self.op(write))
+            .or_else(|| may_lose().then_some(Exemption::LostConflict))
+    }
+
     /// Records a violation, once per key and guarantee.
     fn report(&self, findings: &mut Findings, claim: &'static str, focus: &[OpId], what: &str) {
         let prefix = format!("key {}: ", name_of(self.history, self.key));

@@ -250,7 +250,7 @@ pub fn judge(history: &History, hosts: &[Host], now: Instant, grace: Duration) -
             None => owners.contains(node) && !may_be_gone && floor < version.time,
         };
         let wrong: Vec<usize> = nodes.iter().filter(is_wrong).copied().collect();
-        if !wrong.is_empty() {
+        if !wrong.is_empty() && !history.may_lose_conflict(&history.ops[id]) {
             let story = format!(
                 "key {}: op {id} as {version:?} or something newer is not at {wrong:?} (owners {owners:?})\n{}",
                 name_of(history, key),

@@ -108,6 +108,8 @@ pub struct FaultLog {
     pub separate_clusters: Vec<Window>,
     /// When nodes started a release without sessions.
     pub old_release_starts: Vec<Instant>,
+    /// The processes that ended with acknowledged writes possibly not on disk, as (node, time).
+    pub lossy_ends: Vec<(usize, Instant)>,
     /// When clocks moved apart, and by how much.
     pub clock_shifts: Vec<(Instant, Duration)>,
     /// A disk was lost, damaged, restored or replaced, or a member was forgotten.

@@ -163,6 +163,10 @@ impl Op {
 pub struct History {
     /// The nodes have `consistency=strict`.
     pub is_strict: bool,
+    /// The nodes run out of memory, so they collect tombstones early.
+    pub is_memory_short: bool,
+    /// The nodes have `when-full=evict`, so reads refresh records.
+    pub is_cache: bool,
     /// The keys in use.
     pub keys: Vec<Key>,
     /// The requests, in the order in which they were made.
@@ -345,6 +349,36 @@ impl History {
             Some(version) => self.floors.covers(version, moment),
             None => self.floors.at(write.invoked) < self.floors.at(moment),
         }
+    }
+
+    /// Whether a write made during a network partition may lose against an older value that the other side wrote during it, because
+    /// a full node has collected the tombstone that replaced the write, or because that side refreshed its value in a cache.
+    #[must_use]
+    pub fn may_lose_conflict(&self, write: &Op) -> bool {
+        let partitions = self
+            .faults
+            .partitions
+            .iter()
+            .filter(|it| self.is_memory_short && it.until(it.recovered).overlaps(write.window()));
+        partitions.into_iter().any(|partition| {
+            let during = |until| {
+                self.ops.iter().filter(move |op| {
+                    op.key == write.key
+                        && partition.until(until).overlaps(Window {
+                            since: op.invoked,
+                            until: op.window().until.max(op.last_sent),
+                        })
+                })
+            };
+            let is_apart =
+                |op: &&Op| 1 < op.copies.max(write.copies) || partition.separates(op.asked, write.asked);
+            let is_deleted = during(partition.recovered).any(|op| op.action == Action::Remove);
+            during(partition.reconnected).filter(is_apart).any(|op| match op.action {
+                Action::Put { .. } => is_deleted,
+                Action::Get => self.is_cache && op.seen != Seen::Missing,
+                Action::Remove | Action::Wipe { .. } => false,
+            })
+        })
     }
 
     /// A request is answered, or given up.

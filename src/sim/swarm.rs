@@ -213,7 +213,8 @@ impl Stage {
         if has_item_load {
             config.format = 2;
         }
-        if features.evicts || profile.fills_memory() {
+        let is_memory_short = features.evicts || profile.fills_memory();
+        if is_memory_short {
             shrink_memory(&mut config);
         }
         let mut links = profile.links(&mut rng);
@@ -250,6 +251,7 @@ impl Stage {
             }
         }
         world.is_traced = options.is_traced;
+        (world.history.is_memory_short, world.history.is_cache) = (is_memory_short, features.evicts);
         if let Some(timeline) = &options.timeline {
             timeline.lay(&mut world);
         }

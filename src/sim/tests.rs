@@ -400,7 +400,7 @@ fn whoever_does_not_fit_gets_in_with_a_bug() {
 #[test]
 fn bugs_of_repair_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { batches_are_one_request: true, ..none }, FaultProfile::Calm, 11);
+    check_is_found(Bugs { batches_are_one_request: true, ..none }, FaultProfile::Calm, 60);
     check_is_found(Bugs { unseen_tombstones: true, ..none }, FaultProfile::Churn, 10);
     check_is_found(Bugs { no_dual_write: true, ..none }, FaultProfile::Rolling, 20);
     check_is_found(Bugs { reused_writer: true, ..none }, FaultProfile::Everything, 40);
@@ -490,5 +490,5 @@ fn sync_durability_loses_nothing_acknowledged_or_read() {
 fn values_on_disk_are_never_missing_or_wrong() {
     check(FaultProfile::Cold, 6);
     check_is_found(Bugs { cold_values_are_missing: true, ..Bugs::default() }, FaultProfile::Cold, 5);
-    check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 5);
+    check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 30);
 }

@@ -42,7 +42,7 @@ pub struct VerbLoad {
     until: Instant,
     think: Duration,
     lanes: Vec<Lane>,
-    /// The keys that still need their final read.
+    /// The keys that [`Self::read_all`] has yet to read.
     unread: Vec<usize>,
 }
 
@@ -88,7 +88,7 @@ impl VerbLoad {
             .for_each(|it| it.on_datagram(now, port, bytes));
     }
 
-    /// Makes the next steps read every key once more.
+    /// Makes the next steps read every key once more, the newest first.
     pub fn read_all(&mut self) {
         self.unread = (0..self.keys.len()).collect();
     }
@@ -112,10 +112,17 @@ impl VerbLoad {
     }
 
     fn next_round(&mut self, world: &World, lane: usize) -> Option<(usize, Vec<Command>)> {
-        if let Some(key) = self.unread.pop() {
-            return Some((key, vec![Command::Get]));
+        if let Some(place) =
+            self.unread.iter().rposition(|key| self.lanes.iter().all(|it| it.busy_with != Some(*key)))
+        {
+            return Some((self.unread.remove(place), vec![Command::Get]));
         }
-        if !(self.lanes[lane].idle_until..self.until).contains(&world.now) || world.living().is_empty() {
+        let own = self.lanes[lane].own;
+        let is_own_busy = own.is_some() && self.lanes.iter().any(|it| it.busy_with == own);
+        if !(self.lanes[lane].idle_until..self.until).contains(&world.now)
+            || world.living().is_empty()
+            || is_own_busy
+        {
             return None;
         }
         // Mostly a recent key, whose item may have only just expired.

@@ -195,6 +195,9 @@ impl World {
         self.write_down(format!("stop n{node}"));
         let now = self.now;
         self.end_by(node, |host| host.stop(now));
+        if self.hosts[node].durable_within().is_some() {
+            self.history.faults.lossy_ends.pop_if(|end| *end == (node, now));
+        }
     }
 
     /// Machines lose power at the same moment.
@@ -239,6 +242,9 @@ impl World {
         self.note("crash", node as u64, 0);
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
+        if self.hosts[node].durable_within() != Some(Duration::ZERO) {
+            self.history.faults.lossy_ends.push((node, self.now));
+        }
         let was_running = self.hosts[node].process.is_some();
         end(&mut self.hosts[node]);
         let lost = self.history.note_losses(&at_stake, self.now, &self.hosts);

@@ -28,6 +28,8 @@ pub enum Exemption {
     SidesEvicted,
     /// A node started while the members that it knew were unavailable, and has not merged with the others yet.
     SeparateClusters,
+    /// Both sides of a partition wrote the key, and a full node or a cache let the older value win.
+    LostConflict,
     /// Concurrent mutations had different coordinators, so neither saw the other.
     TwoCoordinators,
     /// A VM has resumed and cannot know of its pause yet.
@@ -56,6 +58,7 @@ impl Exemption {
             Self::SidesEvicted => "sides-evicted",
             Self::SeparateClusters => "separate-clusters",
             Self::TwoCoordinators => "two-coordinators",
+            Self::LostConflict => "lost-conflict",
             Self::VmPause => "vm-pause",
             Self::SloppyQuorum => "sloppy-quorum",
             Self::ShedRetry => "shed-retry",
@@ -221,8 +224,10 @@ impl Exemptions<'_> {
 
     /// Why the nodes may have worked on different copies of any key during a window.
     pub(super) fn of_division(self, window: Window) -> Option<Exemption> {
-        let is_healing =
-            |it: &Partition| it.until(it.recovered.min(self.model.recovered_by)).overlaps(window);
+        // After an eviction, older siblings arrive only with the handoff.
+        let deadline =
+            |it: &Partition| if it.evicted == Instant::FAR { self.model.recovered_by } else { Instant::FAR };
+        let is_healing = |it: &Partition| it.until(it.recovered.min(deadline(it))).overlaps(window);
         self.is_partitioned(window)
             .then_some(Exemption::OtherSide)
             .or_else(|| self.faults.partitions.iter().any(is_healing).then_some(Exemption::HintsPending))
@@ -232,16 +237,16 @@ impl Exemptions<'_> {
     /// Why `read` may return what `write` stored before an acknowledged flush.
     pub(super) fn of_flush(self, write: &Op, flush: Window, read: &Op) -> Option<Exemption> {
         let between = Window { since: flush.since, until: read.window().until };
-        let is_uninformed = |node: &usize| {
-            self.is_out(*node, flush)
-                || self.is_out(*node, read.window())
-                || self.has_outage(*node, OutageKind::Down, between)
-        };
-        let is_unavailable = read.replicas.iter().all(is_uninformed)
+        let is_uninformed = |node: &usize| self.is_out(*node, flush) || self.may_have_lost(*node, between);
+        let is_useless = |node: &usize| is_uninformed(node) || self.is_out(*node, read.window());
+        let is_unavailable = (read.replicas.iter().any(is_uninformed)
+            && read.replicas.iter().all(is_useless))
             || write.holders.iter().all(|node| self.is_out(*node, flush));
         let is_frozen = read.replicas.iter().any(|node| self.is_unaware(*node, read.window()));
         self.of_division(flush)
             .and(self.of_division(read.window()))
+            .or((write.version < read.version && self.of_division(flush).is_some())
+                .then_some(Exemption::LostConflict))
             .or(is_unavailable.then_some(Exemption::CopiesUnavailable))
             .or(is_frozen.then_some(Exemption::VmPause))
     }
@@ -253,6 +258,14 @@ impl Exemptions<'_> {
         pauses.any(|it| {
             Window { since: it.window.until, ..it.window }.extended(VM_PAUSE_NOTICED_WITHIN).overlaps(window)
         })
+    }
+
+    /// Whether a node may have lost acknowledged writes during a window. A clean stop loses none, nor does a crash with `sync`.
+    pub(super) fn may_have_lost(self, node: usize, window: Window) -> bool {
+        let is_lossy =
+            |&(ended, at): &(usize, Instant)| ended == node && (window.since..=window.until).contains(&at);
+        self.faults.lossy_ends.iter().any(is_lossy)
+            || (self.faults.has_lost_state && self.has_outage(node, OutageKind::Down, window))
     }
 
     pub(super) fn has_outage(self, node: usize, kind: OutageKind, window: Window) -> bool {

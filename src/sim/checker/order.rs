@@ -95,7 +95,7 @@ impl KeyChecker<'_> {
         let read = self.op(id);
         let latest = self.acknowledged_before(read).next_back();
         self.predecessors_of(id)
-            .find_map(|write| self.exemptions.of_read(read, self.op(write)))
+            .find_map(|write| self.exemption_from(read, write))
             .or_else(|| self.is_wiped_between(latest, read).then_some(Exemption::Wipeout))
     }
 }

@@ -13,7 +13,7 @@ impl KeyChecker<'_> {
         let read = self.op(id);
         let mut missed = self.missed_by(read, |write| self.first_end(write));
         let latest = self.acknowledged_before(read).next_back();
-        let mut exemption = latest.and_then(|write| self.exemptions.of_read(read, self.op(write)));
+        let mut exemption = latest.and_then(|write| self.exemption_from(read, write));
         if let Some(&first) = missed.first() {
             findings.staleness.push(read.invoked.since(self.op(first).window().until));
             missed = self.missed_by(read, |write| self.last_end(write, read));
@@ -33,9 +33,7 @@ impl KeyChecker<'_> {
     /// Under `quorum`, wiping one of a write's holders can leave it on a minority.
     fn may_miss(&self, read: &Op, write: OpId) -> Option<Exemption> {
         let has_lost_majority = || self.model.is_quorum && self.is_wiped_between(Some(write), read);
-        self.exemptions
-            .of_read(read, self.op(write))
-            .or_else(|| has_lost_majority().then_some(Exemption::Wipeout))
+        self.exemption_from(read, write).or_else(|| has_lost_majority().then_some(Exemption::Wipeout))
     }
 
     /// The mutations that can have written what a read returned.

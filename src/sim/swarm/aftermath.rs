@@ -164,11 +164,8 @@ impl Stage {
             return;
         }
         // A full node collects tombstones after five seconds.
-        let grace = Duration::from_secs(if self.profile.fills_memory() || self.features.evicts {
-            5
-        } else {
-            self.config.hint_keep_s
-        });
+        let grace =
+            Duration::from_secs(if self.world.history.is_memory_short { 5 } else { self.config.hint_keep_s });
         let World { history, hosts, now, .. } = &self.world;
         self.violations.extend(convergence::judge(history, hosts, *now, grace));
         for id in &history.lost_by_leaving {

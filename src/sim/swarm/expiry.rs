@@ -14,6 +14,12 @@ const CHURN_BYTES_PER_SECOND: usize = 100_000;
 /// After this long a member is evicted, and the others have agreed on their tombstones.
 const LONG_ABSENCE: Duration = Duration::from_secs(35);
 
+/// Nodes take a quicker second outage for a part of the first, and do not prune what was written between the two.
+const BETWEEN_ABSENCES: Duration = Duration::from_secs(6);
+
+/// Clients only read items until this long after a lone node has stopped waiting.
+const READS_ONLY: Duration = Duration::from_secs(2);
+
 impl Stage {
     /// One member at a time is paused, partitioned or stopped while keys are deleted and short-lived items fill the memory.
     pub(super) fn delete_under_churn(&mut self, until: Instant) {
@@ -44,7 +50,8 @@ impl Stage {
             self.world.run_until(back_at);
             end.strike(&mut self.world, &mut self.tally);
             self.read_back(&keys);
-            self.world.run_for(Duration::from_secs(5));
+            self.settle();
+            self.world.run_for(BETWEEN_ABSENCES);
             self.read_back(&keys);
         }
     }
@@ -61,7 +68,19 @@ impl Stage {
             self.world.start(early);
             let since = self.world.now + barrier;
             let longest = Duration::from_secs([2, 12, 12][self.rng.index(3)]);
-            self.world.run_for(self.rng.time(longest / 2, longest));
+            let others_at = self.world.now + self.rng.time(longest / 2, longest);
+            while self.world.now < others_at {
+                // A write would replace an expired item before any read has seen it.
+                if let Some(load) = self
+                    .world
+                    .verbs
+                    .as_mut()
+                    .filter(|_| self.world.now < until && self.world.now < since + READS_ONLY)
+                {
+                    load.read_all();
+                }
+                self.world.run_for(Duration::from_millis(100));
+            }
             let was_alone = since <= self.world.now + Duration::from_secs(1);
             nodes.iter().filter(|node| **node != early).for_each(|node| self.world.start(*node));
             self.settle();

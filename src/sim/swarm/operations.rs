@@ -5,6 +5,7 @@ use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::sim::checker::Violation;
 use crate::sim::client::key_of;
+use crate::sim::fault_log::Window;
 use crate::sim::history::Action;
 use crate::sim::host::State;
 use crate::sim::world::BEGIN;
@@ -28,8 +29,11 @@ impl Stage {
 
     /// The oracle: if every node reports "settled", every key has its full number of equal copies.
     pub(super) fn check_settled_copies(&mut self) {
+        let partitions =
+            self.world.history.faults.partitions.iter().map(|it| it.until(it.recovered.min(self.mended_at)));
+        let mut heals = partitions.chain([Window { since: self.mended_at, until: self.mended_at }]);
         let is_just_healed =
-            self.mended_at <= self.world.now && self.world.now.since(self.mended_at) < DETECTED_WITHIN;
+            heals.any(|it| (it.since..it.extended(DETECTED_WITHIN).until).contains(&self.world.now));
         // In strict mode, a REMOVE on its way down the chain looks like a missing copy.
         if !is_just_healed && !self.is_strict() && convergence::is_calm(&self.world) {
             let missing = convergence::missing_copies(&self.world, DETECTED_WITHIN);

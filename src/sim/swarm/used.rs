@@ -1,16 +1,20 @@
 //! Runs in which used nodes join: spares that ran as a cluster of their own, and flushed, evicted or were wiped there.
 //!
-//! Invariant: the cluster's clients do not use a spare before it has joined, so nothing that the spare did exempts a request.
+//! Invariant: the cluster's clients do not use a spare before it has joined, and nothing that it has erased exempts a request.
 
 use super::settings::shrink_memory;
 use super::{REST_WITHIN, Stage};
 use crate::config::{Config, Switch, Values, WhenFull};
 use crate::sim::convergence;
+use crate::sim::fault_log::Window;
+use crate::sim::host::Host;
 use crate::time::{Duration, Instant};
 use violet_client::{Format, MessageId, Operation, Request, wire};
 
 /// Time for a command to reach the disks of all spares.
 const SPREAD: Duration = Duration::from_millis(500);
+/// Running spares notice within this time that they have met another cluster.
+const NOTICED_WITHIN: Duration = Duration::from_millis(500);
 /// This many values of this size overfill the smallest cache.
 const OVERFILL: (usize, usize) = (60, 50_000);
 
@@ -108,8 +112,23 @@ impl Stage {
                 self.world.add_seed(node, via);
             }
         }
+        if !restarts {
+            self.note_meeting(group);
+        }
         self.holds_within(REST_WITHIN, |stage| convergence::is_calm(&stage.world));
         group.iter().for_each(|node| self.world.hosts[*node].is_foreign = false);
+    }
+
+    /// Running spares are a separate cluster from their first contact until the exchange of floors tells them so.
+    fn note_meeting(&mut self, group: &[usize]) {
+        let mut since = self.world.now;
+        let (deadline, has_met) = (since + REST_WITHIN, |host: &Host| group.len() < host.alive().len());
+        while self.world.now < deadline && !group.iter().any(|node| has_met(&self.world.hosts[*node])) {
+            since = self.world.now;
+            self.world.run_for(Duration::from_millis(5));
+        }
+        self.world.run_for(NOTICED_WITHIN);
+        self.world.history.faults.separate_clusters.push(Window { since, until: self.world.now });
     }
 
     fn ask_memcached(&mut self, node: usize, command: &str) -> String {

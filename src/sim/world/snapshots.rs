@@ -147,7 +147,9 @@ impl World {
         let may_follow = |op: &Op| {
             let deletes =
                 matches!(op.action, Action::Wipe { .. }) || (op.action == Action::Remove && op.key == key);
-            deletes && (!op.is_acknowledged() || write.invoked <= op.window().until)
+            // A node that is alone may execute a retry again, and no frame shows that.
+            let is_repeated = !history.is_strict && write.invoked <= op.last_sent;
+            deletes && (!op.is_acknowledged() || is_repeated || write.invoked <= op.window().until)
         };
         let problem = match copied.get(&history.keys[key]) {
             Some((_, bytes)) if matches!(history.writer_of(key, bytes, None), Seen::Invented(_)) => {
@@ -165,7 +167,7 @@ impl World {
                 }
                 _ => return None,
             },
-            Some((copied, _)) if *copied < version => "an older value",
+            Some((copied, _)) if *copied < version && !history.may_lose_conflict(write) => "an older value",
             Some(_) => return None,
             None if history.is_removed_after(key, Some(version), Instant::FAR) => return None,
             None if history.ops.iter().any(may_follow) => return None,

@@ -5,7 +5,7 @@
 
 use super::{Anomaly, KeyChecker};
 use crate::sim::checker::{Exemption, Findings};
-use crate::sim::fault_log::{OutageKind, Window};
+use crate::sim::fault_log::Window;
 use crate::sim::verbs::history::{Answer, Command};
 
 impl KeyChecker<'_> {
@@ -58,10 +58,12 @@ impl KeyChecker<'_> {
         // No node has it in memory if it was replaced, flushed or moved to disk before its reply.
         let known = &self.key.calls[write].holders;
         let holders = || if known.is_empty() { &written.after.replicas } else { known }.iter();
-        if holders().all(|node| self.exemptions.has_outage(*node, OutageKind::Down, between)) {
+        if holders().all(|node| self.exemptions.may_have_lost(*node, between)) {
             return Some(Exemption::CopiesLost);
         }
-        if holders().all(|node| self.exemptions.is_out(*node, round.window)) {
+        if holders().all(|node| {
+            self.exemptions.is_out(*node, round.window) || self.exemptions.may_have_lost(*node, between)
+        }) {
             return Some(Exemption::CopiesUnavailable);
         }
         self.exemption_of(self.key.calls[read].round).filter(|it| *it != Exemption::TwoCoordinators)
