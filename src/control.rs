@@ -114,6 +114,9 @@ pub struct Control {
     held_data: Vec<bool>,
     asked_status_at: Instant,
     probed_at: Instant,
+    /// The handoff of a planned leave has completed, and the driver delays its announcement.
+    is_leave_final: bool,
+    is_leave_held: bool,
     announce_leave_until: Option<Instant>,
     persisted_at: Instant,
     event_log: EventLog,
@@ -193,6 +196,8 @@ impl Control {
             held_data: Vec::new(),
             asked_status_at: Instant::ZERO,
             probed_at: Instant::ZERO,
+            is_leave_final: false,
+            is_leave_held: false,
             announce_leave_until: None,
             persisted_at: Instant::ZERO,
             event_log: EventLog::default(),
@@ -325,10 +330,22 @@ impl Control {
             && verdict.cluster_synced
             && self.node.is_empty()
             && self.node.commit_leave();
-        if is_done {
+        self.is_leave_final |= is_done;
+        if is_done && !self.is_leave_held {
             self.announce_leave_until.get_or_insert(now + ANNOUNCE_LEAVE_FOR);
         }
         verdict
+    }
+
+    /// Whether a planned leave can no longer be cancelled.
+    #[must_use]
+    pub fn is_leave_final(&self) -> bool {
+        self.is_leave_final
+    }
+
+    /// While its leave is held, the node stays a member, so that it can finish its clients' commands.
+    pub fn hold_leave(&mut self, is_held: bool) {
+        self.is_leave_held = is_held;
     }
 
     /// Announces a completed leave, and then ends the process. Irreversible: from now on the node ignores gossip. Call it after
@@ -465,7 +482,7 @@ impl Control {
                 continue;
             }
             let Some(index) = view.index_of(owner) else { continue };
-            if !view.is_usable(index, now, self.node.suspect_after(now)) {
+            if !view.is_usable(index, now, self.node.suspect_after(now)) || !self.node.is_checked_for(owner) {
                 continue;
             }
             let again_after = HINT_RETRY_AFTER + view.member(index).peer.round_trip();

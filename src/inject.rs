@@ -377,8 +377,24 @@ pub struct Bugs {
     pub evicted_writes_are_stored: bool,
     /// Eviction: the floor is not logged.
     pub floors_are_not_logged: bool,
-    /// Eviction: comparisons do not carry the floor.
+    /// Eviction: a member that has missed a flush syncs without learning of it.
     pub syncs_ignore_the_floor: bool,
     /// Eviction: a flush ignores versions that are ahead of its front end's clock.
     pub flushes_use_the_own_clock: bool,
+    /// Eviction: the floors of a cluster stay in force when it merges with another.
+    pub foreign_floors_are_adopted: bool,
+    /// Eviction: a merge lowers the floor before its records are dropped.
+    pub floors_fall_before_the_sweep: bool,
+    /// Eviction: reads refresh a key only on a nearly full node, and only while all its replicas are up.
+    pub refreshes_need_equal_healthy_nodes: bool,
+    /// A wiped replica confirms the handoff of records that it has refused.
+    pub wiped_replicas_confirm_handoffs: bool,
+    /// A running member that returns is not checked for keys whose tombstones are gone.
+    pub returning_members_are_not_checked: bool,
+    /// That check also drops what the member wrote while it was apart.
+    pub writes_made_apart_are_pruned: bool,
+    /// Items: nothing expires while the median clock is unknown.
+    pub unsure_nodes_serve_expired_items: bool,
+    /// Items: a write that does not fit reclaims no expired items or tombstones.
+    pub expired_items_displace_data: bool,
 }

@@ -5,6 +5,7 @@
 //!
 //! Invariant: each datagram is handled under one immutable view, after the check for a pause.
 
+mod absences;
 mod backups;
 mod bulk;
 pub mod capacity;
@@ -23,7 +24,9 @@ mod mode;
 pub mod operations;
 mod outdated;
 pub mod persisted_state;
+mod returns;
 pub mod room;
+mod scope;
 mod snapshot;
 pub mod state;
 mod statistics;
@@ -180,6 +183,14 @@ pub struct Node {
     horizon_held_until: AtomicU64,
     /// The newest tombstone that other members or earlier processes have collected.
     purged_elsewhere: AtomicU64,
+    /// The same as of this process's join.
+    purged_before_join: AtomicU64,
+    /// A leaf lock.
+    early_gc: Mutex<sweep::EarlyGc>,
+    /// Locked before `returns`, anti-entropy and `persisted`.
+    scope: Mutex<scope::Scope>,
+    /// Locked before `persisted`.
+    returns: Mutex<returns::Returns>,
     /// Locked before `persisted`.
     directory_check: Mutex<DirectoryCheck>,
     /// Only leaf locks are taken while it is held.
@@ -334,6 +345,10 @@ impl Node {
             swept_until: AtomicU64::new(0),
             horizon_held_until: AtomicU64::new(0),
             purged_elsewhere: AtomicU64::new(0),
+            purged_before_join: AtomicU64::new(0),
+            early_gc: Mutex::default(),
+            scope: Mutex::default(),
+            returns: Mutex::default(),
             directory_check: Mutex::default(),
             reports: Mutex::default(),
             last_plan: Mutex::default(),
@@ -497,6 +512,9 @@ impl Node {
             Some(queue) => queue.around(turn.outbox, |outbox| {
                 self.review_items(&mut Turn { now, view: &view, suspect_after: turn.suspect_after, outbox });
             }),
+        }
+        if self.roles.strict.is_none() {
+            self.review_scope(&mut turn);
         }
         self.review_cold_reads(&mut turn);
     }

@@ -282,3 +282,19 @@ fn a_drain_reports_commands_that_time_out() {
     let log = nodes[0].read_stderr();
     assert!(log.contains("drain is incomplete"), "{log}");
 }
+
+#[test]
+fn a_planned_leave_drains_the_port() {
+    let (mut nodes, port) = separate_nodes(2, &[]);
+    let (mut client, address) = (backlogged_client(port), ([127, 0, 0, 1], port + 2).into());
+    let mut native = violet_client::Client::new(vec![address]).unwrap();
+    wait_until("the leave to begin", || {
+        native
+            .ask(address, violet_client::Operation::Leave)
+            .is_ok_and(|it| it.status == violet_client::Status::Success)
+    });
+    await_closed(port);
+    assert_eq!((client.values().len(), client.line().as_str()), (8, "DELETED"));
+    assert!(nodes[0].wait().success());
+    assert_eq!(Client::connect(port + 1).get("probe").len(), 0);
+}

@@ -84,6 +84,9 @@ impl Control {
         if has_data {
             self.membership.merge_cluster_id(persisted.cluster);
             self.recall_members(now, &persisted);
+            if self.identity.is_split_off {
+                self.node.split_scope(&self.identity.separate_cluster);
+            }
             self.node.recall(now, self.identity_to_store());
         }
     }

@@ -118,6 +118,11 @@ impl Buffer {
         (merged.latest, merged.wiped_at) = (merged.latest.max(latest), merged.wiped_at.max(wiped_at));
     }
 
+    /// The batch headers of later entries name no wipeout.
+    pub(super) fn clear_wiped(&self) {
+        self.up_to_date().wiped_at = 0;
+    }
+
     /// Changes the epoch of later entries and returns it.
     pub(super) fn change_epoch(&self, change: impl FnOnce(u64) -> u64) -> u64 {
         let mut merged = self.merged.lock();

@@ -37,8 +37,8 @@ pub enum ReplayError {
     MemoryLimit,
     #[error("the operating system could not allocate memory for the data")]
     Allocation,
-    #[error("the data needs more disk space than disk-mib allows")]
-    DiskLimit,
+    #[error("the data needs more disk space than disk-mib allows; raise it to at least {needed_mib}")]
+    DiskLimit { needed_mib: u64 },
     #[error(
         "consistency: the data was written in the other mode; start with that one, or move the data with `violet-client snapshot` and `restore`"
     )]

@@ -94,6 +94,8 @@ pub struct Log {
     damaged_slots: Mutex<BTreeSet<u32>>,
     /// Compaction is under way and will free slots.
     is_compacting: AtomicBool,
+    /// The offset of a [requested rewrite](Log::request_rewrite) that the writer has not begun; otherwise 0.
+    rewrite_until: AtomicU64,
     /// The disk has no space even for writes into existing slots.
     is_blocked: AtomicBool,
     /// The data directory or a slot was deleted, replaced or renamed.
@@ -140,6 +142,7 @@ impl Log {
             pressure: AtomicU8::new(Pressure::None as u8),
             space: None,
             damaged_slots: Mutex::default(),
+            rewrite_until: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
@@ -242,6 +245,16 @@ impl Log {
     /// Records the time of a wipeout with the entries that follow.
     pub fn note_wiped(&self, time: u64) {
         self.buffer.raise_times(0, time);
+    }
+
+    /// Withdraws [`Log::note_wiped`] with the entries that follow.
+    pub fn clear_wiped(&self) {
+        self.buffer.clear_wiped();
+    }
+
+    /// Has compaction replace all entries so far, however short the log is.
+    pub fn request_rewrite(&self) {
+        self.rewrite_until.store(self.end().max(1), Ordering::Relaxed);
     }
 
     /// Records the current time with the entries that follow.

@@ -81,7 +81,7 @@ pub fn salvage<E>(
             end = at + pages_of(entries.len());
             is_followed = said.is_last;
             salvaged.latest = salvaged.latest.max(said.latest);
-            salvaged.wiped_at = salvaged.wiped_at.max(said.wiped_at);
+            salvaged.wiped_at = said.wiped_at;
             while !entries.is_empty() {
                 let Ok(entry) = Entry::decode(&mut entries) else {
                     is_whole = false;

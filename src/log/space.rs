@@ -58,6 +58,14 @@ impl Space {
         live_bytes <= self.capacity_bytes(true).saturating_add(SEGMENT_BYTES / 8)
     }
 
+    /// The smallest `disk-mib` that [admits](Self::admits_stored) this many bytes with the same buffer.
+    #[must_use]
+    pub fn mib_for(&self, live_bytes: usize) -> u64 {
+        let admits = |slots: &usize| Self { slots_max: Some(*slots), ..*self }.admits_stored(live_bytes);
+        let slots = (live_bytes / SEGMENT_BYTES..).find(admits).expect("the reserve grows slower");
+        ((slots * SEGMENT_BYTES) as u64).div_ceil(1 << 20)
+    }
+
     /// The free slots at which all writes stop, for a log of this many slots.
     pub(super) fn reserve_slots(&self, slots: usize) -> usize {
         COMPACTION_SLOTS + self.buffer_slots + slots / PADDING_SHARE

@@ -17,6 +17,7 @@ use crate::ids::Generation;
 use crate::inject::Bugs;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The log may always be as long as this. In tests it is short, so that slots are used again often.
 const LOG_BYTES_MIN: usize = if cfg!(test) { 2 * SEGMENT_BYTES } else { 64 << 20 };
@@ -169,6 +170,8 @@ pub struct Writer {
     /// Slots that no segment needs, once the last batch is safe.
     leaving: Vec<u32>,
     standing_bytes: usize,
+    /// The segments up to this number are compacted however short the log is.
+    rewritten: u64,
     /// Set for `values=disk`.
     space: Option<Space>,
     /// When the disk had no room for another slot.
@@ -258,6 +261,7 @@ impl Writer {
             release: None,
             leaving: Vec::new(),
             standing_bytes: 0,
+            rewritten: 0,
             refused_at: None,
             retry: retry::Retry::default(),
             is_closing: false,
@@ -381,7 +385,7 @@ impl Writer {
             if log.is_sync() {
                 self.group_end <= self.written
             } else {
-                let urgent = log.urgent.load(std::sync::atomic::Ordering::Relaxed);
+                let urgent = log.urgent.load(Relaxed);
                 self.times.flush_after <= now.since(since)
                     || (log.durable_offset() < urgent && urgent <= self.written)
             }
@@ -389,6 +393,13 @@ impl Writer {
         if self.unsynced_since.is_some_and(is_due) {
             let slot = *self.segments.back().expect("something was written to it");
             return self.tasks.push_back((Task::Sync { slot }, Then::Durable));
+        }
+        let is_written = |until| (1..=self.written).contains(&until).then_some(0);
+        if log.rewrite_until.try_update(Relaxed, Relaxed, is_written).is_ok() {
+            self.rewritten = self.newest();
+        }
+        if self.rewritten == self.newest() && !self.free.is_empty() && self.refused_at.is_none() {
+            return self.turn(now);
         }
         let is_released = self.release.is_some_and(|(_, after)| after <= self.written);
         let must = is_released || (self.is_closing && self.unsynced_since.is_none());
@@ -518,7 +529,7 @@ impl Writer {
         let begun = self.epochs.back().map_or(newest, |last| last.segment);
         let bytes = newest.saturating_sub(begun) as usize * SEGMENT_BYTES;
         let is_long = 0 < bytes && self.standing_bytes / EPOCH_SHARE <= bytes;
-        if is_long && may_begin(&self.epochs) {
+        if (is_long || begun <= self.rewritten) && may_begin(&self.epochs) {
             self.epochs.push_back(Epoch { number: log.begin_epoch(), segment: newest, begun_at: now });
         }
     }
@@ -538,7 +549,8 @@ impl Writer {
         let (oldest, next) = (self.epochs.front()?, self.epochs.get(1)?);
         let is_old = self.times.keep_for <= now.since(next.begun_at)
             || (self.refused_at.is_some() && !self.never_compacts_early);
-        (is_long && is_old && self.release.is_none()).then_some(oldest.number)
+        ((is_long || oldest.segment <= self.rewritten) && is_old && self.release.is_none())
+            .then_some(oldest.number)
     }
 
     /// Nothing stands any more whose last entry is from the oldest epoch.

@@ -4,7 +4,7 @@ use super::Node;
 use crate::ids::MemberId;
 use crate::log::ReadSlot;
 use crate::peer::transfer::{REPLICAS, WATCH};
-use crate::replica::listing;
+use crate::replica::{listing, prune};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::members::operations::{ACTIVATE, CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
@@ -55,6 +55,12 @@ impl Node {
         }
         self.answer_strict(from, request, response)
             || self.answer_import(request, read, response)
+            || prune::answer(
+                &self.replica,
+                |partition, origin| self.vouches_for(partition, origin),
+                request,
+                response,
+            )
             || self.answer_listing(from, request, read, response)
     }
 

@@ -6,7 +6,6 @@ use crate::peer::{MemberLists, Message, NOTICES_SINCE};
 use crate::replica::state::catch_up::{Answer, Responder};
 use crate::time::Instant;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 impl Node {
     pub(super) fn on_catch_up(&self, turn: &mut Turn<'_>, from: u16, round: u64) {
@@ -37,6 +36,7 @@ impl Node {
             member.peer.share(turn.view.common());
         }
         self.announce_timeout(turn, from);
+        self.send_floors(turn, from);
         self.answer_peer(turn, from, &message);
     }
 
@@ -51,7 +51,7 @@ impl Node {
             times.filter(|_| !inject!(self.replica, own_clocks_are_trusted))
         {
             self.clock().advance_to(Instant::from_nanos(cluster_time), turn.now);
-            self.purged_elsewhere.fetch_max(purged_until, Ordering::Relaxed);
+            self.note_purged_elsewhere(purged_until);
         }
         // The layouts of a member that was paused are stale. After a full restart, however, persisted ones are all there is.
         let was_there = !member.peer.member_status().paused;

@@ -7,6 +7,7 @@ mod cleaner;
 
 use super::Node;
 use super::persisted_state::PersistedState;
+use super::scope::LoggedFloors;
 use crate::config::{Config, Durability, Values};
 use crate::ids::{Form, RequestKey};
 use crate::log::{
@@ -95,6 +96,7 @@ struct Recovery<'a> {
     numbers_aged_at: Instant,
     requests: ReplayedRequests,
     persisted: PersistedState,
+    floors: LoggedFloors,
     /// The last state of strict mode.
     strict: Option<Vec<u8>>,
     restorer: Restorer<'a>,
@@ -139,18 +141,15 @@ impl Replay for Recovery<'_> {
                 self.requests.push(Instant::from_nanos(time), request, Progress::Replicated);
                 self.add_number(request, time, number);
             }
-            Entry::Floor { time } => {
-                self.node.replica.eviction.restore(time);
-                self.node.clock().observe(time);
-            }
             Entry::Done { request, time, status } => {
                 let progress = Progress::Done(Status::from_code(status, Format::Protobuf));
                 self.requests.push(Instant::from_nanos(time), request, progress);
             }
             Entry::Strict { state } => self.strict = Some(state.to_vec()),
-            Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } => {}
+            Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } | Entry::Floor { .. } => {}
         }
         self.persisted.learn(entry);
+        self.floors.learn(entry, &self.persisted);
         self.entries += 1;
         !self.superseded.contains(self.entries - 1) && self.restorer.add(entry, bytes)
     }
@@ -176,12 +175,13 @@ impl DiskPlane {
         let window = node.roles.shared.settings.reply_window();
         let requests = node.replayed_requests();
         let view = node.view();
-        let restorer = Restorer::new(&node.replica, &view, &log, executor);
+        let restorer = Restorer::new(&node.replica, &view, &log, executor, now);
         let mut recovery = Recovery {
             node: &node,
             numbers_aged_at: Instant::ZERO,
             requests,
             persisted: PersistedState::default(),
+            floors: LoggedFloors::default(),
             strict: None,
             restorer,
             superseded,
@@ -189,13 +189,17 @@ impl DiskPlane {
             on_progress,
         };
         let loaded = load_windows(slots, &log, &mut recovery)?;
-        let Recovery { requests, mut persisted, strict, restorer, entries, .. } = recovery;
+        let Recovery { requests, mut persisted, floors, strict, restorer, entries, .. } = recovery;
         restorer.finish();
         if let Some((tiered, space)) = node.replica.tiered().zip(log.space())
             && let Some((_, slot)) = loaded.as_ref().and_then(|loaded| loaded.segments().last())
             && !space.admits_stored(tiered.live_log_bytes())
         {
-            return Err(Damage::Refused { slot, source: ReplayError::DiskLimit });
+            node.replica.drop_replayed_expired(now);
+            if !space.admits_stored(tiered.live_log_bytes()) {
+                let needed_mib = space.mib_for(tiered.live_log_bytes());
+                return Err(Damage::Refused { slot, source: ReplayError::DiskLimit { needed_mib } });
+            }
         }
         let last_slot =
             loaded.as_ref().and_then(|loaded| loaded.segments().last()).map_or(0, |(_, slot)| slot);
@@ -222,6 +226,7 @@ impl DiskPlane {
         writer.never_compacts_early = node.roles.strict.is_some();
         #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
+        node.restore_floors(floors, &persisted);
         *node.persisted.lock() = persisted;
         node.restore_requests(now, log_id, strict.as_deref(), requests).map_err(
             |unusable| match unusable {
@@ -389,6 +394,7 @@ impl DiskPlane {
 
 #[cfg(test)]
 mod tests {
+    mod items;
     mod modes;
     mod replay;
 

@@ -72,6 +72,7 @@ impl Node {
     fn on_pause(&self, now: Instant, outbox: &mut Outbox) {
         // Set before anything is sent, so that peers do not mistake the pause for a network partition.
         self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });
+        self.update_expiry_time(now);
         self.abandon_requests(now, outbox);
     }
 

@@ -190,6 +190,8 @@ impl Node {
                 front_end.on_read_value(turn, from, token, &Hit { value, version, item });
             }
             Message::ReadRecord { .. } => front_end.on_record(turn, from, message),
+            Message::Hint { .. } | Message::Covered { .. } if !self.admits_repair(turn, from, 0) => {}
+            Message::Compare { wiped_at, .. } if !self.admits_repair(turn, from, wiped_at) => {}
             Message::Hint { write } => holder.on_hint(turn, from, &write),
             Message::HintStored { key, version } => {
                 if self.replica.hints.on_stored(turn.view.member(from).id, &key, version) {
@@ -208,7 +210,11 @@ impl Node {
                 self.anti_entropy.on_compare(turn, from, asked_at, since, roots);
             }
             Message::Compared { floor, origin, asked_at, wiped_at, tombstones_from, serves, roots } => {
-                shared.raise_floor(floor);
+                if !self.on_floor(turn, from, floor, Instant::from_nanos(asked_at))
+                    || !self.is_in_scope(turn.view.member(from), wiped_at)
+                {
+                    return self.send_floors(turn, from);
+                }
                 // Copies of a release that tracks no origin count as old as the cluster.
                 let origin = origin.or(serves.then_some(0)).filter(|origin| *origin != u64::MAX);
                 let since = Since { wiped_at, tombstones_from, serves, origin };
@@ -257,6 +263,9 @@ impl Node {
             Some(Notice::CheckDirectory { round, cluster, member, synced_until }) => {
                 self.hold_horizon(turn.now);
                 let history = self.gc_history(cluster, MemberId(member), Instant::from_nanos(synced_until));
+                if history.is_live {
+                    self.hold_tombstones(turn.now, sender.id, synced_until, history.purged_until);
+                }
                 self.send_notice(turn, from, &Notice::GcHistory(history));
                 if let Some(round) = round {
                     self.on_catch_up(turn, from, round);
@@ -282,7 +291,10 @@ impl Node {
                 sender.peer.set_suspect_after_ms(timeout);
                 self.update_fence_timeout(turn.view);
             }
-            Some(Notice::Floor(floor)) => self.roles.shared.raise_floor(floor),
+            Some(Notice::Floor(floor)) => _ = self.on_floor(turn, from, floor, Instant::ZERO),
+            Some(Notice::Floors(report)) => self.on_floors(turn, from, &report),
+            Some(Notice::CheckReturn(query)) => self.on_check_return(turn, from, query),
+            Some(Notice::ReturnHistory(history)) => self.on_return_history(sender.id, history),
             Some(Notice::Flush(token, floor)) => self.roles.front_end.on_flush(turn, from, token, floor),
             Some(Notice::Flushed(token, floor, newest)) => {
                 self.roles.front_end.on_flushed(turn, from, token, floor, newest)

@@ -9,6 +9,7 @@ use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::peer::notice::{Notice, Report};
 use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::replica::eviction::is_nearly_full;
 use crate::replica::state::ReplicaState;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -163,6 +164,15 @@ impl Node {
             Some((_, report)) => report.has_leftovers && !member.has_left(),
             None => turn.is_usable(index) && self.link.speaks(&member.peer, NOTICES_SINCE),
         })
+    }
+
+    /// Whether a placed member has reported that it is about to evict, which it does for all.
+    pub(super) fn is_any_peer_nearly_full(&self, turn: &Turn<'_>) -> bool {
+        let reports = self.reports.lock();
+        let placed = turn.view.members().iter().filter(|member| turn.view.is_placed(member.id));
+        placed
+            .filter_map(|member| reports.of(member.id))
+            .any(|report| is_nearly_full(report.live_bytes, report.capacity_bytes))
     }
 
     fn review_orphans(&self, turn: &Turn<'_>) {

@@ -131,6 +131,7 @@ impl Node {
     fn import_record(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
         // The next load or wipeout must get a later version, even within the same tick.
         self.roles.shared.clock.observe(record.version.time);
+        self.note_foreign_records();
         apply(&self.replica, read, record)
     }
 }

@@ -1,12 +1,11 @@
-//! Record format 2 outside the request path: activation, the sweeps for expiry and eviction, and spreading the floor.
+//! Record format 2 outside the request path: activation, and the sweeps for expiry and eviction.
 
 use super::Node;
 use super::operations::Refusal;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
-use crate::peer::ITEMS_SINCE;
-use crate::peer::notice::Notice;
+use crate::replica::expiry::ExpiryTime;
 use crate::replica::numbers::AGE_EVERY;
 use crate::requests::FrontEnd;
 use crate::time::Instant;
@@ -14,9 +13,6 @@ use crate::time::Instant;
 /// What the node's tick remembers.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
-    /// The floor that all members were sent, and the member that was sent it again last.
-    announced: u64,
-    reminded: u16,
     aged_at: Instant,
 }
 
@@ -77,31 +73,20 @@ impl Node {
         if self.states.condition().has_joined() {
             turn.outbox.count_many(Metric::ItemsExpired, self.replica.bury_expired());
         }
-        turn.outbox.count_many(Metric::RecordsEvicted, self.replica.sweep_evicted());
-        self.announce_floor(turn, upkeep);
+        let is_peer_full = self.replica.eviction.is_on()
+            && self.is_any_peer_nearly_full(turn)
+            && !inject!(self.replica, refreshes_need_equal_healthy_nodes);
+        turn.outbox.count_many(Metric::RecordsEvicted, self.replica.sweep_evicted(is_peer_full));
     }
 
-    /// Sets the time against which reads check expiry. Nothing expires while the node cannot tell whether its clock is right.
+    /// Sets the time against which expiry is checked.
     pub(crate) fn update_expiry_time(&self, now: Instant) {
-        let time = match inject!(self.replica, expiry_uses_the_own_clock) {
-            true => Some(now),
-            false => self.clock().time_for_expiry(now).filter(|_| self.states.condition().has_joined()),
-        };
-        self.replica.expiry.set_now(time.map_or(0, Instant::as_millis));
-    }
-
-    /// Sends a new floor to all members, and otherwise the current one to the next, because notices may be lost.
-    fn announce_floor(&self, turn: &mut Turn<'_>, upkeep: &mut Upkeep) {
-        let (floor, count) = (self.replica.eviction.floor(), turn.view.members().len() as u16);
-        upkeep.reminded = (upkeep.reminded + 1) % count;
-        let is_new = std::mem::replace(&mut upkeep.announced, floor) < floor;
-        for to in if is_new { 0..count } else { upkeep.reminded..upkeep.reminded + 1 } {
-            if to != turn.view.me()
-                && turn.view.is_up(to)
-                && self.link.speaks(&turn.view.member(to).peer, ITEMS_SINCE)
-            {
-                self.send_notice(turn, to, &Notice::Floor(floor));
-            }
-        }
+        let median = self.clock().time_for_expiry(now).filter(|_| self.states.condition().has_joined());
+        self.replica.expiry.set_now(match median {
+            _ if inject!(self.replica, expiry_uses_the_own_clock) => ExpiryTime::Median(now.as_millis()),
+            Some(median) => ExpiryTime::Median(median.as_millis()),
+            None if inject!(self.replica, unsure_nodes_serve_expired_items) => ExpiryTime::Local(0),
+            None => ExpiryTime::Local(now.as_millis()),
+        });
     }
 }

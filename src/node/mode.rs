@@ -44,7 +44,12 @@ impl Node {
     /// guides the chains, so it needs no transition.
     pub(crate) fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
         self.replica.resume_drops();
-        let Some(strict) = &self.roles.strict else { return self.anti_entropy.tick(turn) };
+        let Some(strict) = &self.roles.strict else {
+            let is_checking = self.check_returns(turn);
+            let verdict = self.anti_entropy.tick(turn, is_checking);
+            self.follow_repair(turn, verdict);
+            return verdict;
+        };
         strict.tick_control(turn);
         let has_joined = self.states.condition().has_joined();
         Verdict { full: has_joined, counting: true, cluster_synced: has_joined, cluster_retired: has_joined }
@@ -69,7 +74,11 @@ impl Node {
     pub(crate) fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
         match &self.roles.strict {
             Some(strict) => strict.on_bulk(turn, ticket, response),
-            None => self.anti_entropy.on_bulk(turn, ticket, response),
+            None => {
+                self.on_directory_listing(turn, ticket, response);
+                self.on_return_listing(turn, ticket, response);
+                self.anti_entropy.on_bulk(turn, ticket, response);
+            }
         }
     }
 

@@ -2,19 +2,21 @@
 //!
 //! A node that starts with data shares none of it until every reachable member has sent its [`GcHistory`]. If tombstones
 //! were collected that are newer than the directory, a key that only the directory has may be a deleted one. The node then
-//! discards its old records and copies the partition again. If the node had to start without some members, it repeats the
+//! [prunes](crate::replica::prune) its old records, or discards them all if no member lists its keys.
+//! If the node had to start without some members, it repeats the
 //! check with each of them when it appears.
 //!
 //! Invariant: a record is discarded only if another member vouches for its partition and was in contact with the
 //! directory's writer after the record was written. So a lone node and a wholly restored cluster keep everything.
 
 use super::Node;
-use super::sweep::DEPARTURE_MARGIN;
+use super::sweep::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
 use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::peer::notice::{GcHistory, Notice};
-use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::peer::{NOTICES_SINCE, PRUNING_SINCE, PartitionSet};
 use crate::replica::completeness::group_by_origin;
+use crate::replica::prune::{Prune, Voucher};
 use crate::replica::state::SyncReason;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
@@ -23,10 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 /// A replica that counts as in sync may still lack a delete for this long, until anti-entropy repairs it.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(330);
+pub(super) const REPAIRED_WITHIN: Duration = Duration::from_secs(330);
 
 /// After a late discard, other outdated nodes get this long to start theirs before this node copies from them.
-const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);
+pub(super) const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);
 
 /// The progress of the check.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ pub(super) struct DirectoryCheck {
     histories: BTreeMap<MemberId, GcHistory>,
     /// Once decided: the remaining partitions, each with the version time up to which its records are discarded.
     to_discard: Option<Vec<(u16, u64)>>,
+    /// Runs first, and takes the partitions that it has compared off that list.
+    prune: Option<Prune>,
     cursor: Cursor,
     discarded: u64,
     /// Partitions that were chosen for a discard.
@@ -105,7 +109,19 @@ impl Node {
 
     /// Whether this node's records may be copied by another member or by a client.
     pub(super) fn may_share(&self, reader: MemberId) -> bool {
-        !self.directory_check.lock().unchecked.contains(&reader) && !self.states.condition().is_unverified()
+        let view = self.view.load();
+        let is_deferred = self.directory_check.lock().unchecked.contains(&reader);
+        // A client's copy is safe during the check of a return, because an outdated node is syncing.
+        let may_repair = |index| self.is_checked_for(reader) && self.is_in_scope(view.member(index), 0);
+        !is_deferred
+            && !self.states.condition().is_unverified()
+            && view.index_of(reader).is_none_or(may_repair)
+    }
+
+    pub(super) fn on_directory_listing(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
+        if let Some(prune) = &mut self.directory_check.lock().prune {
+            prune.on_bulk(&self.replica, &self.states, turn, ticket, response);
+        }
     }
 
     /// Repeats the check with members that appear late. Serving stops only if something must be discarded.
@@ -126,7 +142,8 @@ impl Node {
             !is_done
         });
         if has_news {
-            check.to_discard = Some(self.decide(&mut check)).filter(|partitions| !partitions.is_empty());
+            check.to_discard =
+                Some(self.decide(turn, &mut check)).filter(|partitions| !partitions.is_empty());
             if check.to_discard.is_some() {
                 check.paused_until = turn.now + LATE_DISCARD_PAUSE;
                 self.states.fence(turn.now, SyncReason::OutdatedDirectory, turn.now);
@@ -168,7 +185,8 @@ impl Node {
             (extension.purged_until, departed_at.unwrap_or(own_until).min(own_until))
         };
         // A full node collects tombstones ahead of the horizon.
-        let horizon = self.swept_until.load(Ordering::Relaxed).max(purged_until);
+        let horizon =
+            self.swept_until.load(Ordering::Relaxed).max(purged_until + COLLECTING_WITHIN.as_nanos() as u64);
         GcHistory { is_live, horizon, purged_until, seen_at: seen_at.as_nanos(), vouched }
     }
 
@@ -195,11 +213,19 @@ impl Node {
         if check.to_discard.is_none()
             && self.states.waits_only_for(|member| check.histories.contains_key(member))
         {
-            check.to_discard = Some(self.decide(&mut check));
+            check.to_discard = Some(self.decide(turn, &mut check));
         }
-        let DirectoryCheck { to_discard: Some(to_discard), cursor, discarded, .. } = &mut *check else {
+        let DirectoryCheck { to_discard: Some(to_discard), prune, cursor, discarded, .. } = &mut *check
+        else {
             return None;
         };
+        if let Some(running) = prune {
+            running.advance(&self.replica, turn).then_some(())?;
+            *discarded += running.dropped;
+            to_discard.retain(|(partition, _)| !running.pruned.contains(*partition));
+            self.stop_vouching(&to_discard.iter().map(|(partition, _)| *partition).collect());
+            *prune = None;
+        }
         let mut budget = self.replica.limits().discards_per_tick;
         while let Some(&(partition, until)) = to_discard.last() {
             if budget == 0 || self.replica.is_behind() {
@@ -225,12 +251,17 @@ impl Node {
         Some(std::mem::take(&mut check.discarded))
     }
 
-    /// Chooses what to discard, and stops vouching for those partitions.
-    fn decide(&self, DirectoryCheck { histories, chosen, .. }: &mut DirectoryCheck) -> Vec<(u16, u64)> {
-        let mut persisted = self.persisted.lock();
+    /// Chooses what to discard, and the members to prune against.
+    fn decide(
+        &self,
+        turn: &Turn<'_>,
+        DirectoryCheck { histories, chosen, prune, .. }: &mut DirectoryCheck,
+    ) -> Vec<(u16, u64)> {
+        let (persisted, live, mut vouchers) = (self.persisted(), merge_live(histories), Vec::new());
         let synced_until = persisted.synced_until().unwrap_or(persisted.until);
         let mut cutoffs: BTreeMap<u16, u64> = BTreeMap::new();
-        for history in histories.values().filter(|history| !history.is_live).chain([&merge_live(histories)]) {
+        for (id, own) in histories.iter() {
+            let history = if own.is_live { &live } else { own };
             if history.horizon <= synced_until.as_nanos()
                 || history.purged_until <= (synced_until - REPAIRED_WITHIN).as_nanos()
             {
@@ -241,20 +272,36 @@ impl Node {
             let ran_alone = seen_at + DEPARTURE_MARGIN < persisted.until
                 && !inject!(self.replica, newer_directory_is_discarded);
             let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { persisted.until };
-            for partition in history.vouched.iter().filter(|partition| !chosen.contains(*partition)) {
+            // A member that stopped with this node may lack its last writes. It has collected no tombstone that supersedes those.
+            let until = if own.is_live { until } else { until.min(Instant::from_nanos(own.purged_until)) };
+            let partitions = || own.vouched.iter().filter(|partition| !chosen.contains(*partition));
+            for partition in partitions() {
                 let cutoff = cutoffs.entry(partition).or_default();
                 *cutoff = until.as_nanos().max(*cutoff);
             }
+            let peer = turn.view.index_of(*id).map(|index| &turn.view.member(index).peer);
+            vouchers.extend(peer.filter(|peer| self.link.speaks(peer, PRUNING_SINCE)).map(|peer| Voucher {
+                member: *id,
+                generation: peer.generation(),
+                partitions: partitions().collect(),
+                times: 0..=until.as_nanos(),
+                spared: <_>::default(),
+                origin_max: synced_until.as_nanos(),
+            }));
         }
-        if !cutoffs.is_empty() {
-            self.replica.completeness.retain_origins(|partition| !cutoffs.contains_key(&partition));
-            persisted.incomplete.extend(cutoffs.keys().copied());
-            chosen.extend(cutoffs.keys().copied());
-            persisted.extension.get_or_insert_default().complete =
-                group_by_origin(self.replica.completeness.origins());
-            self.persist(&persisted);
-        }
+        chosen.extend(cutoffs.keys().copied());
+        *prune = (!cutoffs.is_empty()).then(|| Prune::new(&self.replica, vouchers));
         cutoffs.into_iter().collect()
+    }
+
+    /// These partitions are about to lose records that were not deleted.
+    fn stop_vouching(&self, partitions: &PartitionSet) {
+        let mut persisted = self.persisted.lock();
+        self.replica.completeness.retain_origins(|partition| !partitions.contains(partition));
+        persisted.incomplete.extend(partitions.iter());
+        persisted.extension.get_or_insert_default().complete =
+            group_by_origin(self.replica.completeness.origins());
+        self.persist(&persisted);
     }
 }
 
@@ -265,7 +312,6 @@ fn merge_live(histories: &BTreeMap<MemberId, GcHistory>) -> GcHistory {
         merged.horizon = merged.horizon.max(history.horizon);
         merged.purged_until = merged.purged_until.max(history.purged_until);
         merged.seen_at = merged.seen_at.max(history.seen_at);
-        merged.vouched.extend(history.vouched.iter());
     }
     if merged.seen_at == 0 {
         // No absence is on record: the member was running until just now, or it handed everything off.

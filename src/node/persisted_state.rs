@@ -10,6 +10,7 @@ use crate::log::{Damage, Entry, Slots, read_cluster_entry};
 use crate::peer::greeting::IdMode;
 use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
+use crate::replica::floors::Floors;
 use crate::replica::state::Directory;
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,8 @@ pub struct PersistedState {
     pub extension: Option<Extension>,
     /// Encoded after the extension; `None` in older logs.
     pub identity: Option<StoredIdentity>,
+    /// The floors when the entry was written, encoded after the identity; empty in older logs. Only replay sets them.
+    pub(super) floors: Floors,
 }
 
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
@@ -99,7 +102,8 @@ impl PersistedState {
             has_own_ids: _,
         } = *entry
         {
-            let (extension, identity) = postcard::take_from_bytes(extension).unwrap_or_default();
+            let (extension, rest) = postcard::take_from_bytes(extension).unwrap_or_default();
+            let (identity, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -118,7 +122,8 @@ impl PersistedState {
                 swept,
                 incomplete: PartitionSet::from_bytes(incomplete),
                 extension,
-                identity: postcard::from_bytes(identity).ok().flatten(),
+                identity,
+                floors: postcard::from_bytes(rest).unwrap_or_default(),
             };
         }
     }
@@ -167,6 +172,13 @@ impl Node {
 
     /// Appends the state to the log, if there is one.
     pub(super) fn persist(&self, persisted: &PersistedState) {
+        if inject!(self.replica, floors_are_not_logged) {
+            return self.persist_with(persisted, &Floors::default());
+        }
+        self.replica.eviction.with_floors(|floors| self.persist_with(persisted, floors));
+    }
+
+    fn persist_with(&self, persisted: &PersistedState, floors: &Floors) {
         let departed = persisted.departed.iter().flat_map(|(id, at)| [id.0, at.as_nanos()]);
         self.replica.note(&Entry::Cluster {
             name: persisted.cluster,
@@ -177,7 +189,7 @@ impl Node {
             departed: &departed.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
             swept: persisted.swept,
             incomplete: persisted.incomplete.as_bytes(),
-            extension: &postcard::to_extend(&(&persisted.extension, &persisted.identity), Vec::new())
+            extension: &postcard::to_extend(&(&persisted.extension, &persisted.identity, floors), Vec::new())
                 .expect("a vector takes any length"),
             has_own_ids: persisted.identity.as_ref().is_some_and(|stored| stored.mode == IdMode::InUse),
         });
@@ -294,7 +306,7 @@ impl Node {
         });
         // Writes that arrive from now on advance the log's time, but do not make the rest of it current.
         extension.synced_until.get_or_insert(persisted.until.as_nanos());
-        self.purged_elsewhere.store(extension.purged_until, Ordering::Relaxed);
+        self.note_purged_elsewhere(extension.purged_until);
         if extension.partitions == partitions {
             self.replica.completeness.restore(&extension.complete, extension.orphans.clone());
         }

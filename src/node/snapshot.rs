@@ -84,7 +84,10 @@ impl Node {
             }
             None => (
                 partitions.map(|it| self.is_complete(it)).collect(),
-                swept_until.max(self.purged_until()).max(self.replica.wiped_at()),
+                // The client takes older records that only incomplete copies have for deleted. Writes made apart are not.
+                swept_until
+                    .max(self.purged_until().min(self.apart_since().as_nanos()))
+                    .max(self.replica.wiped_at()),
             ),
         };
         PinStatus {

@@ -2,8 +2,13 @@
 
 use super::Node;
 use crate::cluster::{Member, MemberState, Turn};
+use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::peer::PRUNING_SINCE;
+use crate::replica::reclaim::Horizons;
+use crate::storage::ram::TOMBSTONE_NANOS_MIN;
 use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// How long the GC horizon stays where a returning node was told it is: until its comparisons take over.
@@ -17,6 +22,34 @@ const HINT_KEEPS: u32 = 24;
 
 /// What a member had not got for this long before it was last heard is taken for missed: clocks differ.
 pub(super) const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
+
+/// While all members are in sync, the tombstone of an expired item stays until this long after the item was written.
+const EXPIRY_KEPT_FOR: Duration = Duration::from_secs(5);
+
+/// A node whose GC has come this close to a member's departure is short of memory and cannot wait for it, so the member prunes.
+pub(super) const COLLECTING_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long tombstones are held for a returning member: at least until it shows that it is syncing, and at most.
+const HELD_FOR_MIN: Duration = Duration::from_secs(2);
+const HELD_FOR_MAX: Duration = Duration::from_secs(30);
+
+/// The limits on collecting tombstones before `hint-keep-s`.
+#[derive(Debug, Default)]
+pub(super) struct EarlyGc {
+    /// See [`Horizons::expiries`].
+    expiries: Instant,
+    /// Former replicas may still have the values that expired items replaced.
+    awaits_handoff: bool,
+    /// The returning members that were told that they have missed no tombstone.
+    holds: BTreeMap<MemberId, Hold>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    /// The version time from which the member needs tombstones.
+    from: u64,
+    asked_at: Instant,
+}
 
 /// Whether a member takes part with all that it is to hold.
 pub(super) fn is_back(member: &Member) -> bool {
@@ -40,10 +73,76 @@ impl Node {
             }
             self.horizon.store(horizon, Ordering::Relaxed);
             self.swept_until.fetch_max(horizon, Ordering::Relaxed);
-            let expired = self.replica.hints.sweep(self.expired_before(turn.now).as_nanos());
+            self.review_early_gc(turn);
+            let mut expired = self.replica.hints.sweep(self.expired_before(turn.now).as_nanos());
+            if self.replica.is_short_with_items() {
+                expired +=
+                    self.replica.hints.sweep_expired(|expires_at| self.replica.expiry.may_delete(expires_at));
+            }
             turn.outbox.count_many(Metric::HintsDropped, expired as u64);
         }
-        self.replica.sweep(self.horizon.load(Ordering::Relaxed));
+        self.replica.sweep(self.horizons(turn));
+    }
+
+    fn horizons(&self, turn: &Turn<'_>) -> Horizons {
+        let (deletes, time) = (self.horizon.load(Ordering::Relaxed), self.clock().latest(turn.now));
+        let early = self.early_gc.lock();
+        let held_from = early.holds.values().map(|hold| hold.from).min().unwrap_or(u64::MAX);
+        // A frame in flight may carry the value that an item has replaced.
+        let delivered = if turn.view.members().len() == 1 { Instant::FAR } else { time - self.stale_after };
+        let urgent_deletes = time.as_nanos().saturating_sub(TOMBSTONE_NANOS_MIN).min(held_from);
+        let is_handing_off = early.awaits_handoff || !turn.view.is_settled();
+        Horizons {
+            deletes,
+            expiries: deletes.max(early.expiries.min(delivered).as_nanos().min(held_from)),
+            urgent_deletes,
+            urgent_expiries: delivered.as_nanos().min(if is_handing_off {
+                urgent_deletes
+            } else {
+                held_from
+            }),
+        }
+    }
+
+    fn review_early_gc(&self, turn: &Turn<'_>) {
+        let view = turn.view;
+        let is_in_sync =
+            |member: &Member| view.is_settled() && is_back(member) && !member.peer.member_status().ejected;
+        let awaits_handoff = !view.is_settled() || self.may_receive_leftovers(turn);
+        // An older release would copy the tombstones back.
+        let may_advance = view.members().iter().filter(|member| view.is_placed(member.id)).all(|member| {
+            is_in_sync(member) && (member.id == self.me || self.link.speaks(&member.peer, PRUNING_SINCE))
+        }) && !awaits_handoff;
+        let due = self.clock().time_at(turn.now - EXPIRY_KEPT_FOR).min(self.first_departure(turn));
+        let mut early = self.early_gc.lock();
+        early.awaits_handoff = awaits_handoff;
+        early.expiries = if may_advance { due } else { early.expiries.min(due) };
+        early.holds.retain(|id, hold| {
+            let is_syncing = view
+                .index_of(*id)
+                .is_some_and(|index| turn.is_usable(index) && !is_in_sync(view.member(index)));
+            turn.now.since(hold.asked_at) < if is_syncing { HELD_FOR_MAX } else { HELD_FOR_MIN }
+        });
+    }
+
+    /// Keeps the tombstones from `since` on until a member has synced, unless the `purged_until` that it is told makes it prune.
+    pub(super) fn hold_tombstones(&self, now: Instant, member: MemberId, since: u64, purged_until: u64) {
+        if Instant::from_nanos(purged_until) + COLLECTING_WITHIN <= Instant::from_nanos(since) {
+            self.early_gc.lock().holds.insert(member, Hold { from: since, asked_at: now });
+        }
+    }
+
+    /// Records the newest tombstone that another member or an earlier process has collected.
+    pub(super) fn note_purged_elsewhere(&self, time: u64) {
+        self.purged_elsewhere.fetch_max(time, Ordering::Relaxed);
+        if !self.states.condition().has_joined() {
+            self.purged_before_join.fetch_max(time, Ordering::Relaxed);
+        }
+    }
+
+    /// The newest tombstone that was collected from this node's copies, or from those that it started with.
+    pub(super) fn purged_here(&self) -> u64 {
+        self.purged_before_join.load(Ordering::Relaxed).max(self.replica.purged_until())
     }
 
     /// Keeps the GC horizon from advancing for a while.
@@ -87,6 +186,14 @@ impl Node {
         if inject!(self.replica, tombstones_without_agreement) {
             return self.expired_before(turn.now);
         }
+        let given_up_before = self.clock().time_at(turn.now - self.comes_back_within());
+        let handoff = Instant::from_nanos(self.replica.tombstones_from()).max(given_up_before);
+        let due = self.expired_before(turn.now).min(self.first_departure(turn));
+        if self.may_receive_leftovers(turn) { due.min(handoff) } else { due }
+    }
+
+    /// A time before the departure of every member that may return with its data.
+    fn first_departure(&self, turn: &Turn<'_>) -> Instant {
         let departed = turn.view.members().iter().filter_map(|member| match member.state {
             MemberState::Down(since)
                 if !member.has_left() && turn.now.since(since) < self.comes_back_within() =>
@@ -96,8 +203,6 @@ impl Node {
             MemberState::Down(_) => None,
             MemberState::Alive => member.peer.unreachable_since(turn.now),
         });
-        let handoff =
-            self.may_receive_leftovers(turn).then(|| Instant::from_nanos(self.replica.tombstones_from()));
         // The persisted state also knows the members that were gone before this process started.
         let (persisted, given_up_before) =
             (self.persisted.lock(), self.clock().time_at(turn.now - self.comes_back_within()));
@@ -106,9 +211,6 @@ impl Node {
             .map(|heard_at| self.last_contact(heard_at))
             .chain(gone_before)
             .chain(persisted.synced_until());
-        absences
-            .map(|since| since - DEPARTURE_MARGIN)
-            .chain(handoff.map(|horizon| horizon.max(given_up_before)))
-            .fold(self.expired_before(turn.now), Instant::min)
+        absences.map(|since| since - DEPARTURE_MARGIN).fold(Instant::FAR, Instant::min)
     }
 }

@@ -56,6 +56,10 @@ pub const OWN_IDS_SINCE: u8 = 4;
 pub const HEARTBEATS_SINCE: u8 = 4;
 /// Since this version members support record format 2: items, the eviction floor and streamed frames.
 pub const ITEMS_SINCE: u8 = 5;
+/// Since this version an eviction floor names the clusters to which it applies.
+pub const SCOPED_FLOORS_SINCE: u8 = 6;
+/// Since this version a returning member prunes the keys whose tombstones it has missed.
+pub const PRUNING_SINCE: u8 = 6;
 /// Since this version members tell a returning member that they had evicted it.
 pub const EVICTION_NOTICES_SINCE: u8 = 5;
 /// Since this version a newcomer to a strict chain copies the client sessions that have freed completion records.

@@ -52,6 +52,55 @@ pub enum Notice {
     Evicted,
     /// The answer to [`Notice::Evicted`].
     EvictedReceived,
+    /// Since version 6, in place of [`Notice::Floor`].
+    Floors(FloorReport),
+    /// Asks which deletes the sender may have missed while the two were out of contact. It is resent until answered.
+    CheckReturn(ReturnQuery),
+    /// The answer to [`Notice::CheckReturn`].
+    ReturnHistory(ReturnHistory),
+}
+
+/// A member's eviction floors.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FloorReport {
+    /// The ID and the floor of each cluster in its scope.
+    pub floors: Vec<(u64, u64)>,
+    /// The floor of the last flush that it knows of.
+    pub flushed_at: u64,
+    /// The members that are known to share its history, itself included.
+    pub members: u32,
+    /// It has not seen that the receiver has the same scope.
+    pub wants_reply: bool,
+}
+
+/// The outage about which a member asks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReturnQuery {
+    /// The sender's cluster.
+    pub cluster: u64,
+    /// The last contact before the outage.
+    pub began: u64,
+    /// The same for the first of several outages between which the two did not sync.
+    pub since: u64,
+}
+
+/// What a member knows of the deletes during an outage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReturnHistory {
+    /// [`ReturnQuery::began`].
+    pub began: u64,
+    /// The newest tombstone that the sender has collected.
+    pub purged_until: u64,
+    /// The sender was paused, so it has neither written nor collected anything meanwhile.
+    pub was_paused: bool,
+    /// Its copies of these partitions received the writes after `wiped_at` and up to `seen_until`.
+    pub vouched: PartitionSet,
+    /// Its last wipeout.
+    pub wiped_at: u64,
+    /// Until when it was in sync and in contact with the receiver.
+    pub seen_until: u64,
+    /// It was not syncing at that time, and had not refused a write lately.
+    pub is_exact: bool,
 }
 
 /// A node's fill level and the state of its copies.

@@ -181,8 +181,16 @@ impl AntiEntropy {
         state.basis = None;
     }
 
-    /// Runs the comparisons, pulls and handoffs that are due.
-    pub fn tick(&self, turn: &mut Turn<'_>) -> Verdict {
+    /// Forgets all results and abandons the pulls, because this node now accepts records that it has ignored so far.
+    pub fn start_over(&self) {
+        for partner in self.state.lock().partners.values_mut() {
+            partner.running = None;
+            partner.forget_results();
+        }
+    }
+
+    /// Runs the comparisons, pulls and handoffs that are due. While `is_checking`, the local records may include deleted keys.
+    pub fn tick(&self, turn: &mut Turn<'_>, is_checking: bool) -> Verdict {
         let local = &self.local;
         let mut state = self.state.lock();
         let state = &mut *state;
@@ -205,7 +213,7 @@ impl AntiEntropy {
         state.drop_leftovers(local, turn);
         let confirmed = state.follow_confirmations(local, turn, self.stale_after);
         state.publish_lacking(local);
-        if !local.states.condition().is_unverified() {
+        if !local.states.condition().is_unverified() && !is_checking {
             state.end_syncs(local, turn);
             state.send_compares(local, turn);
             state.resume_pulls(local, turn);
@@ -324,8 +332,21 @@ impl State {
                 partner.due = Instant::ZERO;
             }
         }
+        for (member, partner) in &mut self.partners {
+            let Partner { items, copied_until, .. } = partner;
+            copied_until.extend(
+                old.get(member).into_iter().flatten().map(|(partition, item)| (*partition, item.verified_at)),
+            );
+            let is_member = turn.view.index_of(*member).is_some_and(|index| turn.view.is_up(index));
+            copied_until.retain(|partition, _| {
+                is_member && self.owned.contains(partition) && !items.contains_key(partition)
+            });
+        }
         let is_needed = |partner: &Partner| {
-            !partner.items.is_empty() || !partner.wanted.is_empty() || !partner.uncopied.is_empty()
+            !partner.copied_until.is_empty()
+                || !partner.items.is_empty()
+                || !partner.wanted.is_empty()
+                || !partner.uncopied.is_empty()
         };
         self.partners.retain(|_, partner| is_needed(partner) || partner.running.is_some());
     }

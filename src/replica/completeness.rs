@@ -10,7 +10,7 @@ use crate::peer::PartitionSet;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Origins this close, in nanoseconds, are sent and persisted as the latest of them. A later origin is always safe.
 const ORIGIN_PRECISION: u64 = 5_000_000_000;
@@ -24,6 +24,8 @@ pub struct Completeness {
     lacking: Mutex<BTreeSet<(u16, MemberId)>>,
     /// Spares reads the lock.
     lacks_any: AtomicBool,
+    /// See [`Completeness::refused_until`].
+    refused_until: AtomicU64,
     orphans: Mutex<Orphans>,
     origins: Mutex<BTreeMap<u16, Origin>>,
 }
@@ -78,6 +80,21 @@ impl Completeness {
     pub(super) fn set_lacking(&self, lacking: BTreeSet<(u16, MemberId)>) {
         self.lacks_any.store(!lacking.is_empty(), Ordering::Release);
         *self.lacking.lock() = lacking;
+    }
+
+    /// The newest replicated write that did not fit. Its copy counts as lacking only after the next comparison.
+    #[must_use]
+    pub fn refused_until(&self) -> u64 {
+        self.refused_until.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_refused(&self, time: u64) {
+        self.refused_until.fetch_max(time, Ordering::Relaxed);
+    }
+
+    /// Starts a new line of descent for all copies, because they know nothing of the cluster that this node is joining.
+    pub fn reset_origins(&self, time: u64) {
+        self.origins.lock().values_mut().for_each(|origin| origin.time = time);
     }
 
     /// The orphaned partitions.

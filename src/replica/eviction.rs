@@ -1,11 +1,12 @@
 //! The eviction floor: one version time for the whole cluster, at or below which every record is dropped.
 //!
 //! With `when-full=evict`, a node without memory raises the floor past its oldest records, and `flush_all` raises it to the
-//! present. Members merge floors by their maximum. Local LRU would not work, because anti-entropy copies victims back.
+//! present. Members [merge](super::floors) their floors. Local LRU would not work, because anti-entropy copies victims back.
 //!
 //! Invariant: no record at or below the floor is visible, and none is left after a sweep. So no tombstone is needed.
 
 use super::Replica;
+use super::floors::Floors;
 use crate::log::Entry;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
@@ -26,10 +27,14 @@ pub const ACTIVATED: u64 = 1;
 pub struct Eviction {
     /// 0 until record format 2 is activated.
     floor: AtomicU64,
+    /// The floors of which that is the lowest. Held while the floor changes and is logged; locked after `sweep`.
+    floors: Mutex<Floors>,
+    /// The floor of the last flush that is still in force.
+    flushed_at: AtomicU64,
     /// `when-full=evict`.
     is_on: bool,
     partitions: u16,
-    /// The median version time while memory is nearly full, and otherwise 0.
+    /// The median version time while a member is nearly full, and otherwise 0.
     aging_until: AtomicU64,
     /// The records dropped since the count was last taken.
     dropped: AtomicU64,
@@ -43,6 +48,8 @@ struct Sweep {
     floor: u64,
     left: u16,
     cursor: Cursor,
+    /// The floor of the last complete pass.
+    finished: u64,
     /// The partition that was sampled last.
     sampled: u16,
 }
@@ -75,17 +82,85 @@ impl Eviction {
         time < self.aging_until.load(Relaxed)
     }
 
-    /// Takes a floor from the log.
-    pub fn restore(&self, floor: u64) {
-        self.floor.fetch_max(floor, SeqCst);
+    /// The floor of the last flush that this process knows of.
+    #[must_use]
+    pub fn flushed_at(&self) -> u64 {
+        self.flushed_at.load(Relaxed)
+    }
+
+    /// Records that a flush has set this floor.
+    pub fn note_flush(&self, floor: u64) {
+        self.flushed_at.fetch_max(floor, Relaxed);
+    }
+
+    /// Applies the current floor to this cluster only.
+    pub fn start_scope(&self, cluster: u64) {
+        let floors = &mut *self.floors.lock();
+        *floors = Floors::from_iter([(cluster, self.floor())]);
+    }
+
+    /// The floor of each cluster in this node's scope.
+    #[must_use]
+    pub fn floors(&self) -> Floors {
+        self.with_floors(Floors::clone)
+    }
+
+    /// Runs a function during which the floors do not change.
+    pub fn with_floors<T>(&self, run: impl FnOnce(&Floors) -> T) -> T {
+        run(&self.floors.lock())
+    }
+
+    /// Merges a member's floors of the clusters in this node's scope, and returns the floor to put in force. A node without a scope
+    /// takes that of the member.
+    #[must_use]
+    pub fn learn(&self, theirs: &Floors) -> u64 {
+        let floors = &mut *self.floors.lock();
+        if floors.is_empty() {
+            floors.clone_from(theirs);
+            floors.raise_all(self.floor());
+        }
+        floors.raise_shared(theirs);
+        floors.lowest().unwrap_or(0)
+    }
+
+    /// Whether no record at or below this floor is left.
+    #[must_use]
+    pub fn has_swept(&self, floor: u64) -> bool {
+        floor <= self.sweep.lock().finished.max(ACTIVATED)
     }
 }
 
 impl Replica {
-    /// Raises the floor, and logs it. The caller must keep new versions above it.
+    /// Raises the floor of all clusters in this node's scope, and logs it. The caller must keep new versions above it.
     pub fn raise_floor(&self, floor: u64) {
-        if self.eviction.floor() < floor && self.eviction.floor.fetch_max(floor, SeqCst) < floor {
-            self.persist_floor();
+        if self.eviction.floor() < floor {
+            let floors = &mut *self.eviction.floors.lock();
+            floors.raise_all(floor);
+            self.eviction.floor.fetch_max(floor, SeqCst);
+            self.log_floor();
+        }
+    }
+
+    /// Adds clusters to the scope, and accepts their older records from now on. The floor must have been
+    /// [swept](Eviction::has_swept), and the caller persists the result.
+    pub fn widen_scope(&self, theirs: &Floors) {
+        let (sweep, floors) = (&mut *self.eviction.sweep.lock(), &mut *self.eviction.floors.lock());
+        let before = self.eviction.floor();
+        self.hints.sweep(before + 1);
+        self.note_purged(self.emptied_at());
+        *floors = floors.union(theirs);
+        floors.raise_all(before.min(ACTIVATED));
+        let floor = floors.lowest().unwrap_or(0).min(before);
+        self.eviction.floor.store(floor, SeqCst);
+        self.eviction.flushed_at.store(0, Relaxed);
+        self.wipe_floor.store(0, SeqCst);
+        *sweep = Sweep::default();
+        if let Some(log) = &self.log {
+            log.clear_wiped();
+            if floor < before {
+                // An older release would take the highest floor in the log.
+                log.request_rewrite();
+            }
         }
     }
 
@@ -97,6 +172,10 @@ impl Replica {
 
     /// Appends the floor to the log, if record format 2 is activated.
     pub fn persist_floor(&self) {
+        self.eviction.with_floors(|_| self.log_floor());
+    }
+
+    fn log_floor(&self) {
         if let time @ ACTIVATED.. = self.eviction.floor()
             && !inject!(self, floors_are_not_logged)
         {
@@ -104,28 +183,46 @@ impl Replica {
         }
     }
 
-    /// Frees memory for a write that did not fit, if this node evicts. Returns whether a retry may succeed.
-    #[cold]
-    pub(super) fn evict(&self) -> bool {
-        if !self.eviction.is_on() || self.is_disk_full() {
-            return false;
-        }
+    /// Drops a few records that are below the floor already. Returns whether there were any.
+    pub(super) fn drop_evicted(&self) -> bool {
         let sweep = &mut *self.eviction.sweep.lock();
+        std::iter::from_fn(|| self.sweep_page(sweep)).any(|(_, dropped)| 0 < dropped)
+    }
+
+    /// Raises the floor past the oldest values, unless another thread just has. Returns `false` if there are no records.
+    pub(super) fn evict(&self) -> bool {
+        let sweep = &mut *self.eviction.sweep.lock();
+        if self.eviction.floor() <= sweep.finished.max(ACTIVATED) {
+            let times = self.sample(sweep);
+            let Some(floor) = times.get(times.len() / EVICTED_SHARE) else { return false };
+            self.raise_floor(*floor);
+        }
+        true
+    }
+
+    /// Replay stores records whatever the floor is, so earlier passes do not count.
+    pub(super) fn restart_sweep(&self) {
+        let sweep = &mut *self.eviction.sweep.lock();
+        *sweep = Sweep { sampled: sweep.sampled, ..Sweep::default() };
+    }
+
+    /// With `when-full=evict`, evicts until the replayed records fit.
+    pub(super) fn evict_replayed(&self) {
+        if !self.eviction.is_on {
+            return;
+        }
+        self.restart_sweep();
         loop {
-            match self.sweep_page(sweep) {
-                Some((_, 0)) => {}
-                Some(_) => return true,
-                None => {
-                    let times = self.sample(sweep);
-                    let Some(floor) = times.get(times.len() / EVICTED_SHARE) else { return false };
-                    self.raise_floor(*floor);
-                }
+            while self.drop_evicted() {}
+            if self.engine.replay_fits() || !self.evict() {
+                break;
             }
         }
     }
 
-    /// Drops some of the records below the floor, and estimates ages. Returns how many were dropped since the last call.
-    pub fn sweep_evicted(&self) -> u64 {
+    /// Drops some of the records below the floor, and estimates ages if this node or `is_peer_full`. Returns how many were dropped
+    /// since the last call.
+    pub fn sweep_evicted(&self, is_peer_full: bool) -> u64 {
         if ACTIVATED < self.eviction.floor() || self.eviction.is_on() {
             let mut visited = 0;
             // The lock is released after each page, because writes wait for it.
@@ -135,11 +232,18 @@ impl Replica {
             {
                 visited += records + 1;
             }
-            let is_full = self.eviction.is_on() && self.capacity_bytes() / 4 * 3 < self.usage().live_bytes;
+            let is_full = self.eviction.is_on() && (is_peer_full || self.expects_eviction());
             let times = if is_full { self.sample(&mut self.eviction.sweep.lock()) } else { Vec::new() };
             self.eviction.aging_until.store(times.get(times.len() / 2).copied().unwrap_or(0), Relaxed);
         }
         self.eviction.dropped.swap(0, Relaxed)
+    }
+
+    /// Hints and the reply cache share the memory, so a member can evict far below its capacity.
+    fn expects_eviction(&self) -> bool {
+        is_nearly_full(self.usage().live_bytes as u64, self.capacity_bytes() as u64)
+            || self.engine.is_short()
+            || self.eviction.flushed_at().max(ACTIVATED) < self.eviction.floor()
     }
 
     /// Sweeps one page, and returns the records that it has visited and dropped; `None` if none is left below the floor.
@@ -159,38 +263,60 @@ impl Replica {
         victims.iter().for_each(|(key, version)| self.engine.undo(partition, key, *version));
         self.eviction.dropped.fetch_add(victims.len() as u64, Relaxed);
         (sweep.left, sweep.cursor) = (sweep.left - u16::from(next.is_none()), next.unwrap_or_default());
+        if sweep.left == 0 {
+            sweep.finished = sweep.floor;
+        }
         Some((visited, victims.len()))
     }
 
-    /// The version times of some records above the floor, in ascending order.
+    /// The version times of some values above the floor, in ascending order. Tombstones count only if there is no value: many young
+    /// ones would make one eviction take all old values.
     fn sample(&self, sweep: &mut Sweep) -> Vec<u64> {
-        let (floor, mut times) = (self.eviction.floor(), Vec::new());
+        let (floor, mut values, mut tombstones) = (self.eviction.floor(), Vec::new(), Vec::new());
         for _ in 0..self.eviction.partitions {
             sweep.sampled = (sweep.sampled + 1) % self.eviction.partitions;
             let scan = Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false };
             self.engine.scan_page(sweep.sampled, scan, &mut |_, meta, _| {
+                let is_dead = meta.removed || self.expiry.has_expired(meta);
+                let times = if is_dead { &mut tombstones } else { &mut values };
                 times.extend((floor < meta.version.time).then_some(meta.version.time));
-                times.len() < SAMPLED
+                values.len() < SAMPLED
             });
-            if SAMPLED <= times.len() {
+            if SAMPLED <= values.len() || VISITED_MAX <= tombstones.len() {
                 break;
             }
         }
+        let mut times = if values.is_empty() { tombstones } else { values };
         times.sort_unstable();
         times
     }
 }
 
+/// Whether a cache node is so full that reads should start to refresh old records.
+#[must_use]
+pub fn is_nearly_full(live_bytes: u64, capacity_bytes: u64) -> bool {
+    capacity_bytes / 4 * 3 < live_bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::write::tests::replica_of_items;
+    use crate::replica::write::tests::{remove, replica_of_items, replica_with, set};
+
+    #[test]
+    fn young_tombstones_do_not_enlarge_an_eviction() {
+        let replica = replica_with(8, true);
+        (0..32).for_each(|number| assert!(set(&replica, number, (2 + number as u64, 0), 1)));
+        (100..1_100).for_each(|number| assert!(!remove(&replica, number, number as u64)));
+        assert!(replica.evict());
+        assert_eq!(replica.sweep_evicted(false), 2);
+    }
 
     #[test]
     fn a_sweep_stops_at_its_limit_and_the_next_ones_continue() {
         let (replica, items) = (replica_of_items(2 * VISITED_MAX), 2 * VISITED_MAX as u64);
         replica.raise_floor(u64::MAX);
-        let dropped = [(); 3].map(|()| replica.sweep_evicted());
+        let dropped = [(); 3].map(|()| replica.sweep_evicted(false));
         assert!((items / 3..items * 3 / 4).contains(&dropped[0]), "{dropped:?}");
         assert_eq!((dropped.iter().sum::<u64>(), replica.usage().keys), (items, 0));
     }

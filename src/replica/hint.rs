@@ -12,9 +12,10 @@ use crate::storage::{Budget, Record};
 use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
+use violet_client::members::item::Item;
 use violet_client::{Key, Value};
 
 /// Bytes that a hint costs beside its value.
@@ -87,9 +88,14 @@ pub struct Hints {
     pub keeps_older: std::sync::atomic::AtomicBool,
 }
 
+/// The skipped writes that are remembered singly for each member, in a few KiB.
+const SKIPS_MAX: usize = 256;
+
 #[derive(Debug, Default)]
 struct Kept {
     by_owner: BTreeMap<MemberId, Owner>,
+    /// The oldest version times of the writes that have skipped each member.
+    skipped: BTreeMap<MemberId, BTreeSet<u64>>,
     bytes: usize,
 }
 
@@ -118,6 +124,11 @@ impl Hints {
     #[must_use]
     pub fn keep(&self, owner: MemberId, write: &Write<'_>) -> bool {
         let mut kept = self.kept.lock();
+        let skipped = kept.skipped.entry(owner).or_default();
+        skipped.insert(write.version.time);
+        if SKIPS_MAX < skipped.len() {
+            skipped.pop_last();
+        }
         let old = kept.by_owner.get(&owner).and_then(|owner| owner.hints.get(&write.key));
         #[cfg(test)]
         if old.is_some() && self.keeps_older.load(std::sync::atomic::Ordering::Relaxed) {
@@ -137,6 +148,23 @@ impl Hints {
         kept.bytes = kept.bytes - freed + cost;
         kept.by_owner.entry(owner).or_default().hints.insert(write.key, hint);
         true
+    }
+
+    /// The version times of the writes that have skipped a member, whether or not their hints are still kept: a list of those before
+    /// `last_contact`, and the time from which the list is incomplete. A retry replicates an old record
+    /// again, which says nothing about the records written after it.
+    #[must_use]
+    pub fn skipped(&self, owner: MemberId, last_contact: u64) -> (Vec<u64>, u64) {
+        let kept = self.kept.lock();
+        let Some(times) = kept.skipped.get(&owner) else { return (Vec::new(), u64::MAX) };
+        let from = times.range(last_contact..).next().or(times.last().filter(|_| times.len() == SKIPS_MAX));
+        (times.range(..last_contact).copied().collect(), from.copied().unwrap_or(u64::MAX))
+    }
+
+    /// Forgets that for the members that are in sync and have no hints.
+    pub fn forget_skips(&self, is_in_sync: impl Fn(MemberId) -> bool) {
+        let Kept { skipped, by_owner, .. } = &mut *self.kept.lock();
+        skipped.retain(|owner, _| by_owner.contains_key(owner) || !is_in_sync(*owner));
     }
 
     /// How many hints are kept for a member.
@@ -237,12 +265,24 @@ impl Hints {
 
     /// Forgets hints whose version is older than this time; returns how many.
     pub fn sweep(&self, older_than: u64) -> usize {
+        self.retain(|hint| older_than <= hint.version.time)
+    }
+
+    /// Forgets the hints of items whose expiry satisfies the predicate; returns how many.
+    pub fn sweep_expired(&self, has_expired: impl Fn(u64) -> bool) -> usize {
+        self.retain(|hint| {
+            let bytes = hint.value.as_ref().filter(|_| hint.form == Form::Item);
+            !bytes.and_then(|(bytes, _)| Item::decode(bytes)).is_some_and(|item| has_expired(item.expires_at))
+        })
+    }
+
+    fn retain(&self, keeps: impl Fn(&Hint) -> bool) -> usize {
         let mut kept = self.kept.lock();
         let mut bytes = 0;
         let mut swept = 0;
         for owner in kept.by_owner.values_mut() {
             owner.hints.retain(|_, hint| {
-                let keep = older_than <= hint.version.time;
+                let keep = keeps(hint);
                 if !keep {
                     bytes += hint.cost_bytes();
                     swept += 1;

@@ -8,11 +8,14 @@ pub mod completeness;
 mod drops;
 pub mod eviction;
 pub mod expiry;
+pub mod floors;
 pub mod hint;
 pub mod import;
 pub mod listing;
 mod logging;
 pub mod numbers;
+pub mod prune;
+pub mod reclaim;
 mod removals;
 pub mod restore;
 pub mod state;
@@ -26,7 +29,6 @@ use crate::inject::Bugs;
 use crate::limits::Limits;
 use crate::log::Log;
 use crate::storage::digest::{ALL_LEAVES, Digest};
-use crate::storage::ram::Tiered;
 use crate::storage::{Budget, Cursor, Engine, Meta, PartitionSize, Scan, Usage, Visitor};
 use crate::time::{Duration, Instant};
 use claims::Claims;
@@ -37,12 +39,9 @@ use expiry::Expiry;
 use hint::Hints;
 use numbers::Numbers;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Key;
 use witness::Witnesses;
-
-/// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
-const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 
 /// This node's share of the data.
 #[derive(Debug)]
@@ -73,7 +72,7 @@ pub struct Replica {
     wipe_floor: AtomicU64,
     /// Tombstones from this time on are kept, regardless of the other replicas.
     tombstones_from: AtomicU64,
-    has_many_tombstones: AtomicBool,
+    gc: reclaim::Gc,
     /// The injected bugs.
     #[cfg(test)]
     pub bugs: std::sync::OnceLock<Bugs>,
@@ -101,7 +100,7 @@ impl Replica {
             limits: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
-            has_many_tombstones: AtomicBool::new(false),
+            gc: reclaim::Gc::default(),
             #[cfg(test)]
             bugs: std::sync::OnceLock::new(),
         }
@@ -122,7 +121,14 @@ impl Replica {
     /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].
     #[must_use]
     pub fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
-        self.eviction.is_on() || self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
+        while !self.eviction.is_on()
+            && !self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
+        {
+            if !self.make_room() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Whether memory is running out.
@@ -195,12 +201,6 @@ impl Replica {
         self.limits.get_or_init(|| limits);
     }
 
-    /// The version time of the newest tombstone that this process has garbage-collected.
-    #[must_use]
-    pub fn purged_until(&self) -> u64 {
-        self.engine.purged_until()
-    }
-
     /// The digest of a partition's records.
     #[must_use]
     pub fn digest(&self, partition: u16) -> Digest {
@@ -271,27 +271,6 @@ impl Replica {
     /// Records that all replicas of a partition have every write up to this time.
     pub fn agree(&self, partition: u16, up_to: u64) {
         self.engine.agree(partition, up_to);
-    }
-
-    /// Garbage-collects some of the tombstones that are older than this.
-    pub fn sweep(&self, tombstones_before: u64) {
-        #[cfg(test)]
-        if inject!(self, tombstones_without_agreement) {
-            self.engine
-                .partitions_held()
-                .into_iter()
-                .for_each(|partition| self.engine.agree(partition, u64::MAX));
-        }
-        self.engine.sweep(tombstones_before);
-        let memory_bytes = self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes);
-        let are_many = memory_bytes / CAPACITY_PER_TOMBSTONE <= self.usage().tombstones;
-        self.has_many_tombstones.store(are_many, Ordering::Relaxed);
-    }
-
-    /// Whether tombstones exceeded their share of the memory at the last sweep.
-    #[must_use]
-    pub fn has_many_tombstones(&self) -> bool {
-        self.has_many_tombstones.load(Ordering::Relaxed)
     }
 
     /// Record counts and memory use.

@@ -11,8 +11,9 @@ use crate::cluster::ClusterView;
 use crate::cluster::placement::key_hash;
 use crate::ids::Version;
 use crate::log::{Entry, Log, Replay, ReplayError, ReplayProgress, SegmentBytes};
-use crate::storage::Logged;
 use crate::storage::digest::ALL_LEAVES;
+use crate::storage::{Logged, Tombstone};
+use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub struct Restorer<'a> {
     replica: &'a Arc<Replica>,
     view: &'a ClusterView,
     executor: &'a dyn Executor,
+    /// The local time at which the replay began.
+    now: Instant,
     /// The partitions of each shard.
     shards: Vec<Vec<u16>>,
     /// In log order.
@@ -81,6 +84,7 @@ impl<'a> Restorer<'a> {
         view: &'a ClusterView,
         log: &Log,
         executor: &'a dyn Executor,
+        now: Instant,
     ) -> Self {
         let mut shards: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
         for partition in 0..view.partitions() {
@@ -91,6 +95,7 @@ impl<'a> Restorer<'a> {
             replica,
             view,
             executor,
+            now,
             shards: shards.into_values().collect(),
             window: Vec::new(),
             // Sorting needs a second copy.
@@ -104,6 +109,7 @@ impl<'a> Restorer<'a> {
     /// Returns the memory that only replay needed.
     pub fn finish(self) {
         self.replica.engine.finish_replay();
+        self.replica.restart_sweep();
     }
 
     /// Empties the window. Returns its entries sorted stably by shard and partition, and the range of each shard.
@@ -196,7 +202,11 @@ impl Replay for Restorer<'_> {
             self.replica.restore_forgotten(self.view, partitions_log2, partition);
         }
         if !self.replica.engine.replay_fits() {
-            return Err(ReplayError::MemoryLimit);
+            self.replica.drop_replayed_expired(self.now);
+            self.replica.evict_replayed();
+            if !self.replica.engine.replay_fits() {
+                return Err(ReplayError::MemoryLimit);
+            }
         }
         if !is_allocated {
             return Err(ReplayError::Allocation);
@@ -207,6 +217,13 @@ impl Replay for Restorer<'_> {
 }
 
 impl Replica {
+    /// Drops expired items and their tombstones from a replay that does not fit otherwise. Only the local clock is known, but
+    /// nothing is logged or replicated, so the other replicas restore what a wrong clock has dropped.
+    pub fn drop_replayed_expired(&self, now: Instant) {
+        self.drop_expired(now.as_millis());
+        while 0 < self.engine.collect(Tombstone::Expiry, u64::MAX) {}
+    }
+
     /// Drops a partition of another partition count. Only the partitions that overlap its hash range are scanned.
     fn restore_forgotten(&self, view: &ClusterView, partitions_log2: u8, partition: u16) {
         let count = u64::from(view.partitions());

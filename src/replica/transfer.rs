@@ -11,6 +11,7 @@ use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
 use crate::peer::transfer::{self, Copied, Listed, Request};
 use crate::peer::{Write, WriteOutcome};
+use crate::storage::Tombstone;
 use crate::storage::digest::{Digest, LEAVES, leaf_of};
 use std::collections::{BTreeMap, VecDeque};
 use violet_client::Key;
@@ -50,7 +51,11 @@ pub struct Transfer {
     pub root: u64,
     /// The result so far.
     pub outcome: Outcome,
+    /// The source has values that a wipeout of this node refuses.
+    pub has_wiped_values: bool,
     may_stream: bool,
+    /// The source's records up to this version time were here once, so a key that is missing was deleted.
+    deleted_until: u64,
 }
 
 /// One transfer in progress, from one source.
@@ -68,6 +73,8 @@ pub struct Pull {
     stage: Stage,
     /// A record was refused, so only keys that exist here are still fetched.
     is_full: bool,
+    /// The newest tombstone that this node had collected when the pull began.
+    purged_until: u64,
     /// Records applied.
     pub copied: usize,
     /// Values on disk that received sets must be merged with. The caller has them read, and the sets are fetched again.
@@ -91,6 +98,16 @@ impl Pull {
         let pull = Self { partitions: partitions.map(transfer).collect(), is_paged, ..Self::default() };
         let numbers: Vec<u16> = pull.partitions.keys().copied().collect();
         (pull, if is_paged { Summary::request(&numbers) } else { encode(&Request::Digests(numbers)) })
+    }
+
+    /// Keeps the pull from copying back what this node has collected up to `purged_until`. `copied_until` is the version time up
+    /// to which it has had all records that the source holds of a partition.
+    pub fn skip_deleted(&mut self, purged_until: u64, copied_until: impl Fn(u16) -> Option<u64>) {
+        self.purged_until = purged_until;
+        for (partition, transfer) in &mut self.partitions {
+            transfer.deleted_until =
+                copied_until(*partition).filter(|until| *until < purged_until).unwrap_or(0);
+        }
     }
 
     /// Its partitions.
@@ -175,6 +192,32 @@ impl Pull {
         }
     }
 
+    fn note_wiped(&mut self, partition: u16, is_value: bool) {
+        if let Some(transfer) = self.partitions.get_mut(&partition) {
+            transfer.has_wiped_values |= is_value;
+        }
+    }
+
+    fn lacks(&self, replica: &Replica, listed: &Listed) -> bool {
+        let time = listed.version.time;
+        if time <= replica.eviction.floor() {
+            return false;
+        }
+        match replica.meta(listed.partition, &listed.key) {
+            // Siblings are merged, so even an older set can add something.
+            Some(mine) => {
+                mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
+            }
+            // The source collects the tombstone of a delete only after all replicas have it, however old it is.
+            None if listed.removed => {
+                Tombstone::of(listed.version) == Tombstone::Delete || self.purged_until < time
+            }
+            None => {
+                self.partitions.get(&listed.partition).is_none_or(|transfer| transfer.deleted_until < time)
+            }
+        }
+    }
+
     fn take_digests(&mut self, replica: &Replica, bytes: &[u8]) -> Option<()> {
         let summaries = if self.is_paged {
             Summary::decode_all(bytes)?
@@ -229,8 +272,13 @@ impl Pull {
                 self.degrade(truncated[0].partition, Outcome::Unverified);
             }
         }
-        let lacking = listed.iter().filter(|listed| lacks(replica, listed));
-        self.wanted.extend(lacking.map(|listed| (listed.partition, listed.key)));
+        for listed in &listed {
+            if replica.has_wiped(listed.version) {
+                self.note_wiped(listed.partition, !listed.removed);
+            } else if self.lacks(replica, listed) {
+                self.wanted.push_back((listed.partition, listed.key));
+            }
+        }
         self.cursor = page.cursor;
         advance(&mut self.to_list, finished, page.cursor)
     }
@@ -258,7 +306,7 @@ impl Pull {
                     let is_stale = replica.meta(partition, &key).is_some();
                     self.degrade(partition, if is_stale { Outcome::Unverified } else { Outcome::Refused });
                 }
-                WriteOutcome::BelowWipe(_) => {}
+                WriteOutcome::BelowWipe(_) => self.note_wiped(partition, value.is_some()),
             }
         })
     }
@@ -267,16 +315,6 @@ impl Pull {
 /// Removes the finished items. `None` if the response made no progress or claims more than was requested.
 fn advance<T>(queue: &mut VecDeque<T>, finished: usize, cursor: u64) -> Option<()> {
     ((0 < finished || cursor != 0) && finished <= queue.len()).then(|| drop(queue.drain(..finished)))
-}
-
-fn lacks(replica: &Replica, listed: &Listed) -> bool {
-    if listed.version.time <= replica.wiped_at().max(replica.eviction.floor()) {
-        return false;
-    }
-    // Old tombstones are copied, too: the source collects them only after all replicas have them.
-    let Some(mine) = replica.meta(listed.partition, &listed.key) else { return true };
-    // Siblings are merged, so even an older set can add something.
-    mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
 }
 
 fn encode(request: &Request) -> Vec<u8> {

@@ -1,10 +1,9 @@
 //! What a stored record means to a reader: evicted and expired records are gone, and sets and items are unwrapped.
 
 use super::Replica;
-use super::expiry::tombstone_of;
 use crate::ids::Form;
 use crate::storage::siblings::Siblings;
-use crate::storage::{ColdValue, Meta, Record};
+use crate::storage::{ColdValue, Meta, Record, expiry_of};
 use violet_client::Key;
 use violet_client::members::item::Item;
 
@@ -30,6 +29,23 @@ impl Replica {
     /// # Errors
     /// The value is only on disk.
     pub fn read_record<'a>(
+        &self,
+        partition: u16,
+        key: &Key,
+        bytes: &'a mut Vec<u8>,
+    ) -> Result<Option<Record<'a>>, ColdValue> {
+        bytes.clear();
+        let stored = self.engine.read(partition, key, bytes)?;
+        // The tombstone would delete the item on the other replicas, on the word of one clock.
+        let uncertain = stored.filter(|meta| !self.expiry.is_certain() && !self.is_evicted(meta));
+        Ok(uncertain.or_else(|| self.visible(stored)).map(|meta| Record::of(&meta, bytes)))
+    }
+
+    /// The same for a client's read, which must not see an item that only the local clock calls expired.
+    ///
+    /// # Errors
+    /// The value is only on disk.
+    pub fn read_visible_record<'a>(
         &self,
         partition: u16,
         key: &Key,
@@ -78,7 +94,7 @@ impl Replica {
         match found {
             Some(meta) if self.is_evicted(meta) => *found = None,
             Some(meta) if self.expiry.has_expired(meta) && self.expiry.hides => {
-                *meta = Meta::of_tombstone(tombstone_of(meta.version));
+                *meta = Meta::of_tombstone(expiry_of(meta.version));
             }
             Some(_) | None => {}
         }

@@ -1,4 +1,4 @@
-//! The replica's write path: the wipeout check, eviction for space, and the bookkeeping of items.
+//! The replica's write path: the wipeout check, making room, and the bookkeeping of items.
 //!
 //! Invariant: applying a write is idempotent, and a version at or below the last wipeout is rejected.
 
@@ -29,6 +29,9 @@ impl Replica {
         }
         let Write { version, value, form, request, .. } = *write;
         let record = Record { version, value, form, request };
+        let has_items = self.eviction.floor() != 0;
+        let was_hidden =
+            has_items && (value.is_none() || form.is_set()) && self.clear_hidden(partition, &write.key);
         let mut written = if only_if_present {
             let mut has_value = |meta: Option<Meta>| (!self.visible(meta)?.removed).then_some(version);
             self.engine
@@ -37,8 +40,8 @@ impl Replica {
         } else {
             self.engine.write(partition, &write.key, &record, may_use_reserve)
         };
-        if form == Form::Item || self.eviction.floor() != 0 {
-            while written == Written::NoSpace && self.evict() {
+        if form == Form::Item || has_items {
+            while written == Written::NoSpace && self.make_room() {
                 written = self.engine.write(partition, &write.key, &record, may_use_reserve);
             }
             self.after_write(partition, write, written);
@@ -47,11 +50,26 @@ impl Replica {
             Written::Stored { existed } | Written::Older { existed } if value.is_some() => {
                 (WriteOutcome::Applied, existed)
             }
-            Written::Stored { existed } => (WriteOutcome::Applied, self.removals.note(version, existed)),
+            Written::Stored { existed } => {
+                (WriteOutcome::Applied, self.removals.note(version, existed && !was_hidden))
+            }
             // A value newer than a delete did not exist at the time of that delete.
             Written::Older { .. } => (WriteOutcome::Applied, self.removals.note(version, false)),
-            Written::NoSpace => (WriteOutcome::NoSpace, false),
+            Written::NoSpace => {
+                self.completeness.note_refused(version.time);
+                (WriteOutcome::NoSpace, false)
+            }
         }
+    }
+
+    /// Whether the engine has a value that reads do not see. Drops it if it is evicted, so that no set is merged with it.
+    #[inline(never)]
+    fn clear_hidden(&self, partition: u16, key: &Key) -> bool {
+        let Some(stored) = self.engine.meta(partition, key) else { return false };
+        if self.is_evicted(&stored) {
+            self.engine.undo(partition, key, stored.version);
+        }
+        self.visible(Some(stored)) != Some(stored)
     }
 
     /// Applies a write of this coordinator under the version that the precondition assigns; see [`write_if`](crate::storage::Engine::write_if).
@@ -72,7 +90,7 @@ impl Replica {
         let record = Record { version, value, form, request };
         let mut written = self.engine.write_if(partition, &write.key, record, &mut above_wipe)?;
         if written == Written::NoSpace {
-            written = self.evict_and_write((partition, write), &mut above_wipe)?;
+            written = self.make_room_and_write((partition, write), &mut above_wipe)?;
         }
         if form == Form::Item || self.eviction.floor() != 0 {
             self.after_write(partition, &Write { version: assigned, ..*write }, written);
@@ -80,17 +98,17 @@ impl Replica {
         Some(if written == Written::NoSpace { WriteOutcome::NoSpace } else { WriteOutcome::Applied })
     }
 
-    /// Repeats a write that did not fit, for as long as eviction makes room.
+    /// Repeats a write that did not fit, for as long as memory can be freed.
     #[cold]
     #[inline(never)]
-    fn evict_and_write(
+    fn make_room_and_write(
         &self,
         (partition, write): (u16, &Write<'_>),
         precondition: Precondition<'_>,
     ) -> Option<Written> {
         let Write { version, value, form, request, .. } = *write;
         let (record, mut written) = (Record { version, value, form, request }, Written::NoSpace);
-        while written == Written::NoSpace && self.evict() {
+        while written == Written::NoSpace && self.make_room() {
             written = self.engine.write_if(partition, &write.key, record, precondition)?;
         }
         Some(written)
@@ -150,7 +168,7 @@ impl Replica {
         loop {
             let written =
                 self.engine.rewrite(partition, (key, request), may_use_reserve, &mut change, set)?;
-            if written != Written::NoSpace || !self.evict() {
+            if written != Written::NoSpace || !self.make_room() {
                 return Ok(written);
             }
             set.clear();
@@ -175,29 +193,68 @@ impl Replica {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::replica::eviction::Eviction;
+    use crate::replica::eviction::{ACTIVATED, Eviction};
+    use crate::replica::expiry::ExpiryTime;
     use crate::replica::{Expiry, Hints, Numbers, Witnesses};
     use crate::storage::{Budget, chunks::Chunks, ram::Ram};
     use crate::time::Duration;
     use std::sync::Arc;
     use violet_client::Value;
 
-    /// A replica of one partition with this many items, which expire at 1 ms.
-    pub(in crate::replica) fn replica_of_items(count: usize) -> Replica {
-        let budget = Arc::new(Budget::new(32 << 20));
+    /// An empty replica of one partition.
+    pub(in crate::replica) fn replica_with(memory_mib: usize, evicts: bool) -> Replica {
+        let budget = Arc::new(Budget::new(memory_mib << 20));
         let engine = Box::new(Ram::new(Chunks::new(Arc::clone(&budget), 0, false), 1, None));
         let numbers = Numbers::new(Arc::clone(&budget), Duration::ZERO);
         let replica =
             Replica::new(engine, Hints::new(Arc::clone(&budget), 0), Witnesses::new(budget, 1), None)
-                .with_items(Expiry::new(1, true), Eviction::new(1, false), numbers);
-        let mut bytes = Vec::new();
-        Item { expires_at: 1, token: 1, ..Item::default() }.encode(&mut bytes);
-        for number in 0..count {
-            let key = Key::parse(&number.to_le_bytes()).unwrap();
-            let (version, value) =
-                (Version { time: 2, writer: 1 }, Some(Value { bytes: &bytes, version: 0 }));
-            replica.replace(0, &Write { key, version, value, form: Form::Item, request: RequestKey(0) });
-        }
+                .with_items(Expiry::new(1, true), Eviction::new(1, evicts), numbers);
+        replica.raise_floor(ACTIVATED);
         replica
+    }
+
+    /// A replica with this many items of version time 2, which expire at 1 ms.
+    pub(in crate::replica) fn replica_of_items(count: usize) -> Replica {
+        let replica = replica_with(32, false);
+        (0..count).for_each(|number| assert!(set(&replica, number, (2, 1), 0)));
+        replica
+    }
+
+    pub(in crate::replica) fn key(number: usize) -> Key {
+        Key::parse(&number.to_le_bytes()).unwrap()
+    }
+
+    /// Returns whether the item was stored.
+    pub(in crate::replica) fn set(
+        replica: &Replica,
+        number: usize,
+        (time, expires_at): (u64, u64),
+        length: usize,
+    ) -> bool {
+        let mut bytes = Vec::new();
+        Item { expires_at, token: 1, value: &vec![7; length], ..Item::default() }.encode(&mut bytes);
+        let (version, value) = (Version { time, writer: 1 }, Some(Value { bytes: &bytes, version: 0 }));
+        let write = Write { key: key(number), version, value, form: Form::Item, request: RequestKey(0) };
+        replica.apply(0, &write, false, false).0 == WriteOutcome::Applied
+    }
+
+    /// Returns whether the key had a value.
+    pub(in crate::replica) fn remove(replica: &Replica, number: usize, time: u64) -> bool {
+        let version = Version { time, writer: 1 };
+        let write =
+            Write { key: key(number), version, value: None, form: Form::Plain, request: RequestKey(0) };
+        replica.apply(0, &write, true, false).1
+    }
+
+    #[test]
+    fn a_replicated_delete_finds_no_flushed_or_expired_item() {
+        let replica = replica_with(8, false);
+        assert!(set(&replica, 0, (2, 0), 1) && set(&replica, 1, (4, 1), 1) && set(&replica, 2, (4, 0), 1));
+        replica.raise_floor(3);
+        replica.expiry.set_now(ExpiryTime::Median(1));
+        assert_eq!(
+            [0, 1, 2].map(|number| remove(&replica, number, 10 + number as u64)),
+            [false, false, true]
+        );
     }
 }

@@ -253,6 +253,10 @@ impl Controller {
         let now = self.runner.clock.now();
         if self.tick_moment() <= now {
             self.ticked_at = now;
+            if let Some(connections) = &self.runner.connections {
+                let is_drained = self.control.is_leave_final() && connections.poll_drain();
+                self.control.hold_leave(!is_drained);
+            }
             self.control.tick(now, &mut self.runner.outbox);
             self.purger.tick(now, self.node.is_near_memory_limit());
         }

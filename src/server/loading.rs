@@ -7,7 +7,7 @@ use super::heartbeat::ReportingSlots;
 use super::warn;
 use crate::config::Config;
 use crate::control::{Control, Planes};
-use crate::log::{Damage, ReplayError, Superseded};
+use crate::log::{Damage, ReplayError, SEGMENT_BYTES, Superseded};
 use crate::metrics::Metrics;
 use crate::node::disk::{Restored, new_log};
 use crate::node::{Boot, memory};
@@ -30,6 +30,17 @@ pub(super) fn load_to_fit(
 ) -> Result<Loaded, DataError> {
     let mut superseded = Superseded::default();
     let mut loaded = load(config, boot, clock, (&superseded, &on_progress));
+    // More memory means a larger log buffer, for which `values=disk` reserves more of the disk.
+    if let Some(&ReplayError::DiskLimit { needed_mib }) = refusal(&loaded)
+        && boot.log.as_ref().is_some_and(|log| SEGMENT_BYTES < log.limit_bytes())
+    {
+        boot.log = Some(Arc::new(new_log(config, SEGMENT_BYTES)));
+        loaded = Ok(load(config, boot, clock, (&superseded, &on_progress))?);
+        warn(&format!(
+            "the stored data leaves no disk space for the log buffer of this memory-mib, so the node runs with a smaller \
+             one; raise disk-mib to at least {needed_mib} or delete keys, then restart it"
+        ));
+    }
     if let Some(path) = config.data.as_deref().filter(|_| exceeds_memory(&loaded)) {
         let slots = &mut ReportingSlots { slots: &mut data::files(path)?, on_read: &on_progress };
         // If even this fails, the first error stands.
@@ -53,10 +64,14 @@ pub(super) fn load_to_fit(
 }
 
 fn exceeds_memory(loaded: &Result<Loaded, DataError>) -> bool {
-    matches!(
-        loaded,
-        Err(DataError::Damaged { source: Damage::Refused { source: ReplayError::MemoryLimit, .. }, .. })
-    )
+    matches!(refusal(loaded), Some(ReplayError::MemoryLimit))
+}
+
+fn refusal(loaded: &Result<Loaded, DataError>) -> Option<&ReplayError> {
+    match loaded {
+        Err(DataError::Damaged { source: Damage::Refused { source, .. }, .. }) => Some(source),
+        _ => None,
+    }
 }
 
 fn load(

@@ -101,7 +101,6 @@ shows! {
     members_expire_alone: "strict_expiry", "  EN\n";
     old_members_are_activated: "activation", "activate n0\ncrash n2";
     floors_are_not_logged: "activation", "id=4 via n0\n  record format";
-    syncs_ignore_the_floor: "flush", "7 no such key";
     flushes_use_the_own_clock: "flush", "first\n  ahead";
     evicted_writes_are_stored: "flush_replay", "differ";
 }

@@ -31,6 +31,8 @@ pub mod record;
 pub mod report;
 pub mod reproduction;
 pub mod resources;
+#[cfg(test)]
+mod retention_tests;
 pub mod script;
 pub mod segment_disk;
 pub mod size;

@@ -547,6 +547,8 @@ mod tests {
             .expect("the directory is there")
             .map(|entry| entry.expect("it can be read").path())
             .collect();
+        let wanted = std::env::var("VIOLET_SCENARIO").unwrap_or_default();
+        files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&wanted)));
         files.sort();
         assert!(!files.is_empty());
         let files = std::sync::Mutex::new(files);

@@ -7,8 +7,10 @@ mod cold;
 pub mod digest;
 pub mod ram;
 pub mod siblings;
+mod tombstone;
 
 pub use cold::ColdValue;
+pub use tombstone::{Tombstone, expiry_of};
 
 use crate::ids::{Form, RequestKey, Version};
 use crate::log::SegmentBytes;
@@ -271,11 +273,18 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// lower value is ignored.
     fn agree(&self, partition: u16, up_to: u64);
 
-    /// Collects tombstones older than both this time (nanoseconds since the epoch) and the [watermark](Self::agree), with
+    /// Collects the tombstones of deletes that are older than both this time and the [watermark](Self::agree), with
     /// bounded work per call. A write that finds no memory does the same for all but the youngest tombstones. Deletes
     /// help to collect any backlog. Collection pauses while the log cannot take its entries. Also returns unused
     /// memory to the budget.
     fn sweep(&self, older_than: u64);
+
+    /// Collects up to a few hundred tombstones per shard that are older than this time, and returns how many it has examined.
+    /// Those of deletes must also be below the [watermark](Self::agree).
+    fn collect(&self, kind: Tombstone, older_than: u64) -> usize;
+
+    /// From now on, a write that finds no memory collects only tombstones older than this time.
+    fn limit_early_gc(&self, older_than: u64);
 
     /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
     /// Returns where to continue, or `None` at the end.

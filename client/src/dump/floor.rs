@@ -18,7 +18,7 @@ const SPREAD_NANOS: u64 = 256;
 /// The length of the window, about 47 ms.
 pub const WINDOW_NANOS: u64 = compress(u64::MAX) + 1;
 const _: () = assert!(WINDOW_NANOS < AHEAD_NANOS_MAX);
-/// Expiry adds 1 to a version's writer, and an edited line adds its number.
+/// Expiry adds up to 2^32 to a version's writer, and an edited line adds its number.
 const WRITER_ADDEND_MAX: u64 = 1 << 32;
 
 /// The time up to which some node has dropped all records; 0 if none has.

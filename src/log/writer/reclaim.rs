@@ -27,7 +27,10 @@ impl Writer {
         let is_old = self.times.keep_for <= now.since(*self.closed_at.front()?);
         let is_long = self.bytes_max(&space) < self.segments.len() * SEGMENT_BYTES;
         let is_due = (is_urgent && (is_old || !self.never_compacts_early))
-            || (is_old && (is_long || self.segments.iter().any(self.must_vacate(log))));
+            || (is_old
+                && (is_long
+                    || self.first <= self.rewritten
+                    || self.segments.iter().any(self.must_vacate(log))));
         (is_due && self.release.is_none())
             .then(|| PinnedLog::new(self.log, self.first, vec![self.segments[0]], SEGMENT_BYTES))
     }

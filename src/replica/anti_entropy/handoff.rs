@@ -2,7 +2,7 @@
 //!
 //! Invariant: a leftover partition is dropped only if all its replicas are reachable and have just confirmed its digest.
 
-use super::{Local, State};
+use super::{Local, State, status_of};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
@@ -25,6 +25,7 @@ impl State {
             self.leftovers = leftovers;
             self.make_items(local, turn);
         }
+        self.apply_missed_wipeouts(local, turn);
         let covered: Vec<u16> = self.covered_leftovers(local, turn, Instant::ZERO);
         for &partition in &covered {
             for owner in turn.view.replicas_of(partition) {
@@ -37,6 +38,21 @@ impl State {
         }
         if !covered.is_empty() {
             self.dropping_since = turn.now;
+        }
+    }
+
+    /// Drops the leftover records that all their replicas refuse, if those were wiped while this node was absent.
+    fn apply_missed_wipeouts(&self, local: &Local, turn: &Turn<'_>) {
+        let absence = local.states.in_sync_until(&local.clock).as_nanos()
+            ..=local.clock.latest(local.states.fenced_at()).as_nanos();
+        for &partition in &self.leftovers {
+            let wiped_at = |replica: &u16| {
+                Some(self.partners.get(&turn.view.member(*replica).id)?.items.get(&partition)?.wiped_at)
+            };
+            let earliest = turn.view.replicas_of(partition).iter().map(wiped_at).min().flatten();
+            if let Some(time) = earliest.filter(|time| absence.contains(time) && !local.replica.is_behind()) {
+                local.replica.forget_until(partition, time);
+            }
         }
     }
 
@@ -73,16 +89,20 @@ impl State {
         self.leftovers.iter().copied().filter(is_covered).collect()
     }
 
-    /// Advances each partition's watermark to the time when all its replicas were last equal.
+    /// Advances each partition's watermark to the time when all its replicas were last equal. Steady expiry keeps that from
+    /// happening, so a node that is short of memory settles for replicas that are in sync.
     pub(super) fn agree(&self, local: &Local, turn: &Turn<'_>) {
         if !turn.view.is_settled() {
             return;
         }
+        let is_short = local.replica.is_short_with_items();
         for &partition in &self.owned {
             let equal_at = |owner: u16| {
                 let partner = self.partners.get(&turn.view.member(owner).id)?;
                 let item = partner.items.get(&partition)?;
-                turn.is_usable(owner).then_some(item.equal_at)
+                let status = status_of(turn, owner);
+                let is_in_sync = is_short && item.is_served && status.full && !status.ejected;
+                turn.is_usable(owner).then_some(if is_in_sync { turn.now } else { item.equal_at })
             };
             let earliest = turn
                 .view

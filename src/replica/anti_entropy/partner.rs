@@ -23,6 +23,8 @@ pub(super) struct Partner {
     /// Partitions of which it has records that could not be copied, and when that is retried.
     pub(super) uncopied: BTreeSet<u16>,
     pub(super) retry_at: Instant,
+    /// The last `verified_at` of the partitions of which it has ceased to be a replica.
+    pub(super) copied_until: BTreeMap<u16, Instant>,
     pub(super) running: Option<Running>,
     pub(super) not_before: Instant,
 }
@@ -63,6 +65,11 @@ impl Partner {
             return;
         }
         self.generation = generation;
+        self.forget_results();
+    }
+
+    pub(super) fn forget_results(&mut self) {
+        self.copied_until.clear();
         self.tombstones_from = 0;
         self.unanswered_since = None;
         self.answer_took = Duration::ZERO;

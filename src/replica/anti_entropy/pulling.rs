@@ -20,6 +20,9 @@ const RETRY_EVERY: Duration = Duration::from_secs(10);
 /// A pull without a response for this long no longer keeps other sources from its partitions.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
+/// A write may reach one replica this much later than another.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
+
 /// Writes in flight make digests differ, and a pull then lists keys in vain. So the repair of partitions that keep changing
 /// is spread out, to about 100,000 listed keys a second per peer.
 const REPAIR_DELAY_PER_RECORD: Duration = Duration::from_micros(10);
@@ -47,6 +50,8 @@ pub(super) struct Running {
     /// When the request in flight was sent; `None` while the pull waits for the disk.
     asked_at: Option<Instant>,
     pull: Pull,
+    /// It has applied a record.
+    has_copied: bool,
 }
 
 impl Running {
@@ -100,6 +105,7 @@ impl State {
         let active = all_running().filter(|running| running.is_active(turn.now));
         let mut in_transfer: BTreeSet<u16> =
             active.flat_map(|running| running.pull.partitions().keys().copied()).collect();
+        let (completeness, served) = (&local.replica.completeness, self.served_while_lacking(turn));
         let mut sources: Vec<_> = self
             .partners
             .iter_mut()
@@ -117,17 +123,35 @@ impl State {
                 partner.probe_responsiveness(local, turn, index);
                 continue;
             }
+            // A former replica gets no deletes, and their tombstones may be gone before its handoff ends. So a current replica
+            // supplies what is missing, if one has it all.
+            partner.wanted.retain(|partition| {
+                !(served.contains(partition)
+                    && partner.copied_until.contains_key(partition)
+                    && completeness.lacks_from(*partition, |source| {
+                        turn.view
+                            .index_of(source)
+                            .is_some_and(|index| turn.view.is_replica_of(*partition, index))
+                    }))
+            });
             let free = partner.wanted.extract_if(.., |partition| in_transfer.insert(*partition));
             let may_stream = |partition| {
                 local.states.is_syncing(partition) && !local.replica.completeness.is_lacking(partition)
             };
             let partitions =
                 free.take(limits.partitions_per_pull).map(|partition| (partition, may_stream(partition)));
-            let (pull, request) =
+            let (mut pull, request) =
                 Pull::begin(partitions, local.link.speaks(&turn.view.member(index).peer, NOTICES_SINCE));
             if pull.partitions().is_empty() {
                 continue;
             }
+            pull.skip_deleted(local.replica.purged_until(), |partition| {
+                let until = partner
+                    .copied_until
+                    .get(&partition)
+                    .filter(|_| served.contains(&partition) || !completeness.is_lacking(partition))?;
+                Some(local.clock.time_at(*until - IN_FLIGHT_MAX).as_nanos())
+            });
             self.pulls_waiting -= 1;
             self.next_ticket += 1;
             self.pulled_from = *member;
@@ -139,9 +163,20 @@ impl State {
                 begun: turn.now,
                 asked_at: None,
                 pull,
+                has_copied: false,
             };
             partner.proceed(local, turn, *member, running, Step::Ask(request));
         }
+    }
+
+    /// The partitions of which a reachable replica has a complete copy; none unless this node lacks something.
+    fn served_while_lacking(&self, turn: &Turn<'_>) -> BTreeSet<u16> {
+        if self.partners.values().all(|partner| partner.uncopied.is_empty()) {
+            return BTreeSet::new();
+        }
+        let reachable = self.partners.iter().filter(|(member, _)| usable_index(turn, **member).is_some());
+        let items = reachable.flat_map(|(_, partner)| &partner.items);
+        items.filter(|(_, item)| item.is_served).map(|(partition, _)| *partition).collect()
     }
 
     /// Retries what could not be copied, and resolves what a member that is now unreachable had.
@@ -149,10 +184,7 @@ impl State {
         if self.partners.values().all(|partner| partner.uncopied.is_empty()) {
             return;
         }
-        let reachable = self.partners.iter().filter(|(member, _)| usable_index(turn, **member).is_some());
-        let items = reachable.flat_map(|(_, partner)| &partner.items);
-        let has_source: BTreeSet<u16> =
-            items.filter(|(_, item)| item.is_served).map(|(partition, _)| *partition).collect();
+        let has_source = self.served_while_lacking(turn);
         for (member, partner) in &mut self.partners {
             partner.uncopied.retain(|partition| self.owned.contains(partition));
             if usable_index(turn, *member).is_none() {
@@ -195,6 +227,7 @@ impl Partner {
         mut running: Running,
         step: Step,
     ) {
+        running.has_copied |= 0 < running.pull.copied;
         turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut running.pull.copied) as u64);
         running.pull.to_load.drain(..).for_each(|read| turn.outbox.read_cold(read));
         let index = turn.view.index_of(member).filter(|_| running.generation == self.generation);
@@ -218,9 +251,14 @@ impl Partner {
         for (&partition, transfer) in running.pull.partitions() {
             let (mine, theirs) = (local.replica.digest(partition).root(), transfer.root);
             let outcome = if mine == theirs { Outcome::Complete } else { transfer.outcome };
+            let refuses_handoff = transfer.has_wiped_values
+                && !turn.view.replicas_of(partition).contains(&index)
+                && !inject!(local.replica, wiped_replicas_confirm_handoffs);
             if outcome == Outcome::Complete {
                 self.uncopied.remove(&partition);
-                Roots::push(&mut covered, partition, theirs);
+                if !refuses_handoff {
+                    Roots::push(&mut covered, partition, theirs);
+                }
             } else {
                 self.uncopied.insert(partition);
             }
@@ -228,7 +266,9 @@ impl Partner {
                 continue;
             };
             item.verified_at = item.verified_at.max(running.begun);
-            item.nothing_new = Some((mine, theirs));
+            // A full node may have collected a tombstone that it has just copied. The source keeps that until the roots are equal.
+            let may_have_collected = running.has_copied && 0 < local.replica.purged_until();
+            item.nothing_new = (!refuses_handoff && !may_have_collected).then_some((mine, theirs));
             if mine == theirs {
                 item.equal_at = running.begun;
             }

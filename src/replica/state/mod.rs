@@ -68,6 +68,8 @@ struct History {
     catch_up: CatchUp,
     /// The end of the last pause, or the start.
     resumed_at: Instant,
+    /// The start of the last pause, or of the first of several without a catch-up in between.
+    paused_at: Option<Instant>,
     /// Until when the node received all writes, before the last fence or ejection.
     absent_since: Instant,
     /// While isolated: the last contact with the majority, and how long requests are held.
@@ -96,6 +98,7 @@ impl ReplicaStates {
             history: Mutex::new(History {
                 catch_up: CatchUp::new(1, now),
                 resumed_at: now,
+                paused_at: None,
                 absent_since: now,
                 isolation: None,
                 dropped_write_at: None,
@@ -122,6 +125,7 @@ impl ReplicaStates {
         let before = self.apply(history, Event::Fenced(reason));
         if reason == SyncReason::Pause {
             history.resumed_at = now;
+            history.paused_at = history.paused_at.filter(|_| before.was_paused()).or(Some(since));
         }
         if !before.is_fenced() && !before.is_ejected() {
             history.absent_since = since;
@@ -327,6 +331,13 @@ impl ReplicaStates {
     #[must_use]
     pub fn resumed_at(&self) -> Instant {
         self.history.lock().resumed_at
+    }
+
+    /// When the last pause began and ended.
+    #[must_use]
+    pub fn last_pause(&self) -> Option<(Instant, Instant)> {
+        let history = self.history.lock();
+        Some((history.paused_at?, history.resumed_at))
     }
 
     /// Since when the node may have missed writes, as of the last fence.

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the client is answered only when every usable member has the final floor.
 
+use crate::events::Level;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::Message;
@@ -13,6 +14,7 @@ use crate::requests::shared::pending::Next;
 use crate::requests::{Client, FrontEnd, Turn};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use violet_client::wire::item::NOT_ACTIVATED;
 use violet_client::{MessageId, Status};
 use xxhash_rust::xxh3::xxh3_64;
@@ -55,10 +57,21 @@ impl FrontEnd {
     }
 
     fn begin_round(&self, turn: &mut Turn<'_>, token: Token, mut flush: Flush) {
-        self.shared.raise_floor(flush.floor);
+        self.adopt_flush(turn, turn.view.me(), token, flush.floor);
         let others = (0..).zip(turn.view.members()).filter(|(index, _)| *index != turn.view.me());
         flush.waiting = others.map(|(_, member)| member.id).collect();
         self.advance_flush(turn, token, flush);
+    }
+
+    /// Raises the floor, and logs one event for both rounds.
+    fn adopt_flush(&self, turn: &mut Turn<'_>, from: u16, token: Token, floor: u64) {
+        let eviction = &self.shared.replica.eviction;
+        if eviction.floor() < floor && self.logged_flush.swap(token, Relaxed) != token {
+            let text = format!("flush_all through {} erases all keys", turn.view.member(from).address);
+            turn.outbox.say(Level::Warn, "flush", text);
+        }
+        eviction.note_flush(floor);
+        self.shared.raise_floor(floor);
     }
 
     /// Asks the usable members that have not answered, or ends the round.
@@ -85,7 +98,7 @@ impl FrontEnd {
 
     /// Handles another front end's round.
     pub fn on_flush(&self, turn: &mut Turn<'_>, from: u16, token: Token, floor: u64) {
-        self.shared.raise_floor(floor);
+        self.adopt_flush(turn, from, token, floor);
         let first = turn.outbox.sends().len();
         self.shared.send(
             turn,

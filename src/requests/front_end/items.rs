@@ -7,7 +7,7 @@ use super::batch;
 use crate::config::ReadRule;
 use crate::ids::{OwnAddress, RequestKey, Version};
 use crate::metrics::Metric;
-use crate::replica::state::{Reader, ReplicaState};
+use crate::replica::state::{Network, Reader, ReplicaState};
 use crate::requests::shared::items::{Executed, Hit, is_conditional};
 use crate::requests::shared::mutation::Change;
 use crate::requests::{Arrival, Client, FrontEnd, Shared, Turn};
@@ -171,9 +171,15 @@ impl FrontEnd {
 
     #[cold]
     fn refresh(&self, turn: &mut Turn<'_>, key: &Key, version: Version) {
+        // On the minority side of a network partition, the new version would supersede the majority's writes.
+        let is_cut_off = self.shared.states.condition().network != Network::Connected && {
+            let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
+            2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() < members.count()
+        };
         let replicas = turn.view.replicas_of(Shared::partition_of(turn, key));
-        // During a failover the new version could supersede another coordinator's write.
-        if !turn.view.is_settled() || !replicas.iter().all(|it| *it == turn.view.me() || turn.is_usable(*it))
+        if is_cut_off
+            || (inject!(self.shared.replica, refreshes_need_equal_healthy_nodes)
+                && !replicas.iter().all(|replica| turn.is_usable(*replica)))
         {
             return;
         }

@@ -75,6 +75,8 @@ pub struct FrontEnd {
     pub(super) siblings_reads: Pending<SiblingsRead>,
     deferred: Pending<Deferred>,
     flushes: Pending<flush::Flush>,
+    /// The token of the last flush that was logged.
+    logged_flush: std::sync::atomic::AtomicU64,
     /// When a read last went out to replicas, in nanoseconds.
     pub(super) last_read_at: AtomicU64,
     /// Reads that may still be hedged, in hundredths.
@@ -104,6 +106,7 @@ impl FrontEnd {
             siblings_reads: Pending::new(siblings::READS_MAX.min(pending_max), seed),
             deferred: Pending::new(DEFERRED_MAX.min(pending_max), seed),
             flushes: Pending::new(flush::FLUSHES_MAX, seed),
+            logged_flush: 0.into(),
             last_read_at: AtomicU64::new(0),
             hedge_credit: AtomicU64::new(hedge::HEDGE_CREDIT_MAX),
             repaired_until: AtomicU64::new(0),

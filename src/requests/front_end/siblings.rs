@@ -112,7 +112,7 @@ impl FrontEnd {
         let mut siblings_read = SiblingsRead { read, merged: Siblings::default(), is_too_long: false };
         if siblings_read.read.asked.iter().any(|asked| asked.member == me) {
             let mut bytes = Vec::new();
-            let record = self.shared.replica.read_record(partition, &key, &mut bytes);
+            let record = self.shared.replica.read_visible_record(partition, &key, &mut bytes);
             match record.map_err(|cold| self.shared.park_request(turn, arrival, &key, cold)) {
                 Ok(record) => {
                     let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);

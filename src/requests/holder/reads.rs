@@ -121,7 +121,8 @@ impl Holder {
     ) -> Result<(), ColdValue> {
         let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
         let mut bytes = Vec::new();
-        let record = if serves { self.shared.replica.read_record(partition, key, &mut bytes)? } else { None };
+        let record =
+            if serves { self.shared.replica.read_visible_record(partition, key, &mut bytes)? } else { None };
         self.shared.reveal(turn, key);
         let Record { version, value, form, .. } = record.unwrap_or_default();
         let message = Message::ReadRecord { token, unknown, version, value, form };

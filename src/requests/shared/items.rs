@@ -61,6 +61,14 @@ fn token_of_version(version: Version) -> u64 {
     token_of(xxh3_64_with_seed(&version.time.to_le_bytes(), version.writer))
 }
 
+/// The version for a refresh, which changes nothing. It lies in the past, so that a concurrent write wins even if a failover or
+/// layout change has given that another coordinator.
+fn backdated(next: Version, held: Version) -> Version {
+    /// Covers a failover. An eighth of the record's age costs it little of its place in the eviction order.
+    const NANOS_MAX: u64 = 2_000_000_000;
+    Version { time: next.time - (next.time.saturating_sub(held.time) / 8).min(NANOS_MAX), ..next }
+}
+
 /// Whether the outcome depends on the stored record.
 pub(crate) fn is_conditional(command: &Command<'_>) -> bool {
     !matches!(command.verb, Verb::Set | Verb::Remove) || command.token != 0 || command.expiry == Expiry::Keep
@@ -234,6 +242,9 @@ impl Shared {
                     is_refused |= !may_add && meta.is_none_or(|meta| meta.removed);
                     self.clock.observe(meta.map_or(0, |meta| meta.version.time));
                     (version, previous) = (self.clock.next(now), meta);
+                    if command.verb == Verb::Touch && command.expiry == Expiry::Keep {
+                        version = meta.map_or(version, |meta| backdated(version, meta.version));
+                    }
                     (!has_changed && !is_refused).then_some(version)
                 });
             match outcome {

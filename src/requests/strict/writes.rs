@@ -82,6 +82,12 @@ impl Strict {
             return Routed::Hold;
         }
         let (key, mut item) = (request.key, Vec::new());
+        // Reporting an item as missing deletes it, and one clock is not enough for that.
+        if !replica.expiry.is_certain()
+            && replica.meta(partition, &key).is_some_and(|meta| replica.expiry.has_expired(&meta))
+        {
+            return Routed::Hold;
+        }
         let write = match request.command {
             Command::Mutate(_, value) => {
                 self.execute(turn.now, partition, (key, value, Form::Plain), hash, is_full)
@@ -108,6 +114,14 @@ impl Strict {
                 }
             }
         };
+        // Expired items are about to free their memory.
+        if write.status == Status::OutOfSpace
+            && replica.expiry.has_backlog()
+            && !replica.is_read_only()
+            && !inject!(self, expired_items_displace_data)
+        {
+            return Routed::Hold;
+        }
         let write = Write { request: Some((hash, request.client)), ..write };
         turn.outbox.count(Metric::WritesCoordinated);
         turn.outbox.count_many(Metric::RefusedSpace, u64::from(write.status == Status::OutOfSpace));

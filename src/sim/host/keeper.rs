@@ -71,7 +71,8 @@ impl Host {
                         plane.on_done(now, task, outcome);
                     }
                     None if plane.is_durable() => break,
-                    None => now = now + WRITE_MAX,
+                    // The last fsync waits for `flush-ms`.
+                    None => now = now + WRITE_MAX.max(Duration::from_millis(100)),
                 }
             }
         }

@@ -22,13 +22,14 @@ mod slabs;
 mod tiered;
 mod tombstone_index;
 
+pub use shard::TOMBSTONE_NANOS_MIN;
 pub use tiered::Tiered;
 
 use super::chunks::Chunks;
 use super::digest::Digest;
 use super::{
-    Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Usage,
-    Visitor, Written,
+    Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Tombstone,
+    Usage, Visitor, Written,
 };
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
@@ -322,6 +323,14 @@ impl Engine for Ram {
             }
         }
         self.trim();
+    }
+
+    fn collect(&self, kind: Tombstone, older_than: u64) -> usize {
+        self.shards.iter().map(|shard| shard.lock().sweep(kind, older_than)).sum()
+    }
+
+    fn limit_early_gc(&self, older_than: u64) {
+        self.shards.iter().for_each(|shard| shard.lock().limit_early_gc(older_than));
     }
 
     fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {

@@ -9,8 +9,8 @@ use super::layout::Header;
 use super::pool::prefetch;
 use super::slabs::Slabs;
 use super::tombstone_index::{Entry, TombstoneIndex};
-use crate::storage::PartitionSize;
 use crate::storage::digest::{Digest, leaf_of};
+use crate::storage::{PartitionSize, Tombstone};
 use violet_client::Key;
 
 /// How many records ahead a rehash prefetches.
@@ -27,8 +27,8 @@ pub(super) struct Partition {
     agreed: u64,
     /// Present exactly if there are records.
     digest: Option<Box<Digest>>,
-    /// Present exactly if there are tombstones.
-    tombstones: Option<Box<TombstoneIndex>>,
+    /// By kind. Present exactly if there are tombstones.
+    tombstones: Option<Box<[TombstoneIndex; Tombstone::ALL.len()]>>,
     /// The cost of its records.
     record_bytes: usize,
     rehashes: u32,
@@ -92,14 +92,16 @@ impl Partition {
     /// Queues a record for GC if it is a tombstone.
     pub(super) fn track_tombstone(&mut self, hash: u32, new: &Header) {
         if new.is_removed() {
-            self.tombstones.get_or_insert_default().add(Entry { time: new.version.time, hash });
+            self.tombstones.get_or_insert_default()[Tombstone::of(new.version) as usize]
+                .add(Entry { time: new.version.time, hash });
         }
     }
 
     /// Counts a record out if it was a tombstone.
     pub(super) fn untrack_tombstone(&mut self, old: &Header) {
         if old.is_removed() {
-            self.tombstones.as_mut().expect("there are tombstones").count_out();
+            self.tombstones.as_mut().expect("there are tombstones")[Tombstone::of(old.version) as usize]
+                .count_out();
         }
     }
 
@@ -113,15 +115,20 @@ impl Partition {
         self.agreed = self.agreed.max(up_to);
     }
 
-    /// The time of the oldest tombstone, if the watermark covers it.
-    pub(super) fn due_from(&self) -> Option<u64> {
-        self.tombstones.as_ref()?.oldest().filter(|time| *time <= self.agreed)
+    pub(super) fn has_tombstones(&self) -> bool {
+        self.tombstones.is_some()
     }
 
-    /// Dequeues the oldest tombstone entry if the watermark covers it and it is older than `older_than`.
-    pub(super) fn pop_tombstone(&mut self, older_than: u64) -> Option<Entry> {
-        self.due_from().filter(|time| *time < older_than)?;
-        self.tombstones.as_mut()?.pop()
+    /// The time of the oldest tombstone of a kind, unless it waits for the watermark.
+    pub(super) fn due_from(&self, kind: Tombstone) -> Option<u64> {
+        let oldest = self.tombstones.as_ref()?[kind as usize].oldest();
+        oldest.filter(|time| kind == Tombstone::Expiry || *time <= self.agreed)
+    }
+
+    /// Dequeues the oldest entry of a kind if it is due and older than `older_than`.
+    pub(super) fn pop_tombstone(&mut self, kind: Tombstone, older_than: u64) -> Option<Entry> {
+        self.due_from(kind).filter(|time| *time < older_than)?;
+        self.tombstones.as_mut()?[kind as usize].pop()
     }
 
     /// Frees index memory that is no longer needed.
@@ -131,12 +138,13 @@ impl Partition {
         } else if self.index.is_sparse() && !self.is_presized {
             self.rehash(slabs, hasher);
         }
-        self.tombstones.take_if(|tombstones| tombstones.len() == 0);
-        if let Some(tombstones) = &mut self.tombstones {
+        self.tombstones.take_if(|kinds| kinds.iter().all(|tombstones| tombstones.len() == 0));
+        let Some(kinds) = &mut self.tombstones else { return };
+        for (tombstones, kind) in kinds.iter_mut().zip(Tombstone::ALL) {
             tombstones.shrink(|entry| {
                 let mut count = 0;
                 self.index.find(entry.hash, |head| {
-                    count += usize::from(entry.matches(head, slabs, hasher));
+                    count += usize::from(entry.matches(kind, head, slabs, hasher));
                     false
                 });
                 count
@@ -182,7 +190,8 @@ impl Partition {
     /// Heap bytes beyond the slot itself.
     pub(super) fn held_bytes(&self) -> usize {
         let digest = self.digest.as_ref().map_or(0, |_| size_of::<Digest>());
-        let tombstones = self.tombstones.as_ref().map_or(0, |tombstones| tombstones.held_bytes());
+        let tombstones =
+            self.tombstones.as_ref().map_or(0, |kinds| kinds.iter().map(TombstoneIndex::held_bytes).sum());
         self.index.held_bytes() + digest + tombstones
     }
 }

@@ -19,7 +19,7 @@ use super::{KeyHasher, Place};
 use crate::ids::Version;
 use crate::log::{Entry, Log};
 use crate::storage::digest::Digest;
-use crate::storage::{Meta, PartitionSize, Record, Usage};
+use crate::storage::{Meta, PartitionSize, Record, Tombstone, Usage};
 use std::cmp::Ordering;
 use std::sync::Arc;
 use violet_client::Key;
@@ -28,7 +28,7 @@ use violet_client::Key;
 pub(super) const SWEEP_MAX: usize = 256;
 /// When there is no other memory, tombstones older than this go. Frames between members are refused
 /// when they are older, so only a hint could still bring back what such a tombstone removed.
-pub(super) const TOMBSTONE_NANOS_MIN: u64 = 5_000_000_000;
+pub const TOMBSTONE_NANOS_MIN: u64 = 5_000_000_000;
 /// Cache lines of a record to prefetch: enough for the longest key with a value of about 100 bytes.
 const PREFETCHED_LINES: usize = 3;
 
@@ -53,9 +53,10 @@ pub(super) struct Shard {
     reclaim_shard: usize,
     /// Where the next sweep starts.
     sweep_slot: usize,
-    /// No tombstone that all owners hold is older than this. It spares a full shard that refuses writes
-    /// a search for tombstones before each.
-    due_from: u64,
+    /// By kind: no collectable tombstone is older than this. It spares a full shard a search before each refused write.
+    due_from: [u64; Tombstone::ALL.len()],
+    /// See [`Engine::limit_early_gc`](crate::storage::Engine::limit_early_gc).
+    early_gc_before: u64,
     /// The horizon of the last background sweep if that left a backlog, else 0.
     backlog_before: u64,
     /// It has held a set of siblings.
@@ -108,7 +109,8 @@ impl Shard {
             promises: Promises::default(),
             doomed: Vec::new(),
             sweep_slot: 0,
-            due_from: u64::MAX,
+            due_from: [u64::MAX; _],
+            early_gc_before: u64::MAX,
             backlog_before: 0,
             has_held_sets: false,
             losses: 0,
@@ -127,6 +129,7 @@ impl Shard {
         successor.losses = self.losses + u64::from(self.has_held_sets);
         successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
+        successor.early_gc_before = self.early_gc_before;
         successor.tier = self.tier.take().map(Tier::emptied);
         std::mem::replace(self, successor)
     }
@@ -304,7 +307,11 @@ impl Shard {
         let result = change(partition, &self.slabs, &self.hasher);
         partition.shrink(&self.slabs, &self.hasher);
         after += partition.held_bytes();
-        self.due_from = self.due_from.min(partition.due_from().unwrap_or(u64::MAX));
+        if partition.has_tombstones() {
+            for (due_from, kind) in self.due_from.iter_mut().zip(Tombstone::ALL) {
+                *due_from = partition.due_from(kind).unwrap_or(u64::MAX).min(*due_from);
+            }
+        }
         // Most writes change nothing here, and all shards share the budget.
         match after.cmp(&before) {
             Ordering::Greater => self.pool.budget().charge(after - before),

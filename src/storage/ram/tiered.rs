@@ -11,7 +11,7 @@ use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
 use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan,
-    Usage, Visitor, Written,
+    Tombstone, Usage, Visitor, Written,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -287,6 +287,14 @@ impl Engine for Tiered {
 
     fn agree(&self, partition: u16, up_to: u64) {
         self.ram.agree(partition, up_to);
+    }
+
+    fn collect(&self, kind: Tombstone, older_than: u64) -> usize {
+        self.ram.collect(kind, older_than)
+    }
+
+    fn limit_early_gc(&self, older_than: u64) {
+        self.ram.limit_early_gc(older_than);
     }
 
     fn presize(&self, records: usize, bytes_max: usize) {

@@ -8,6 +8,7 @@
 
 use super::KeyHasher;
 use super::slabs::Slabs;
+use crate::storage::Tombstone;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -28,16 +29,17 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Whether the record at `head` is a tombstone with this time and hash.
-    pub(super) fn matches(self, head: u32, slabs: &Slabs, hasher: &KeyHasher) -> bool {
+    /// Whether the record at `head` is a tombstone of this kind, with this time and hash.
+    pub(super) fn matches(self, kind: Tombstone, head: u32, slabs: &Slabs, hasher: &KeyHasher) -> bool {
         let header = slabs.header(head);
         header.is_removed()
+            && Tombstone::of(header.version) == kind
             && header.version.time == self.time
             && hasher.hash(slabs.key_bytes(head)) == self.hash
     }
 }
 
-/// The tombstones of a partition that has any, by age.
+/// A partition's tombstones of one kind, by age.
 #[derive(Debug, Default)]
 pub(super) struct TombstoneIndex {
     heap: BinaryHeap<Reverse<Entry>>,

@@ -111,7 +111,8 @@ fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Resul
         }
         let (seconds, seed) = (SIMULATED_SECONDS.to_string(), course.result.seed.to_string());
         let count = nodes.to_string();
-        let arguments = ["--nodes", &count, "--mood", "calm", "--seconds", &seconds, "--seed", &seed];
+        let arguments =
+            ["--plain", "--nodes", &count, "--mood", "calm", "--seconds", &seconds, "--seed", &seed];
         let (is_well, said) = sim(course, &arguments)?;
         let (put, get) = per_request.at(nodes);
         let line =

@@ -56,7 +56,7 @@ impl Entry {
         (self.partition, self.record.key)
     }
 
-    /// An expired item is sent as the tombstone that a node would make of it, so that it still supersedes older values.
+    /// An expired item is sent as a tombstone just above its version, so that it still supersedes older values.
     fn copied(&self, version: Version) -> Copied<'_> {
         let copied = self.record.copied(self.partition, version);
         if !self.has_expired {

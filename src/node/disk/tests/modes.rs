@@ -48,7 +48,7 @@ fn either_mode_opens_the_log_of_the_other_unless_it_exceeds_a_limit() {
             assert_eq!((digests(&next), usage.payload_bytes), (digests(&node), expected.payload_bytes));
         }
         assert!(matches!(refusal(&config(Values::Memory, 20, 0), &mut disk), ReplayError::MemoryLimit));
-        assert!(matches!(refusal(&config(Values::Disk, 20, 16), &mut disk), ReplayError::DiskLimit));
+        assert!(matches!(refusal(&config(Values::Disk, 20, 16), &mut disk), ReplayError::DiskLimit { .. }));
     }
 }
 

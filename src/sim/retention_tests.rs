@@ -1,0 +1,61 @@
+//! What merges, returning members and full nodes must keep and must not bring back, and the absence of each rule.
+
+use super::Bugs;
+use super::script::{play, play_with};
+
+/// A test that a scenario no longer plays as written with one injected bug.
+macro_rules! breaks {
+    ($($name:ident: $bug:ident, $scenario:literal, $lost:literal;)*) => {$(
+        #[test]
+        fn $name() {
+            let scenario = include_str!(concat!("scenarios/", $scenario, ".txt"));
+            let played = play_with(scenario, Bugs { $bug: true, ..Bugs::default() }).unwrap();
+            assert!(scenario.contains($lost) && !played.contains($lost), "{played}");
+        }
+    )*};
+}
+
+breaks! {
+    a_missed_flush_uncovers_keys: syncs_ignore_the_floor, "items_flush", "via n3\n  0 of 20";
+    a_foreign_flush_erases_the_cluster: foreign_floors_are_adopted, "merge_flushed", "20 keys on 3 nodes";
+    a_foreign_wipeout_refuses_keys: foreign_floors_are_adopted, "merge_wiped", "100 keys on 3 nodes";
+    an_unswept_floor_uncovers_keys: floors_fall_before_the_sweep, "merge_flushed", "20 no such key";
+    a_confirmed_refusal_loses_keys: wiped_replicas_confirm_handoffs, "wiped_replica_refuses_handoff", "n0 100+0";
+    an_unchecked_member_revives_keys: returning_members_are_not_checked, "return_after_pause", "deleted via n2\n  no such";
+    an_unbounded_prune_loses_writes: writes_made_apart_are_pruned, "return_after_partition", "EN; EN; HD; HD";
+    an_unsure_node_renews_expired_items: unsure_nodes_serve_expired_items, "items_unsure_time", "END; END; NOT_FOUND";
+}
+
+#[test]
+fn a_hot_key_survives_beside_a_smaller_or_dead_node() {
+    let round = |round: usize| {
+        let sets: String =
+            (0..8).map(|it| format!("set c{round}.{it} 0 0 20000 noreply; x*20000; ")).collect();
+        format!("mc n0 {sets}mg hot s\nrun 100ms\n")
+    };
+    let rounds: String = (0..70).map(round).collect();
+    for fault in [
+        "memory-mib=64 n2:memory-mib=32 n2:batch-datagrams=124",
+        "memory-mib=32 batch-datagrams=96 forget-after-ms=600000\ncrash n2\nrun 5s",
+    ] {
+        let script =
+            format!("nodes 3 when-full=evict {fault}\nmc n0 set hot 0 0 1; x\n{rounds}mc n0 mg c0.0");
+        let played = play(&script).unwrap();
+        assert!(played.matches("  HD s1\n").count() == 70 && played.ends_with("  EN\n"), "{fault}");
+        let played = play_with(&script, Bugs { refreshes_need_equal_healthy_nodes: true, ..Bugs::default() });
+        assert!(played.unwrap().matches("  HD s1\n").count() < 70, "{fault}");
+    }
+}
+
+#[test]
+fn a_node_full_of_expired_items_refuses_no_write() {
+    let old: String = (0..60_000).map(|it| format!("set o{it} 0 20 30 noreply; x*30; ")).collect();
+    let new: String = (0..500).map(|it| format!("set n{it} 0 0 9000; x*9000; ")).collect();
+    for mode in ["", "consistency=strict"] {
+        // All items expire during the pause, so the background sweep has had no time.
+        let script = format!(
+            "nodes 1 memory-mib=32 batch-datagrams=112 format=2 {mode}\nmc n0 {old}mn\npause n0\nrun 30s\nresume n0\nrun 100ms\nmc n0 {new}mn"
+        );
+        assert_eq!(play(&script).unwrap().matches("STORED").count(), 500, "{mode}");
+    }
+}
