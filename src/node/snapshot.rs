@@ -4,6 +4,7 @@ use super::Node;
 use crate::ids::MemberId;
 use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot};
 use crate::peer::transfer::{Answer, Copied};
+use crate::replica::Replica;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::members::questions::ANSWER_BYTES;
@@ -63,7 +64,7 @@ impl Node {
                 log.unpin(pin);
                 return Ok(());
             }
-            Action::List(from) => list(&*held()?, from, read, out),
+            Action::List(from) => list(&self.replica, &*held()?, from, read, out),
             Action::Fetch(locators) => self.fetch(&*held()?, &locators, read, out),
         };
         let served = served.ok_or_else(|| why_unreadable(log, pin));
@@ -128,11 +129,17 @@ impl Node {
     }
 }
 
-fn list(pinned: &PinnedLog, mut at: Locator, read: ReadSlot<'_>, out: &mut Vec<u8>) -> Option<()> {
+fn list(
+    replica: &Replica,
+    pinned: &PinnedLog,
+    mut at: Locator,
+    read: ReadSlot<'_>,
+    out: &mut Vec<u8>,
+) -> Option<()> {
     let (end, mut reader) = (pinned.range().end, PinnedReader::new(pinned, read));
     while at < end && out.len() < ANSWER_BYTES && reader.read_bytes() < SNAPSHOT_READ_BYTES_MAX {
         let (entry, next) = reader.entry(at)?;
-        if let Some(change) = entry.and_then(|entry| entry.change(at)) {
+        if let Some(change) = entry.and_then(|entry| replica.as_replayed(entry).change(at)) {
             change.encode(out);
         }
         at = next;

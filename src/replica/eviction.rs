@@ -31,6 +31,8 @@ pub struct Eviction {
     floors: Mutex<Floors>,
     /// The floor of the last flush that is still in force.
     flushed_at: AtomicU64,
+    /// The floor that the replay raised to make the log fit.
+    replay_floor: AtomicU64,
     /// `when-full=evict`.
     is_on: bool,
     partitions: u16,
@@ -217,6 +219,17 @@ impl Replica {
             if self.engine.replay_fits() || !self.evict() {
                 break;
             }
+        }
+        self.eviction.replay_floor.store(self.eviction.floor(), Relaxed);
+    }
+
+    /// What a log entry means to a snapshot. The replay could not log that it evicted a record.
+    #[must_use]
+    pub fn as_replayed<'a>(&self, entry: Entry<'a>) -> Entry<'a> {
+        let floor = self.eviction.replay_floor.load(Relaxed).min(self.eviction.floor());
+        match entry {
+            Entry::Record { key, version, .. } if version.time <= floor => Entry::Gone { key },
+            _ => entry,
         }
     }
 
