@@ -114,6 +114,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         &[
             "memory-mib",
             "disk-mib",
+            "scrub-mib-per-s",
             "when-full",
             "reply-cache-mib",
             "hints-mib",

@@ -14,6 +14,7 @@
 mod buffer;
 mod entry;
 mod format;
+mod integrity;
 mod load;
 mod location;
 mod pinned;
@@ -30,6 +31,7 @@ mod writer;
 
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
+pub use integrity::Integrity;
 pub use load::{Damage, Loaded, ReplayError, Slots, load, load_windows, read_cluster_entry, slot_name};
 pub use location::{Location, entries_of};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};

@@ -11,7 +11,7 @@ use super::scope::LoggedFloors;
 use crate::config::{Config, Durability, Values};
 use crate::ids::{Form, RequestKey};
 use crate::log::{
-    Damage, Entry, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress,
+    Damage, Entry, Integrity, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress,
     SEGMENT_BYTES, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
 };
 use crate::outbox::Outbox;
@@ -228,7 +228,7 @@ impl DiskPlane {
         let writer = writer.with_pin_bugs(node.replica.injected());
         node.restore_floors(floors, &persisted);
         *node.persisted.lock() = persisted;
-        node.restore_requests(now, log_id, strict.as_deref(), requests).map_err(
+        node.restore_requests(now, log_id, Integrity::Whole, strict.as_deref(), requests).map_err(
             |unusable| match unusable {
                 Unusable::Malformed => Damage::Undecodable { slot: last_slot, source: Unreadable::Malformed },
                 Unusable::OtherBackups => {

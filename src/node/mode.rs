@@ -6,6 +6,7 @@
 use super::Node;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
+use crate::log::Integrity;
 use crate::outbox::Outbox;
 use crate::peer::Message;
 use crate::replica::anti_entropy::{Backlog, Verdict};
@@ -150,11 +151,12 @@ impl Node {
         &self,
         now: Instant,
         log_id: u64,
+        integrity: Integrity,
         strict_state: Option<&[u8]>,
         requests: ReplayedRequests,
     ) -> Result<(), Unusable> {
         match &self.roles.strict {
-            Some(strict) => return strict.restore(now, log_id, strict_state, requests),
+            Some(strict) => return strict.restore(now, log_id, integrity, strict_state, requests),
             None => requests.restore(self.roles.shared.reply_cache(), now),
         }
         Ok(())

@@ -11,6 +11,7 @@ use super::message::to_bytes;
 use super::paxos::Acceptor;
 use super::register::Register;
 use crate::ids::RequestKey;
+use crate::log::Integrity;
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,7 @@ impl Strict {
         &self,
         now: Instant,
         log_id: u64,
+        _integrity: Integrity,
         entry: Option<&[u8]>,
         requests: ReplayedRequests,
     ) -> Result<(), Unusable> {
