@@ -49,7 +49,7 @@ class Step:
 SCENARIOS = (
     "restart-empty rolling-restart suspend suspend-few-hints machine-stops mass-restart restart-full power-cut "
     "power-cut-sync switch-to-sync slow-disk old-copy values-on-disk grow-shrink second-round halves bad-node "
-    "locked-down many-keys"
+    "locked-down disk-damage disk-damage-strict disk-damage-backups many-keys"
 )
 
 #: Shorter steps come first. Each fault scenario is a step, so that an interruption costs little.

@@ -8,6 +8,7 @@
 mod absences;
 mod arguments;
 pub mod bad_node;
+mod disk_damage;
 mod growth;
 mod halves;
 mod held_back;
@@ -155,6 +156,33 @@ const SCENARIOS: &[Scenario] = &[
         settings: &[],
         layout: Layout::Loopback,
         run: kept::old_copy,
+    },
+    Scenario {
+        name: "disk-damage",
+        about: "50 times, a file of one node is corrupted, truncated or deleted: no loss, and the cluster heals",
+        nodes: 3,
+        keys: 1_200,
+        settings: disk_damage::DEFAULT,
+        layout: Layout::Loopback,
+        run: disk_damage::run,
+    },
+    Scenario {
+        name: "disk-damage-strict",
+        about: "like disk-damage, with consistency=strict",
+        nodes: 3,
+        keys: 1_200,
+        settings: disk_damage::STRICT,
+        layout: Layout::Loopback,
+        run: disk_damage::run,
+    },
+    Scenario {
+        name: "disk-damage-backups",
+        about: "like disk-damage, with backups=2: most faults hit backup segments",
+        nodes: 5,
+        keys: 1_200,
+        settings: disk_damage::BACKUPS,
+        layout: Layout::Loopback,
+        run: disk_damage::run,
     },
     Scenario {
         name: "values-on-disk",

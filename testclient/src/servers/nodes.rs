@@ -242,6 +242,15 @@ impl Nodes {
         self.await_end(node, END_TIME_MAX).map(|(elapsed, _)| elapsed)
     }
 
+    /// SIGTERM to all of these at once, then waits for their ends.
+    ///
+    /// # Errors
+    /// A sentence, when one does not end.
+    pub fn terminate_all(&mut self, nodes: &[usize]) -> Result<()> {
+        nodes.iter().try_for_each(|&node| self.signal(node, Signal::TERM))?;
+        nodes.iter().try_for_each(|&node| self.await_end(node, END_TIME_MAX).map(drop))
+    }
+
     /// Waits until a node has ended by itself; how long that took and how it ended.
     ///
     /// # Errors
