@@ -249,6 +249,12 @@ pub struct Bugs {
     pub compaction_copies_dead_entries: bool,
     /// Compaction frees a segment that it cannot read.
     pub damaged_segments_are_freed: bool,
+    /// An unreadable value keeps its segment even when writes need the space.
+    pub unreadable_values_block_compaction: bool,
+    /// A node serves from a log that has lost entries as from a whole one.
+    pub salvaged_logs_are_trusted: bool,
+    /// A node keeps the values whose tombstones its damaged log has lost.
+    pub salvaged_logs_are_not_pruned: bool,
     /// A node that returns on a new address takes the ID of that address.
     pub moved_nodes_get_new_ids: bool,
     /// A new node takes the ID of its address although a member that moved away has it.

@@ -15,6 +15,7 @@ pub mod disk;
 mod evictions;
 mod fencing;
 mod frames;
+pub mod healing;
 pub mod health;
 pub mod identity;
 mod import;
@@ -193,6 +194,8 @@ pub struct Node {
     returns: Mutex<returns::Returns>,
     /// Locked before `persisted`.
     directory_check: Mutex<DirectoryCheck>,
+    /// A leaf lock.
+    healing: Mutex<Option<healing::Healing>>,
     /// Only leaf locks are taken while it is held.
     reports: Mutex<Reports>,
     /// Keeps the partition table of the last capacity check cached. A leaf lock.
@@ -350,6 +353,7 @@ impl Node {
             scope: Mutex::default(),
             returns: Mutex::default(),
             directory_check: Mutex::default(),
+            healing: Mutex::default(),
             reports: Mutex::default(),
             last_plan: Mutex::default(),
             failover_fits: AtomicBool::new(true),

@@ -292,7 +292,7 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
         }
     };
     let check = |line: String, expected: &str| assert_eq!(line, format!("violet: data: DIR: {expected}"));
-    let flip = |bytes: &mut Vec<u8>| bytes[100_000] ^= 1;
+    let flip = |bytes: &mut Vec<u8>| bytes[100_000..104_096].fill(1);
     let line = refusal_after(data, change("0001.slot", flip));
     assert!(line.starts_with("violet: data: DIR: 0001.slot is damaged from byte "), "{line}");
     check(
@@ -350,7 +350,17 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
     );
     drop(node);
 
-    let file = data.join("0001.slot");
+    // A flipped header byte costs nothing, and a missing file only its own entries.
+    let accept_loss =
+        |name: &str| log_command(data, &["--accept-loss", &damaged.path().join(name).display().to_string()]);
+    change("0001.slot", |bytes| bytes[20] ^= 1)(data);
+    let (status, said) = accept_loss("header");
+    assert!(status == 0 && said.contains("lost: nothing"), "{said}");
+    remove("0001.slot")(data);
+    let (status, said) = accept_loss("missing");
+    assert!(status == 0 && said.contains("1 missing segments") && !said.contains("wrote 0"), "{said}");
+
+    let file = data.join("0002.slot");
     assert!(refusal(&file, address).starts_with(&format!("violet: data: {}: ", file.display())));
 }
 

@@ -314,7 +314,7 @@ fn what_was_removed_elsewhere_does_not_come_back_with_its_old_owner() {
 }
 
 #[test]
-fn a_node_with_a_flipped_bit_gets_everything_from_the_others() {
+fn a_node_with_flipped_bits_gets_everything_from_the_others() {
     // nats-io/nats-server#7549: flipped bits in the files of a minority of nodes cost the whole cluster acknowledged messages.
     let directory = tempfile::tempdir().expect("a directory");
     let mut nodes = cluster(directory.path(), 3, &[]);
@@ -324,10 +324,8 @@ fn a_node_with_a_flipped_bit_gets_everything_from_the_others() {
     let slot = nodes[1].data.join("0001.slot");
     let log = fs::read(&slot).expect("a slot");
     let at = log.windows(VALUE_BYTES).position(|bytes| bytes == [7; VALUE_BYTES]).expect("a value");
-    write_at(&slot, at, &[7 ^ 1]);
-    let refusal = nodes[1].refusal();
-    assert!(refusal.starts_with("violet: data: DIR: 0001.slot is damaged from byte "), "{refusal}");
-    nodes[1].data = directory.path().join("empty");
+    // More than parity can correct.
+    write_at(&slot, at, &[7 ^ 1; 16]);
     start_all(&mut nodes);
     nodes[1].await_stats("\"keys\":300,");
     for node in &nodes {

@@ -106,8 +106,16 @@ impl Page<'_> {
         self.gauge("disk_unsafe_bytes", help, log.unsynced_bytes);
         self.gauge("disk_full", "1 while the disk is too full for the log to grow.", log.is_full.into());
         self.gauge("disk_read_only", "1 while the log cannot be written at all.", log.is_read_only.into());
-        let help = "Log files with known damage that compaction has not freed yet. The node cannot restart until this is 0.";
+        let help = "Log files with known damage that are not replaced yet.";
         self.gauge("disk_damaged_slots", help, log.damaged_slots as u64);
+        let help = "1 while the log lacks entries that other replicas have yet to restore.";
+        self.gauge("disk_salvaged", help, log.is_salvaged.into());
+        let help = "Log files in which damage was found, at startup or since.";
+        self.family("disk_damage_found_total", "counter", help, [("", log.scrub.damaged_slots)]);
+        let help = "Log bytes that the scrub has read.";
+        self.family("disk_scrubbed_bytes_total", "counter", help, [("", log.scrub.bytes)]);
+        let help = "Complete passes of the scrub over the log.";
+        self.family("disk_scrub_passes_total", "counter", help, [("", log.scrub.passes)]);
     }
 
     fn requests(&mut self, metrics: &Metrics) {

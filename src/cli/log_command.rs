@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use violet::cluster::placement::key_hash;
-use violet::log::{Entry, Log, load, salvage, slot_name};
+use violet::log::{Entry, Integrity, Loaded, Log, Mending, Slots, load, salvage, slot_name};
 use violet::server::data::{self, NewLog};
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
@@ -93,10 +93,21 @@ impl History {
 }
 
 /// Copies the readable entries into a new log.
-fn accept_loss(slots: &mut data::Files, new: &Path, has_backups: bool) -> Result<ExitCode, Failure> {
+fn accept_loss(files: &mut data::Files, new: &Path, has_backups: bool) -> Result<ExitCode, Failure> {
     let target = Target::choose(new)?;
-    let Ok(found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
     let id = SysRng.try_next_u64().map_err(Failure::Random)?;
+    // What cannot be mended, such as a directory with another node's files, is read as it is.
+    let is_new = matches!(load(files, &Log::new(0, 0), &mut |_| Ok(())), Ok(None));
+    let mending = Mending::plan(files, id).ok().filter(|_| !is_new);
+    let slots: &mut dyn Slots = match &mending {
+        Some(mending) => &mut mending.over(files),
+        None => files,
+    };
+    let Ok(mut found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
+    if let Some(mending) = &mending {
+        found.damaged.extend(mending.lossy.iter().copied().map(slot_name));
+        found.missing += mending.missing;
+    }
     let mut log = NewLog::create(&target.staging, (id, found.latest))?;
     log.note_wiped(found.wiped_at);
     salvage(slots, &mut |entry| log.append(entry))?;
@@ -105,6 +116,9 @@ fn accept_loss(slots: &mut data::Files, new: &Path, has_backups: bool) -> Result
     let mut lost = found.damaged.clone();
     if 0 < found.missing {
         lost.push(format!("{} missing segments", found.missing));
+    }
+    if lost.is_empty() && found.integrity == Integrity::Salvaged {
+        lost.push("files that the node has replaced".to_owned());
     }
     let unreadable = (!lost.is_empty()).then(|| format!("unreadable entries in {}", lost.join(", ")));
     let segments = has_backups.then(|| "the segments in backups/, which are not copied".to_owned());
@@ -133,7 +147,11 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Key::parse(&bytes)
     });
     let wanted = wanted.transpose().map_err(|_| Failure::KeyLength)?;
-    let mut slots = data::files(directory)?;
+    let mut slots = if matches.contains_id("accept-loss") {
+        data::damaged_files(directory)?
+    } else {
+        data::files(directory)?
+    };
     if !data::has_log(directory) {
         return Err(no_log(directory));
     }
@@ -182,7 +200,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     } else {
         counts.iter().for_each(|(kind, count)| println!("{count:>10} {kind}"));
     }
-    match loaded {
+    match loaded.and_then(|loaded| loaded.map(Loaded::unless_salvaged).transpose()) {
         Ok(Some(loaded)) => {
             let segments: Vec<String> = loaded
                 .segments()

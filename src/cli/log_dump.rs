@@ -8,7 +8,7 @@ use crate::Failure;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use violet::log::{Damage, Entry, Log, load};
+use violet::log::{Damage, Entry, Loaded, Log, load};
 use violet::server::data::Files;
 use violet_client::members::dump_writer;
 use violet_client::members::questions::Copied;
@@ -60,5 +60,5 @@ fn each_entry(slots: &mut Files, mut visit: impl FnMut(u64, &Entry<'_>)) -> Resu
         entries.iter().zip(&mut numbers).for_each(|(entry, number)| visit(number, entry));
         Ok(())
     });
-    loaded.map(drop)
+    loaded?.map(Loaded::unless_salvaged).transpose().map(drop)
 }

@@ -262,9 +262,9 @@ impl Control {
         let is_disk_full = replica.log_state().is_some_and(|log| log.is_full);
         let disk = ["the disk is full: new keys are refused", "disk space is available again"];
         change(&mut event_log.is_disk_full, is_disk_full, "disk", disk);
-        let is_damaged = replica.log_state().is_some_and(|log| 0 < log.damaged_slots);
+        let is_damaged = replica.log_state().is_some_and(|log| log.is_damaged());
         let damage = [
-            "the log is damaged; do not restart this node until compaction has freed the damaged files",
+            "the log is damaged; repairing it from memory or other replicas",
             "the known damage is gone from the log; the node can restart",
         ];
         change(&mut event_log.is_log_damaged, is_damaged, "damaged", damage);

@@ -11,6 +11,9 @@
 //! the log the batch stands. So a torn write, a flipped bit, a page that is left from the slot's last use and a write that went
 //! elsewhere are all found.
 
+use super::Integrity;
+use super::parity::{PARITY_BYTES, WORD_BYTES, parity_of, suspects};
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Bytes of a segment, and of the file that it is in. Short ones let tests pass from one to the next often.
@@ -37,6 +40,10 @@ const HEAD_BYTES: usize = 48;
 const BATCH_MAGIC: [u8; 4] = *b"VltB";
 /// Another segment follows behind this batch.
 const IS_LAST: u8 = 1;
+/// The other flags. Release `111c48e` ignores them, and the parity.
+const IS_GAP: u8 = 2;
+const TORN_TAIL: u8 = 4;
+const SALVAGED: u8 = 8;
 
 /// The place of a byte in the log: segments are numbered from 1, and follow each other without a gap.
 pub(super) const fn position(segment: u64, at: usize) -> u64 {
@@ -94,6 +101,30 @@ pub enum Page {
 }
 
 impl Head {
+    /// The place of a batch at this offset of the segment.
+    pub(super) fn place(&self, at: usize) -> Place {
+        Place { log: self.log, generation: self.generation, position: position(self.segment, at) }
+    }
+
+    /// The header from which this page differs in one byte.
+    pub(super) fn correct(page: &[u8]) -> Option<Self> {
+        let damaged: [u8; HEAD_BYTES] = *page.first_chunk()?;
+        let mut errors = (0..HEAD_BYTES).flat_map(|at| (1..=u8::MAX).map(move |bits| (at, bits)));
+        errors.find_map(|(at, bits)| {
+            let mut bytes = damaged;
+            bytes[at] ^= bits;
+            if let Page::Head(head) = Page::decode(&bytes) { Some(head) } else { None }
+        })
+    }
+
+    /// The header of a slot that has lost its own, if the process that wrote this header also began that segment.
+    pub(super) fn sibling_of(&self, slot: &[u8]) -> Option<Self> {
+        let batch = slot.get(PAGE_BYTES..).filter(|batch| BATCH_HEAD_BYTES <= batch.len())?;
+        let head = Self { segment: u64_at(batch, 16) / SEGMENT_BYTES as u64, ..*self };
+        let is_valid = Page::decode(&head.encode()) == Page::Head(head);
+        (is_valid && BatchHead::decode(head.place(PAGE_BYTES), batch).is_some()).then_some(head)
+    }
+
     /// The page.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -149,6 +180,10 @@ pub(super) struct BatchHead {
     pub(super) wiped_at: u64,
     /// It is the last one of its segment, and another segment follows.
     pub(super) is_last: bool,
+    /// It stands in for batches that were lost.
+    pub(super) is_gap: bool,
+    /// What the log lacks, if it ends with this batch.
+    pub(super) integrity: Integrity,
 }
 
 impl BatchHead {
@@ -162,11 +197,60 @@ impl BatchHead {
         for number in [self.durable, self.first, self.epoch, self.latest, self.wiped_at] {
             head.extend_from_slice(&number.to_le_bytes());
         }
-        head.extend_from_slice(&[if self.is_last { IS_LAST } else { 0 }, 0, 0, 0, 0, 0, 0, 0]);
+        head.push(self.flags());
+        head.extend_from_slice(&parity_of(&batch[BATCH_HEAD_BYTES..]));
         batch[..BATCH_HEAD_BYTES].copy_from_slice(&head);
         let check = xxh3_64_with_seed(&batch[8..], place.seed());
         batch[..8].copy_from_slice(&check.to_le_bytes());
         batch.resize(pages_of(entry_bytes as usize), 0);
+    }
+
+    /// The page of a batch without entries.
+    pub(super) fn empty_batch(&self, place: Place) -> Vec<u8> {
+        let mut page = vec![0; BATCH_HEAD_BYTES];
+        self.complete(place, &mut page);
+        page
+    }
+
+    fn flags(&self) -> u8 {
+        let integrity = match self.integrity {
+            Integrity::Whole => 0,
+            Integrity::TornTail => TORN_TAIL,
+            Integrity::Salvaged => SALVAGED,
+        };
+        integrity | if self.is_last { IS_LAST } else { 0 } | if self.is_gap { IS_GAP } else { 0 }
+    }
+
+    /// Whether one of these pages of a segment looks like the start of a later batch, even with one damaged field. The pages that
+    /// are left from a slot's earlier use have a lower durable position and an older first segment.
+    pub(super) fn is_followed_in(&self, segment: u64, pages: &[u8]) -> bool {
+        pages.chunks_exact(PAGE_BYTES).any(|page| {
+            let signs = [
+                page[8..12] == BATCH_MAGIC,
+                (self.durable.max(position(segment, 0))..position(segment + 1, 0))
+                    .contains(&u64_at(page, 16)),
+                (self.first.max(1)..=segment).contains(&u64_at(page, 24)),
+            ];
+            2 <= signs.into_iter().filter(|sign| *sign).count()
+        })
+    }
+
+    /// Corrects the batch that `bytes` begin with, if one word of its entries is damaged. Returns that word's range.
+    pub(super) fn correct(place: Place, bytes: &mut [u8]) -> Option<Range<usize>> {
+        let head = bytes.get(..BATCH_HEAD_BYTES).filter(|head| head[8..12] == BATCH_MAGIC)?;
+        let length = u32::from_le_bytes(*head[12..].first_chunk()?) as usize;
+        let entries = bytes[BATCH_HEAD_BYTES..].get(..length)?;
+        let (error, offsets) = suspects(entries, *head.last_chunk::<PARITY_BYTES>()?);
+        let toggle = |word: &mut [u8]| word.iter_mut().zip(error).for_each(|(byte, bits)| *byte ^= bits);
+        for at in offsets {
+            let word = BATCH_HEAD_BYTES + at..BATCH_HEAD_BYTES + at + WORD_BYTES;
+            toggle(&mut bytes[word.clone()]);
+            if Self::decode(place, bytes).is_some() {
+                return Some(word);
+            }
+            toggle(&mut bytes[word]);
+        }
+        None
     }
 
     /// Whether a writer could have produced this header at this offset. The checksum does not prove that.
@@ -209,6 +293,12 @@ impl BatchHead {
             latest: number(3),
             wiped_at: number(4),
             is_last: head[56] & IS_LAST != 0,
+            is_gap: head[56] & IS_GAP != 0,
+            integrity: match head[56] & (TORN_TAIL | SALVAGED) {
+                0 => Integrity::Whole,
+                TORN_TAIL => Integrity::TornTail,
+                _ => Integrity::Salvaged,
+            },
         };
         Some((said, &batch[BATCH_HEAD_BYTES..]))
     }
@@ -233,6 +323,7 @@ mod tests {
             let mut changed = page.clone();
             changed[at] ^= 1;
             assert_eq!(Page::decode(&changed), Page::Damaged, "byte {at}");
+            assert_eq!(Head::correct(&changed), Some(head), "byte {at}");
         }
         let mut newer = page;
         newer[12..16].copy_from_slice(&(FORMAT + 1).to_le_bytes());
@@ -243,7 +334,16 @@ mod tests {
 
     #[test]
     fn a_batch_is_read_only_where_it_was_written_and_whole() {
-        let said = BatchHead { durable: 1, first: 2, epoch: 3, latest: 4, wiped_at: 5, is_last: true };
+        let said = BatchHead {
+            durable: 1,
+            first: 2,
+            epoch: 3,
+            latest: 4,
+            wiped_at: 5,
+            is_last: true,
+            is_gap: true,
+            integrity: Integrity::Salvaged,
+        };
         let place = Place { log: 77, generation: 8, position: position(3, PAGE_BYTES) };
         let entries = vec![6; 5_000];
         let mut batch = [&[0; BATCH_HEAD_BYTES][..], &entries].concat();
@@ -261,6 +361,8 @@ mod tests {
             let mut changed = batch.clone();
             changed[at] ^= 128;
             assert_eq!(BatchHead::decode(place, &changed), None, "byte {at}");
+            BatchHead::correct(place, &mut changed);
+            assert_eq!(changed == batch, BATCH_HEAD_BYTES <= at, "byte {at}");
         }
     }
 }

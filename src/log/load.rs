@@ -3,15 +3,15 @@
 //! Invariant: replay passes through the node's former states, and only a tail that was not fsynced may be missing.
 //! Any other missing or unreadable data is reported as [`Damage`].
 
-use super::format::{
-    BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position,
-};
+use super::format::{BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, SEGMENT_BYTES, pages_of, position};
+use super::integrity::{Gaps, Integrity};
 use super::window::{Apply, InOrder, Replay, ReplayProgress, SegmentBytes};
 use super::{EPOCHS_MAX, Entry, Log, Unreadable};
 use crate::ids::Generation;
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The files of a log, for reading.
@@ -27,6 +27,22 @@ pub trait Slots {
 
     /// Hints that this whole slot is read next, for read-ahead.
     fn prepare(&mut self, _slot: u32) {}
+
+    /// Reads one page, to get around those that the device cannot read. Returns whether that succeeded.
+    fn read_page(&mut self, _slot: u32, _at: usize, _page: &mut [u8]) -> bool {
+        false
+    }
+}
+
+/// Whether a failed read means that the data is gone. A lack of permissions or file descriptors does not.
+#[must_use]
+pub fn is_damage(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    /// Linux filesystems report failed checksums and corrupt metadata with these two.
+    const EBADMSG: i32 = 74;
+    const EUCLEAN: i32 = 117;
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
+        || matches!(error.raw_os_error(), Some(EIO | EBADMSG | EUCLEAN))
 }
 
 /// Why valid entries cannot be applied to memory.
@@ -71,6 +87,25 @@ pub enum Damage {
     Undecodable { slot: u32, source: Unreadable },
     #[error("{source}")]
     Refused { slot: u32, source: ReplayError },
+    #[error("the log has lost entries to earlier damage, and no other replica has restored them")]
+    Unrepaired,
+}
+
+impl Damage {
+    /// Whether a [`Mending`](super::Mending) may help. It does not with a mistake of the operator.
+    #[must_use]
+    pub fn is_mendable(&self) -> bool {
+        match self {
+            Self::Unreadable { source, .. } => is_damage(source),
+            Self::Missing { .. } | Self::Lost { .. } => true,
+            Self::Newer { .. }
+            | Self::Foreign { .. }
+            | Self::Copied { .. }
+            | Self::Undecodable { .. }
+            | Self::Refused { .. }
+            | Self::Unrepaired => false,
+        }
+    }
 }
 
 /// Lists the slots with a corrupt header, any of which may have held a missing segment.
@@ -117,9 +152,32 @@ pub struct Loaded {
     pub(super) epochs: Vec<Epoch>,
     /// What may not have been safe: the last pages of the newest segment, and where they begin.
     pub(super) tail: (usize, Vec<u8>),
+    /// Batches after the last one fail verification.
+    is_torn: bool,
+    gaps: Gaps,
 }
 
 impl Loaded {
+    /// What the log may lack. Every process finds that again until one has called [`Log::note_repaired`].
+    #[must_use]
+    pub fn integrity(&self) -> Integrity {
+        self.said.integrity.max(if self.is_torn { Integrity::TornTail } else { Integrity::Whole })
+    }
+
+    /// The version times between which a salvaged log has lost entries.
+    #[must_use]
+    pub fn lost_period(&self) -> Option<Range<u64>> {
+        (self.integrity() == Integrity::Salvaged).then(|| self.gaps.period())
+    }
+
+    /// Refuses a salvaged log, for readers that cannot repair it.
+    ///
+    /// # Errors
+    /// [`Damage::Unrepaired`].
+    pub fn unless_salvaged(self) -> Result<Self, Damage> {
+        if self.integrity() == Integrity::Salvaged { Err(Damage::Unrepaired) } else { Ok(self) }
+    }
+
     /// The latest time of any version.
     #[must_use]
     pub fn latest(&self) -> u64 {
@@ -176,8 +234,17 @@ impl Segment {
     }
 
     fn batch(&self, at: usize) -> Option<(BatchHead, &[u8])> {
-        let Head { log, generation, .. } = self.head;
-        BatchHead::decode(Place { log, generation, position: self.position(at) }, self.bytes.0.get(at..)?)
+        BatchHead::decode(self.head.place(at), self.bytes.0.get(at..)?)
+    }
+
+    /// Corrects a batch that would pass for a torn tail. The writer stores the result when it rewrites the last pages.
+    fn correct_tail(&mut self) {
+        let mut batches = self.batches();
+        batches.by_ref().for_each(drop);
+        let end = batches.at;
+        if !batches.is_over && !self.has_lost(end) {
+            BatchHead::correct(self.head.place(end), &mut Arc::make_mut(&mut self.bytes.0)[end..]);
+        }
     }
 
     fn batches(&self) -> Batches<'_> {
@@ -226,6 +293,8 @@ pub fn load_windows(
         epochs: Vec::new(),
         filled: Vec::new(),
         tail: (end, Vec::new()),
+        is_torn: !said.is_last && said.is_followed_in(newest.head.segment, &newest.bytes.0[end..]),
+        gaps: Gaps::default(),
         segments,
     };
     // Its memory serves the others; a node may have little.
@@ -243,12 +312,24 @@ pub fn load_windows(
         }
         bytes = segment.bytes;
     }
-    let newest =
+    let mut newest =
         if is_alone { Segment { slot, head, bytes } } else { read_segment(slots, (slot, head), bytes)? };
+    if !is_alone {
+        newest.correct_tail();
+    }
     apply_segment(&newest, log, &mut loaded, replay)?;
     // Nothing was written to a segment before all earlier ones were safe.
     let durable = said.durable.saturating_sub(newest.position(0)) as usize;
     loaded.tail = (durable, newest.bytes.0[durable..end].to_vec());
+    if loaded.is_torn && end < SEGMENT_BYTES {
+        // The writer zeroes the torn pages. This one remains as evidence until a batch that records it takes its place.
+        let mut evidence = said.empty_batch(head.place(end));
+        evidence[0] ^= 1;
+        loaded.tail.1.extend(evidence);
+    } else if let Some(&next) = catalogue.begun.last().filter(|_| said.is_last) {
+        let next = read_segment(slots, (next, Head { segment: head.segment + 1, ..head }), newest.bytes)?;
+        loaded.is_torn = said.is_followed_in(next.head.segment, &next.bytes.0[PAGE_BYTES..]);
+    }
     Ok(Some(loaded))
 }
 
@@ -263,15 +344,20 @@ pub fn read_cluster_entry(
 ) -> Result<Option<u64>, Damage> {
     let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
     let Some((mut segment, said, _)) = catalogue.find_newest(slots)? else { return Ok(None) };
-    catalogue.chain(said.first, segment.head.segment)?;
+    let last_segment = segment.head.segment;
+    catalogue.chain(said.first, last_segment)?;
     loop {
         let mut newest = None;
-        for (_, _, mut entries) in segment.batches() {
+        let mut batches = segment.batches();
+        for (_, _, mut entries) in &mut batches {
             while !entries.is_empty() {
                 let entry = Entry::decode(&mut entries)
                     .map_err(|source| Damage::Undecodable { slot: segment.slot, source })?;
                 newest = entry.filter(|entry| matches!(entry, Entry::Cluster { .. })).or(newest);
             }
+        }
+        if segment.head.segment < last_segment && !batches.is_over {
+            return Err(Damage::Lost { slot: segment.slot, at: batches.at });
         }
         if newest.is_some() || segment.head.segment <= said.first {
             newest.iter().for_each(apply);
@@ -329,6 +415,10 @@ fn apply_segment(
             loaded.epochs.push(Epoch { number, segment: segment.head.segment, begun_at });
         }
         log.replay(number);
+        loaded.gaps.learn(&head);
+        if head.is_gap {
+            replay.on_gap();
+        }
         loaded.filled.iter_mut().last().into_iter().for_each(|filled| *filled += entries.len());
         while !entries.is_empty() {
             let start = offset_of(entries);
@@ -345,11 +435,11 @@ fn apply_segment(
 }
 
 /// What the first pages of all slots say.
-struct Catalogue {
-    generation: Generation,
+pub(super) struct Catalogue {
+    pub(super) generation: Generation,
     /// Slots and their heads, by the number of the segment.
-    segments: BTreeMap<u64, (u32, Head)>,
-    damaged: Vec<u32>,
+    pub(super) segments: BTreeMap<u64, (u32, Head)>,
+    pub(super) damaged: Vec<u32>,
     /// Slots of segments that were begun and hold nothing, the newest first.
     begun: Vec<u32>,
 }
@@ -368,7 +458,7 @@ impl Catalogue {
                 Page::Damaged => damaged.push(slot),
             }
         }
-        let Some(&(_, Head { log, .. })) = heads.first() else {
+        if heads.is_empty() {
             // A log that lost its heads is not a new one. What a first process left in the middle of its first write is none.
             let mut bytes = Vec::new();
             for slot in 0..slots.count() {
@@ -381,8 +471,13 @@ impl Catalogue {
             }
             let is_new = damaged.is_empty();
             return if is_new { Ok(None) } else { Err(Damage::Missing { segment: 1, damaged }) };
-        };
-        if let Some(&(slot, _)) = heads.iter().find(|(_, head)| head.log != log) {
+        }
+        Self::of(heads, damaged).map(Some)
+    }
+
+    /// Orders the headers of these slots, which must belong to one log.
+    pub(super) fn of(heads: Vec<(u32, Head)>, damaged: Vec<u32>) -> Result<Self, Damage> {
+        if let Some(&(slot, _)) = heads.iter().find(|(_, head)| head.log != heads[0].1.log) {
             return Err(Damage::Foreign { slot });
         }
         let generation = heads.iter().map(|(_, head)| head.generation).max().unwrap_or_default();
@@ -400,7 +495,7 @@ impl Catalogue {
                 *known = (slot, head);
             }
         }
-        Ok(Some(Self { generation, segments, damaged, begun: Vec::new() }))
+        Ok(Self { generation, segments, damaged, begun: Vec::new() })
     }
 
     /// The newest segment that has a batch, what its last batch says, and where it ends. Segments behind it were begun and hold
@@ -409,7 +504,8 @@ impl Catalogue {
         // The oldest segment so far that was begun and holds nothing. What is gone before it is missed.
         let mut oldest_begun = None;
         while let Some((number, (slot, head))) = self.segments.pop_last() {
-            let segment = read_segment(slots, (slot, head), SegmentBytes::default())?;
+            let mut segment = read_segment(slots, (slot, head), SegmentBytes::default())?;
+            segment.correct_tail();
             let mut batches = segment.batches();
             let last = batches.by_ref().last();
             let end = batches.at;

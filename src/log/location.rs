@@ -20,6 +20,9 @@ impl Location {
     /// The length of the encoding, which covers a log of 2 PiB.
     pub const BYTES: usize = 6;
 
+    /// Where an unreadable value points once its segment is gone. No such slot exists, so every read fails.
+    pub const LOST: Self = Self { slot: (1 << 28) - 1, at: 0 };
+
     /// The in-memory encoding.
     #[must_use]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {

@@ -17,10 +17,14 @@ mod format;
 mod integrity;
 mod load;
 mod location;
+mod mend;
+mod parity;
 mod pinned;
 mod pins;
+mod quarantine;
 mod remote;
 mod salvage;
+mod scrub;
 mod space;
 mod superseded;
 mod sync;
@@ -32,11 +36,16 @@ mod writer;
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
 pub use integrity::Integrity;
-pub use load::{Damage, Loaded, ReplayError, Slots, load, load_windows, read_cluster_entry, slot_name};
+pub use load::{
+    Damage, Loaded, ReplayError, Slots, is_damage, load, load_windows, read_cluster_entry, slot_name,
+};
 pub use location::{Location, entries_of};
+pub use mend::{MISSING_MAX, Mended, Mending};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
+pub use quarantine::ScrubTotals;
 pub use salvage::{Salvaged, salvage};
+pub use scrub::{Flaw, SCRUB_PAUSE, SCRUB_READ_BYTES, ScrubStep, Scrubber};
 pub use space::Space;
 pub use superseded::Superseded;
 pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
@@ -45,7 +54,7 @@ pub use writer::{Outcome, Task, Times, Writer};
 use crate::ids::RequestKey;
 use buffer::{Batch, Buffer};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use quarantine::{Extent, Quarantine};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use sync::SyncState;
 use violet_client::Key;
@@ -92,15 +101,19 @@ pub struct Log {
     pressure: AtomicU8,
     /// Set for `values=disk`.
     space: Option<Space>,
-    /// Slots from which a value could not be read, until compaction has freed them. A leaf lock.
-    damaged_slots: Mutex<BTreeSet<u32>>,
+    /// Leaf locks.
+    quarantine: Mutex<Quarantine>,
+    extent: Mutex<Extent>,
+    /// The offset of [`Log::note_repaired`]; until then the maximum.
+    repaired_at: AtomicU64,
+    is_salvaged: AtomicBool,
     /// Compaction is under way and will free slots.
     is_compacting: AtomicBool,
     /// The offset of a [requested rewrite](Log::request_rewrite) that the writer has not begun; otherwise 0.
     rewrite_until: AtomicU64,
     /// The disk has no space even for writes into existing slots.
     is_blocked: AtomicBool,
-    /// The data directory or a slot was deleted, replaced or renamed.
+    /// The data directory was replaced or renamed, or a slot is inaccessible.
     is_detached: AtomicBool,
     /// Bytes that it takes on the disk.
     held_bytes: AtomicU64,
@@ -119,10 +132,22 @@ pub struct LogState {
     pub is_full: bool,
     /// All writes are refused; see [`Log::is_read_only`].
     pub is_read_only: bool,
-    /// The data directory or a slot was deleted, replaced or renamed.
+    /// The data directory was replaced or renamed, or a slot is inaccessible.
     pub is_detached: bool,
-    /// With `values=disk`, the slots with known damage that compaction has not freed yet. Replay would refuse them.
+    /// The slots with known damage that are not replaced yet.
     pub damaged_slots: usize,
+    /// See [`Log::is_salvaged`].
+    pub is_salvaged: bool,
+    /// The counters of the search for damage.
+    pub scrub: ScrubTotals,
+}
+
+impl LogState {
+    /// Whether any damage awaits its repair.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        0 < self.damaged_slots || self.is_salvaged
+    }
 }
 
 impl Log {
@@ -143,7 +168,10 @@ impl Log {
             is_full: AtomicBool::new(false),
             pressure: AtomicU8::new(Pressure::None as u8),
             space: None,
-            damaged_slots: Mutex::default(),
+            quarantine: Mutex::default(),
+            extent: Mutex::default(),
+            repaired_at: AtomicU64::new(u64::MAX),
+            is_salvaged: AtomicBool::new(false),
             rewrite_until: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
@@ -170,13 +198,6 @@ impl Log {
     #[must_use]
     pub fn space(&self) -> Option<Space> {
         self.space
-    }
-
-    /// With `values=disk`, has compaction free a slot that could not be read, because replay would refuse it.
-    pub fn note_damaged_slot(&self, slot: u32) {
-        if self.space.is_some() {
-            self.damaged_slots.lock().insert(slot);
-        }
     }
 
     /// See [`Log::in_sync_mode`].
@@ -376,6 +397,7 @@ impl Log {
     /// How it is doing now.
     #[must_use]
     pub fn state(&self) -> LogState {
+        let quarantine = self.quarantine.lock();
         LogState {
             held_bytes: self.held_bytes.load(Ordering::Relaxed),
             waiting_bytes: self.waiting_bytes() as u64,
@@ -383,7 +405,9 @@ impl Log {
             is_full: self.is_full(),
             is_read_only: self.is_read_only(),
             is_detached: self.is_detached.load(Ordering::Relaxed),
-            damaged_slots: self.damaged_slots.lock().len(),
+            damaged_slots: quarantine.slots.len(),
+            is_salvaged: self.is_salvaged(),
+            scrub: quarantine.totals,
         }
     }
 

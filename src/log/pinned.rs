@@ -68,12 +68,19 @@ pub struct PinnedReader<'a> {
     batch: Range<Locator>,
     entries: Vec<u8>,
     read_bytes: usize,
+    corrects: bool,
 }
 
 impl<'a> PinnedReader<'a> {
     /// A reader that has read nothing yet.
     pub fn new(pinned: &'a PinnedLog, read: ReadSlot<'a>) -> Self {
-        Self { pinned, read, head: None, batch: 0..0, entries: Vec::new(), read_bytes: 0 }
+        Self { pinned, read, head: None, batch: 0..0, entries: Vec::new(), read_bytes: 0, corrects: false }
+    }
+
+    /// Has it correct batches by their parity. That hides the damage, so it is for a segment that is about to be freed.
+    #[must_use]
+    pub fn correcting(self) -> Self {
+        Self { corrects: true, ..self }
     }
 
     /// The bytes of all batches read so far.
@@ -116,7 +123,13 @@ impl<'a> PinnedReader<'a> {
         bytes.resize(BatchHead::claimed_bytes(&bytes).filter(fits)?, 0);
         (self.read)(slot, at + PAGE_BYTES, &mut bytes[PAGE_BYTES..]).ok()?;
         let place = Place { log: self.pinned.log, generation: self.head?.generation, position };
-        let (head, entries) = BatchHead::decode(place, &bytes)?;
+        let (head, entries) = match BatchHead::decode(place, &bytes) {
+            None if self.corrects => {
+                BatchHead::correct(place, &mut bytes)?;
+                BatchHead::decode(place, &bytes)?
+            }
+            decoded => decoded?,
+        };
         let next =
             if head.is_last { locator(segment + 1, PAGE_BYTES) } else { locator(segment, at + bytes.len()) };
         (self.batch, self.entries) = (start..next, entries.to_vec());

@@ -3,9 +3,9 @@
 //! [`super::load`] refuses such a log, because a lost tombstone resurrects its key. An operator without another copy
 //! may want the rest anyway.
 
-use super::Entry;
 use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position};
 use super::load::{Slots, slot_name};
+use super::{Entry, Integrity};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -22,6 +22,8 @@ pub struct Salvaged {
     pub latest: u64,
     /// The time of the last wipe-out.
     pub wiped_at: u64,
+    /// What the last batch says about earlier losses.
+    pub integrity: Integrity,
 }
 
 /// Hands all entries that can be read to `apply`, in their order.
@@ -81,7 +83,7 @@ pub fn salvage<E>(
             end = at + pages_of(entries.len());
             is_followed = said.is_last;
             salvaged.latest = salvaged.latest.max(said.latest);
-            salvaged.wiped_at = said.wiped_at;
+            (salvaged.wiped_at, salvaged.integrity) = (said.wiped_at, said.integrity);
             while !entries.is_empty() {
                 let Ok(entry) = Entry::decode(&mut entries) else {
                     is_whole = false;

@@ -1,6 +1,8 @@
 //! Logs on a disk that fails: whatever a crash or a power cut leaves, the next process finds a state that the last one had, and
 //! nothing that was safe is missing.
 
+mod damage;
+
 use super::*;
 use crate::ids::{Form, RequestKey, Version};
 use crate::inject::Bugs;

@@ -18,6 +18,9 @@ pub trait Replay {
     /// Adds the next entry, which occupies these bytes of its segment. Returns whether the window must end with it.
     fn add(&mut self, entry: &Entry<'_>, bytes: Range<usize>) -> bool;
 
+    /// Entries may be missing at this point. A gap stays in the log until compaction, even after it was repaired.
+    fn on_gap(&mut self) {}
+
     /// Applies the window, which may be empty, and starts a new one.
     ///
     /// # Errors

@@ -6,13 +6,14 @@
 
 mod pinning;
 mod reclaim;
+mod repair;
 mod retry;
 
 use super::format::{
     BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, SEGMENT_BYTES, pages_of, position,
 };
 use super::load::{Epoch, Loaded};
-use super::{Batch, EPOCHS_MAX, Log, Pressure, Space};
+use super::{Batch, EPOCHS_MAX, Integrity, Log, Pressure, Space};
 use crate::ids::Generation;
 use crate::inject::Bugs;
 use crate::time::{Duration, Instant};
@@ -37,7 +38,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// One thing to do on the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Make a slot of [`SEGMENT_BYTES`] zeros, safe under its name.
+    /// Make a slot of [`SEGMENT_BYTES`] zeros, safe under its name. It is the next one, or replaces a damaged one.
     Make {
         /// Its number; slots are numbered from 0.
         slot: u32,
@@ -90,6 +91,8 @@ enum Then {
     Written(usize),
     /// The slot can be used.
     Made(u32),
+    /// The free slot is no longer damaged.
+    Renewed(u32),
     /// Everything that was written is safe.
     Durable,
     /// Everything is safe, and the next segment begins in this slot.
@@ -149,6 +152,8 @@ pub struct Writer {
     cleared: usize,
     /// What is written once more before.
     tail: Option<Task>,
+    /// Where that ends, and the zeros begin.
+    tail_end: usize,
     /// The newest segment says already that another one follows.
     is_followed: bool,
     /// What the last batch said.
@@ -177,6 +182,7 @@ pub struct Writer {
     /// When the disk had no room for another slot.
     refused_at: Option<Instant>,
     retry: retry::Retry,
+    repair: repair::Repair,
     /// A batch has to say that everything before it is safe.
     is_closing: bool,
     /// Planted, for proving that tests find them.
@@ -203,6 +209,8 @@ impl Writer {
     /// [`Writer::is_ready`] says so.
     #[must_use]
     pub fn resume(log: &Log, loaded: Loaded, now: Instant, times: Times) -> Self {
+        let integrity = loaded.integrity();
+        log.is_salvaged.store(integrity == Integrity::Salvaged, Relaxed);
         let mut epochs: VecDeque<Epoch> = loaded.epochs.into();
         // Its clock may have been ahead.
         epochs.iter_mut().for_each(|epoch| epoch.begun_at = epoch.begun_at.min(now));
@@ -212,6 +220,8 @@ impl Writer {
         let slot = *loaded.segments.last().expect("there is a newest segment");
         Self {
             tasks: loaded.stale.into_iter().flat_map(blank).collect(),
+            repair: repair::Repair::after(integrity),
+            tail_end: at + bytes.len(),
             tail: (!bytes.is_empty()).then_some(Task::Write { slot, at, bytes }),
             closed_at: vec![Instant::from_nanos(loaded.said.latest).min(now); loaded.segments.len() - 1]
                 .into(),
@@ -222,7 +232,7 @@ impl Writer {
             made: loaded.made,
             at: loaded.end,
             is_followed: loaded.said.is_last,
-            said: loaded.said,
+            said: BatchHead { integrity, is_gap: false, ..loaded.said },
             epochs,
             begun_by: loaded.newest.generation,
             // The clock may have been set back.
@@ -249,6 +259,7 @@ impl Writer {
             is_new: true,
             cleared: 0,
             tail: None,
+            tail_end: 0,
             is_followed: false,
             said: BatchHead::default(),
             written: 0,
@@ -264,6 +275,7 @@ impl Writer {
             rewritten: 0,
             refused_at: None,
             retry: retry::Retry::default(),
+            repair: repair::Repair::default(),
             is_closing: false,
             #[cfg(test)]
             bugs: Bugs::default(),
@@ -337,6 +349,7 @@ impl Writer {
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);
             }
+            (Outcome::Done, Then::Renewed(slot)) => self.end_quarantine(log, slot),
             (Outcome::Done, Then::Durable) => self.note_durable(log),
             (Outcome::Done, Then::Ready) => {
                 self.is_new = false;
@@ -344,6 +357,7 @@ impl Writer {
             }
             (Outcome::Done, Then::Next(slot)) => {
                 self.closed_at.extend(self.segments.back().map(|_| now));
+                self.end_quarantine(log, slot);
                 self.segments.push_back(slot);
                 self.filled.push_back(0);
                 self.begun_by = self.generation;
@@ -394,6 +408,9 @@ impl Writer {
             let slot = *self.segments.back().expect("something was written to it");
             return self.tasks.push_back((Task::Sync { slot }, Then::Durable));
         }
+        if self.plan_repair(now, log) {
+            return;
+        }
         let is_written = |until| (1..=self.written).contains(&until).then_some(0);
         if log.rewrite_until.try_update(Relaxed, Relaxed, is_written).is_ok() {
             self.rewritten = self.newest();
@@ -402,12 +419,13 @@ impl Writer {
             return self.turn(now);
         }
         let is_released = self.release.is_some_and(|(_, after)| after <= self.written);
-        let must = is_released || (self.is_closing && self.unsynced_since.is_none());
+        let must =
+            is_released || self.has_outdated_mark(log) || (self.is_closing && self.unsynced_since.is_none());
         if let Some(batch) = self.next.take().or_else(|| log.buffer.take(must)) {
-            return self.write(now, batch);
+            return self.write(now, log, batch);
         }
         if let Some(space) = self.space {
-            return self.adjust_slots(now, log, &space);
+            return self.adjust_slots(now, &space);
         }
         // The next process needs one, also if the disk is full by then.
         let is_soon = self.free.is_empty() || SEGMENT_BYTES / 2 <= self.at || 1 < self.epochs.len();
@@ -416,10 +434,10 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, now: Instant, batch: Batch) {
+    fn write(&mut self, now: Instant, log: &Log, batch: Batch) {
         // The page behind it is for the batch that ends the segment.
         let end = self.at + pages_of(batch.entry_bytes());
-        if SEGMENT_BYTES - PAGE_BYTES < end {
+        if SEGMENT_BYTES - PAGE_BYTES < end || self.has_damage_from(self.newest()) {
             self.next = Some(batch);
             return self.turn(now);
         }
@@ -430,7 +448,9 @@ impl Writer {
         self.is_closing &= self.unsynced_since.is_some() || 0 < written;
         self.let_go();
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
-        let head = BatchHead { first: self.first, epoch, latest, wiped_at, is_last: false, ..self.said };
+        let integrity = self.integrity(log);
+        let head =
+            BatchHead { first: self.first, epoch, latest, wiped_at, integrity, is_last: false, ..self.said };
         self.push_batch(head, bytes, Then::Written(written));
         self.at = end;
         self.unsynced_since.get_or_insert(now);
@@ -453,7 +473,7 @@ impl Writer {
     fn clear_rest(&mut self) {
         self.write_tail();
         let slot = *self.segments.back().expect("it has room left");
-        let at = self.cleared.max(self.at);
+        let at = self.cleared.max(self.tail_end);
         if at == SEGMENT_BYTES {
             return self.tasks.push_back((Task::Sync { slot }, Then::Ready));
         }
@@ -518,7 +538,7 @@ impl Writer {
     fn note_durable(&mut self, log: &Log) {
         self.unsynced_since = None;
         self.free.append(&mut self.leaving);
-        self.forget_freed_damage(log);
+        self.publish_extent(log);
         self.said.durable = position(self.newest(), self.at);
         log.note_durable(self.written);
     }
@@ -529,7 +549,7 @@ impl Writer {
         let begun = self.epochs.back().map_or(newest, |last| last.segment);
         let bytes = newest.saturating_sub(begun) as usize * SEGMENT_BYTES;
         let is_long = 0 < bytes && self.standing_bytes / EPOCH_SHARE <= bytes;
-        if (is_long || begun <= self.rewritten) && may_begin(&self.epochs) {
+        if (is_long || begun <= self.rewritten || self.has_damage_from(begun)) && may_begin(&self.epochs) {
             self.epochs.push_back(Epoch { number: log.begin_epoch(), segment: newest, begun_at: now });
         }
     }
@@ -548,9 +568,12 @@ impl Writer {
         let is_long = limit < log_bytes || (self.refused_at.is_some() && has_waste);
         let (oldest, next) = (self.epochs.front()?, self.epochs.get(1)?);
         let is_old = self.times.keep_for <= now.since(next.begun_at)
+            || self.is_hurried()
             || (self.refused_at.is_some() && !self.never_compacts_early);
-        ((is_long || oldest.segment <= self.rewritten) && is_old && self.release.is_none())
-            .then_some(oldest.number)
+        ((is_long || oldest.segment <= self.rewritten || self.must_pass_damage())
+            && is_old
+            && self.release.is_none())
+        .then_some(oldest.number)
     }
 
     /// Nothing stands any more whose last entry is from the oldest epoch.

@@ -6,7 +6,7 @@ use super::Node;
 use super::frames::Delay;
 use crate::cluster::Turn;
 use crate::events::Level;
-use crate::log::slot_name;
+use crate::log::{Location, slot_name};
 use crate::metrics::Metric;
 use crate::outbox::{ColdRead, Outbox};
 use crate::peer::Message;
@@ -111,7 +111,7 @@ impl Node {
                 "cannot read the value of \"{}\" (--key-hex {hex}) from {}; check the disk. Other replicas are asked for \
                  it. If none has it, overwrite or delete the key",
                 key.as_bytes().escape_ascii(),
-                slot_name(cold.entry.slot)
+                if cold.entry == Location::LOST { "the log".to_owned() } else { slot_name(cold.entry.slot) }
             );
             turn.outbox.say(Level::Warn, "unreadable", text);
         }

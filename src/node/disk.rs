@@ -203,7 +203,11 @@ impl DiskPlane {
         }
         let last_slot =
             loaded.as_ref().and_then(|loaded| loaded.segments().last()).map_or(0, |(_, slot)| slot);
-        if 0 < entries && strict.is_some() != node.roles.strict.is_some() {
+        let integrity = loaded.as_ref().map_or(Integrity::Whole, Loaded::integrity);
+        let lost_period = loaded.as_ref().and_then(Loaded::lost_period);
+        let wiped_at = loaded.as_ref().map_or(0, Loaded::wiped_at);
+        let shows_mode = strict.is_some() || (0 < entries && integrity != Integrity::Salvaged);
+        if shows_mode && strict.is_some() != node.roles.strict.is_some() {
             let involves_backups = 0 < node.backups() || strict.as_deref().is_some_and(has_backups);
             let source =
                 if involves_backups { ReplayError::OtherBackups } else { ReplayError::OtherConsistency };
@@ -215,7 +219,6 @@ impl DiskPlane {
             let latest = loaded.latest().max(loaded.wiped_at());
             persisted.until = Instant::from_nanos(latest);
             node.roles.shared.clock.observe(latest);
-            node.replica.restore_wiped(loaded.wiped_at());
         }
         let times = Times { flush_after, keep_for: window };
         let mut writer = match loaded {
@@ -226,10 +229,16 @@ impl DiskPlane {
         writer.never_compacts_early = node.roles.strict.is_some();
         #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
+        let lost_period = lost_period
+            .filter(|_| node.roles.strict.is_none() && !inject!(node.replica, salvaged_logs_are_trusted));
+        if let Some(period) = &lost_period {
+            node.begin_healing(period.clone(), wiped_at, &mut persisted);
+        }
+        node.replica.restore_wiped(wiped_at);
         node.restore_floors(floors, &persisted);
         *node.persisted.lock() = persisted;
-        node.restore_requests(now, log_id, Integrity::Whole, strict.as_deref(), requests).map_err(
-            |unusable| match unusable {
+        node.restore_requests(now, log_id, integrity, strict.as_deref(), requests).map_err(|unusable| {
+            match unusable {
                 Unusable::Malformed => Damage::Undecodable { slot: last_slot, source: Unreadable::Malformed },
                 Unusable::OtherBackups => {
                     Damage::Refused { slot: last_slot, source: ReplayError::OtherBackups }
@@ -237,8 +246,12 @@ impl DiskPlane {
                 Unusable::OtherPartitions => {
                     Damage::Refused { slot: last_slot, source: ReplayError::OtherPartitions }
                 }
-            },
-        )?;
+            }
+        })?;
+        if lost_period.is_none() {
+            // Strict mode has logged the consequences. In the default mode a torn tail is like any missed write.
+            log.note_repaired();
+        }
         Ok(Self {
             node,
             log,
@@ -272,6 +285,17 @@ impl DiskPlane {
     pub fn close(&mut self) {
         self.node.roles.strict.iter().for_each(|strict| strict.close());
         self.writer.close();
+    }
+
+    /// Before a shutdown, has damaged slots replaced at once, because memory may hold the only good copy. Returns whether
+    /// any are left. A strict member keeps its completion records instead, and is repaired by its peers.
+    pub fn hurry_repair(&mut self) -> bool {
+        let has_peers = 1 < self.node.view().members().len();
+        let hurries = 0 < self.log.state().damaged_slots && !(self.node.roles.strict.is_some() && has_peers);
+        if hurries {
+            self.writer.hurry_repair();
+        }
+        hurries
     }
 
     /// Whether everything that was changed is safe, and the log says so, if it was to.

@@ -271,6 +271,8 @@ impl Node {
                     self.on_catch_up(turn, from, round);
                 }
             }
+            Some(Notice::CheckCopies(query)) => self.on_check_copies(turn, from, query),
+            Some(Notice::Copies(copies)) => self.on_copies(sender.id, copies),
             Some(Notice::HintRefused(key, time, writer)) => {
                 if Key::parse(&key)
                     .is_ok_and(|key| self.replica.hints.on_stored(sender.id, &key, Version { time, writer }))

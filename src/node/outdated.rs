@@ -75,7 +75,7 @@ impl Node {
         false
     }
 
-    fn request_history(&self, turn: &mut Turn<'_>, from: u16, round: Option<u64>) {
+    pub(super) fn request_history(&self, turn: &mut Turn<'_>, from: u16, round: Option<u64>) {
         let persisted = self.persisted();
         let synced_until = persisted.synced_until().unwrap_or(persisted.until).as_nanos();
         let member = persisted.me.0;
@@ -206,12 +206,14 @@ impl Node {
     /// Advances the check by a bounded amount of work. When it ends, returns the number of discarded records.
     pub(crate) fn check_directory(&self, turn: &mut Turn<'_>) -> Option<u64> {
         if !self.states.condition().is_unverified() {
+            self.follow_healing();
             self.check_with_late_members(turn);
             return None;
         }
         let mut check = self.directory_check.lock();
         if check.to_discard.is_none()
             && self.states.waits_only_for(|member| check.histories.contains_key(member))
+            && self.has_good_copies(turn, &mut check.histories)
         {
             check.to_discard = Some(self.decide(turn, &mut check));
         }
@@ -259,14 +261,19 @@ impl Node {
     ) -> Vec<(u16, u64)> {
         let (persisted, live, mut vouchers) = (self.persisted(), merge_live(histories), Vec::new());
         let synced_until = persisted.synced_until().unwrap_or(persisted.until);
+        let lost_until = self.lost_until().filter(|_| !inject!(self.replica, salvaged_logs_are_not_pruned));
         let mut cutoffs: BTreeMap<u16, u64> = BTreeMap::new();
         for (id, own) in histories.iter() {
             let history = if own.is_live { &live } else { own };
-            if history.horizon <= synced_until.as_nanos()
-                || history.purged_until <= (synced_until - REPAIRED_WITHIN).as_nanos()
-            {
-                continue;
-            }
+            let is_outdated = synced_until.as_nanos() < history.horizon
+                && (synced_until - REPAIRED_WITHIN).as_nanos() < history.purged_until;
+            // A lost tombstone returns by repair, unless the other replicas collect theirs first.
+            let collectable = history.horizon.saturating_add(REPAIRED_WITHIN.as_nanos() as u64);
+            let suspect_until = match lost_until {
+                _ if is_outdated => Instant::FAR,
+                Some(lost_until) => Instant::from_nanos(lost_until.min(collectable)),
+                None => continue,
+            };
             // What the directory's writer accepted after the last contact exists nowhere else.
             let seen_at = Instant::from_nanos(history.seen_at);
             let ran_alone = seen_at + DEPARTURE_MARGIN < persisted.until
@@ -274,6 +281,7 @@ impl Node {
             let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { persisted.until };
             // A member that stopped with this node may lack its last writes. It has collected no tombstone that supersedes those.
             let until = if own.is_live { until } else { until.min(Instant::from_nanos(own.purged_until)) };
+            let until = until.min(suspect_until);
             let partitions = || own.vouched.iter().filter(|partition| !chosen.contains(*partition));
             for partition in partitions() {
                 let cutoff = cutoffs.entry(partition).or_default();

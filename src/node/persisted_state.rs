@@ -6,7 +6,7 @@ use super::{Node, ReceivedLayouts};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
-use crate::log::{Damage, Entry, Slots, read_cluster_entry};
+use crate::log::{Damage, Entry, Mending, Slots, read_cluster_entry};
 use crate::peer::greeting::IdMode;
 use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
@@ -74,10 +74,18 @@ impl PersistedState {
     /// Reads the newest state, without `until`, and the log's ID. It does not replay the log.
     ///
     /// # Errors
-    /// The log is damaged.
+    /// The log has damage that cannot be mended.
     pub fn peek(slots: &mut dyn Slots) -> Result<Option<(Self, u64)>, Damage> {
         let mut state = Self::default();
-        let log_id = read_cluster_entry(slots, &mut |entry| state.learn(entry))?;
+        let log_id = match read_cluster_entry(slots, &mut |entry| state.learn(entry)) {
+            Err(damage) if damage.is_mendable() => {
+                const NO_ID: u64 = 0;
+                let mending = Mending::plan(slots, NO_ID)?;
+                read_cluster_entry(&mut mending.over(slots), &mut |entry| state.learn(entry))?
+                    .filter(|id| *id != NO_ID)
+            }
+            read => read?,
+        };
         Ok(log_id.map(|log_id| (state, log_id)))
     }
 
@@ -283,7 +291,8 @@ impl Node {
         persisted.identity = Some(identity);
         let held = self.replica.partitions_held();
         self.clock().advance_to(persisted.until, now);
-        let is_verified = held.is_empty() || inject!(self.replica, outdated_directory_is_trusted);
+        let is_verified = (held.is_empty() && !self.replica.completeness.is_salvaged())
+            || inject!(self.replica, outdated_directory_is_trusted);
         self.states.on_restored(
             persisted.until,
             if is_verified { Directory::Verified } else { Directory::Unverified },

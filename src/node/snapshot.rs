@@ -64,6 +64,7 @@ impl Node {
                 log.unpin(pin);
                 return Ok(());
             }
+            Action::List(_) if log.is_salvaged() => return Err(Refusal::Damaged),
             Action::List(from) => list(&self.replica, &*held()?, from, read, out),
             Action::Fetch(locators) => self.fetch(&*held()?, &locators, read, out),
         };

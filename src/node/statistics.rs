@@ -116,6 +116,10 @@ impl Node {
                 "read_only": log.is_read_only,
                 "detached": log.is_detached,
                 "damaged_slots": log.damaged_slots,
+                "salvaged": log.is_salvaged,
+                "damage_found": log.scrub.damaged_slots,
+                "scrubbed_bytes": log.scrub.bytes,
+                "scrub_passes": log.scrub.passes,
                 "waits_for_members": self.waits(),
             })),
         });

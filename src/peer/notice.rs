@@ -58,6 +58,32 @@ pub enum Notice {
     CheckReturn(ReturnQuery),
     /// The answer to [`Notice::CheckReturn`].
     ReturnHistory(ReturnHistory),
+    /// The sender's log has lost entries. It asks until it knows a good copy of each of its partitions.
+    CheckCopies(CopiesQuery),
+    /// The answer to [`Notice::CheckCopies`].
+    Copies(Copies),
+}
+
+/// What is left of a damaged directory's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiesQuery {
+    /// Its cluster; 0 if that is lost too.
+    pub cluster: u64,
+    /// The member that wrote it.
+    pub member: u64,
+    /// When it was last in sync.
+    pub synced_until: u64,
+}
+
+/// The copies that a member can contribute to a repair.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copies {
+    /// Their partitions.
+    pub partitions: PartitionSet,
+    /// If its own log has lost entries, the version times between which they were written.
+    pub lost_period: Option<std::ops::Range<u64>>,
+    /// Its answer about the damaged directory.
+    pub history: GcHistory,
 }
 
 /// A member's eviction floors.

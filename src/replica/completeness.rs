@@ -26,6 +26,8 @@ pub struct Completeness {
     lacks_any: AtomicBool,
     /// See [`Completeness::refused_until`].
     refused_until: AtomicU64,
+    /// See [`Completeness::is_salvaged`].
+    is_salvaged: AtomicBool,
     orphans: Mutex<Orphans>,
     origins: Mutex<BTreeMap<u16, Origin>>,
 }
@@ -51,6 +53,17 @@ struct Origin {
 }
 
 impl Completeness {
+    /// Whether the copies come from a log that has lost entries, and are not all synced yet.
+    #[must_use]
+    pub fn is_salvaged(&self) -> bool {
+        self.is_salvaged.load(Ordering::Acquire)
+    }
+
+    /// See [`Completeness::is_salvaged`].
+    pub fn set_salvaged(&self, is_salvaged: bool) {
+        self.is_salvaged.store(is_salvaged, Ordering::Release);
+    }
+
     /// The lacking copies.
     #[must_use]
     pub fn lacking(&self) -> PartitionSet {

@@ -25,7 +25,7 @@ pub(super) fn run(
     sender: &RefCell<HeartbeatSender>,
 ) -> Result<(), Refusal> {
     // A directory that cannot be read, or a port that is taken, fails the next step with a better message.
-    let files = config.data.as_deref().filter(|path| data::has_log(path)).map(data::files);
+    let files = config.data.as_deref().filter(|path| data::has_log(path)).map(data::files_to_peek);
     let Ok(mut files) = files.transpose() else { return Ok(()) };
     let socket = UdpSocket::bind(config.listen).and_then(|socket| {
         socket.set_read_timeout(Some(ASK_EVERY / 2))?;

@@ -3,7 +3,7 @@
 //! Invariant: one process at a time uses a directory, and its slots are numbered without gaps.
 
 pub use super::disk::NewLog;
-use crate::log::{Damage, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
+use crate::log::{Damage, MISSING_MAX, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read};
@@ -42,6 +42,13 @@ pub enum DataError {
 }
 
 impl DataError {
+    /// See [`Damage::is_mendable`].
+    #[must_use]
+    pub fn is_mendable(&self) -> bool {
+        matches!(self, Self::MissingSlot { .. })
+            || matches!(self, Self::Damaged { source, .. } if source.is_mendable())
+    }
+
     /// Adds the path to an I/O error.
     pub(super) fn io(path: &Path, source: io::Error) -> Self {
         Self::Io { path: path.to_owned(), source }
@@ -84,10 +91,26 @@ pub fn has_backups(directory: &Path) -> bool {
 /// # Errors
 /// [`DataError`] if it is locked, unreadable or lacks a slot.
 pub fn files(directory: &Path) -> Result<Files, DataError> {
+    Ok(Files { _locks: locks(directory)?, ..Files::open(directory, false)? })
+}
+
+/// Opens a directory read-only, even if slots are missing or unreadable.
+///
+/// # Errors
+/// [`DataError`] if it is locked or unreadable, or lacks more than [`MISSING_MAX`] slots.
+pub fn damaged_files(directory: &Path) -> Result<Files, DataError> {
+    Ok(Files { _locks: locks(directory)?, ..Files::list(directory, false, MISSING_MAX)? })
+}
+
+/// Opens a directory read-only for [`PersistedState::peek`](crate::node::persisted_state::PersistedState::peek).
+pub(super) fn files_to_peek(directory: &Path) -> Result<Files, DataError> {
+    files(directory).or_else(|_| damaged_files(directory))
+}
+
+fn locks(directory: &Path) -> Result<Vec<File>, DataError> {
     let mut lock = open_file(&directory.join("lock"), false, false).ok();
     lock.as_mut().map_or(Ok(()), |lock| take(lock, directory))?;
-    let locks = lock.into_iter().chain([lock_directory(directory)?]).collect();
-    Ok(Files { _locks: locks, ..Files::open(directory, false)? })
+    Ok(lock.into_iter().chain([lock_directory(directory)?]).collect())
 }
 
 /// Takes the lock of a directory for as long as the file is open.
@@ -116,28 +139,33 @@ pub(super) fn lock_directory(directory: &Path) -> Result<File, DataError> {
 
 impl Files {
     pub(super) fn open(directory: &Path, may_write: bool) -> Result<Self, DataError> {
-        let fail = |error: io::Error| DataError::io(directory, error);
-        let entries = fs::read_dir(directory).map_err(fail)?.flatten();
-        let slots = entries.filter(|entry| is_slot(&entry.path())).count() as u32;
-        let is_there = |slot: &u32| directory.join(slot_name(*slot)).exists();
-        if let Some(missing) = (0..slots).find(|slot| !is_there(slot)) {
-            return Err(DataError::MissingSlot { path: directory.to_owned(), slot: missing });
+        let mut files = Self::list(directory, may_write, 0)?;
+        files.skip_unfinished().map_err(|source| DataError::Damaged {
+            path: directory.to_owned(),
+            source: Damage::Unreadable { slot: files.count.saturating_sub(1), source },
+        })?;
+        Ok(files)
+    }
+
+    fn list(directory: &Path, may_write: bool, missing_max: u32) -> Result<Self, DataError> {
+        let entries = fs::read_dir(directory).map_err(|error| DataError::io(directory, error))?.flatten();
+        let count = entries.filter_map(|entry| slot_of(&entry.path())).max().map_or(0, |last| last + 1);
+        let mut missing = (0..count).filter(|slot| !directory.join(slot_name(*slot)).exists()).peekable();
+        if let Some(&slot) = missing.peek()
+            && missing.nth(missing_max as usize).is_some()
+        {
+            return Err(DataError::MissingSlot { path: directory.to_owned(), slot });
         }
-        let mut files = Self {
+        Ok(Self {
             directory: directory.to_owned(),
             may_write,
-            count: slots,
+            count,
             open: VecDeque::new(),
             reads_ahead: false,
             next: None,
             spare: Vec::new(),
             _locks: Vec::new(),
-        };
-        files.skip_unfinished().map_err(|source| DataError::Damaged {
-            path: directory.to_owned(),
-            source: Damage::Unreadable { slot: slots.saturating_sub(1), source },
-        })?;
-        Ok(files)
+        })
     }
 
     /// Ignores a last slot whose creation was interrupted; it will be created again.
@@ -174,14 +202,19 @@ impl Files {
     /// Closes the last slot, which was deleted.
     pub(super) fn remove(&mut self) {
         self.count -= 1;
-        self.open.retain(|(slot, _)| *slot != self.count);
+        self.close(self.count);
+    }
+
+    /// Closes a slot whose file is about to be replaced.
+    pub(super) fn close(&mut self, slot: u32) {
+        self.open.retain(|(open, _)| *open != slot);
     }
 
     /// Adds a newly created slot.
-    pub(super) fn add(&mut self, file: File) {
+    pub(super) fn add(&mut self, slot: u32, file: File) {
         self.open.truncate(OPEN_MAX - 1);
-        self.open.push_front((self.count, file));
-        self.count += 1;
+        self.open.push_front((slot, file));
+        self.count = self.count.max(slot + 1);
     }
 }
 
@@ -199,6 +232,10 @@ impl Slots for Files {
         }
     }
 
+    fn read_page(&mut self, slot: u32, at: usize, page: &mut [u8]) -> bool {
+        self.get(slot).and_then(|file| file.read_exact_at(page, at as u64)).is_ok()
+    }
+
     fn prepare(&mut self, slot: u32) {
         if !self.reads_ahead {
             return;
@@ -212,11 +249,10 @@ impl Slots for Files {
     }
 }
 
-/// Whether a file has a slot's exact name; `0001 (copy).slot` does not.
-fn is_slot(path: &Path) -> bool {
-    let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u32>().ok());
-    let name = number.and_then(|number| number.checked_sub(1)).map(slot_name);
-    name.is_some_and(|name| path.ends_with(name))
+/// The slot whose exact name a file has; `0001 (copy).slot` has none.
+fn slot_of(path: &Path) -> Option<u32> {
+    let slot = path.file_stem()?.to_str()?.parse::<u32>().ok()?.checked_sub(1)?;
+    path.ends_with(slot_name(slot)).then_some(slot)
 }
 
 pub(super) fn open_file(path: &Path, may_write: bool, may_create: bool) -> io::Result<File> {

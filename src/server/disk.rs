@@ -2,14 +2,18 @@
 //! reported as done.
 //!
 //! Every slot is a preallocated file, so that a write needs no directory fsync and, except on copy-on-write filesystems,
-//! no new space. While writes fail for lack of space, or the files are missing from the directory, the node is read-only:
+//! no new space. While writes fail for lack of space, or the directory is moved away, the node is read-only:
 //! its memory may hold the only copy of the data. The process exits if the directory itself is deleted, and after any other
 //! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
 
 mod inventory;
+mod mending;
 mod progress;
 mod replay_threads;
+mod scrub;
 mod zero_ahead;
+
+pub(super) use mending::mend;
 
 use super::backups::SegmentFiles;
 use super::clock::Clock;
@@ -19,9 +23,13 @@ use super::job::Runner;
 use super::logging::stderr;
 use super::readers::OpenSlots;
 use super::spawn;
-use crate::log::{Entry, Log, Outcome, SEGMENT_BYTES, Slots, Superseded, Task, Times, Writer, slot_name};
+use crate::config::Config;
+use crate::log::{
+    Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Superseded, Task, Times, Writer, slot_name,
+};
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Restored, Start};
+use crate::node::persisted_state::PersistedState;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::sync::{Parker, Unparker};
 use inventory::{Inventory, Loss};
@@ -47,6 +55,8 @@ const MANY_BYTES: usize = 64 * 1024;
 const LOG_BYTES: usize = 32 << 20;
 /// Longest wait for the disk when the node ends.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(10);
+/// Longest repair of damaged slots before that.
+const LAST_REPAIR_MAX: Duration = Duration::from_secs(5);
 /// How often the files are looked up by path.
 const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
 /// Status of a process whose disk failed.
@@ -106,38 +116,38 @@ impl Directory {
         };
         match self.run(task) {
             Ok(()) => Ok(Outcome::Done),
-            Err(error)
-                if may_retry && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
-            {
-                Ok(Outcome::NoRoom)
-            }
+            Err(error) if may_retry && is_full(&error) => Ok(Outcome::NoRoom),
             Err(error) => Err(error),
         }
     }
 
     fn run(&mut self, task: &Task) -> io::Result<()> {
         match task {
-            Task::Make { slot } => {
-                self.files.add(self.make(*slot)?);
-                self.zero_ahead.iter_mut().for_each(|zeros| zeros.note_created(*slot));
-                self.inventory.add_slot()
-            }
+            Task::Make { slot } => self.make(*slot),
             Task::Write { slot, at, bytes } => {
-                let file = self.files.get(*slot)?;
-                if *at == 0 && file.metadata()?.len() < SEGMENT_BYTES as u64 {
-                    // This free slot was truncated before the node started.
-                    let filled = preallocate(file);
-                    self.inventory.note_resized(*slot, file.metadata()?.len());
-                    filled?;
+                if *at == 0
+                    && (self.is_lost(*slot)
+                        || self.files.get(*slot)?.metadata()?.len() < SEGMENT_BYTES as u64)
+                {
+                    // The slot was deleted or truncated while it was free.
+                    self.make(*slot)?;
                 }
+                if self.is_out_of_reach(*slot) {
+                    return Ok(());
+                }
+                let file = self.files.get(*slot)?;
                 if let Some(zeros) = &mut self.zero_ahead {
                     zeros.prepare(file, *slot, *at..at + bytes.len())?;
                 }
                 file.write_all_at(bytes, *at as u64)
             }
+            Task::Sync { slot } if self.is_out_of_reach(*slot) => Ok(()),
             Task::Sync { slot } => self.files.get(*slot)?.sync_data(),
             Task::Remove { slot } => {
-                fs::remove_file(self.path.join(slot_name(*slot)))?;
+                match fs::remove_file(self.path.join(slot_name(*slot))) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
                 self.files.remove();
                 self.inventory.remove_slot();
                 self.open_slots.close(*slot);
@@ -145,6 +155,16 @@ impl Directory {
                 self.itself.sync_all()
             }
         }
+    }
+
+    fn is_lost(&self, slot: u32) -> bool {
+        self.inventory.check([slot]).is_ok_and(|changes| !changes.is_empty())
+    }
+
+    /// Whether a slot's file is gone and closed. The tasks that end its segment are skipped, as if they had gone to the
+    /// unlinked file: opening by path must not reach a file that has taken its place.
+    fn is_out_of_reach(&self, slot: u32) -> bool {
+        !self.files.is_open(slot) && self.is_lost(slot)
     }
 
     /// Records the existing slots in the inventory, and allocates the holes that a sparse copy has.
@@ -158,23 +178,32 @@ impl Directory {
                     Err(error) => return Err(error.into()),
                 }
             }
-            self.inventory.add_slot()?;
+            self.inventory.record(slot)?;
             on_progress();
         }
         Ok(())
     }
 
-    fn make(&self, slot: u32) -> io::Result<File> {
+    /// Creates the next slot, or a free one anew.
+    fn make(&mut self, slot: u32) -> io::Result<()> {
+        self.files.close(slot);
+        self.open_slots.close(slot);
         let path = self.path.join(slot_name(slot));
         let file = open_file(&path, true, true)?;
         let made = preallocate(&file).and_then(|()| File::open(&self.path)?.sync_all());
-        if let Err(error) = made {
+        if made.is_err() && slot == self.files.count() {
             // A partial slot only wastes space; the next process would ignore it.
             let _ = fs::remove_file(&path);
-            return Err(error);
+            return made;
         }
-        Ok(file)
+        self.files.add(slot, file);
+        self.zero_ahead.iter_mut().for_each(|zeros| zeros.note_created(slot));
+        self.inventory.record(slot).and(made)
     }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// Creates a directory durably.
@@ -293,6 +322,19 @@ pub(super) struct Disk {
     runners: flume::Sender<Runner>,
     waker: Unparker,
     pub(super) open_slots: Arc<OpenSlots>,
+    /// The scrub ends when this is dropped.
+    scrub: Option<flume::Sender<()>>,
+}
+
+/// How a directory is opened.
+#[derive(Clone, Copy)]
+pub(super) struct Opening<'a> {
+    pub(super) config: &'a Config,
+    /// The ID of a log that does not exist yet.
+    pub(super) seed: u64,
+    pub(super) superseded: &'a Superseded,
+    /// Whether a node with this state may start from a salvaged log.
+    pub(super) may_heal: &'a dyn Fn(&PersistedState) -> bool,
 }
 
 impl Disk {
@@ -304,7 +346,7 @@ impl Disk {
         path: &Path,
         node: &Arc<Node>,
         log: &Arc<Log>,
-        (seed, flush_after, superseded): (u64, Duration, &Superseded),
+        Opening { config, seed, superseded, may_heal }: Opening<'_>,
         clock: Clock,
         on_progress: &dyn Fn(),
     ) -> Result<(Self, Restored), DataError> {
@@ -321,7 +363,7 @@ impl Disk {
         let begin = Start {
             id: seed,
             now: clock.now(),
-            flush_after,
+            flush_after: Duration::from_millis(config.flush_ms),
             executor: &threads,
             superseded,
             on_progress: on_window,
@@ -330,6 +372,9 @@ impl Disk {
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), slots, begin);
         drop(threads);
         let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
+        if log.is_salvaged() && !may_heal(&node.persisted()) {
+            return Err(DataError::Damaged { path: path.to_owned(), source: Damage::Unrepaired });
+        }
         if 0 < node.backups() {
             SegmentFiles::of(path).load(node, on_progress)?;
         }
@@ -340,6 +385,8 @@ impl Disk {
             plane.on_done(clock.now(), task, outcome);
         }
         let restored = plane.restored();
+        let start_scrub = || scrub::start(path.to_owned(), Arc::clone(log), config.scrub_mib_per_s);
+        let scrub = (0 < config.scrub_mib_per_s).then(start_scrub).transpose().map_err(fail)?;
         let (log, open_slots) = (Arc::clone(log), Arc::clone(&directory.open_slots));
         let ((runners, received), parker) = (flume::bounded(1), Parker::new());
         let mut worker = Worker {
@@ -351,6 +398,8 @@ impl Disk {
             checked_at: clock.now(),
             loss: None,
             postponed: None,
+            written_slot: 0,
+            repairs_until: None,
             runner: None,
         };
         let waker = parker.unparker().clone();
@@ -366,7 +415,7 @@ impl Disk {
             Ok(())
         };
         let thread = spawn("v-disk".into(), run).map_err(fail)?;
-        Ok((Self { thread, runners, waker, open_slots }, restored))
+        Ok((Self { thread, runners, waker, open_slots, scrub }, restored))
     }
 
     /// Starts a group commit at once.
@@ -382,7 +431,7 @@ impl Disk {
 
     /// Returns once all changes are durable.
     pub(super) fn stop(self) {
-        drop(self.runners);
+        drop((self.scrub, self.runners));
         self.waker.unpark();
         super::join(self.thread);
     }
@@ -399,6 +448,10 @@ struct Worker {
     loss: Option<Loss>,
     /// The task that was next when the loss was found.
     postponed: Option<Task>,
+    /// The slot of the last write.
+    written_slot: u32,
+    /// Set while a shutdown waits for a repair.
+    repairs_until: Option<Instant>,
     /// Delivers the runner, and disconnects when the node stops.
     received: flume::Receiver<Runner>,
     /// Set in sync mode.
@@ -419,7 +472,8 @@ impl Worker {
                     ),
                 )
             });
-            if let Task::Write { bytes, .. } = &task {
+            if let Task::Write { slot, bytes, .. } = &task {
+                self.written_slot = *slot;
                 written += bytes.len();
             }
             let was_fsync = matches!(task, Task::Sync { .. });
@@ -449,17 +503,20 @@ impl Worker {
     fn next_task(&mut self) -> Option<Task> {
         let now = self.clock.now();
         if CHECK_FILES_EVERY <= now.since(self.checked_at) {
-            self.check_files();
+            self.checked_at = now;
+            let due = self.directory.inventory.take_due();
+            self.check_files(due.chain([self.written_slot]));
         }
-        if self.loss.is_some() {
+        if self.loss.is_some() || self.repairs_until.is_some_and(|until| until < now) {
             return None;
         }
         let task = self.postponed.take().or_else(|| self.plan())?;
-        let slot = task.slot();
-        // Opening by path must not reach a file that has taken the slot's place.
-        if !self.directory.files.is_open(slot) && self.directory.inventory.check([slot]).is_err() {
+        // These tasks open a file by its path.
+        if !self.directory.files.is_open(task.slot()) || matches!(task, Task::Make { .. }) {
+            self.check_files([task.slot()]);
+        }
+        if self.loss.is_some() {
             self.postponed = Some(task);
-            self.check_files();
             return None;
         }
         Some(task)
@@ -470,7 +527,8 @@ impl Worker {
         loop {
             let (now, files) = (self.clock.now(), &mut self.directory.files);
             let read = &mut |slot, at, bytes: &mut [u8]| files.get(slot)?.read_exact_at(bytes, at as u64);
-            let has_compacted = !self.received.is_disconnected() && self.plane.compact_from_disk(now, read);
+            let may_compact = !self.received.is_disconnected() || self.repairs_until.is_some();
+            let has_compacted = may_compact && self.plane.compact_from_disk(now, read);
             let task = self.plane.next_task(now);
             if task.is_some() || !has_compacted {
                 return task;
@@ -478,9 +536,14 @@ impl Worker {
         }
     }
 
-    fn check_files(&mut self) {
-        self.checked_at = self.clock.now();
-        let loss = self.directory.inventory.check(0..self.directory.files.count()).err();
+    /// Quarantines those of these slots that are gone, and makes the node read-only while the directory is.
+    fn check_files(&mut self, slots: impl IntoIterator<Item = u32>) {
+        let inaccessible = if let Some(Loss::Slot { slot, .. }) = self.loss { Some(slot) } else { None };
+        let checked = self.directory.inventory.check(inaccessible.into_iter().chain(slots));
+        for (slot, change) in checked.iter().flatten().filter(|(slot, _)| self.log.note_damaged_slot(*slot)) {
+            report_damage(&self.directory.path, *slot, change);
+        }
+        let loss = checked.err();
         if loss.is_some() && self.directory.itself.metadata().is_ok_and(|itself| itself.nlink() == 0) {
             fail_with(
                 &self.directory,
@@ -494,14 +557,29 @@ impl Worker {
         let text = loss.as_ref().map_or_else(|| "the files are back; writes resume".to_owned(), |loss| {
             format!("{loss}; this node is read-only. Move it back, or save the data with `violet-client dump` and restart with an empty directory")
         });
-        stderr::write(format!("violet: data: {}: {text}\n", shown(&self.directory.path.to_string_lossy())));
+        report(&self.directory.path, &text);
         self.loss = loss;
+    }
+
+    /// Replaces the damaged slots while memory still has their records, if that does not take long.
+    fn finish_repair(&mut self) {
+        let until = *self.repairs_until.insert(self.clock.now() + LAST_REPAIR_MAX);
+        while self.plane.hurry_repair() && !self.log.is_read_only() && self.clock.now() < until {
+            self.run_due_tasks();
+            std::thread::sleep(WRITE_SOON);
+        }
+        self.repairs_until = None;
+        if self.log.state().is_damaged() {
+            let text = "the log is still damaged; the next start needs other replicas, or `violet log --accept-loss`";
+            report(&self.directory.path, text);
+        }
     }
 
     /// Returns when all data is durable; exits the process if it cannot be made so.
     fn close(&mut self) {
+        self.check_files(0..self.directory.files.count());
+        self.finish_repair();
         self.plane.close();
-        self.check_files();
         let until = self.clock.now() + LAST_WRITES_MAX;
         loop {
             self.run_due_tasks();
@@ -522,9 +600,17 @@ impl Worker {
     }
 }
 
+fn report(directory: &Path, text: &str) {
+    stderr::write(format!("violet: data: {}: {text}\n", shown(&directory.to_string_lossy())));
+}
+
+fn report_damage(directory: &Path, slot: u32, what: &dyn std::fmt::Display) {
+    report(directory, &format!("{} {what}; replacing it. Check the disk", slot_name(slot)));
+}
+
 fn fail_with(directory: &Directory, why: &str) -> ! {
     // A direct write could block on stderr and keep the node alive without a disk.
-    stderr::write(format!("violet: data: {}: {why}\n", shown(&directory.path.to_string_lossy())));
+    report(&directory.path, why);
     stderr::finish();
     std::process::exit(DISK_STATUS);
 }

@@ -64,6 +64,11 @@ impl Slots for ReportingSlots<'_> {
         self.slots.read(slot, bytes, read).inspect(|()| (self.on_read)())
     }
 
+    fn read_page(&mut self, slot: u32, at: usize, page: &mut [u8]) -> bool {
+        (self.on_read)();
+        self.slots.read_page(slot, at, page)
+    }
+
     fn prepare(&mut self, slot: u32) {
         self.slots.prepare(slot);
     }

@@ -1,8 +1,8 @@
-//! Builds the node and replays its log. If the data does not fit, it tries again in ways that need less memory.
+//! Builds the node and replays its log, which it mends if necessary. If the data does not fit, it tries again in ways that need less memory.
 
 use super::clock::Clock;
 use super::data::{self, DataError};
-use super::disk::Disk;
+use super::disk::{Disk, Opening, mend};
 use super::heartbeat::ReportingSlots;
 use super::warn;
 use crate::config::Config;
@@ -10,9 +10,10 @@ use crate::control::{Control, Planes};
 use crate::log::{Damage, ReplayError, SEGMENT_BYTES, Superseded};
 use crate::metrics::Metrics;
 use crate::node::disk::{Restored, new_log};
+use crate::node::healing::has_other_copies;
+use crate::node::persisted_state::PersistedState;
 use crate::node::{Boot, memory};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A node with its data.
 pub(super) struct Loaded {
@@ -80,12 +81,32 @@ fn load(
     clock: Clock,
     (superseded, on_progress): (&Superseded, &dyn Fn()),
 ) -> Result<Loaded, DataError> {
+    let seeds = boot.members.clone();
+    let may_heal = &|stored: &PersistedState| has_other_copies(config, &seeds, stored);
+    let opening = Opening { config, seed: boot.seed, superseded, may_heal };
+    match (replay(opening, boot, clock, on_progress), &config.data) {
+        (Err(cause), Some(path)) if cause.is_mendable() => {
+            let slots = mend(path, cause, boot.seed, may_heal, on_progress)?;
+            let loaded = replay(opening, boot, clock, on_progress);
+            boot.log.iter().for_each(|log| log.note_mended(slots));
+            loaded
+        }
+        (loaded, _) => loaded,
+    }
+}
+
+fn replay(
+    opening: Opening<'_>,
+    boot: &mut Boot,
+    clock: Clock,
+    on_progress: &dyn Fn(),
+) -> Result<Loaded, DataError> {
+    let config = opening.config;
     // An earlier attempt has used the log.
     boot.log = boot.log.take().map(|log| Arc::new(new_log(config, log.limit_bytes())));
     let metrics = Arc::new(Metrics::default());
     let planes = Control::start(config, boot, Arc::clone(&metrics));
-    let start = (boot.seed, Duration::from_millis(config.flush_ms), superseded);
-    let start = |(path, log)| Disk::start(path, &planes.node, log, start, clock, on_progress);
+    let start = |(path, log)| Disk::start(path, &planes.node, log, opening, clock, on_progress);
     let disk = config.data.as_deref().zip(boot.log.as_ref()).map(start).transpose()?;
     Ok(Loaded { planes, metrics, disk })
 }

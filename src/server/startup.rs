@@ -141,7 +141,7 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
 
 /// Whether a node that knows no other address would not form a new cluster against the operator's intent.
 fn may_start_alone(config: &Config) -> bool {
-    let stored = || PersistedState::peek(&mut data::files(config.data.as_ref()?).ok()?).ok()?;
+    let stored = || PersistedState::peek(&mut data::files_to_peek(config.data.as_ref()?).ok()?).ok()?;
     config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state != PersistedState::default())
 }
 

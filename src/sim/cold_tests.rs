@@ -273,6 +273,32 @@ fn the_only_copy_of_a_damaged_value_is_an_error_until_it_is_overwritten() {
     assert!(!run(Bugs { cold_values_are_missing: true, ..Bugs::default() }));
 }
 
+#[test]
+fn the_only_copy_of_a_damaged_value_does_not_stop_other_writes() {
+    let overwritten = |bugs| {
+        let mut cluster = Cluster::start(1, 16, bugs);
+        cluster.put(0..200);
+        cluster.empty_caches();
+        assert!(cluster.world.hosts[0].damage_value(&key(7)));
+        cluster.ask(7..8, |_| Action::Get);
+        cluster.rest(4);
+        let is_stored = |_| cluster.ask(20..40, put_of).iter().all(|(.., seen)| *seen == Seen::Done);
+        (0..150).all(is_stored).then_some(cluster)
+    };
+    assert!(overwritten(Bugs { unreadable_values_block_compaction: true, ..Bugs::default() }).is_none());
+    let mut cluster = overwritten(Bugs::default()).expect("writes continue");
+    let is_salvaged = |cluster: &Cluster| cluster.node(0).replica().log_state().unwrap().is_salvaged;
+    cluster.put(20..40);
+    cluster.rest(3);
+    assert_eq!(cluster.wrong_keys(), [(7, Seen::Refused(Status::InternalFailure))]);
+    assert!(is_salvaged(&cluster));
+    cluster.remove(7..8);
+    cluster.rest(3);
+    assert!(!is_salvaged(&cluster));
+    cluster.restart();
+    assert_eq!(cluster.wrong_keys(), []);
+}
+
 /// Node 0 has written to its disk a value that no other replica has received, and cannot read it back.
 #[test]
 fn an_unreadable_pending_write_does_not_turn_a_read_into_a_miss() {

@@ -1,5 +1,9 @@
 //! The disk of a machine: it outlives processes, and a power cut takes what was not synced.
 
+mod damage;
+
+pub use damage::{Harm, Spot};
+
 use super::segment_disk::SegmentDisk;
 use crate::log::{Outcome, PAGE_BYTES, SEGMENT_BYTES, Slots, Task};
 use std::collections::BTreeMap;
@@ -16,6 +20,10 @@ pub struct Disk {
     /// With `backups`, the segments of other masters.
     pub segments: SegmentDisk,
     slots: u32,
+    /// Set by [`Disk::harm`]. On any other disk a damaged log is a bug.
+    is_harmed: bool,
+    /// The lengths of truncated slots; 0 also stands for a deleted one.
+    lengths: BTreeMap<u32, usize>,
     /// There is room for so many; 0 = for any number.
     slots_max: u32,
     /// On a nearly full copy-on-write filesystem, the pages that can still be written.
@@ -51,6 +59,7 @@ impl Disk {
     /// When it is about a slot that there is not, or not about whole pages.
     pub fn obey(&mut self, task: &Task) -> Outcome {
         match task {
+            Task::Make { slot } if *slot < self.slots => self.erase(*slot),
             Task::Make { slot } => {
                 assert_eq!(*slot, self.slots);
                 if self.writable_pages.is_some() || (self.slots_max != 0 && self.slots_max <= self.slots) {
@@ -60,6 +69,9 @@ impl Disk {
             }
             Task::Write { slot, at, bytes } => {
                 assert!(*slot < self.slots && at % PAGE_BYTES == 0 && bytes.len() % PAGE_BYTES == 0);
+                if *at == 0 && self.lengths.contains_key(slot) {
+                    self.erase(*slot);
+                }
                 for (number, page) in bytes.chunks(PAGE_BYTES).enumerate() {
                     match &mut self.writable_pages {
                         Some(0) => return Outcome::NoRoom,
@@ -78,21 +90,26 @@ impl Disk {
             Task::Remove { slot } => {
                 assert_eq!(slot + 1, self.slots);
                 self.slots -= 1;
-                for pages in [&mut self.pages, &mut self.unsynced_pages, &mut self.lost_pages] {
-                    pages.retain(|(other, _), _| other != slot);
-                }
+                self.erase(*slot);
             }
             Task::Sync { slot } => self.unsynced_pages.retain(|(other, _), _| other != slot),
         }
         Outcome::Done
     }
 
+    fn erase(&mut self, slot: u32) {
+        self.lengths.remove(&slot);
+        for pages in [&mut self.pages, &mut self.unsynced_pages, &mut self.lost_pages] {
+            pages.retain(|(other, _), _| *other != slot);
+        }
+    }
+
     /// Reads from this byte of a slot on.
     ///
     /// # Errors
-    /// The slot does not exist.
+    /// The slot does not exist or is too short.
     pub fn read_at(&self, slot: u32, mut at: usize, mut bytes: &mut [u8]) -> std::io::Result<()> {
-        if self.slots <= slot {
+        if self.slots <= slot || self.lengths.get(&slot).is_some_and(|length| *length < at + bytes.len()) {
             return Err(std::io::ErrorKind::NotFound.into());
         }
         while !bytes.is_empty() {
@@ -154,6 +171,7 @@ impl Slots for Disk {
         for ((_, at), page) in self.pages.range((slot, 0)..(slot, bytes)) {
             read[*at..at + PAGE_BYTES].copy_from_slice(page);
         }
+        read.truncate(self.lengths.get(&slot).copied().unwrap_or(bytes));
         Ok(())
     }
 }

@@ -7,6 +7,7 @@
 
 mod backups;
 mod controller;
+mod damage;
 mod inspection;
 mod keeper;
 mod loading;

@@ -55,6 +55,8 @@ mod bad_node_tests;
 #[cfg(test)]
 mod cold_tests;
 #[cfg(test)]
+mod damage_tests;
+#[cfg(test)]
 mod disk_tests;
 #[cfg(test)]
 mod feature_tests;

@@ -6,6 +6,7 @@
 //! listed at [`Script::obey`].
 
 mod backups;
+mod damage;
 mod identity;
 mod items;
 mod requests;
@@ -139,6 +140,8 @@ impl Script {
     /// list NODE NODES                      the list of members that it is started with from now on
     /// clock NODE -5s|+5s                   moves the clock of a machine without a process
     /// disk NODE dies|is damaged            its process is killed, too
+    /// damage NODE flip|garble|truncate|delete first|last|SEED|at TEXT    harms its log, whether or not it runs
+    /// damaged                              the running nodes whose log awaits a repair
     /// backup NODE / restore NODE           copies its disk / kills its process and puts the copy back
     /// replicas N via NODE / cancel NODE    changes the replica count / cancels a planned leave
     /// configure NODE setting=value         a setting of its next process
@@ -202,6 +205,8 @@ impl Script {
             "recover" => self.recover(rest),
             "let" => self.name_nodes(rest),
             "flip" | "truncate" => self.damage_segment(command, rest),
+            "damage" => self.harm_log(rest),
+            "damaged" => self.list_damaged(),
             "segments" => self.count_segments(rest),
             "time-recovery" => self.time_recovery(rest),
             "outage" => self.measure_outage(rest),

@@ -19,6 +19,7 @@ mod strict;
 pub use background::Stream;
 
 use super::client::{Client, ClientDatagram};
+use super::disk::{Harm, Spot};
 use super::fault_log::{Outage, OutageKind, Window};
 use super::faults;
 use super::history::{Action, History, Op, OpId};
@@ -231,6 +232,16 @@ impl World {
             self.hosts[node].damage_disk();
         }
         self.history.note_losses(&at_stake, self.now, &self.hosts);
+    }
+
+    /// Damages a machine's log, whether or not it runs. Returns whether the log has such a spot.
+    pub fn harm_log(&mut self, node: usize, harm: Harm, spot: Spot<'_>) -> bool {
+        self.write_down(format!("damage n{node} {} {spot}", harm.name()));
+        self.note("damage", node as u64, harm as u64);
+        let at_stake = self.history.keys_at_stake(&self.hosts[node]);
+        let is_harmed = self.hosts[node].harm_log(harm, spot);
+        self.history.note_losses(&at_stake, self.now, &self.hosts);
+        is_harmed
     }
 
     /// The process is gone; returns the acknowledged writes that went with it.

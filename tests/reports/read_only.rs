@@ -55,8 +55,10 @@ fn a_missing_data_directory_makes_the_node_read_only() {
     wait_until("writes resume", || client.put(&key(100), b"value", 0).is_ok());
     node.end();
     assert_eq!(count(&mut node.start(), 0..101, Some(b"value")), 101);
+    // A deleted slot is written again from memory, even during the shutdown.
     fs::remove_file(data.join("0001.slot")).expect("removed");
     node.process.as_ref().expect("it runs").signal(Signal::TERM);
     let (code, errors) = node.await_exit();
-    assert!(code == Some(5) && errors.contains("0001.slot was deleted"), "{errors}");
+    assert!(code == Some(0) && errors.contains("0001.slot was deleted"), "{errors}");
+    assert_eq!(count(&mut node.start(), 0..101, Some(b"value")), 101);
 }

@@ -51,13 +51,13 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full"
           description: "New keys are refused once the disk is full. Free some space."
       - alert: VioletLogDamaged
-        expr: violet_disk_damaged_slots > 0
+        expr: violet_disk_damaged_slots > 0 or violet_disk_salvaged == 1 or increase(violet_disk_damage_found_total[1h]) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "The log of {{ $labels.instance }} is damaged"
-          description: "Do not restart the node until compaction has freed the damaged files. Check its log for unreadable keys."
+          summary: "The log of {{ $labels.instance }} is or was recently damaged"
+          description: "The node repairs itself if a good copy exists. Check the disk, and the node's log for keys or partitions without one."
       - alert: VioletRequestsShed
         expr: sum by (job, instance) (rate(violet_requests_shed_total[5m])) > 1
         for: 5m

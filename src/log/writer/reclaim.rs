@@ -20,17 +20,18 @@ impl Writer {
     /// The oldest segment, if it should be compacted. Append its live records again, then call
     /// [`Writer::release_segment`].
     #[must_use]
-    pub fn segment_to_compact(&self, now: Instant, log: &Log) -> Option<PinnedLog> {
+    pub fn segment_to_compact(&self, now: Instant) -> Option<PinnedLog> {
         let space = self.space?;
-        let is_urgent = self.room(&space) <= space.spare_slots(self.slots_max(&space)) && self.has_garbage();
+        let is_urgent = self.is_compaction_urgent();
         // Entries also record requests, which a restarted node must recognise within the reply window.
-        let is_old = self.times.keep_for <= now.since(*self.closed_at.front()?);
+        let is_old = self.times.keep_for <= now.since(*self.closed_at.front()?) || self.is_hurried();
         let is_long = self.bytes_max(&space) < self.segments.len() * SEGMENT_BYTES;
         let is_due = (is_urgent && (is_old || !self.never_compacts_early))
             || (is_old
                 && (is_long
                     || self.first <= self.rewritten
-                    || self.segments.iter().any(self.must_vacate(log))));
+                    || self.has_damage_from(self.first)
+                    || self.segments.iter().any(self.must_vacate())));
         (is_due && self.release.is_none())
             .then(|| PinnedLog::new(self.log, self.first, vec![self.segments[0]], SEGMENT_BYTES))
     }
@@ -44,16 +45,18 @@ impl Writer {
         }
     }
 
-    /// After an fsync, forgets the damage in slots that replay no longer reads.
-    pub(super) fn forget_freed_damage(&self, log: &Log) {
-        log.damaged_slots.lock().retain(|slot| self.segments.contains(slot));
+    /// Whether writes are about to wait for compaction.
+    #[must_use]
+    pub fn is_compaction_urgent(&self) -> bool {
+        self.space.is_some_and(|space| self.room(&space) <= space.spare_slots(self.slots_max(&space)))
+            && self.has_garbage()
     }
 
     /// Plans the work of an idle writer: a new segment in a better slot, or a slot more or less.
-    pub(super) fn adjust_slots(&mut self, now: Instant, log: &Log, space: &Space) {
+    pub(super) fn adjust_slots(&mut self, now: Instant, space: &Space) {
         let (last, spares) = (self.made.saturating_sub(1), space.spare_slots(self.segments.len()));
         let is_above_limit = space.slots_max().is_some_and(|slots| slots < self.made as usize);
-        let must_vacate = self.must_vacate(log);
+        let must_vacate = self.must_vacate();
         if self.segments.back().is_some_and(&must_vacate) && !self.free.iter().all(&must_vacate) {
             self.turn(now);
         } else if self.free.contains(&last)
@@ -116,13 +119,13 @@ impl Writer {
         LOG_BYTES_MIN.max(LOG_SHARE * live).min(within_limit)
     }
 
-    /// Whether a segment should leave a slot, because the slot is damaged or keeps the directory far too large.
-    fn must_vacate(&self, log: &Log) -> impl Fn(&u32) -> bool + use<> {
+    /// Whether a segment should leave a slot, because the slot keeps the directory far too large.
+    fn must_vacate(&self) -> impl Fn(&u32) -> bool + use<> {
         let space = self.space.expect("only called with values on disk");
         let needed = self.segments.len().max(self.bytes_max(&space) / SEGMENT_BYTES);
         let kept = needed + slack(needed);
         let allowed = space.slots_max().filter(|slots| self.segments.len() + self.withheld.len() < *slots);
-        let (kept, damaged) = (kept.min(allowed.unwrap_or(kept)), log.damaged_slots.lock().clone());
-        move |slot| kept <= *slot as usize || damaged.contains(slot)
+        let kept = kept.min(allowed.unwrap_or(kept));
+        move |slot| kept <= *slot as usize
     }
 }

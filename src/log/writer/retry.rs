@@ -78,7 +78,9 @@ impl Writer {
             // A missing spare slot blocks nothing; a missing slot for the next segment does.
             (Outcome::NoRoom, _) => self.is_new || self.next.is_some(),
             (Outcome::Done, Then::Written(_) | Then::Next(_) | Then::Ready) => false,
-            (Outcome::Done, Then::Nothing | Then::Made(_) | Then::Durable) => self.retry.is_blocked,
+            (Outcome::Done, Then::Nothing | Then::Made(_) | Then::Renewed(_) | Then::Durable) => {
+                self.retry.is_blocked
+            }
         };
         log.note_read_only(&log.is_blocked, self.retry.is_blocked);
     }

@@ -4,13 +4,14 @@
 //! records were in the segment.
 //!
 //! Invariant: a segment is freed only when no record points into it. An unreadable value keeps it until that value is
-//! replaced.
+//! replaced, or until writes need the space. The record then points [nowhere](Location::LOST), so it still reads as an error,
+//! and the log is marked as salvaged until all such records are replaced.
 
 use crate::cluster::ClusterView;
-use crate::log::{Entry, Location, Log, PinnedLog, PinnedReader, ReadSlot, Writer, entries_of};
+use crate::log::{Entry, Location, Log, PinnedLog, PinnedReader, ReadSlot, Writer, entries_of, is_damage};
 use crate::replica::Replica;
 use crate::storage::ram::Tiered;
-use crate::storage::{Cursor, Record};
+use crate::storage::{ColdValue, Cursor, Record};
 use crate::time::{Duration, Instant};
 use violet_client::Key;
 use violet_client::members::snapshot::Locator;
@@ -25,11 +26,15 @@ const RESCUE_PAGES_PER_STEP: usize = 32;
 const REPAIR_PAUSE: Duration = Duration::from_millis(50);
 /// The pause before unreadable values are tried again.
 const RESCUE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Passes that must fail to read a value before it may be given up.
+const RESCUE_PASSES_MIN: u32 = 2;
 
 /// The state of compaction.
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
     segment: Option<(PinnedLog, Stage)>,
+    /// While records have lost their value: the pass that requests their repair.
+    lost: Option<Rescue>,
     /// The bytes that it may read before the writer has caught up.
     credit_bytes: usize,
 }
@@ -46,7 +51,7 @@ enum Stage {
 struct Rescue {
     not_before: Instant,
     next: (u16, Cursor),
-    is_repeated: bool,
+    earlier_passes: u32,
     has_unreadable: bool,
 }
 
@@ -93,15 +98,16 @@ impl Cleaner {
         &mut self,
         now: Instant,
         parts: &Parts<'_>,
-        writer: &Writer,
+        writer: &mut Writer,
         read: ReadSlot<'_>,
     ) -> Step {
         let is_its_turn = STEP_BYTES <= self.credit_bytes || parts.log.waiting_bytes() == 0;
         if !is_its_turn || !parts.log.admits_compaction() {
             return Step::Nothing;
         }
+        self.follow_lost(now, parts, writer);
         if self.segment.is_none() {
-            self.segment = writer.segment_to_compact(now, parts.log).map(|segment| {
+            self.segment = writer.segment_to_compact(now).map(|segment| {
                 let start = segment.range().start;
                 (segment, Stage::Reading(start))
             });
@@ -111,13 +117,40 @@ impl Cleaner {
             Stage::Reading(at) => parts.copy_live(segment, at, read),
             Stage::Rescuing(rescue) if now < rescue.not_before => return Step::Nothing,
             Stage::Rescuing(rescue) => {
-                parts.rescue(now, segment.location(segment.range().start).slot, rescue, read)
+                let slot = segment.location(segment.range().start).slot;
+                parts.log.note_damaged_slot(slot);
+                let gives_up = RESCUE_PASSES_MIN <= rescue.earlier_passes
+                    && writer.is_compaction_urgent()
+                    && !inject!(parts.replica, unreadable_values_block_compaction);
+                if gives_up {
+                    writer.note_lost_values(parts.log, true);
+                    self.lost = Some(Rescue::after(now, &rescue));
+                }
+                parts.rescue(now, slot, rescue, gives_up, read).map_or(Stage::Done, Stage::Rescuing)
             }
             Stage::Done => Stage::Done,
         };
         self.credit_bytes = self.credit_bytes.saturating_sub(STEP_BYTES);
         let finished = self.segment.take_if(|(_, stage)| matches!(stage, Stage::Done));
         if finished.is_some() { Step::Finished } else { Step::Progress }
+    }
+
+    /// Reports the lost values again, until repairs, overwrites and deletes have left none.
+    fn follow_lost(&mut self, now: Instant, parts: &Parts<'_>, writer: &mut Writer) {
+        let Some(rescue) = self.lost.filter(|rescue| rescue.not_before <= now) else { return };
+        let read: ReadSlot<'_> = &mut |_, _, _| Err(std::io::ErrorKind::NotFound.into());
+        self.lost = parts.rescue(now, Location::LOST.slot, rescue, false, read);
+        writer.note_lost_values(parts.log, self.lost.is_some());
+    }
+}
+
+impl Rescue {
+    fn after(now: Instant, earlier: &Self) -> Self {
+        Self {
+            not_before: now + RESCUE_AGAIN_AFTER,
+            earlier_passes: earlier.earlier_passes + 1,
+            ..Self::default()
+        }
     }
 }
 
@@ -128,7 +161,7 @@ impl Parts<'_> {
     }
 
     fn copy_live(&self, segment: &PinnedLog, mut at: Locator, read: ReadSlot<'_>) -> Stage {
-        let mut reader = PinnedReader::new(segment, read);
+        let mut reader = PinnedReader::new(segment, read).correcting();
         while reader.has_batch_of(at) || reader.read_bytes() < STEP_BYTES {
             let Some((entry, next)) = reader.entry(at) else {
                 let skips = inject!(self.replica, damaged_segments_are_freed);
@@ -154,29 +187,49 @@ impl Parts<'_> {
         Stage::Reading(at)
     }
 
-    fn rescue(&self, now: Instant, slot: u32, mut rescue: Rescue, read: ReadSlot<'_>) -> Stage {
+    /// Continues a pass. Returns what is left to do, or `None` if no record points into the slot any more.
+    fn rescue(
+        &self,
+        now: Instant,
+        slot: u32,
+        mut rescue: Rescue,
+        gives_up: bool,
+        read: ReadSlot<'_>,
+    ) -> Option<Rescue> {
         let (mut cold_values, mut bytes, start) = (Vec::new(), Vec::new(), self.log.end());
         for _ in (0..RESCUE_PAGES_PER_STEP).take_while(|_| self.log.end() < start + STEP_BYTES as u64) {
-            if self.replica.has_many_unreadable() {
+            if self.replica.has_many_unreadable() && !gives_up {
                 rescue.not_before = now + REPAIR_PAUSE;
                 break;
             }
             let partition = rescue.next.0;
-            let next = self.tiered.rescue(rescue.next, (slot, !rescue.is_repeated), &mut cold_values);
+            let next = self.tiered.rescue(rescue.next, (slot, rescue.earlier_passes == 0), &mut cold_values);
             for (key, cold) in cold_values.drain(..) {
+                let mut may_recover = false;
+                let read: ReadSlot<'_> = &mut |slot, at, bytes| {
+                    read(slot, at, bytes).inspect_err(|error| may_recover |= !is_damage(error))
+                };
                 match self.replica.read_through(partition, &key, read, &mut bytes) {
                     Ok(Some(record)) => self.tiered.relog(partition, &key, &record, cold.entry),
                     Ok(None) => {}
+                    Err(_) if gives_up && !may_recover => self.give_up(partition, &key, &cold),
                     Err(_) => rescue.has_unreadable = true,
                 }
             }
             rescue.next = (partition + u16::from(next.is_none()), next.unwrap_or_default());
             if rescue.next.0 == self.view.partitions() {
-                let again =
-                    Rescue { not_before: now + RESCUE_AGAIN_AFTER, is_repeated: true, ..Rescue::default() };
-                return if rescue.has_unreadable { Stage::Rescuing(again) } else { Stage::Done };
+                return rescue.has_unreadable.then(|| Rescue::after(now, &rescue));
             }
         }
-        Stage::Rescuing(rescue)
+        Some(rescue)
+    }
+
+    /// Detaches an unreadable value from its slot.
+    fn give_up(&self, partition: u16, key: &Key, cold: &ColdValue) {
+        let meta = self.replica.meta(partition, key);
+        if let Some(meta) = meta.filter(|_| self.tiered.cold(partition, key).as_ref() == Some(cold)) {
+            // The engine recognises a record by its version and length.
+            self.tiered.place(partition, key, &Record::of(&meta, &vec![0; cold.bytes()]), Location::LOST);
+        }
     }
 }

@@ -37,6 +37,7 @@ impl Rules {
         let reachable = || view.other_replicas(partition).filter(|replica| turn.is_usable(*replica));
         if condition.is_fenced()
             || condition.is_unverified()
+            || (self.replica.completeness.is_salvaged() && reachable().next().is_none())
             || reachable().any(|replica| source(replica).verified_at < since)
         {
             return None;

@@ -1,13 +1,17 @@
 //! Detects a data directory or slot that was deleted, replaced, renamed or truncated under a running node.
 //!
 //! Writes and fsyncs keep succeeding on an unlinked file, so only a lookup by path shows whether the next process would
-//! find the data. Contents are not checked here; replay verifies them.
+//! find the data. Contents are not checked here; the scrub verifies them.
 
 use crate::log::slot_name;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io, mem};
+
+/// The slots that one periodic check looks up, besides the one being written. A TiB takes 17 minutes.
+const CHECKED_SLOTS_MAX: usize = 128;
 
 /// The files that belong to the log.
 #[derive(Debug)]
@@ -15,18 +19,31 @@ pub(super) struct Inventory {
     path: PathBuf,
     directory: Seen,
     slots: Vec<Seen>,
+    /// Where the next periodic check begins.
+    next: usize,
 }
 
 impl Inventory {
     /// Records the directory, without slots.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), directory: Seen::at(path)?, slots: Vec::new() })
+        Ok(Self { path: path.to_owned(), directory: Seen::at(path)?, slots: Vec::new(), next: 0 })
     }
 
-    /// Records the next slot.
-    pub(super) fn add_slot(&mut self) -> io::Result<()> {
-        self.slots.push(Seen::at(&self.path.join(slot_name(self.slots.len() as u32)))?);
+    /// Records the next slot, or one that was created anew.
+    pub(super) fn record(&mut self, slot: u32) -> io::Result<()> {
+        let seen = Seen::at(&self.path.join(slot_name(slot)))?;
+        match self.slots.get_mut(slot as usize) {
+            Some(known) => *known = seen,
+            None => self.slots.push(seen),
+        }
         Ok(())
+    }
+
+    /// The slots whose turn it is to be checked.
+    pub(super) fn take_due(&mut self) -> Range<u32> {
+        let start = if self.next < self.slots.len() { self.next } else { 0 };
+        self.next = self.slots.len().min(start + CHECKED_SLOTS_MAX);
+        start as u32..self.next as u32
     }
 
     /// Forgets the last slot.
@@ -34,23 +51,23 @@ impl Inventory {
         self.slots.pop();
     }
 
-    /// Checks the directory and those of these slots that were recorded; the error names the first difference.
-    pub(super) fn check(&self, slots: impl IntoIterator<Item = u32>) -> Result<(), Loss> {
+    /// Returns those of these slots whose recorded file is gone or truncated. The error is for what the node cannot repair.
+    pub(super) fn check(&self, slots: impl IntoIterator<Item = u32>) -> Result<Vec<(u32, Change)>, Loss> {
+        let change = |slot: u32| {
+            Some((slot, self.slots.get(slot as usize)?.check(&self.path.join(slot_name(slot))).err()?))
+        };
+        let changes: Vec<_> = slots.into_iter().filter_map(change).collect();
+        // Checked last, because moving the directory makes all slots look deleted.
         self.directory.check(&self.path).map_err(Loss::Directory)?;
-        for slot in slots {
-            let (Some(seen), name) = (self.slots.get(slot as usize), slot_name(slot)) else { continue };
-            seen.check(&self.path.join(&name)).map_err(|source| Loss::Slot { slot, source })?;
-        }
-        Ok(())
-    }
-
-    /// Accepts a slot's current length, after the node itself has resized it.
-    pub(super) fn note_resized(&mut self, slot: u32, bytes: u64) {
-        self.slots[slot as usize].bytes = bytes;
+        let repairable = |(slot, source)| match source {
+            Change::Inaccessible(_) => Err(Loss::Slot { slot, source }),
+            Change::Replaced | Change::Truncated | Change::Deleted => Ok((slot, source)),
+        };
+        changes.into_iter().map(repairable).collect()
     }
 }
 
-/// A file that the next process would not find intact.
+/// Why the node is read-only.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(super) enum Loss {
     #[error("the directory {0}")]
@@ -118,9 +135,24 @@ mod tests {
         let slot = data.join(slot_name(0));
         fs::create_dir(&data).and_then(|()| fs::write(&slot, "old")).unwrap();
         let mut inventory = Inventory::new(&data).unwrap();
-        inventory.add_slot().unwrap();
+        inventory.record(0).unwrap();
         change(&data, &slot).unwrap();
-        inventory.check(0..2).err().map(|loss| loss.to_string()).unwrap_or_default()
+        match inventory.check(0..2) {
+            Ok(changes) => {
+                changes.into_iter().map(|(slot, source)| Loss::Slot { slot, source }.to_string()).collect()
+            }
+            Err(loss) => loss.to_string(),
+        }
+    }
+
+    #[test]
+    fn many_slots_are_checked_in_turns() {
+        let (data, limit) = (tempfile::tempdir().unwrap(), CHECKED_SLOTS_MAX as u32);
+        let mut inventory = Inventory::new(data.path()).unwrap();
+        for slot in 0..=limit {
+            fs::write(data.path().join(slot_name(slot)), "").and_then(|()| inventory.record(slot)).unwrap();
+        }
+        assert_eq!([(); 3].map(|()| inventory.take_due()), [0..limit, limit..limit + 1, 0..limit]);
     }
 
     #[test]

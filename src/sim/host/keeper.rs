@@ -1,5 +1,6 @@
 //! The thread of a simulated process that keeps its data on the machine's disk.
 
+use super::damage::{Scrub, mend};
 use super::thread::Thread;
 use super::{Host, Stepped};
 use crate::cluster::placement::key_hash;
@@ -32,6 +33,7 @@ pub(super) struct Keeper {
     pub(super) thread: Thread,
     /// What it is doing.
     task: Option<Task>,
+    scrub: Scrub,
 }
 
 impl Keeper {
@@ -51,7 +53,7 @@ impl Keeper {
             let outcome = disk.obey(&task);
             plane.on_done(now, task, outcome);
         }
-        Some(Self { plane, thread, task: None })
+        Some(Self { plane, thread, task: None, scrub: Scrub::default() })
     }
 }
 
@@ -104,6 +106,9 @@ impl Host {
             keeper.plane.on_done(local, task, outcome);
         }
         keeper.plane.release(&mut process.outbox, usize::MAX);
+        if let Some(log) = process.node.replica().local_log() {
+            keeper.scrub.step(local, &self.disk, log, self.plan.config.scrub_mib_per_s);
+        }
         let read = &mut |slot, at, bytes: &mut [u8]| self.disk.read_at(slot, at, bytes);
         let has_compacted = keeper.plane.compact_from_disk(local, read);
         keeper.task = keeper.plane.next_task(local);
@@ -139,7 +144,9 @@ pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage
         | Entry::Floor { .. }
         | Entry::Number { .. } => {}
     };
-    load(disk, &Log::new(LOG_BYTES, 0), &mut |entries| {
+    let mut mended = disk.is_harmed().then(|| disk.clone());
+    mended.iter_mut().try_for_each(|copy| mend(copy, 1))?;
+    load(mended.as_mut().unwrap_or(disk), &Log::new(LOG_BYTES, 0), &mut |entries| {
         entries.iter().for_each(&mut apply);
         Ok(())
     })?;

@@ -62,10 +62,10 @@ impl Host {
         tiered.for_each(|tiered| tiered.evict(ALL_BYTES));
     }
 
-    /// Flips a bit of a key's value on the disk, under the running process. Returns whether the value is only there.
+    /// Garbles a key's value on the disk, under the running process. Returns whether the value is only there.
     pub fn damage_value(&mut self, key: &violet_client::Key) -> bool {
         let node = self.process.as_ref().map(|process| &process.node);
         let cold = node.and_then(|node| node.replica().cold(node.view().partition_of(key.as_bytes()), key));
-        cold.inspect(|cold| self.disk.damage(cold.entry.slot, cold.offset(key))).is_some()
+        cold.inspect(|cold| self.disk.garble(cold.entry.slot, cold.offset(key))).is_some()
     }
 }

@@ -78,6 +78,9 @@ impl Host {
 
     /// Builds the node from its disk and starts its threads.
     pub(super) fn finish_start(&mut self, now: Instant, boot: Boot) {
+        if let Err(damage) = self.mend_log(&boot) {
+            return self.news.push(damage.to_string());
+        }
         let metrics = Arc::new(Metrics::default());
         let outbox = Outbox::new(metrics.sheet());
         let Planes { node, mut control } = planes(&self.plan, &boot, Arc::clone(&metrics));

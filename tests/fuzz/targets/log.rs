@@ -123,6 +123,8 @@ fn segment_header(bytes: &[u8]) -> Vec<u8> {
 fn batch(segment_header: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
     let entry_bytes = u32::from_le_bytes(*padded(bytes, 16).last_chunk().expect("16 bytes"));
     let mut batch = padded(bytes, (BATCH_HEADER_BYTES + entry_bytes as usize).min(BATCH_BYTES_MAX));
+    // Without its parity a corrupt batch cannot be corrected.
+    batch[BATCH_HEADER_BYTES - 7..BATCH_HEADER_BYTES].fill(0);
     let [_, _, log, segment, generation, _] = *segment_header.as_chunks::<8>().0 else {
         panic!("not a header")
     };

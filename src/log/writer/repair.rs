@@ -1,0 +1,128 @@
+//! The writer's side of repair: leaves damaged slots, has compaction free them, and creates them anew.
+//!
+//! Invariant: a damaged file is replaced only after its segment has left the log, so a process that starts before then finds
+//! the damage too.
+
+use super::{ASK_AGAIN, Log, Task, Then, Writer, may_begin};
+use crate::log::Integrity;
+use crate::time::Instant;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    /// How the log was found.
+    found: Integrity,
+    /// Before this offset, the log lacks values that compaction could not read.
+    lacks_values_until: u64,
+    /// The quarantined slots when they were last looked at, and the newest segment in one of them.
+    slots: BTreeSet<u32>,
+    segment: u64,
+    /// When a slot may be created anew, after the disk had no room for that.
+    renew_at: Instant,
+    /// See [`Writer::hurry_repair`].
+    is_hurried: bool,
+}
+
+impl Repair {
+    pub(super) fn after(found: Integrity) -> Self {
+        Self { found, ..Self::default() }
+    }
+}
+
+impl Writer {
+    /// Has damaged segments compacted regardless of the reply window.
+    pub fn hurry_repair(&mut self) {
+        self.repair.is_hurried = true;
+    }
+
+    /// Records whether some records have lost their log entry. The log is marked as salvaged meanwhile.
+    pub fn note_lost_values(&mut self, log: &Log, has_any: bool) {
+        self.repair.lacks_values_until = if has_any { u64::MAX } else { log.end() };
+        log.is_salvaged.fetch_or(has_any, Ordering::AcqRel);
+    }
+
+    /// What the log lacks if it ends with the entries written so far.
+    pub(super) fn integrity(&self, log: &Log) -> Integrity {
+        if self.written < self.repair.lacks_values_until {
+            Integrity::Salvaged
+        } else if self.written < log.repaired_at.load(Ordering::Acquire) {
+            self.repair.found
+        } else {
+            Integrity::Whole
+        }
+    }
+
+    /// Whether a batch must be written to withdraw the mark of a salvaged log.
+    pub(super) fn has_outdated_mark(&self, log: &Log) -> bool {
+        self.said.integrity == Integrity::Salvaged && self.integrity(log) != Integrity::Salvaged
+    }
+
+    /// Whether compaction has yet to free a damaged segment, and the disk has room for that.
+    pub(super) fn must_pass_damage(&self) -> bool {
+        self.first <= self.repair.segment
+            && (self.refused_at.is_none() || self.oldest_segments() < self.free.len())
+    }
+
+    pub(super) fn is_hurried(&self) -> bool {
+        self.repair.is_hurried && self.first <= self.repair.segment
+    }
+
+    /// Whether the damage reaches into the segments from this one on.
+    pub(super) fn has_damage_from(&self, segment: u64) -> bool {
+        segment.max(self.first) <= self.repair.segment
+    }
+
+    /// Plans the next step of a repair, and returns whether there is one.
+    pub(super) fn plan_repair(&mut self, now: Instant, log: &Log) -> bool {
+        self.follow_quarantine(log);
+        if self.repair.slots.is_empty() {
+            return false;
+        }
+        let freed = self.free.iter().find(|slot| self.repair.slots.contains(slot));
+        if let Some(&slot) = freed.filter(|_| self.repair.renew_at <= now) {
+            self.repair.renew_at = now + ASK_AGAIN;
+            self.tasks.push_back((Task::Make { slot }, Then::Renewed(slot)));
+            return true;
+        }
+        // With values in memory only whole epochs are compacted, and an epoch ends with a segment.
+        let must_end_epoch = self.space.is_none()
+            && may_begin(&self.epochs)
+            && self.epochs.back().is_some_and(|last| self.has_damage_from(last.segment));
+        let turns = (must_end_epoch || self.has_damage_from(self.newest())) && !self.free.is_empty();
+        if turns {
+            self.turn(now);
+        }
+        turns
+    }
+
+    fn follow_quarantine(&mut self, log: &Log) {
+        let slots = &mut log.quarantine.lock().slots;
+        // A late report may name a slot that the writer has deleted.
+        slots.retain(|slot| *slot < self.made);
+        if self.repair.slots != *slots {
+            self.repair.slots.clone_from(slots);
+            let newest = self.segments.iter().rposition(|slot| slots.contains(slot));
+            self.repair.segment = newest.map_or(0, |index| self.first + index as u64);
+        }
+    }
+
+    /// A slot was created anew or has begun another segment, so its earlier contents do not matter.
+    pub(super) fn end_quarantine(&mut self, log: &Log, slot: u32) {
+        if self.repair.slots.remove(&slot) {
+            log.quarantine.lock().slots.remove(&slot);
+            self.repair.renew_at = Instant::ZERO;
+        }
+    }
+
+    /// After an fsync, tells the other threads what the log consists of.
+    pub(super) fn publish_extent(&self, log: &Log) {
+        let integrity = self.said.integrity.max(self.integrity(log));
+        log.is_salvaged.store(integrity == Integrity::Salvaged, Ordering::Release);
+        let extent = &mut *log.extent.lock();
+        let freed = extent.slots.len().min((self.first - extent.first) as usize);
+        extent.slots.drain(..freed);
+        extent.slots.extend(self.segments.range(extent.slots.len()..));
+        (extent.log, extent.first, extent.end) = (self.log, self.first, self.at);
+    }
+}
