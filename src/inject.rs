@@ -331,6 +331,16 @@ pub struct Bugs {
     pub votes_skip_fsync: bool,
     /// Strict: a voter votes with a new data directory.
     pub lost_directories_vote: bool,
+    /// Strict: a restart or recovery does not compare the copies.
+    pub copies_are_chosen_by_restart_order: bool,
+    /// Strict: a member with a torn or salvaged log resumes a chain alone.
+    pub torn_logs_are_trusted: bool,
+    /// Strict: a salvaged copy counts as complete whatever its digest is.
+    pub salvaged_copies_are_not_verified: bool,
+    /// Strict: a recovery that replaces the voters names only the chains that it knows to be down.
+    pub recovery_trusts_a_stale_layout: bool,
+    /// Strict: a full member copies nothing.
+    pub full_members_do_not_rejoin: bool,
     /// Backups: one backup's acknowledgement commits a round.
     pub one_backup_commits: bool,
     /// Backups: a round without entries ends at once.

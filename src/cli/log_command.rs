@@ -85,6 +85,7 @@ impl History {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::StrictNote { .. }
             | Entry::Number { .. } => None,
         };
         // Compaction appends unchanged records again; skip these duplicates.
@@ -180,6 +181,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Entry::Cluster { .. } => "cluster state changes",
             Entry::Strict { .. } => "layout register changes",
             Entry::Floor { .. } => "eviction floors",
+            Entry::StrictNote { .. } => "partition positions",
             Entry::Number { .. } => "counter results",
         };
         *counts.entry(kind).or_insert(0_u64) += 1;

@@ -87,6 +87,7 @@ impl Buffer {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::StrictNote { .. }
             | Entry::Number { .. } => (0, false),
         };
         let mut stripe = self.stripes[stripe % STRIPES].lock();

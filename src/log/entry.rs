@@ -24,6 +24,7 @@ const STRICT: u8 = 7;
 const ITEM: u8 = 8;
 const FLOOR: u8 = 9;
 const NUMBER: u8 = 10;
+const STRICT_NOTE: u8 = 11;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
@@ -100,6 +101,11 @@ pub enum Entry<'a> {
     Strict {
         /// Encoded by the node.
         state: &'a [u8],
+    },
+    /// More state of `consistency=strict`, which older releases skip.
+    StrictNote {
+        /// Encoded by the node. It is read back with the entry's padding.
+        note: &'a [u8],
     },
     /// Record format 2 is activated, and records up to this version time are evicted. An older release must refuse the log.
     Floor {
@@ -204,6 +210,10 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&number.to_le_bytes());
                 (NUMBER, OPTIONAL)
             }
+            Self::StrictNote { note } => {
+                out.extend_from_slice(note);
+                (STRICT_NOTE, OPTIONAL)
+            }
             Self::Strict { state } => {
                 out.extend_from_slice(&(state.len() as u32).to_le_bytes());
                 out.extend_from_slice(state);
@@ -258,6 +268,7 @@ impl<'a> Entry<'a> {
             DONE => Self::decode_done(&mut fields),
             CLUSTER | CLUSTER_WITH_OWN_IDS => Self::decode_cluster(kind != CLUSTER, flags, &mut fields),
             STRICT => take_bytes(&mut fields).map(|state| Self::Strict { state }),
+            STRICT_NOTE => Some(Self::StrictNote { note: fields }),
             _ if flags & OPTIONAL != 0 => return Ok(None),
             _ => return Err(Unreadable::Unknown),
         };
@@ -382,6 +393,7 @@ mod tests {
             record(key(b"k"), value(&items[1]), Form::Item),
             record(key(&[1; 32]), value(&items[2]), Form::Item),
             Entry::Floor { time: 3 },
+            Entry::StrictNote { note: &[5; 28] },
             Entry::Number { partition: 1, request: RequestKey(2), time: 3, number: 4 },
             record(key(b"k"), value(b""), Form::Plain),
             record(key(b"k"), None, Form::Plain),

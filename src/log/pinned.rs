@@ -154,6 +154,7 @@ impl Entry<'_> {
             | Self::Cluster { .. }
             | Self::Strict { .. }
             | Self::Floor { .. }
+            | Self::StrictNote { .. }
             | Self::Number { .. } => None,
         }
     }

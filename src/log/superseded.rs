@@ -40,6 +40,7 @@ impl Superseded {
                     | Entry::Cluster { .. }
                     | Entry::Strict { .. }
                     | Entry::Floor { .. }
+                    | Entry::StrictNote { .. }
                     | Entry::Number { .. } => {}
                 }
             }

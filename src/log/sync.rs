@@ -36,6 +36,7 @@ impl SyncState {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::StrictNote { .. }
             | Entry::Number { .. } => return,
         };
         offset.fetch_max(end, Ordering::Release);

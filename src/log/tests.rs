@@ -51,6 +51,7 @@ fn apply(contents: &mut Contents, entry: &Entry<'_>, epoch: u64) {
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     }
 }

@@ -20,7 +20,7 @@ use crate::replica::numbers;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
 use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
-use crate::requests::strict::{Unusable, has_backups};
+use crate::requests::strict::{Replayed, Unusable, has_backups};
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 use cleaner::{Cleaner, Parts, Step};
@@ -97,8 +97,7 @@ struct Recovery<'a> {
     requests: ReplayedRequests,
     persisted: PersistedState,
     floors: LoggedFloors,
-    /// The last state of strict mode.
-    strict: Option<Vec<u8>>,
+    strict: Replayed,
     restorer: Restorer<'a>,
     superseded: &'a Superseded,
     /// The number of entries so far.
@@ -145,13 +144,18 @@ impl Replay for Recovery<'_> {
                 let progress = Progress::Done(Status::from_code(status, Format::Protobuf));
                 self.requests.push(Instant::from_nanos(time), request, progress);
             }
-            Entry::Strict { state } => self.strict = Some(state.to_vec()),
+            Entry::Strict { state } => self.strict.on_state(state),
+            Entry::StrictNote { note } => self.strict.on_note(note),
             Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } | Entry::Floor { .. } => {}
         }
         self.persisted.learn(entry);
         self.floors.learn(entry, &self.persisted);
         self.entries += 1;
         !self.superseded.contains(self.entries - 1) && self.restorer.add(entry, bytes)
+    }
+
+    fn on_gap(&mut self) {
+        self.strict.on_gap();
     }
 
     fn apply(&mut self, segment: &SegmentBytes, progress: ReplayProgress) -> Result<(), ReplayError> {
@@ -182,7 +186,7 @@ impl DiskPlane {
             requests,
             persisted: PersistedState::default(),
             floors: LoggedFloors::default(),
-            strict: None,
+            strict: Replayed::default(),
             restorer,
             superseded,
             entries: 0,
@@ -206,9 +210,9 @@ impl DiskPlane {
         let integrity = loaded.as_ref().map_or(Integrity::Whole, Loaded::integrity);
         let lost_period = loaded.as_ref().and_then(Loaded::lost_period);
         let wiped_at = loaded.as_ref().map_or(0, Loaded::wiped_at);
-        let shows_mode = strict.is_some() || (0 < entries && integrity != Integrity::Salvaged);
-        if shows_mode && strict.is_some() != node.roles.strict.is_some() {
-            let involves_backups = 0 < node.backups() || strict.as_deref().is_some_and(has_backups);
+        let shows_mode = strict.state().is_some() || (0 < entries && integrity != Integrity::Salvaged);
+        if shows_mode && strict.state().is_some() != node.roles.strict.is_some() {
+            let involves_backups = 0 < node.backups() || strict.state().is_some_and(has_backups);
             let source =
                 if involves_backups { ReplayError::OtherBackups } else { ReplayError::OtherConsistency };
             return Err(Damage::Refused { slot: last_slot, source });
@@ -237,8 +241,8 @@ impl DiskPlane {
         node.replica.restore_wiped(wiped_at);
         node.restore_floors(floors, &persisted);
         *node.persisted.lock() = persisted;
-        node.restore_requests(now, log_id, integrity, strict.as_deref(), requests).map_err(|unusable| {
-            match unusable {
+        node.restore_requests(now, log_id, integrity, strict, requests).map_err(
+            |unusable| match unusable {
                 Unusable::Malformed => Damage::Undecodable { slot: last_slot, source: Unreadable::Malformed },
                 Unusable::OtherBackups => {
                     Damage::Refused { slot: last_slot, source: ReplayError::OtherBackups }
@@ -246,8 +250,8 @@ impl DiskPlane {
                 Unusable::OtherPartitions => {
                     Damage::Refused { slot: last_slot, source: ReplayError::OtherPartitions }
                 }
-            }
-        })?;
+            },
+        )?;
         if lost_period.is_none() {
             // Strict mode has logged the consequences. In the default mode a torn tail is like any missed write.
             log.note_repaired();

@@ -11,8 +11,8 @@ use crate::outbox::Outbox;
 use crate::peer::Message;
 use crate::replica::anti_entropy::{Backlog, Verdict};
 use crate::requests::shared::reply_cache::ReplayedRequests;
-use crate::requests::strict::Unusable;
 use crate::requests::strict::status::{Recovery, StrictStatus};
+use crate::requests::strict::{Replayed, Unusable};
 use crate::time::Instant;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -152,7 +152,7 @@ impl Node {
         now: Instant,
         log_id: u64,
         integrity: Integrity,
-        strict_state: Option<&[u8]>,
+        strict_state: Replayed,
         requests: ReplayedRequests,
     ) -> Result<(), Unusable> {
         match &self.roles.strict {

@@ -64,6 +64,8 @@ pub const PRUNING_SINCE: u8 = 6;
 pub const EVICTION_NOTICES_SINCE: u8 = 5;
 /// Since this version a newcomer to a strict chain copies the client sessions that have freed completion records.
 pub const STRICT_SESSIONS_SINCE: u8 = 6;
+/// The first frame version whose strict members report the positions of their copies.
+pub const COPY_REPORTS_SINCE: u8 = 6;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

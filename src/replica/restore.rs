@@ -185,6 +185,7 @@ impl Replay for Restorer<'_> {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::StrictNote { .. }
             | Entry::Number { .. } => return false,
         };
         self.window.push(Logged {

@@ -76,5 +76,8 @@ shows! {
     proposals_ignore_epochs: "stale_proposal", "no answer";
     minorities_decide: "minority", "get k via n0 once\n  old";
     votes_skip_fsync: "vote_fsync", "put k=new via n0 once\n  ok";
+    copies_are_chosen_by_restart_order: "recover_best", "older value";
+    recovery_trusts_a_stale_layout: "recover_stale", " 0 rolled back";
+    full_members_do_not_rejoin: "full_rejoin", "64 under-replicated";
     lost_directories_vote: "lost_votes", "get k via n2 once\n  old";
 }

@@ -2,7 +2,7 @@
 //!
 //! The state count multiplies with every bound, so each search allows a few kinds of events and leaves out the others.
 
-use crate::chain::{self, Mutation::*, goals::*};
+use crate::chain::{self, Found, Mutation::*, goals::*};
 use crate::log;
 use crate::register::{self, Mutation::*};
 
@@ -91,6 +91,8 @@ const QUIET: chain::Bounds = chain::Bounds {
     trusted: &[],
     freezes: 0,
     restarts: 0,
+    logs: &[],
+    has_operator: false,
     stalls: 0,
 };
 
@@ -183,7 +185,7 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
         goals: &[REJOINED],
         mutations: &[WriteIgnoresEpoch, CompletionsAreNotReset],
     },
-    // A member that takes over after a restart numbers its writes from 1 again.
+    // Without labels, a member that takes over after a restart numbers its writes from 1 again.
     Search {
         name: "chain/take-over",
         bounds: chain::Bounds {
@@ -198,6 +200,67 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
         },
         goals: &[TAKEN_OVER, REJOINED],
         mutations: &[ConfirmationIgnoresEpoch],
+    },
+    Search {
+        name: "chain/compare",
+        bounds: chain::Bounds {
+            writes: 1,
+            nodes: 2,
+            replicas: 2,
+            changes: 3,
+            detections: 3,
+            restarts: 2,
+            logs: &[Found::Whole, Found::TornTail, Found::CorruptTail, Found::Gap],
+            ..QUIET
+        },
+        goals: &[RESUMED_TOGETHER, HEALED],
+        mutations: &[CopiesAreNotCompared, TornLogIsTrusted, DamageIsForgotten, SalvagedCopyIsNotVerified],
+    },
+    Search {
+        name: "chain/compare-three",
+        bounds: chain::Bounds {
+            writes: 1,
+            has_reads: false,
+            detections: 2,
+            restarts: 2,
+            logs: &[Found::TornTail, Found::CorruptTail],
+            ..QUIET
+        },
+        goals: &[RESUMED_TOGETHER, HEALED],
+        mutations: &[],
+    },
+    Search {
+        name: "chain/compare-and-grow",
+        bounds: chain::Bounds {
+            nodes: 2,
+            replicas: 1,
+            targets: &[&[2, 1]],
+            has_reads: false,
+            changes: 3,
+            detections: 2,
+            freezes: 1,
+            restarts: 2,
+            logs: &[Found::TornTail],
+            ..QUIET
+        },
+        goals: &[TAKEN_OVER, NEWCOMER_SERVES],
+        mutations: &[],
+    },
+    Search {
+        name: "chain/compare-and-recover",
+        bounds: chain::Bounds {
+            nodes: 2,
+            replicas: 2,
+            has_reads: false,
+            changes: 3,
+            detections: 2,
+            restarts: 2,
+            logs: &[Found::Crashed, Found::Unsynced, Found::Gap],
+            has_operator: true,
+            ..QUIET
+        },
+        goals: &[RECOVERED, ROLLED_BACK],
+        mutations: &[CopiesAreNotCompared],
     },
     Search {
         name: "chain/move",

@@ -4,6 +4,8 @@
 
 #[path = "../../src/requests/strict/chains.rs"]
 pub mod chains;
+#[path = "../../src/requests/strict/compare.rs"]
+pub mod compare;
 #[path = "../../src/requests/strict/link.rs"]
 pub mod link;
 #[path = "../../src/requests/strict/logs.rs"]

@@ -32,7 +32,7 @@ pub const CHAIN_MAX: usize = REPLICAS_MAX + 1;
 pub struct Process {
     /// Random, and new at every start.
     pub incarnation: u64,
-    /// The ID of its log. A salvaged log has a new one, because it may have lost votes.
+    /// The ID of its log, or a new ID once that log may have lost votes.
     pub directory: u64,
     /// The ID of the first log that its data descends from.
     pub origin: u64,
@@ -102,6 +102,34 @@ pub enum Change {
     FoundWithLogs(Founding),
     /// A later one that also changes logs.
     UpdateLogs(Update, LogUpdate),
+    /// A later one with the result of comparing copies, by partition. Since frame version 6.
+    Resume(Update, Vec<Choice>),
+}
+
+/// The next members of a chain whose members have all stopped. It takes at most three bytes, so a frame holds all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Choice {
+    /// What the update alone gives.
+    Default,
+    /// A bit for each of its [holders](Chain::holders).
+    Holders(u16),
+    /// The one with this index in [`Chains::members`].
+    Other(u16),
+}
+
+impl Choice {
+    /// Encodes some holders of a chain, or one other member.
+    #[must_use]
+    pub fn of(chains: &Chains, chain: &Chain, members: &[Id]) -> Self {
+        let bits = (0..u16::BITS).zip(chain.holders()).filter(|(_, id)| members.contains(id));
+        match (bits.map(|(bit, _)| 1 << bit).sum(), members) {
+            (0, [other]) => {
+                let index = chains.members.keys().position(|id| id == other);
+                index.map_or(Self::Default, |index| Self::Other(index as u16))
+            }
+            (bits, _) => Self::Holders(bits),
+        }
+    }
 }
 
 /// The inputs of the first value.
@@ -176,7 +204,10 @@ impl Chains {
                 next.logs.as_mut()?.apply(log_update, &mut next.chains, next.epoch);
                 Some(next)
             }
-            (None, Change::Update(_) | Change::UpdateLogs(..))
+            (Some(before), Change::Resume(update, choices)) => {
+                Some(before.updated(update, before.epoch + 1).with_choices(before, choices))
+            }
+            (None, Change::Update(_) | Change::UpdateLogs(..) | Change::Resume(..))
             | (Some(_), Change::Found(_) | Change::FoundWithLogs(_)) => None,
         }
     }
@@ -212,6 +243,27 @@ impl Chains {
         let mut forced = self.updated(update, epoch);
         forced.chains.iter_mut().for_each(|chain| chain.epoch = epoch);
         forced
+    }
+
+    /// The same value with the chains that were chosen under the value `before` it.
+    #[must_use]
+    pub fn with_choices(mut self, before: &Self, choices: &[Choice]) -> Self {
+        for ((chain, old), choice) in self.chains.iter_mut().zip(&before.chains).zip(choices) {
+            let members: Ids = match *choice {
+                Choice::Default => continue,
+                Choice::Holders(bits) => {
+                    let chosen = (0..u16::BITS).zip(old.holders()).filter(|(bit, _)| bits >> bit & 1 == 1);
+                    chosen.map(|(_, id)| id).collect()
+                }
+                Choice::Other(index) => {
+                    before.members.keys().nth(index.into()).copied().into_iter().collect()
+                }
+            };
+            if members.len() <= CHAIN_MAX && members.iter().all(|id| self.members.contains_key(id)) {
+                chain.replace(members, self.epoch);
+            }
+        }
+        self
     }
 
     fn updated(&self, update: &Update, epoch: Epoch) -> Self {
@@ -384,9 +436,14 @@ impl Chains {
 }
 
 impl Chain {
+    /// The members, and then the former members.
+    pub fn holders(&self) -> impl Iterator<Item = Id> {
+        self.members.iter().chain(&self.former).copied()
+    }
+
     /// Shrinks the chain to its active members that kept running. Without any, one restarted member with intact data takes
     /// over: it has every acknowledged write, but restarted members may differ in the others. Failing that, the chain
-    /// waits for its inactive members.
+    /// waits for its inactive members. A [`Choice`] overrides the takeover.
     fn follow_members(&mut self, before: &BTreeMap<Id, Member>, now: &BTreeMap<Id, Member>, epoch: Epoch) {
         let processes = |id: &Id| (before[id].process, now[id].process);
         let has_restarted = |id: &Id| before[id].process.incarnation != now[id].process.incarnation;
@@ -411,8 +468,8 @@ impl Chain {
     }
 
     fn replace(&mut self, members: Ids, epoch: Epoch) {
-        let earlier = self.members.iter().chain(&self.former).copied();
-        self.former = earlier
+        self.former = self
+            .holders()
             .filter(|id| !members.contains(id))
             .take(FORMER_MAX + usize::from(members.is_empty()))
             .collect();

@@ -4,6 +4,7 @@
 
 use super::Strict;
 use super::chains::{Chains, Epoch, Id};
+use super::compare::Position;
 use super::completions::{Completions, SWEEPS_PER_WINDOW};
 use super::link::{Phase, Sequence};
 use super::message::{Body, Control, Write};
@@ -77,10 +78,16 @@ impl Strict {
         let mut committed = Vec::new();
         for (partition, chain) in (0..).zip(&chains.chains) {
             let mut slot = self.slots.lock(partition);
+            slot.is_down = !chains.is_up(chain);
             if slot.link.epoch() == chain.epoch {
                 continue;
             }
             let released = slot.link.install(chain, is_listed.then_some(self.me));
+            if slot.link.place().is_some() {
+                let label =
+                    slot.label.in_chain(Position { epoch: chain.epoch, sequence: slot.link.applied() });
+                self.set_label(partition, &mut slot, label);
+            }
             let early = std::mem::take(&mut slot.early);
             self.space.on_released(
                 released.iter().map(|write| &write.bytes).chain(early.values()).map(|it| it.len()).sum(),

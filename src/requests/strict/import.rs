@@ -78,7 +78,8 @@ impl Strict {
             .reason_to_keep(partition, &effect, equal, keeps_values)
             .unwrap_or_else(|| self.store_import(now, partition, slot, &effect));
         let effect = (outcome == Outcome::Stored).then_some(effect);
-        let (write, mut bytes) = (Write { request: None, status: Status::Success, effect }, Vec::new());
+        let (epoch, mut bytes) = (Some(slot.link.epoch()), Vec::new());
+        let write = Write { request: None, status: Status::Success, effect, epoch };
         write.encode(&mut bytes);
         let sequence = self.append(now, partition, slot, &write, &bytes);
         // The write was never sent, so it is overdue.

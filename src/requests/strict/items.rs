@@ -33,7 +33,7 @@ impl Strict {
             Decision::Keep(Status::NoSuchKey) if seen.is_some() => {
                 self.execute(now, partition, (key, None, Form::Plain), 0, is_full)
             }
-            Decision::Keep(status) => Write { request: None, status, effect: None },
+            Decision::Keep(status) => Write { request: None, status, effect: None, epoch: None },
             Decision::Store(_) | Decision::Remove => {
                 let write = write_of(&key, Version::default(), decision, request_key(partition, hash), item);
                 self.execute(now, partition, (key, write.value, write.form), hash, is_full)
@@ -59,8 +59,8 @@ impl Strict {
             {
                 return false;
             }
-            let (write, mut bytes) =
-                (Write { request: None, status: Status::Success, effect: Some(effect) }, Vec::new());
+            let (epoch, mut bytes) = (Some(slot.link.epoch()), Vec::new());
+            let write = Write { request: None, status: Status::Success, effect: Some(effect), epoch };
             write.encode(&mut bytes);
             self.pass_on(turn, partition, slot, &write, &bytes);
             turn.outbox.count(Metric::ItemsExpired);

@@ -83,6 +83,11 @@ impl<W> Link<W> {
         if self.successor().is_some() { VecDeque::new() } else { std::mem::take(&mut self.unconfirmed) }
     }
 
+    /// Continues the numbering of the previous process.
+    pub fn resume_after(&mut self, applied: Sequence) {
+        self.applied = applied;
+    }
+
     /// The chain's epoch; 0 before the first.
     #[must_use]
     pub fn epoch(&self) -> Epoch {

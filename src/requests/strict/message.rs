@@ -7,6 +7,7 @@ use super::detector::Heartbeat;
 use super::link::{Offer, Sequence};
 use super::logs::Anchor;
 use super::paxos::{Ask, Vote};
+use super::survey::Page;
 use crate::backup::LogId;
 use crate::backup::message::{Ack, Append};
 use crate::ids::{Form, MemberId, OwnAddress, Version};
@@ -85,6 +86,8 @@ pub struct Write<'a> {
     pub status: Status,
     /// The key's new state, unless the request changes nothing.
     pub effect: Option<Effect<'a>>,
+    /// The epoch in which it was ordered. Heads before frame version 6 send none.
+    pub epoch: Option<Epoch>,
 }
 
 /// A key's new value, or its deletion.
@@ -120,6 +123,10 @@ pub enum Control {
     Thaw(Vec<u16>),
     /// For the leader: the sender's log needs this anchor.
     Anchor(LogId, Anchor),
+    /// Asks for a page of reports on the receiver's copies, for the change that follows this epoch. Since frame version 6.
+    Survey(Epoch, u16),
+    /// The answer.
+    Reports(Page),
 }
 
 /// Encodes with `postcard`.
@@ -240,6 +247,9 @@ impl<'a> Write<'a> {
             push_version(out, *version);
             push_content(out, *value, form.is_structured());
         }
+        if let Some(epoch) = self.epoch {
+            push_u64(out, epoch);
+        }
     }
 
     /// Decodes a write.
@@ -257,7 +267,7 @@ impl<'a> Write<'a> {
             }
             false => None,
         };
-        Some(Self { request, status, effect })
+        Some(Self { request, status, effect, epoch: reader.u64() })
     }
 }
 

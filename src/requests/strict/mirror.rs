@@ -23,8 +23,8 @@ const RECORDS_MAX: usize = 32_768;
 pub(super) enum Failure {
     /// The response is invalid.
     Broken,
-    /// A record does not fit.
-    NoSpace,
+    /// A record of this partition does not fit.
+    NoSpace(u16),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,6 +81,11 @@ impl Mirror {
         let ranges: Vec<_> = ranges.iter().take(limits.ranges_per_request).copied().collect();
         self.stage = stage;
         (!ranges.is_empty()).then(|| PageRequest { with_values, cursor: self.cursor, ranges }.encode())
+    }
+
+    /// Whether a partition is still to be fetched as a whole.
+    pub(super) fn awaits_stream(&self, partition: u16) -> bool {
+        self.to_stream.iter().any(|(other, _)| *other == partition)
     }
 
     /// Processes the response to the last request.
@@ -146,8 +151,11 @@ impl Mirror {
 
     /// Stores the records of a response, and returns how many of the requested items it finishes.
     fn take_records(&mut self, strict: &Strict, bytes: &[u8]) -> Result<usize, Failure> {
-        let (replica, mut fits, mut copied) = (&strict.shared.replica, true, 0);
+        let (replica, mut unfit, mut copied) = (&strict.shared.replica, None, 0);
         let finished = transfer::records(bytes, |&Copied { partition, key, version, value, is_set }| {
+            if unfit.is_some() {
+                return;
+            }
             self.change(strict, partition, || {
                 strict.shared.clock.observe(version.time);
                 if replica.meta(partition, &key).is_some_and(|local| version < local.version) {
@@ -155,18 +163,22 @@ impl Mirror {
                 }
                 let write =
                     Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) };
-                fits = fits && replica.apply(partition, &write, false, false).0 == WriteOutcome::Applied;
+                let apply = |may_use_reserve| {
+                    replica.apply(partition, &write, may_use_reserve, false).0 == WriteOutcome::Applied
+                };
+                let fits = apply(false) || (strict.may_overdraw(partition, &write) && apply(true));
+                unfit = (!fits).then_some(partition);
                 copied += 1;
             });
         });
         self.copied += copied;
-        if fits { finished.ok_or(Failure::Broken) } else { Err(Failure::NoSpace) }
+        unfit.map_or(finished.ok_or(Failure::Broken), |partition| Err(Failure::NoSpace(partition)))
     }
 
     fn change(&self, strict: &Strict, partition: u16, change: impl FnOnce()) {
         if let Some(epoch) = self.partitions.get(&partition) {
-            let slot = strict.slots.lock(partition);
-            if slot.link.is_spare(*epoch) {
+            let slot = &mut *strict.slots.lock(partition);
+            if strict.begin_overwrite(partition, slot, *epoch) {
                 change();
             }
         }

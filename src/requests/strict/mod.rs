@@ -8,6 +8,7 @@
 //! | Reads and writes | [`link`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
 //! | At-most-once | [`completions`], `sessions`, `pacing` | `retries` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
+//! | Restarts and recovery | [`compare`] | `labels`, `survey`, `resume`, `recover` |
 //! | `backups` | [`logs`], [`crate::backup`] | [`ramcloud`] |
 //!
 //! It replaces the other roles' handling of keys, and anti-entropy. Gossip and its layout only suggest where data goes.
@@ -15,12 +16,14 @@
 //! Invariant: safety depends on no clock and no failure detector. A node that cannot serve safely stays silent or refuses.
 
 pub mod chains;
+pub mod compare;
 pub mod completions;
 mod confirmations;
 pub mod detector;
 mod head;
 mod import;
 pub mod items;
+mod labels;
 mod leader;
 pub mod link;
 pub mod logs;
@@ -32,7 +35,9 @@ mod pacing;
 pub mod paxos;
 pub mod ramcloud;
 mod reads;
+mod recover;
 mod register;
+mod resume;
 mod retries;
 mod routing;
 mod sessions;
@@ -40,11 +45,13 @@ mod slots;
 mod space;
 pub mod status;
 mod stored;
+pub mod survey;
 pub mod target;
 #[cfg(test)]
 mod tests;
 mod writes;
 
+pub use labels::Replayed;
 pub use stored::{Unusable, has_backups};
 
 use crate::cluster::Turn;

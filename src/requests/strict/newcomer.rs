@@ -8,6 +8,7 @@
 
 use super::Strict;
 use super::chains::{Chains, Epoch, Id};
+use super::compare::{Content, Label, Position};
 use super::completions::unpack;
 use super::head::{Freeze, Question, RecordPage};
 use super::link::{FreezeId, Offer, Phase, Sequence};
@@ -157,7 +158,11 @@ impl Strict {
             let is_covered = is_leaving || turn.view.replicas_of(partition).len() <= chain.members.len();
             if targets.of(partition).contains(&self.me) {
                 let batch = wanted.entry(chain.members[0]).or_default();
-                let is_due = has_space
+                // Only copying frees the keys that were deleted while this node was away, and an equal copy needs no space.
+                let is_rejoining = self.ramcloud.is_none()
+                    && (!is_covered || held.binary_search(&partition).is_ok())
+                    && !inject!(self, full_members_do_not_rejoin);
+                let is_due = (has_space || is_rejoining)
                     && !copies.delayed.contains_key(&partition)
                     && batch.len() < 2 * replica.limits().partitions_per_pull;
                 if is_due && self.slots.lock(partition).link.is_spare(chain.epoch) {
@@ -190,8 +195,8 @@ impl Strict {
 
     /// Frees an incomplete copy at once, because its memory is needed.
     fn discard_copy(&self, turn: &Turn<'_>, partition: u16, epoch: Epoch) {
-        let slot = self.slots.lock(partition);
-        if slot.link.is_spare(epoch) {
+        let slot = &mut *self.slots.lock(partition);
+        if self.begin_overwrite(partition, slot, epoch) {
             turn.outbox.count(Metric::PartitionsForgotten);
             self.shared.replica.forget_partition(partition);
         }
@@ -199,8 +204,8 @@ impl Strict {
 
     /// Drops a partition that has been handed off, or leaves it to the next tick.
     fn drop_copy(&self, turn: &Turn<'_>, copies: &mut Copies, partition: u16, epoch: Epoch) {
-        let slot = self.slots.lock(partition);
-        if !slot.link.is_spare(epoch) {
+        let slot = &mut *self.slots.lock(partition);
+        if !self.begin_overwrite(partition, slot, epoch) {
             return;
         }
         if self.shared.replica.drop_partition(partition) {
@@ -280,6 +285,8 @@ impl Strict {
             return;
         };
         batch.ticket = None;
+        // A restarted head may have lost what only this node still has.
+        let response = response.filter(|_| !self.has_restarted(head));
         match response.ok_or(Failure::Broken).and_then(|response| self.take_response(turn, batch, response)) {
             Ok(true) => {
                 self.advance(turn, copies, head);
@@ -288,21 +295,29 @@ impl Strict {
             Ok(false) => {}
             Err(failure) => {
                 turn.outbox.count(Metric::RepairPullsFailed);
-                if failure == Failure::NoSpace {
-                    // A part of a copy is of no use, and takes memory from the chains that this node is in.
-                    batch
-                        .partitions
-                        .iter()
-                        .for_each(|(partition, epoch)| self.discard_copy(turn, *partition, *epoch));
+                let mut unfit = BTreeMap::new();
+                if let (Failure::NoSpace(partition), Stage::Mirror(mirror)) = (failure, &batch.stage) {
+                    // With `backups` a copy is a second master's, which is not worth keeping for later.
+                    let is_useless = |it: u16| it == partition || self.ramcloud.is_some();
+                    unfit.clone_from(&batch.partitions);
+                    unfit.retain(|it, _| is_useless(*it) || mirror.awaits_stream(*it));
+                    // A part of a copy takes memory from the chains that this node is in.
+                    let useless = unfit.iter().filter(|(it, _)| is_useless(**it));
+                    useless.for_each(|(it, epoch)| self.discard_copy(turn, *it, *epoch));
                 }
-                self.end_batch(
-                    turn,
-                    copies,
-                    head,
-                    if failure == Failure::NoSpace { NO_SPACE_RETRY_AFTER } else { RETRY_AFTER },
-                );
+                self.end_batch(turn, copies, head, RETRY_AFTER);
+                let until = turn.now + NO_SPACE_RETRY_AFTER;
+                copies
+                    .delayed
+                    .extend(unfit.into_iter().map(|(partition, epoch)| (partition, (epoch, until))));
             }
         }
+    }
+
+    fn has_restarted(&self, id: Id) -> bool {
+        let register = self.register.lock();
+        let known = register.chains.as_ref().zip(register.detector.connected(id));
+        known.is_some_and(|(chains, heartbeat)| !chains.lists(id, &heartbeat.process))
     }
 
     /// Returns whether the batch goes on at once, and not at the next tick.
@@ -324,7 +339,7 @@ impl Strict {
                     .ok_or(Failure::Broken)?;
                 if partitions.is_empty() {
                     batch.stage =
-                        if batch.has_sessions { Stage::Sessions(0) } else { self.begin_fsync(turn) };
+                        if batch.has_sessions { Stage::Sessions(0) } else { self.begin_fsync(turn, batch) };
                 }
                 Ok(true)
             }
@@ -332,14 +347,21 @@ impl Strict {
                 let page: Vec<Summary> = postcard::from_bytes(response).map_err(|_| Failure::Broken)?;
                 page.iter().for_each(|summary| self.take_session(turn.now, &batch.partitions, summary));
                 let next = page.last().and_then(|last| last.session.checked_add(1));
-                batch.stage = next.map_or_else(|| self.begin_fsync(turn), Stage::Sessions);
+                batch.stage = next.map_or_else(|| self.begin_fsync(turn, batch), Stage::Sessions);
                 Ok(true)
             }
             Stage::Fsync(_) => Ok(false),
         }
     }
 
-    fn begin_fsync(&self, turn: &mut Turn<'_>) -> Stage {
+    fn begin_fsync(&self, turn: &mut Turn<'_>, batch: &Batch) -> Stage {
+        for &(partition, _, sequence, root) in &batch.matched {
+            let (epoch, slot) = (batch.partitions[&partition], &mut *self.slots.lock(partition));
+            if slot.link.is_spare(epoch) && self.has_digest(partition, root) {
+                let label = Label { content: Content::Copied, ..Label::exact(Position { epoch, sequence }) };
+                self.set_label(partition, slot, label);
+            }
+        }
         let offset = self.shared.replica.log().map_or(u64::MAX, |log| log.request_sync());
         turn.outbox.request_commit();
         Stage::Fsync(offset)
@@ -397,7 +419,12 @@ impl Strict {
         for (index, records) in lists.iter().enumerate() {
             let partition = *partitions.front()?;
             let slot = &mut *self.slots.lock(partition);
-            if slot.link.is_spare(epochs[&partition]) && !inject!(self, completions_are_not_copied) {
+            if slot.is_down {
+                return None;
+            }
+            if self.begin_overwrite(partition, slot, epochs[&partition])
+                && !inject!(self, completions_are_not_copied)
+            {
                 if *skip == 0 {
                     self.reset_completions(now, partition, &mut slot.completions);
                 }

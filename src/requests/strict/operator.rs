@@ -1,10 +1,7 @@
-//! The operator's side of strict mode: status, log events, the end of a leave, and recovery from data loss.
-//!
-//! Invariant: nothing but [`Strict::recover`] with the operator's consent gives up an acknowledged write.
+//! The operator's view of strict mode: status, log events and the end of a leave.
 
 use super::Strict;
-use super::chains::{Chain, Chains, Epoch, Id, Update, Voters};
-use super::leader::choose_voters;
+use super::chains::{Chain, Chains, Id, Voters};
 use super::register::{Register, founders};
 use super::status::{Recovery, StrictStatus, VoterStatus};
 use super::target::Targets;
@@ -24,7 +21,7 @@ pub(super) struct Logged {
     checked_at: Instant,
     voters: Voters,
     /// A recovery that an operator has started through this node.
-    accepted: Option<Recovery>,
+    pub(super) accepted: Option<Recovery>,
     /// For each warning: since when it applies, and whether it was logged.
     warnings: BTreeMap<&'static str, (Instant, bool)>,
 }
@@ -84,7 +81,11 @@ impl Strict {
     }
 
     /// The connected processes of this register, and this one.
-    fn reachable(&self, register: &Register, chains: &Chains) -> BTreeMap<Id, super::chains::Process> {
+    pub(super) fn reachable(
+        &self,
+        register: &Register,
+        chains: &Chains,
+    ) -> BTreeMap<Id, super::chains::Process> {
         let connected = register.detector.all_connected().filter(|(_, it)| it.register == chains.register);
         connected.map(|(id, it)| (id, it.process)).chain([(self.me, self.process())]).collect()
     }
@@ -98,8 +99,11 @@ impl Strict {
             return Backlog { syncing: owned.max(1), owned, ..Backlog::default() };
         };
         let (mut backlog, targets) = (Backlog { owned, ..Backlog::default() }, Targets::new(view, &chains));
+        // A chain that is down cannot be copied, and must not keep a node that serves others unready.
+        let serves = self.ramcloud.is_none() && chains.chains.iter().any(|it| it.members.contains(&self.me));
         for (partition, chain) in (0..).zip(&chains.chains) {
-            backlog.syncing += usize::from(is_owned(&partition) && !chain.members.contains(&self.me));
+            let is_missing = is_owned(&partition) && !chain.members.contains(&self.me);
+            backlog.syncing += usize::from(is_missing && (chains.is_up(chain) || !serves));
             let is_head = with_leftovers && chain.members.first() == Some(&self.me);
             backlog.pulls += usize::from(is_head && chain.members != targets.of(partition));
         }
@@ -154,76 +158,6 @@ impl Strict {
         !has_offers && !has_copies && !register.chains.as_deref().is_none_or(is_needed)
     }
 
-    /// See [`Node::recover`](crate::node::Node::recover).
-    ///
-    /// # Errors
-    /// This node has no basis for a plan yet.
-    pub fn recover(
-        &self,
-        now: Instant,
-        view: &ClusterView,
-        accepts_loss: bool,
-    ) -> Result<Recovery, &'static str> {
-        let register = &mut *self.register.lock();
-        let chains = register
-            .chains
-            .clone()
-            .ok_or("this node knows no layout; ask a member that has been in the cluster")?;
-        if register.ahead().next().is_some() || !register.detector.is_settled() {
-            return Err("this node is still learning the layout; retry in a moment");
-        }
-        let replaces_voters = register.voters(self.me).count() < chains.majority();
-        let reachable = self.reachable(register, &chains);
-        let is_returning =
-            |id: &Id| reachable.get(id).is_some_and(|process| !chains.has_other_data(*id, process));
-        let mut update = Update::default();
-        if replaces_voters {
-            update.deactivate =
-                chains.members.keys().copied().filter(|id| !reachable.contains_key(id)).collect();
-            update.activate = reachable.clone().into_iter().collect();
-            let voters = choose_voters(
-                &reachable.keys().map(|id| (*id, view.current().site_of(MemberId(*id)))).collect(),
-                |_| (),
-            );
-            update.voters = Some(voters.into_iter().map(|id| (id, reachable[&id].directory)).collect());
-        } else if chains
-            .chains
-            .iter()
-            .any(|chain| !chains.is_up(chain) && chain.members.iter().any(is_returning))
-        {
-            return Err("members are still returning to their chains; retry in a moment");
-        }
-        let before = chains.forced(&update, 0);
-        let mut plan = Recovery { replaces_voters, ..Recovery::default() };
-        let logs = self.ramcloud.as_ref().map(|cloud| cloud.plan_recovery(&before, &mut plan)).transpose()?;
-        let down = (0..).zip(&before.chains).filter(|(_, chain)| logs.is_none() && !before.is_up(chain));
-        for (partition, chain) in down {
-            if before.heir(chain).is_some() { &mut plan.rolled_back } else { &mut plan.emptied }
-                .push(partition);
-        }
-        if !plan.is_empty() {
-            plan.unreachable = chains
-                .members
-                .keys()
-                .filter(|id| !reachable.contains_key(id))
-                .copied()
-                .map(MemberId)
-                .collect();
-        }
-        if accepts_loss && !plan.is_empty() {
-            register.logged.accepted = Some(plan.clone());
-        }
-        if accepts_loss && replaces_voters {
-            let random = register.seed ^ now.as_millis();
-            self.install(now, register, chains.forced(&Update { recovers: true, ..update }, random));
-        } else if let Some(logs) = logs {
-            register.log_update.accepted.extend(logs.into_iter().filter(|_| accepts_loss));
-        } else if accepts_loss && !plan.is_empty() {
-            register.recovers_at = Some::<Epoch>(chains.epoch);
-        }
-        Ok(plan)
-    }
-
     /// Logs new voters, and conditions that need an operator.
     pub(super) fn log_changes(&self, turn: &mut Turn<'_>, register: &mut Register) {
         if turn.now.since(register.logged.checked_at) < LOG_AFTER / 4 {
@@ -249,14 +183,18 @@ impl Strict {
             let voters = if replaces_voters { "the voters are replaced, " } else { "" };
             let (rolled_back, emptied) = (rolled_back.len(), emptied.len());
             let text = format!(
-                "strict: an operator has accepted data loss: {voters}{rolled_back} partitions are rolled back and {emptied} emptied"
+                "strict: an operator has accepted data loss: {voters}{rolled_back} partitions may be rolled back and {emptied} emptied"
             );
             turn.outbox.say(Level::Warn, "recover", text);
         }
         let is_silent = |id: &Id| *id != self.me && register.detector.connected(*id).is_none();
         let down = register.chains.iter().flat_map(|all| all.chains.iter().filter(|chain| !all.is_up(chain)));
+        // A member with a damaged log also waits for the former ones.
+        let awaited_by = |chain: &Chain| {
+            if chain.members.iter().any(is_silent) { &chain.members } else { &chain.former }.clone()
+        };
         let last: BTreeSet<Id> =
-            down.flat_map(|chain| chain.members.iter().copied()).filter(is_silent).collect();
+            down.filter(|chain| !chain.members.is_empty()).flat_map(awaited_by).filter(is_silent).collect();
         let last = names(&mut last.into_iter().map(MemberId));
         let is_awaited = |id: &MemberId| id.0 != self.me && register.detector.connected(id.0).is_none();
         let awaited = names(&mut founders(turn).map(|member| member.id).filter(is_awaited));

@@ -7,11 +7,14 @@
 
 use super::Strict;
 use super::chains::{Chains, Change, Epoch, Founding, Id, Proposal, Update};
+use super::compare::LogHistory;
 use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members, review_voters};
 use super::logs::LogUpdate;
 use super::message::{Body, Control};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
+use super::recover::Pending;
+use super::survey::Survey;
 use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
@@ -52,6 +55,11 @@ pub(super) struct Register {
     pub(super) acceptor: Acceptor,
     /// The log has the current `chains` and `acceptor`.
     pub(super) is_stored: bool,
+    /// The hash of that entry.
+    pub(super) stored_hash: u64,
+    pub(super) log_id: u64,
+    pub(super) history: LogHistory,
+    pub(super) labels_repeated_at: Instant,
     /// Each with the log offset that it waits for and its receiver.
     votes: VecDeque<(u64, Id, Epoch, Vote)>,
     /// The running attempt, and when to repeat its request.
@@ -68,8 +76,10 @@ pub(super) struct Register {
     received: BTreeMap<u16, Proposal>,
     /// When to send this node's proposals to the leader.
     propose_at: Instant,
-    /// An operator has accepted the loss of the chains that were down at this epoch.
-    pub(super) recovers_at: Option<Epoch>,
+    pub(super) recovery: Pending,
+    pub(super) survey: Survey,
+    /// Since when restarted members have waited for their chains to resume.
+    pub(super) gathering_since: Option<Instant>,
     /// With `backups`, what this node would propose for the logs.
     pub(super) log_update: LogUpdate,
     pub(super) logged: super::operator::Logged,
@@ -84,6 +94,10 @@ impl Register {
             chains: None,
             acceptor: Acceptor::default(),
             is_stored: true,
+            stored_hash: 0,
+            log_id: 0,
+            history: LogHistory::default(),
+            labels_repeated_at: now,
             votes: VecDeque::new(),
             proposer: None,
             round: 0,
@@ -94,7 +108,9 @@ impl Register {
             proposals: BTreeMap::new(),
             received: BTreeMap::new(),
             propose_at: now,
-            recovers_at: None,
+            recovery: Pending::Nothing,
+            survey: Survey::default(),
+            gathering_since: None,
             log_update: LogUpdate::default(),
             logged: super::operator::Logged::default(),
         }
@@ -105,7 +121,7 @@ impl Register {
         self.seeds.iter().copied().filter(|seed| founders(turn).all(|member| member.address != *seed))
     }
 
-    fn epoch(&self) -> Epoch {
+    pub(super) fn epoch(&self) -> Epoch {
         self.chains.as_ref().map_or(0, |chains| chains.epoch)
     }
 
@@ -161,6 +177,7 @@ impl Strict {
         register.chains = Some(Arc::new(chains));
         self.chains.store(register.chains.clone());
         (register.acceptor, register.proposer, register.is_stored) = (Acceptor::default(), None, false);
+        (register.recovery, register.survey) = (Pending::Nothing, Survey::default());
         self.release_held(now);
         self.wake_register(now);
     }
@@ -225,6 +242,8 @@ impl Strict {
                 }
                 self.wake_register(turn.now);
             }
+            Control::Survey(epoch, page) => self.on_survey(turn, register, from, epoch, page),
+            Control::Reports(page) => Self::on_reports(register, from, page),
             Control::Confirm(_) | Control::Offer(..) | Control::Abandoned(_) | Control::Thaw(_) => {}
         }
     }
@@ -325,6 +344,8 @@ impl Strict {
         self.review_records(turn);
         self.send_heartbeats(turn, register, every);
         self.send_proposals(turn, register);
+        self.repeat_labels(now, register);
+        self.advance_pending_recovery(turn, register);
         self.lead(turn, register);
         self.send_asks(turn, register);
         if !register.votes.is_empty() {
@@ -418,13 +439,13 @@ impl Strict {
     }
 
     /// Begins an attempt, if this node leads and something should change.
-    fn lead(&self, turn: &Turn<'_>, register: &mut Register) {
+    fn lead(&self, turn: &mut Turn<'_>, register: &mut Register) {
         let Some(chains) = register.chains.clone() else { return self.found(turn, register) };
         let followers = register.voters(self.me).filter(|(_, it)| it.leader == Some(self.me)).count();
         let quorum = if inject!(self, minorities_decide) { 1 } else { chains.majority() };
         let leads =
             (register.heartbeat.0.is_candidate && quorum <= followers) || inject!(self, minorities_decide);
-        let recovers = register.recovers_at == Some(chains.epoch);
+        let recovers = matches!(register.recovery, Pending::Vote(_));
         chains.logs.iter().for_each(|logs| logs.trim(&mut register.log_update));
         if !(leads || recovers || !register.log_update.accepted.is_empty())
             || register.ahead().next().is_some()
@@ -435,16 +456,19 @@ impl Strict {
         if register.proposer.is_some() {
             return;
         }
-        let update = if leads { self.next_update(turn, register, &chains) } else { Update::default() };
-        let update = Update { recovers, ..update };
+        let update = match &register.recovery {
+            Pending::Vote(update) => update.clone(),
+            _ if leads => self.next_update(turn, register, &chains),
+            _ => Update::default(),
+        };
         let accepted = register.log_update.accepted.clone();
         let logs =
             if leads { register.log_update.clone() } else { LogUpdate { accepted, ..LogUpdate::default() } };
         let change = match logs == LogUpdate::default() {
-            true if update == Update::default() => return,
-            true => Change::Update(update),
-            false => Change::UpdateLogs(update, logs),
+            true => self.change_for(turn, register, &chains, update),
+            false => Some(Change::UpdateLogs(update, logs)),
         };
+        let Some(change) = change else { return };
         self.begin(turn, register, chains.voters.keys().copied().collect(), quorum, change);
     }
 

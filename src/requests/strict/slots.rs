@@ -3,6 +3,7 @@
 //! Invariant: a partition's epoch is checked and its data is read or changed under one hold of that lock.
 
 use super::chains::{Id, Proposal};
+use super::compare::Label;
 use super::completions::Completions;
 use super::link::{Link, Sequence};
 use crate::time::Instant;
@@ -30,6 +31,9 @@ impl Unconfirmed {
 pub(super) struct Slot {
     pub(super) link: Link<Unconfirmed>,
     pub(super) completions: Completions,
+    pub(super) label: Label,
+    /// The chain has no active member, so it may resume from this copy.
+    pub(super) is_down: bool,
     /// Writes of this epoch that have overtaken an earlier one.
     pub(super) early: BTreeMap<Sequence, Box<[u8]>>,
     /// When the oldest unconfirmed write was last sent, or the last one before it was confirmed. Zero if some
@@ -79,6 +83,8 @@ pub(super) struct Slots {
     pub(super) to_resend: Marks,
     /// The members upstream are owed a confirmation.
     pub(super) to_confirm: Marks,
+    /// Their label has changed since it was last repeated in the log.
+    pub(super) to_repeat: Marks,
     /// They may be frozen.
     pub(super) frozen: Marks,
     /// Proposals that were made under a slot's lock, for the register's driver.
@@ -91,6 +97,7 @@ impl Slots {
             slots: (0..partitions).map(|_| Mutex::default()).collect(),
             to_resend: Marks::new(partitions),
             to_confirm: Marks::new(partitions),
+            to_repeat: Marks::new(partitions),
             frozen: Marks::new(partitions),
             to_propose: Mutex::default(),
         }

@@ -3,9 +3,11 @@
 //! little in flight to a member that is nearly full.
 
 use super::Strict;
-use super::chains::Id;
+use super::chains::{Chains, Id};
 use super::detector::{Heartbeat, Pressure};
 use crate::config::Config;
+use crate::log::Entry;
+use crate::peer::Write;
 use crate::storage::Budget;
 use crate::time::Instant;
 use parking_lot::Mutex;
@@ -28,6 +30,8 @@ pub(super) struct Space {
     pub(super) buffered_bytes_max: usize,
     /// The live bytes at which a write last needed the reserve; 0 if none did since memory was freed.
     full_at_bytes: AtomicUsize,
+    /// What copies have taken from the reserve since this node last had space.
+    overdrawn_bytes: AtomicUsize,
     /// The last heartbeat said that this node is nearly full.
     is_short: AtomicBool,
     is_any_limited: AtomicBool,
@@ -46,6 +50,7 @@ impl Space {
             buffered_bytes: AtomicUsize::new(0),
             buffered_bytes_max: memory_bytes / BUFFERED_SHARE,
             full_at_bytes: AtomicUsize::new(0),
+            overdrawn_bytes: AtomicUsize::new(0),
             is_short: AtomicBool::new(false),
             is_any_limited: AtomicBool::new(false),
             limited: Mutex::default(),
@@ -124,6 +129,9 @@ impl Strict {
     pub(super) fn pressure(&self, now: Instant) -> Pressure {
         let is_short = self.shared.replica.is_short();
         self.space.is_short.store(is_short, Relaxed);
+        if !is_short && !self.shared.replica.is_disk_full() {
+            self.space.overdrawn_bytes.store(0, Relaxed);
+        }
         let overloaded_until = self.pacing.poll_overload(now).inspect(|until| self.wake_register(*until));
         Pressure { is_short, is_full: self.is_full(), is_overloaded: overloaded_until.is_some() }
     }
@@ -142,6 +150,20 @@ impl Strict {
             self.space.full_at_bytes.store(self.shared.replica.usage().live_bytes.max(1), Relaxed);
             self.wake_register(now);
         }
+    }
+
+    /// Whether a copied record may use the reserve, and if so counts it. The members that stayed in a full chain have taken
+    /// the writes in flight from their reserves, so one that returns needs as much.
+    #[cold]
+    pub(super) fn may_overdraw(&self, partition: u16, write: &Write<'_>) -> bool {
+        let bytes =
+            Entry::record_bytes(write.key.as_bytes().len(), write.value.map_or(0, |it| it.bytes.len()));
+        let is_short_of_members = |chains: &Arc<Chains>| {
+            let chain = &chains.chains[usize::from(partition)];
+            !chain.former.is_empty() || chain.members.len() < self.shared.settings.replicas
+        };
+        self.chains.load().as_ref().is_some_and(is_short_of_members)
+            && self.space.overdrawn_bytes.fetch_add(bytes, Relaxed) < self.space.buffered_bytes_max
     }
 
     /// Whether heads must refuse new keys and larger values for this node's sake.

@@ -6,7 +6,9 @@
 
 use super::Strict;
 use super::chains::{Chains, Process};
+use super::compare::LogHistory;
 use super::completions::Completions;
+use super::labels::Replayed;
 use super::message::to_bytes;
 use super::paxos::Acceptor;
 use super::register::Register;
@@ -17,6 +19,7 @@ use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use violet_client::{Format, Status};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// As the hash of a request: the partition's earlier completion records are void.
 pub(super) const RESET: u64 = 0;
@@ -33,6 +36,15 @@ struct Stored {
     acceptor: Acceptor,
     /// Encoded [`Chains`].
     chains: Option<Vec<u8>>,
+}
+
+/// Follows [`Stored`]. Older releases read only its first byte, and write at most that.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Extension {
+    has_backups: bool,
+    /// `violet log --accept-loss` copies the entry into a log with another ID.
+    log_id: u64,
+    history: LogHistory,
 }
 
 /// Why a log cannot be used in strict mode.
@@ -71,15 +83,17 @@ impl Strict {
         &self,
         now: Instant,
         log_id: u64,
-        _integrity: Integrity,
-        entry: Option<&[u8]>,
+        integrity: Integrity,
+        mut replayed: Replayed,
         requests: ReplayedRequests,
     ) -> Result<(), Unusable> {
         let stored: Option<(Stored, _)> =
-            entry.map(postcard::take_from_bytes).transpose().map_err(|_| Unusable::Malformed)?;
+            replayed.state().map(postcard::take_from_bytes).transpose().map_err(|_| Unusable::Malformed)?;
         if stored.as_ref().is_some_and(|(_, rest)| rest.starts_with(HAS_BACKUPS) != self.ramcloud.is_some()) {
             return Err(Unusable::OtherBackups);
         }
+        let extension: Option<Extension> =
+            stored.as_ref().and_then(|(_, rest)| postcard::from_bytes(rest).ok());
         let stored = stored.map(|(stored, _)| stored);
         let chains = stored.as_ref().and_then(|stored| stored.chains.as_deref());
         let chains = chains.map(|bytes| Chains::decode(bytes).ok_or(Unusable::Malformed)).transpose()?;
@@ -87,21 +101,19 @@ impl Strict {
             return Err(Unusable::OtherPartitions);
         }
         let log_id = if inject!(self, lost_directories_vote) { self.me } else { log_id };
+        let written_in = extension.map(|it| it.log_id).or(stored.as_ref().map(|it| it.process.directory));
+        if written_in.is_some_and(|id| id != log_id)
+            || (integrity == Integrity::Salvaged && !replayed.has_gaps())
+        {
+            replayed.on_gap();
+        }
         let mut register = self.register.lock();
-        let earlier =
-            stored.as_ref().map_or(Process { origin: log_id, ..Process::default() }, |it| it.process);
-        let is_intact =
-            stored.as_ref().is_some_and(|it| it.is_intact || inject!(self, crashes_count_as_clean_stops));
-        let starts = earlier.starts + 1;
-        let intact_since =
-            if is_intact && earlier.directory == log_id { earlier.intact_since } else { starts };
-        self.process.get_or_init(|| Process {
-            incarnation: register.seed,
-            directory: log_id,
-            starts,
-            intact_since,
-            ..earlier
-        });
+        register.log_id = log_id;
+        self.begin_process(&mut register, stored.as_ref(), extension, &replayed);
+        if (integrity != Integrity::Whole || replayed.has_gaps()) && !inject!(self, torn_logs_are_trusted) {
+            register.history.damaged_at = self.process().starts;
+        }
+        self.restore_labels(&replayed, extension.is_some() || stored.is_none());
         self.ramcloud.iter().for_each(|cloud| self.own_store(cloud));
         if let Some(chains) = chains {
             self.install(now, &mut register, chains);
@@ -119,6 +131,35 @@ impl Strict {
         Ok(())
     }
 
+    /// Derives this process and the log's history from those of the previous process.
+    fn begin_process(
+        &self,
+        register: &mut Register,
+        stored: Option<&Stored>,
+        extension: Option<Extension>,
+        replayed: &Replayed,
+    ) {
+        let first = Process { origin: register.log_id, directory: register.log_id, ..Process::default() };
+        let earlier = stored.map_or(first, |it| it.process);
+        let mut process = Process { incarnation: register.seed, starts: earlier.starts + 1, ..earlier };
+        register.history = extension
+            .map_or(LogHistory { fsynced_since: earlier.intact_since, damaged_at: 0 }, |it| it.history);
+        if replayed.may_lack_state() && !inject!(self, lost_directories_vote) {
+            let is_same_log = extension.map_or(earlier.directory, |it| it.log_id) == register.log_id;
+            process.directory = if is_same_log { register.seed } else { register.log_id };
+        }
+        let was_fsynced =
+            stored.is_some_and(|it| it.is_intact || inject!(self, crashes_count_as_clean_stops));
+        if !was_fsynced || replayed.may_lack_state() {
+            (process.intact_since, register.history.fsynced_since) = (process.starts, process.starts);
+        }
+        // With `backups`, this log has no records to lose.
+        if replayed.has_gaps() && self.ramcloud.is_none() {
+            process.intact_since = process.starts;
+        }
+        self.process.get_or_init(|| process);
+    }
+
     /// Appends the register's state and has it fsynced soon. Returns the offset after it.
     pub(super) fn store_register(&self, register: &mut Register) -> u64 {
         let is_sync = self.ramcloud.as_ref().map_or(self.shared.is_sync(), |cloud| cloud.is_sync());
@@ -126,14 +167,19 @@ impl Strict {
         let chains = register.chains.as_ref().map(|chains| chains.encode());
         let stored =
             Stored { process: self.process(), is_intact, acceptor: register.acceptor.clone(), chains };
-        register.is_stored = true;
-        self.shared.replica.note_strict(
-            &[&to_bytes(&stored)[..], if self.ramcloud.is_some() { HAS_BACKUPS } else { &[] }].concat(),
-        )
+        let extension = Extension {
+            has_backups: self.ramcloud.is_some(),
+            log_id: register.log_id,
+            history: register.history,
+        };
+        let state = to_bytes(&(stored, extension));
+        (register.is_stored, register.stored_hash) = (true, xxh3_64(&state));
+        self.shared.replica.note_strict(&state)
     }
 
-    /// Appends the state again, before compaction frees its last entry.
+    /// Appends the labels and the state again, before compaction frees their last entries.
     pub fn persist(&self) {
+        self.log_all_labels();
         self.store_register(&mut self.register.lock());
     }
 

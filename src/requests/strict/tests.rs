@@ -225,6 +225,7 @@ fn encodings_are_stable() {
     let mut write = Vec::new();
     Write {
         request: Some((8, client)),
+        epoch: None,
         status: Status::Success,
         effect: Some(Effect { key, version, value: Some(value), form: crate::ids::Form::Plain }),
     }
@@ -264,6 +265,9 @@ fn encodings_are_stable() {
         all.push(bytes);
     }
     assert!((0..write.len()).all(|end| Write::decode(&write[..end]).is_none()));
+    let mut with_epoch = Vec::new();
+    Write { epoch: Some(9), ..Write::decode(&write).unwrap() }.encode(&mut with_epoch);
+    assert!(with_epoch.starts_with(&write) && Write::decode(&with_epoch).unwrap().epoch == Some(9));
     let mut acceptor = Acceptor::default();
     acceptor.on_ask(&accept);
     all.extend([super::message::to_bytes(&acceptor), cluster().encode()]);

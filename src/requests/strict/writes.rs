@@ -5,6 +5,7 @@
 
 use super::Strict;
 use super::chains::{Epoch, Id};
+use super::compare::Position;
 use super::confirmations::RESEND_AFTER;
 use super::detector::Pressure;
 use super::link::{Arrival, Phase, Sequence};
@@ -122,12 +123,12 @@ impl Strict {
         {
             return Routed::Hold;
         }
-        let write = Write { request: Some((hash, request.client)), ..write };
+        let write = Write { request: Some((hash, request.client)), epoch: Some(link.epoch()), ..write };
         turn.outbox.count(Metric::WritesCoordinated);
         turn.outbox.count_many(Metric::RefusedSpace, u64::from(write.status == Status::OutOfSpace));
         turn.outbox.count(if link.is_tail() { Metric::Answered } else { Metric::Forwarded });
         let mut bytes = Vec::with_capacity(
-            128 + write.effect.and_then(|it| it.value).map_or(0, |value| value.bytes.len()),
+            160 + write.effect.and_then(|it| it.value).map_or(0, |value| value.bytes.len()),
         );
         write.encode(&mut bytes);
         self.pass_on(turn, partition, slot, &write, &bytes);
@@ -155,7 +156,7 @@ impl Strict {
     ) -> Write<'a> {
         let (replica, clock) = (&self.shared.replica, &self.shared.clock);
         let meta = replica.meta(partition, &key);
-        let unchanged = |status| Write { request: None, status, effect: None };
+        let unchanged = |status| Write { request: None, status, effect: None, epoch: None };
         if value.is_none() && meta.is_none_or(|meta| meta.removed) {
             return unchanged(Status::NoSuchKey);
         }
@@ -317,6 +318,8 @@ impl Strict {
         write: &Write<'_>,
         bytes: &[u8],
     ) -> Sequence {
+        let epoch = write.epoch.unwrap_or(slot.link.epoch());
+        self.advance_label(partition, slot, Position { epoch, sequence: slot.link.applied() + 1 });
         (slot.logged_until, slot.stalled_since) = (self.shared.log_end(), None);
         self.note_growth(now);
         if slot.link.is_drained() && !slot.link.is_tail() {

@@ -142,6 +142,7 @@ pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };
     let mut mended = disk.is_harmed().then(|| disk.clone());

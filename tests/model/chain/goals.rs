@@ -53,6 +53,23 @@ pub const TAKEN_OVER: Goal = ("a restarted member takes over", |model, state| {
     serves(model, state) && state.holders().all(|node| 1 < node.process.starts)
 });
 
+pub const RESUMED_TOGETHER: Goal = ("restarted members resume together", |model, state| {
+    TAKEN_OVER.1(model, state)
+        && 1 < state.chain().members.len()
+        && state.freezes_left == model.bounds.freezes
+});
+
+pub const HEALED: Goal = ("a chain resumes although one log is corrupt", |model, state| {
+    TAKEN_OVER.1(model, state) && state.has_corruption
+});
+
+pub const RECOVERED: Goal =
+    ("a recovery loses nothing", |model, state| state.has_recovered && serves(model, state));
+
+pub const ROLLED_BACK: Goal = ("a recovery loses a write", |_, state| {
+    state.has_ended && state.holders().any(|node| !node.data.starts_with(&state.shown))
+});
+
 pub const WAITING: Goal = ("a chain waits for its inactive members", |_, state| {
     !state.chain().members.is_empty() && !state.register().is_up(state.chain())
 });

@@ -5,6 +5,7 @@
 
 use super::{Action, ChainModel, Message, Mutation, Node, State};
 use crate::strict::chains::{Epoch, Id, Proposal};
+use crate::strict::compare::{Content, Label, Position};
 use crate::strict::link::{FreezeId, Phase, Sequence};
 
 /// A newcomer's progress in the epoch of its link.
@@ -88,7 +89,10 @@ impl ChainModel {
             Some(Mutation::CompletionsAreNotReset) => node.completions | copied,
             _ => copied,
         };
-        Some(state.with(id, Node { completions, batch: Batch::Complete(freeze, applied), ..node.clone() }))
+        let mut node = Node { completions, batch: Batch::Complete(freeze, applied), ..node.clone() };
+        let position = Position { epoch: node.link.epoch(), sequence: applied };
+        self.set_label(&mut node, Label { content: Content::Copied, ..Label::exact(position) });
+        (!node.is_down).then(|| state.with(id, node))
     }
 
     /// `Strict::on_offer`. Without a target the head no longer wants the newcomer.
@@ -126,8 +130,9 @@ impl ChainModel {
 
 impl State {
     /// A whole pass of a `Mirror`. Its source answers in any phase and epoch.
-    pub(super) fn mirror(&self, id: Id) -> Option<Self> {
-        let data = &self.node(self.node(id).head()?).data;
+    pub(super) fn mirror(&self, id: Id, shuns_restarted_heads: bool) -> Option<Self> {
+        let head = self.node(self.node(id).head()?);
+        let data = (head.is_listed || !shuns_restarted_heads).then_some(&head.data)?;
         (*data != self.node(id).data).then(|| self.change(id, |node| node.data.clone_from(data)))
     }
 

@@ -6,7 +6,8 @@
 use super::growth::Batch;
 use super::{Action, ChainModel, Message, Mutation, Node, Request, State};
 use crate::common::{Shared, next_process};
-use crate::strict::chains::{Chains, Change, Epoch, Id, Process, Proposal, Update};
+use crate::strict::chains::{Chains, Epoch, Id, Process, Proposal, Update};
+use crate::strict::compare::Position;
 use std::collections::VecDeque;
 
 impl ChainModel {
@@ -14,11 +15,14 @@ impl ChainModel {
         for (id, node) in state.all_nodes() {
             actions.extend((node.known + 1..=state.register().epoch).map(|epoch| Action::Learn(id, epoch)));
             if 0 < state.restarts_left {
-                actions.extend([true, false].map(|is_intact| Action::Restart { id, is_intact }));
+                self.restart_actions(id, actions);
             }
             if 0 < state.stalls_left && node.link.place().is_some() && 2 < node.link.members().len() {
                 actions.push(Action::Stall(id));
             }
+        }
+        if self.bounds.has_operator && !state.has_recovered && !state.register().is_up(state.chain()) {
+            actions.push(Action::Recover);
         }
         if 0 < state.detections_left && self.may_change(state) {
             actions.extend(self.verdicts(state).into_iter().skip(1).map(|it| Action::Detect(Box::new(it))));
@@ -74,9 +78,9 @@ impl ChainModel {
         (next.chain() != state.chain()).then_some(next)
     }
 
-    fn decide(&self, state: &State, update: Update) -> Option<State> {
+    pub(super) fn decide(&self, state: &State, update: Update) -> Option<State> {
         let before = self.may_change(state).then(|| state.register())?;
-        let chains = Chains::after(Some(before), &Change::Update(update))?;
+        let chains = Chains::after(Some(before), &self.change_for(state, update)?)?;
         let mut next = state.clone();
         next.values.push(Shared::new(chains));
         Some(next)
@@ -86,7 +90,9 @@ impl ChainModel {
     pub(super) fn learn(&self, state: &State, id: Id, epoch: Epoch) -> Option<State> {
         let (before, mut node) = (state.node(id), state.node(id).clone());
         let released = self.install(id, &mut node, &state.values[epoch as usize - 1]);
-        if (node.link.epoch(), node.is_listed) == (before.link.epoch(), before.is_listed) {
+        if (node.link.epoch(), node.is_listed, node.is_down)
+            == (before.link.epoch(), before.is_listed, before.is_down)
+        {
             return None;
         }
         let mut next = state.with(id, node.clone());
@@ -106,13 +112,18 @@ impl ChainModel {
         }
         let is_listed = node.is_listed || self.has(Mutation::RestartedProcessKeepsPlace);
         let released = node.link.install(chain, is_listed.then_some(id));
+        node.is_down = self.compares() && !chains.is_up(chain);
+        if node.link.place().is_some() {
+            let current = Position { epoch: chain.epoch, sequence: node.link.applied() };
+            self.set_label(node, node.label.in_chain(current));
+        }
         if self.has(Mutation::UnconfirmedWritesAreDropped) {
             node.link.confirm(chain.epoch, node.link.applied()).for_each(drop);
         }
         released
     }
 
-    /// `Strict::restore`.
+    /// `Strict::restore` of a release without labels.
     pub(super) fn restart(&self, state: &State, id: Id, is_intact: bool) -> State {
         let earlier = state.node(id);
         let process = next_process(earlier.process, is_intact || self.has(Mutation::CrashCountsAsIntact));

@@ -6,16 +6,19 @@
 //! The partition's data is the list of the requests that were applied to it, and every reply shows such a list. The history
 //! is linearizable if all these lists are prefixes of one list, and no read shows less than was shown before it began.
 //!
-//! Not modelled: an operator's recovery, which gives up writes; the expiry of completion records; and the log. A restart
-//! keeps either all data or none.
+//! Not modelled: the expiry of completion records, the log's format, and a recovery that replaces the voters.
 
 pub mod goals;
 mod growth;
 mod members;
 mod requests;
+mod restarts;
+
+pub use restarts::Found;
 
 use crate::common::{Network, Shared, first_process, founding};
 use crate::strict::chains::{Chain, Chains, Epoch, Id, Process, Proposal, Update};
+use crate::strict::compare::{Label, LogHistory, Trust};
 use crate::strict::link::{FreezeId, Link, Sequence};
 use growth::Batch;
 use requests::Read;
@@ -43,6 +46,10 @@ pub struct Bounds {
     pub trusted: &'static [Id],
     pub freezes: u8,
     pub restarts: u8,
+    /// What a restart may find. If empty, copies are not compared, and a restart keeps all data or none.
+    pub logs: &'static [Found],
+    /// An operator may recover a chain that is down, once.
+    pub has_operator: bool,
     /// Members that ask for their own removal.
     pub stalls: u8,
 }
@@ -74,6 +81,10 @@ pub enum Mutation {
     RestartedProcessKeepsPlace,
     UnlistedProcessDropsCopy,
     EarlierProcessIsActivated,
+    CopiesAreNotCompared,
+    TornLogIsTrusted,
+    DamageIsForgotten,
+    SalvagedCopyIsNotVerified,
 }
 
 /// One search.
@@ -101,6 +112,12 @@ pub struct State {
     shown: History,
     /// A reply has contradicted an earlier one.
     has_anomaly: bool,
+    has_corruption: bool,
+    has_recovered: bool,
+    /// A recovery has passed over a copy with all shown writes.
+    has_needless_loss: bool,
+    /// A recovery has given up the guarantees.
+    has_ended: bool,
     /// The highest request that was executed. Requests are interchangeable, so they begin in order.
     requests: Request,
     detections_left: u8,
@@ -124,11 +141,18 @@ struct Node {
     freezes: FreezeId,
     frozen_for: Id,
     batch: Batch,
+    label: Label,
+    /// Set while a write is the last thing in the log.
+    label_before_write: Option<Label>,
+    /// By request, the epoch in which it was ordered.
+    ordered_in: [Epoch; 3],
+    history: LogHistory,
+    is_down: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub enum Message {
-    Write { to: Id, epoch: Epoch, sequence: Sequence, request: Request },
+    Write { to: Id, epoch: Epoch, sequence: Sequence, request: Request, ordered_in: Epoch },
     Confirm { to: Id, epoch: Epoch, sequence: Sequence },
     Offer { to: Id, newcomer: (Id, u64), epoch: Epoch, freeze: FreezeId },
     Abandoned { to: Id, epoch: Epoch, freeze: FreezeId },
@@ -151,6 +175,8 @@ pub enum Action {
         id: Id,
         is_intact: bool,
     },
+    Replay(Id, Found),
+    Recover,
     Stall(Id),
     /// A newcomer copies its head's data.
     Mirror(Id),
@@ -185,6 +211,10 @@ impl Model for ChainModel {
             read: None,
             shown: History::new(),
             has_anomaly: false,
+            has_corruption: false,
+            has_recovered: false,
+            has_needless_loss: false,
+            has_ended: false,
             requests: 0,
             detections_left: self.bounds.detections,
             freezes_left: self.bounds.freezes,
@@ -194,6 +224,9 @@ impl Model for ChainModel {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if state.has_ended {
+            return;
+        }
         for message in state.network.messages() {
             actions.push(Action::Deliver(message.clone(), None));
             if matches!(message, Message::Offer { .. }) {
@@ -211,8 +244,8 @@ impl Model for ChainModel {
             Action::Order(id, request) => self.order(state, id, request),
             Action::BeginRead(id) => self.read(state, Read::begin(state, id)),
             Action::ForwardRead => self.read(state, state.read?),
-            Action::Deliver(Message::Write { to, epoch, sequence, request }, _) => {
-                self.on_write(state, to, (epoch, sequence), request)
+            Action::Deliver(Message::Write { to, epoch, sequence, request, ordered_in }, _) => {
+                self.on_write(state, to, (epoch, sequence), request, ordered_in)
             }
             Action::Deliver(Message::Confirm { to, epoch, sequence }, _) => {
                 self.on_confirm(state, to, epoch, sequence)
@@ -227,9 +260,11 @@ impl Model for ChainModel {
             Action::Detect(update) => self.detect(state, *update),
             Action::Learn(id, epoch) => self.learn(state, id, epoch),
             Action::Restart { id, is_intact } => Some(self.restart(state, id, is_intact)),
+            Action::Replay(id, found) => self.replay(state, id, found),
+            Action::Recover => self.recover(state),
             Action::Stall(id) => Some(state.stall(id)),
-            Action::Mirror(id) => state.mirror(id),
-            Action::DropCopy(id) => Some(state.change(id, |node| node.data.clear())),
+            Action::Mirror(id) => self.overwrite(state.mirror(id, self.compares())?, id),
+            Action::DropCopy(id) => self.overwrite(state.change(id, |node| node.data.clear()), id),
             Action::Freeze(id) => self.ask_freeze(state, id),
             Action::CopyCompletions(id) => self.copy_completions(state, id),
             Action::Offer(id) => state.offer(id),
@@ -249,7 +284,10 @@ impl Model for ChainModel {
                 (0..state.shown.len()).all(|index| !state.shown[..index].contains(&state.shown[index]))
             }),
             Property::always("every member has all writes that a reply has shown", |_, state: &State| {
-                state.holders().all(|node| node.data.starts_with(&state.shown))
+                state.has_ended || state.holders().all(|node| node.data.starts_with(&state.shown))
+            }),
+            Property::always("a recovery takes a complete copy if it reaches one", |_, state: &State| {
+                !state.has_needless_loss
             }),
         ];
         properties.extend(self.goals.iter().map(|(name, is_reached)| Property::sometimes(name, *is_reached)));
@@ -284,7 +322,9 @@ impl State {
     fn holders(&self) -> impl Iterator<Item = &Node> {
         self.chain().members.iter().filter_map(|&id| {
             let (node, listed) = (self.node(id), &self.register().members[&id].process);
-            (node.process == *listed || node.process.continues(listed)).then_some(node)
+            let is_whole =
+                node.process.continues(listed) && node.history.trust(&node.process, listed) == Trust::Whole;
+            (node.process == *listed || is_whole).then_some(node)
         })
     }
 

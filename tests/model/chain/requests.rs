@@ -5,6 +5,7 @@
 
 use super::{Action, ChainModel, History, Message, Mutation, Node, Request, State};
 use crate::strict::chains::{Epoch, Id};
+use crate::strict::compare::{Label, Position};
 use crate::strict::link::{Arrival, Phase, Sequence};
 
 /// A read on its way. One is enough: reads change no node, so they affect each other only by what they have shown.
@@ -57,7 +58,11 @@ impl ChainModel {
         // The limit on the length only keeps a mutation finite.
         let repeats = self.has(Mutation::RetryIsExecuted) && node.data.len() < 2;
         if node.completions >> request & 1 == 0 || repeats {
-            return Some(State { requests: state.requests.max(request), ..state.apply(id, request) });
+            let ordered_in = if self.compares() { node.link.epoch() } else { 0 };
+            return Some(State {
+                requests: state.requests.max(request),
+                ..state.apply(id, request, ordered_in)
+            });
         }
         if node.link.unconfirmed().contains(&request) && !self.has(Mutation::RetryIsAnsweredBeforeCommit) {
             return None;
@@ -74,6 +79,7 @@ impl ChainModel {
         id: Id,
         (epoch, sequence): (Epoch, Sequence),
         request: Request,
+        ordered_in: Epoch,
     ) -> Option<State> {
         let node = state.node(id);
         let epoch = if self.has(Mutation::WriteIgnoresEpoch) { node.link.epoch() } else { epoch };
@@ -85,7 +91,7 @@ impl ChainModel {
                 Some(next)
             }
             Arrival::Early if !self.has(Mutation::WriteAppliesOutOfOrder) => None,
-            Arrival::Next | Arrival::Early => Some(state.apply(id, request)),
+            Arrival::Next | Arrival::Early => Some(state.apply(id, request, ordered_in)),
         }
     }
 
@@ -142,12 +148,17 @@ impl ChainModel {
 }
 
 impl State {
-    /// `Strict::apply` and `pass_on`.
-    fn apply(&self, id: Id, request: Request) -> Self {
+    /// `Strict::apply` and `pass_on`. Without labels, `ordered_in` is 0.
+    fn apply(&self, id: Id, request: Request, ordered_in: Epoch) -> Self {
         let mut node = self.node(id).clone();
         node.data.push(request);
         node.completions |= 1 << request;
-        node.link.push(|| request);
+        let sequence = node.link.push(|| request);
+        if ordered_in != 0 {
+            node.ordered_in[usize::from(request)] = ordered_in;
+            node.label_before_write = Some(node.label);
+            node.label = Label::exact(Position { epoch: ordered_in, sequence });
+        }
         let mut next = self.with(id, node.clone());
         if node.link.successor().is_some() {
             next.send_unconfirmed(&node);
@@ -159,10 +170,11 @@ impl State {
     }
 
     /// `Strict::resend`.
-    pub(super) fn send_unconfirmed(&mut self, Node { link, .. }: &Node) {
+    pub(super) fn send_unconfirmed(&mut self, Node { link, ordered_in, .. }: &Node) {
         let Some(to) = link.successor() else { return };
         for (sequence, &request) in (link.confirmed() + 1..).zip(link.unconfirmed()) {
-            self.network.send(Message::Write { to, epoch: link.epoch(), sequence, request });
+            let ordered_in = ordered_in[usize::from(request)];
+            self.network.send(Message::Write { to, epoch: link.epoch(), sequence, request, ordered_in });
         }
     }
 

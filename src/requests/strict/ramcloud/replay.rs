@@ -256,6 +256,7 @@ impl Strict {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::StrictNote { .. }
             | Entry::Number { .. } => {}
         }
         true

@@ -1,0 +1,112 @@
+//! Turns an update that would resume chains from stored copies into a change that names the copies.
+//!
+//! Invariant: copies are compared whenever all connected members can report them. Otherwise the register's older rule applies,
+//! under which one restarted member without known loss takes over.
+
+use super::Strict;
+use super::chains::{Chain, Chains, Change, Id, Process, Update};
+use super::compare::{Comparison, compare, needs_comparison, restarts};
+use super::register::Register;
+use super::survey::PAGE_PARTITIONS;
+use crate::cluster::Turn;
+use crate::events::Level;
+use crate::ids::MemberId;
+use crate::peer::COPY_REPORTS_SINCE;
+use crate::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long the first members of a chain to return wait for the others. Later ones join as newcomers.
+const GATHER_FOR: Duration = Duration::from_secs(1);
+
+impl Strict {
+    /// The change to propose for an update; `None` if there is none now.
+    pub(super) fn change_for(
+        &self,
+        turn: &mut Turn<'_>,
+        register: &mut Register,
+        chains: &Chains,
+        mut update: Update,
+    ) -> Option<Change> {
+        let plain = |update: Update| (update != Update::default()).then_some(Change::Update(update));
+        if !self.should_compare(turn, register, chains, &update) {
+            register.gathering_since = None;
+            return plain(update);
+        }
+        let since = *register.gathering_since.get_or_insert(turn.now);
+        let lacks_members = |chain: &Chain| {
+            needs_comparison(chains, &update, chain)
+                && chain.members.iter().any(|id| !restarts(chains, &update, *id))
+        };
+        let is_gathering =
+            !update.recovers && turn.now.since(since) < GATHER_FOR && chains.chains.iter().any(lacks_members);
+        // The chains go down in a change of their own, which stops the copying from them.
+        if is_gathering || !update.deactivate.is_empty() {
+            update.activate.retain(|(id, process)| chains.lists(*id, process));
+            return plain(Update { recovers: false, ..update });
+        }
+        loop {
+            let comparison = self.compare_copies(turn, register, chains, &update)?;
+            if comparison.waiting.is_empty() {
+                log_comparison(turn, &comparison);
+                register.gathering_since = None;
+                // Their members send the proposals again, and the choices alone can fill a frame.
+                return Some(Change::Resume(Update { proposals: Vec::new(), ..update }, comparison.choices));
+            }
+            update.activate.retain(|(id, _)| !comparison.waiting.contains(id));
+            if !self.should_compare(turn, register, chains, &update) {
+                register.survey.retry_outdated();
+                return plain(update);
+            }
+        }
+    }
+
+    pub(super) fn should_compare(
+        &self,
+        turn: &Turn<'_>,
+        register: &Register,
+        chains: &Chains,
+        update: &Update,
+    ) -> bool {
+        let can_report = |id: Id| {
+            let member = turn.view.index_of(MemberId(id)).map(|index| turn.view.member(index));
+            member.is_none_or(|it| self.shared.link.speaks(&it.peer, COPY_REPORTS_SINCE))
+        };
+        (update.recovers || !update.activate.is_empty())
+            && self.ramcloud.is_none()
+            && !inject!(self, copies_are_chosen_by_restart_order)
+            && chains.chains.iter().any(|chain| needs_comparison(chains, update, chain))
+            && register.detector.all_connected().all(|(id, _)| can_report(id))
+    }
+
+    /// Compares the copies of the connected members that are active after an update; `None` until all have reported.
+    pub(super) fn compare_copies(
+        &self,
+        turn: &mut Turn<'_>,
+        register: &mut Register,
+        chains: &Chains,
+        update: &Update,
+    ) -> Option<Comparison> {
+        let mut members: BTreeMap<Id, Process> = self.reachable(register, chains);
+        members.retain(|&id, process| {
+            update.activate.contains(&(id, *process))
+                || (chains.is_active(id) && chains.lists(id, process) && !update.deactivate.contains(&id))
+        });
+        let pages: BTreeSet<u16> = (0_u16..)
+            .zip(&chains.chains)
+            .filter(|(_, chain)| needs_comparison(chains, update, chain))
+            .map(|(partition, _)| partition / PAGE_PARTITIONS)
+            .collect();
+        self.survey(turn, register, &members, &pages).then(|| {
+            compare(chains, update, |partition| register.survey.candidates(chains, &members, partition))
+        })
+    }
+}
+
+pub(super) fn log_comparison(turn: &mut Turn<'_>, Comparison { resumed, differing, .. }: &Comparison) {
+    if 0 < *resumed {
+        let text = format!(
+            "strict: resuming {resumed} partitions from their most complete copies; in {differing} of them a replica must catch up"
+        );
+        turn.outbox.say(Level::Info, "resume", text);
+    }
+}

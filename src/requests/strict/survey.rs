@@ -1,0 +1,143 @@
+//! Collects the members' reports on their copies, for [`compare`](super::compare).
+//!
+//! Invariant: a survey belongs to one value of the register. While a chain is down in the value that a node knows, the node does
+//! not change its copy.
+
+use super::Strict;
+use super::chains::{Chains, Epoch, Id, Process};
+use super::compare::{Candidate, LogHistory, Report, Trust};
+use super::message::Control;
+use super::register::Register;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A page takes at most two or three datagrams.
+pub(super) const PAGE_PARTITIONS: u16 = 64;
+/// The pages that are requested at a time, from all members together.
+const PAGES_IN_FLIGHT_MAX: usize = 64;
+/// The timeout of a request, beyond the RTT.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+/// One node's reports on consecutive partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// The epoch of the survey.
+    epoch: Epoch,
+    number: u16,
+    process: Process,
+    history: LogHistory,
+    /// The sender is at that epoch, and none of these partitions waits for an fsync.
+    is_current: bool,
+    reports: Vec<Report>,
+}
+
+/// The pages so far, by member and number.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    pages: BTreeMap<(Id, u16), Page>,
+    in_flight: BTreeSet<(Id, u16)>,
+    retry_at: Instant,
+}
+
+impl Survey {
+    /// Has those pages requested again whose sender was behind.
+    pub(super) fn retry_outdated(&mut self) {
+        self.pages.retain(|_, page| page.is_current);
+    }
+
+    /// The copies that these members have of a partition.
+    pub(super) fn candidates(
+        &self,
+        chains: &Chains,
+        members: &BTreeMap<Id, Process>,
+        partition: u16,
+    ) -> Vec<Candidate> {
+        let is_down = !chains.is_up(&chains.chains[usize::from(partition)]);
+        let candidate = |&id: &Id| {
+            let page = self.pages.get(&(id, partition / PAGE_PARTITIONS))?;
+            let listed = chains.members.get(&id);
+            Some(Candidate {
+                id,
+                report: *page.reports.get(usize::from(partition % PAGE_PARTITIONS))?,
+                trust: listed.map_or(Trust::None, |it| page.history.trust(&page.process, &it.process)),
+                // A process changes nothing before the register lists it.
+                is_stable: !chains.lists(id, &page.process) || (page.is_current && is_down),
+            })
+        };
+        members.keys().filter_map(candidate).collect()
+    }
+}
+
+impl Strict {
+    /// Requests what is missing of these pages from these processes. Returns whether all have arrived.
+    pub(super) fn survey(
+        &self,
+        turn: &mut Turn<'_>,
+        register: &mut Register,
+        members: &BTreeMap<Id, Process>,
+        numbers: &BTreeSet<u16>,
+    ) -> bool {
+        let epoch = register.epoch();
+        for &number in numbers {
+            if !register.survey.pages.contains_key(&(self.me, number)) {
+                let page = self.page(register, epoch, number);
+                register.survey.pages.insert((self.me, number), page);
+            }
+        }
+        let survey = &mut register.survey;
+        let missing: BTreeSet<(Id, u16)> = members
+            .keys()
+            .filter(|id| **id != self.me)
+            .flat_map(|id| numbers.iter().map(|number| (*id, *number)))
+            .filter(|key| survey.pages.get(key).is_none_or(|page| page.process != members[&key.0]))
+            .take(PAGES_IN_FLIGHT_MAX)
+            .collect();
+        let is_complete = missing.is_empty();
+        if survey.in_flight.is_disjoint(&missing) || survey.retry_at <= turn.now {
+            survey.retry_at =
+                turn.now + ASK_AGAIN_AFTER + turn.farthest(missing.iter().map(|(id, _)| MemberId(*id)));
+            missing
+                .iter()
+                .for_each(|&(id, number)| self.send_control(turn, id, Control::Survey(epoch, number)));
+            survey.in_flight = missing;
+        }
+        is_complete
+    }
+
+    pub(super) fn on_survey(
+        &self,
+        turn: &mut Turn<'_>,
+        register: &Register,
+        from: Id,
+        epoch: Epoch,
+        number: u16,
+    ) {
+        if number < self.slots.count().div_ceil(PAGE_PARTITIONS) {
+            self.send_control(turn, from, Control::Reports(self.page(register, epoch, number)));
+        }
+    }
+
+    pub(super) fn on_reports(register: &mut Register, from: Id, page: Page) {
+        if page.epoch == register.epoch() && register.survey.in_flight.contains(&(from, page.number)) {
+            register.survey.pages.insert((from, page.number), page);
+        }
+    }
+
+    fn page(&self, register: &Register, epoch: Epoch, number: u16) -> Page {
+        let (replica, mut logged_until) = (&self.shared.replica, 0);
+        let report = |partition| {
+            let slot = self.slots.get(partition)?;
+            logged_until = logged_until.max(slot.logged_until);
+            let (digest, records) =
+                (replica.digest(partition).root(), replica.size(partition).records as u64);
+            Some(Report { label: slot.label, digest, records })
+        };
+        let reports = (number * PAGE_PARTITIONS..).take(PAGE_PARTITIONS.into()).filter_map(report).collect();
+        let is_current = epoch == register.epoch()
+            && replica.commit_queue().is_none_or(|queue| queue.is_durable(logged_until));
+        Page { epoch, number, process: self.process(), history: register.history, is_current, reports }
+    }
+}
