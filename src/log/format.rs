@@ -36,6 +36,8 @@ pub(super) const COUNTER_MAX: u64 = u64::MAX / 2;
 pub(super) const BATCH_HEAD_BYTES: usize = 64;
 
 const HEAD_MAGIC: [u8; 8] = *b"VltLogSg";
+/// Begins a free slot that has replaced a damaged one. Were it blank, the loss of the other slots would leave a new log.
+pub(super) const RENEWED_MAGIC: [u8; 8] = *b"VltLogFr";
 const HEAD_BYTES: usize = 48;
 const BATCH_MAGIC: [u8; 4] = *b"VltB";
 /// Another segment follows behind this batch.
@@ -237,10 +239,8 @@ impl BatchHead {
 
     /// Corrects the batch that `bytes` begin with, if one word of its entries is damaged. Returns that word's range.
     pub(super) fn correct(place: Place, bytes: &mut [u8]) -> Option<Range<usize>> {
-        let head = bytes.get(..BATCH_HEAD_BYTES).filter(|head| head[8..12] == BATCH_MAGIC)?;
-        let length = u32::from_le_bytes(*head[12..].first_chunk()?) as usize;
-        let entries = bytes[BATCH_HEAD_BYTES..].get(..length)?;
-        let (error, offsets) = suspects(entries, *head.last_chunk::<PARITY_BYTES>()?);
+        let entries = Self::unverified_entries(bytes)?;
+        let (error, offsets) = suspects(entries, *bytes[..BATCH_HEAD_BYTES].last_chunk::<PARITY_BYTES>()?);
         let toggle = |word: &mut [u8]| word.iter_mut().zip(error).for_each(|(byte, bits)| *byte ^= bits);
         for at in offsets {
             let word = BATCH_HEAD_BYTES + at..BATCH_HEAD_BYTES + at + WORD_BYTES;
@@ -272,6 +272,13 @@ impl BatchHead {
     pub(super) fn claimed_bytes(page: &[u8]) -> Option<usize> {
         let length = u32::from_le_bytes(*page.get(12..)?.first_chunk()?) as usize;
         (length < SEGMENT_BYTES).then(|| pages_of(length))
+    }
+
+    /// What the entries of the batch at the start of `bytes` would be, if its checksum held.
+    pub(super) fn unverified_entries(bytes: &[u8]) -> Option<&[u8]> {
+        let (head, rest) = bytes.split_at_checked(BATCH_HEAD_BYTES)?;
+        let length = u32::from_le_bytes(*head[12..].first_chunk()?) as usize;
+        rest.get(..length).filter(|_| head[8..12] == BATCH_MAGIC)
     }
 
     /// Reads the batch that `bytes` begin with, and its entries; `None` when there is no such batch.

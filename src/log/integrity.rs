@@ -27,7 +27,7 @@ pub(super) struct Gaps {
 impl Gaps {
     pub(super) fn learn(&mut self, batch: &BatchHead) {
         if batch.is_gap {
-            let first = self.began.map_or(batch.latest, |(first, _)| first);
+            let first = self.began.map_or(batch.latest, |(first, _)| first.min(batch.latest));
             *self = Self { began: Some((first, batch.latest)), ended: None };
         } else if self.began.is_some_and(|(_, last)| last < batch.latest) {
             self.ended.get_or_insert(batch.latest);

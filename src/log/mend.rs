@@ -6,15 +6,17 @@
 //!
 //! Invariant: the slot with the mark is replaced first, so a crash cannot leave a log that has lost entries and looks whole.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, SEGMENT_BYTES, pages_of, position};
+use super::format::{BatchHead, Head, PAGE_BYTES, Page, RENEWED_MAGIC, SEGMENT_BYTES, pages_of, position};
 use super::load::Catalogue;
-use super::{Damage, Integrity, Slots, is_damage};
+use super::{Damage, Entry, Integrity, Slots, is_damage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
 /// The most files or segments that may be missing. Each needs a new slot, so a stray file must not stand for millions.
 pub const MISSING_MAX: u32 = 256;
+/// A replica may log a write this much later than one with a newer version.
+const REORDERED_NANOS: u64 = 50_000_000;
 
 /// The changes that a damaged log needs.
 #[derive(Debug, Default)]
@@ -96,6 +98,10 @@ impl Mending {
         self.patches.entry(slot).or_default().extend(patches);
     }
 
+    fn renew(&mut self, slot: u32) {
+        self.patch(slot, [Patch::ZerosFrom(0), Patch::Bytes { at: 0, bytes: RENEWED_MAGIC.to_vec() }]);
+    }
+
     /// Begins a segment in a free or a new slot.
     fn begin(&mut self, head: Head) -> (u32, Head) {
         let slot = self.free.pop().unwrap_or(self.count);
@@ -119,6 +125,7 @@ impl Mending {
         &mut self,
         (slot, segment): (u32, Head),
         remains: Remains,
+        bytes: &[u8],
         previous: &mut BatchHead,
     ) -> usize {
         if !remains.is_readable || !remains.corrections.is_empty() {
@@ -128,7 +135,7 @@ impl Mending {
         previous.is_last = false;
         for (pages, batch) in remains.batches {
             if end < pages.start {
-                let batch = BatchHead { is_gap: true, ..*previous };
+                let batch = gap_after(previous, &bytes[end..pages.start]);
                 self.patch(slot, [Patch::Batches { pages: end..pages.start, segment, batch }]);
                 self.lossy.insert(slot);
             }
@@ -153,13 +160,14 @@ impl Planner<'_> {
         let processes: BTreeMap<u64, Head> = heads.iter().map(|(_, head)| (head.generation, *head)).collect();
         let mut damaged = Vec::new();
         for slot in headless {
-            let is_blank = self.read(slot, SEGMENT_BYTES)? && Page::decode(&self.bytes) == Page::Blank;
+            let is_blank = self.read(slot, SEGMENT_BYTES)?
+                && (Page::decode(&self.bytes) == Page::Blank || self.bytes.starts_with(&RENEWED_MAGIC));
             let inferred = processes.values().find_map(|other| other.sibling_of(&self.bytes));
             if let Some(head) = inferred.or_else(|| Head::correct(&self.bytes)) {
                 self.plan.patch(slot, [Patch::Bytes { at: 0, bytes: head.encode() }]);
                 heads.push((slot, head));
             } else if !is_blank {
-                self.plan.patch(slot, [Patch::ZerosFrom(0)]);
+                self.plan.renew(slot);
                 damaged.push(slot);
             }
         }
@@ -196,7 +204,7 @@ impl Planner<'_> {
         let lost =
             catalogue.segments.values().map(|(slot, _)| *slot).chain(catalogue.damaged.iter().copied());
         let lost: Vec<u32> = lost.collect();
-        lost.iter().for_each(|slot| self.plan.patch(*slot, [Patch::ZerosFrom(0)]));
+        lost.iter().for_each(|slot| self.plan.renew(*slot));
         self.find_free(&BTreeMap::new(), &lost);
         self.plan.missing = 1;
         let segment = self.plan.begin(head);
@@ -225,9 +233,9 @@ impl Planner<'_> {
             Some(segment) => (segment, self.remains(segment)?),
             None => (self.plan.begin(new_head), Remains::default()),
         };
-        let end = self.plan.fill_gaps(segment, remains, previous);
+        let end = self.plan.fill_gaps(segment, remains, &self.bytes, previous);
         if !previous.is_last {
-            self.plan.end_with(segment, end, BatchHead { is_last: true, is_gap: true, ..*previous });
+            self.plan.end_with(segment, end, BatchHead { is_last: true, ..gap_after(previous, &[]) });
             self.plan.lossy.extend(found.map(|(slot, _)| slot));
             self.plan.missing += u64::from(found.is_none());
         }
@@ -244,7 +252,7 @@ impl Planner<'_> {
     ) -> Result<(), Damage> {
         let remains = self.remains(newest)?;
         let mut cut = (!remains.is_readable).then_some(newest.0);
-        let end = self.plan.fill_gaps(newest, remains, &mut last);
+        let end = self.plan.fill_gaps(newest, remains, &self.bytes, &mut last);
         cut.take_if(|_| last.is_last);
         let mut is_torn = !last.is_last && last.is_followed_in(newest.1.segment, &self.bytes[end..]);
         for (slot, head) in begun.values() {
@@ -262,7 +270,7 @@ impl Planner<'_> {
             return Ok(());
         }
         for (slot, _) in begun.values().rev() {
-            self.plan.patch(*slot, [Patch::ZerosFrom(0)]);
+            self.plan.renew(*slot);
             self.plan.free.push(*slot);
         }
         // The writer needs another page to close the segment.
@@ -352,6 +360,22 @@ impl Slots for Mended<'_> {
         read.truncate(bytes);
         Ok(())
     }
+}
+
+/// The header that stands in for lost pages. Its time precedes their records, as far as unverified bytes can tell.
+fn gap_after(previous: &BatchHead, pages: &[u8]) -> BatchHead {
+    let mut entries = BatchHead::unverified_entries(pages).unwrap_or_default();
+    let (is_one_batch, mut latest) =
+        (!entries.is_empty() && pages_of(entries.len()) == pages.len(), previous.latest);
+    let mut is_legible = true;
+    while is_legible && !entries.is_empty() {
+        match Entry::decode(&mut entries) {
+            Ok(Some(Entry::Record { version, .. })) => latest = latest.min(version.time.saturating_sub(1)),
+            decoded => is_legible = decoded.is_ok(),
+        }
+    }
+    let margin = if is_one_batch && is_legible { 0 } else { REORDERED_NANOS };
+    BatchHead { is_gap: true, latest: latest.saturating_sub(margin), ..*previous }
 }
 
 /// Reads the first bytes of a slot, with zeros for those that are missing or unreadable. Returns whether it got them all.

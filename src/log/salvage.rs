@@ -3,7 +3,9 @@
 //! [`super::load`] refuses such a log, because a lost tombstone resurrects its key. An operator without another copy
 //! may want the rest anyway.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, pages_of, position};
+use super::format::{
+    BatchHead, Head, PAGE_BYTES, Page, Place, RENEWED_MAGIC, SEGMENT_BYTES, pages_of, position,
+};
 use super::load::{Slots, slot_name};
 use super::{Entry, Integrity};
 use std::cmp::Reverse;
@@ -40,6 +42,7 @@ pub fn salvage<E>(
     for slot in 0..slots.count() {
         match slots.read(slot, PAGE_BYTES, &mut bytes).map(|()| Page::decode(&bytes)) {
             Ok(Page::Blank) => {}
+            Ok(Page::Damaged) if bytes.starts_with(&RENEWED_MAGIC) => {}
             Ok(Page::Head(head)) => logs.entry(head.log).or_default().push((slot, head)),
             Ok(Page::Newer(_) | Page::Damaged) | Err(_) => salvaged.damaged.push(slot_name(slot)),
         }

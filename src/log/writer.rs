@@ -349,7 +349,7 @@ impl Writer {
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);
             }
-            (Outcome::Done, Then::Renewed(slot)) => self.end_quarantine(log, slot),
+            (Outcome::Done, Then::Renewed(slot)) => self.on_renewed(log, slot),
             (Outcome::Done, Then::Durable) => self.note_durable(log),
             (Outcome::Done, Then::Ready) => {
                 self.is_new = false;

@@ -40,6 +40,16 @@ fn values_on_disk_heal() {
 }
 
 #[test]
+fn strict_mode_heals() {
+    check_heals("consistency=strict");
+}
+
+#[test]
+fn the_local_log_heals_with_backups() {
+    check_heals("backups=2");
+}
+
+#[test]
 fn salvaged_logs_are_trusted() {
     let bugs = Bugs { salvaged_logs_are_trusted: true, ..Bugs::default() };
     check_shows(bugs, include_str!("scenarios/damage_waits.txt"), "get k via n0 once\n  outdated");

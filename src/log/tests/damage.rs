@@ -115,6 +115,20 @@ fn a_loss_is_reported_until_the_entry_that_records_it_is_there() {
 }
 
 #[test]
+fn the_lost_period_covers_a_record_that_was_logged_late() {
+    let (mut node, mut disk) = written(10, 10);
+    for (time, number) in [(4, *b"late"), (20, *b"next")] {
+        node.time = time;
+        node.record(u32::from_le_bytes(number), Some(100));
+        while node.work(NOW, &mut disk, false) {}
+    }
+    disk.harm(Harm::Garble, Spot::At(b"late"));
+    mended(&mut disk);
+    let loaded = load(&mut disk, &Log::new(0, 0), &mut |_| Ok(())).unwrap().unwrap();
+    assert_eq!(loaded.lost_period(), Some(4..21));
+}
+
+#[test]
 fn too_many_missing_segments_are_not_mended() {
     for (missing, is_mended) in [(MISSING_MAX, true), (MISSING_MAX + 1, false)] {
         let (mut disk, head) =
@@ -130,7 +144,7 @@ fn too_many_missing_segments_are_not_mended() {
 fn the_scrub_finds_what_replay_would_refuse_and_memory_repairs_it() {
     for seed in 0..24 {
         let (mut node, mut disk) = written([3, 100, 300][seed as usize % 3], 60);
-        if 12 <= seed && seed % 3 != 0 {
+        if 12 <= seed {
             disk.limit(disk.count());
         }
         disk.harm(Harm::ALL[seed as usize % 4], Spot::Seeded(seed));
@@ -147,6 +161,11 @@ fn the_scrub_finds_what_replay_would_refuse_and_memory_repairs_it() {
             (Integrity::Whole, without_epochs(&node.contents))
         );
         assert!(!node.log.state().is_damaged(), "seed {seed}");
+        while 1 < disk.count() {
+            disk.obey(&Task::Remove { slot: disk.count() - 1 });
+        }
+        let rest = load(&mut disk, &Log::new(0, 0), &mut |_| Ok(()));
+        assert!(!matches!(rest, Ok(None)), "seed {seed}: a renewed slot passes for a new log");
     }
 }
 

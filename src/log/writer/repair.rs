@@ -5,9 +5,13 @@
 
 use super::{ASK_AGAIN, Log, Task, Then, Writer, may_begin};
 use crate::log::Integrity;
+use crate::log::format::{PAGE_BYTES, RENEWED_MAGIC, SEGMENT_BYTES};
 use crate::time::Instant;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
+
+/// Moved records may take one part in this many more than their entries.
+const PADDING_SHARE: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Repair {
@@ -60,8 +64,11 @@ impl Writer {
 
     /// Whether compaction has yet to free a damaged segment, and the disk has room for that.
     pub(super) fn must_pass_damage(&self) -> bool {
-        self.first <= self.repair.segment
-            && (self.refused_at.is_none() || self.oldest_segments() < self.free.len())
+        let has_room = || {
+            let moved_bytes = self.standing_bytes.min(self.oldest_segments() * SEGMENT_BYTES);
+            moved_bytes + moved_bytes / PADDING_SHARE + self.at < (self.free.len() + 1) * SEGMENT_BYTES
+        };
+        self.has_damage_from(self.first) && (self.refused_at.is_none() || has_room())
     }
 
     pub(super) fn is_hurried(&self) -> bool {
@@ -105,6 +112,15 @@ impl Writer {
             let newest = self.segments.iter().rposition(|slot| slots.contains(slot));
             self.repair.segment = newest.map_or(0, |index| self.first + index as u64);
         }
+    }
+
+    pub(super) fn on_renewed(&mut self, log: &Log, slot: u32) {
+        let mut bytes = RENEWED_MAGIC.to_vec();
+        bytes.resize(PAGE_BYTES, 0);
+        self.tasks.extend(
+            [Task::Write { slot, at: 0, bytes }, Task::Sync { slot }].map(|task| (task, Then::Nothing)),
+        );
+        self.end_quarantine(log, slot);
     }
 
     /// A slot was created anew or has begun another segment, so its earlier contents do not matter.

@@ -3,7 +3,7 @@
 //! Invariant: a slot is replaced by a rename, so a crash leaves it either damaged or mended. That needs the space of one slot.
 
 use super::{is_full, report};
-use crate::log::{Mending, SEGMENT_BYTES, Slots, slot_name};
+use crate::log::{Mending, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
 use crate::node::persisted_state::PersistedState;
 use crate::server::data::{DataError, Files, damaged_files, open_file};
 use crate::server::heartbeat::ReportingSlots;
@@ -57,9 +57,8 @@ fn replace(
     spares: &mut Vec<u32>,
 ) -> io::Result<()> {
     let (staging, mut bytes) = (path.join(STAGING_NAME), Vec::new());
-    if !mending.free.contains(&slot) {
-        mending.over(files).read(slot, SEGMENT_BYTES, &mut bytes)?;
-    }
+    let length = if mending.free.contains(&slot) { PAGE_BYTES } else { SEGMENT_BYTES };
+    mending.over(files).read(slot, length, &mut bytes)?;
     while let Err(error) = write(&staging, &bytes) {
         let Some(spare) = spares.pop().filter(|_| is_full(&error)) else {
             // The first error says more.
