@@ -29,10 +29,11 @@ use crate::cluster::isolation;
 use crate::cluster::layout::{Layout, Layouts};
 use crate::cluster::membership::{Known, Membership, Name};
 use crate::cluster::{Member, MemberState, Peer, Turn};
-use crate::config::Config;
+use crate::config::{Config, Consistency};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::node::identity::Identity;
+use crate::node::watchdog::Duty;
 use crate::node::{Boot, Node};
 use crate::outbox::Outbox;
 use crate::peer::greeting::IdMode;
@@ -76,6 +77,7 @@ pub struct Control {
     identity: Identity,
     /// The ID comes from the `node-id` setting.
     has_chosen_id: bool,
+    is_strict: bool,
     /// The last gossip sequence number. One counter serves all receivers, because several IDs may share an address.
     sequence: u64,
     challenges: Challenges,
@@ -114,6 +116,8 @@ pub struct Control {
     held_data: Vec<bool>,
     asked_status_at: Instant,
     probed_at: Instant,
+    /// The watchdog's latest verdict.
+    duty: Duty,
     /// The handoff of a planned leave has completed, and the driver delays its announcement.
     is_leave_final: bool,
     is_leave_held: bool,
@@ -171,6 +175,7 @@ impl Control {
             generation: boot.generation(),
             identity: boot.identity.clone(),
             has_chosen_id: config.node_id.get().is_some(),
+            is_strict: config.consistency == Consistency::Strict,
             sequence: 0,
             challenges: Challenges::default(),
             twin_notices: twins::Notices::default(),
@@ -196,6 +201,7 @@ impl Control {
             held_data: Vec::new(),
             asked_status_at: Instant::ZERO,
             probed_at: Instant::ZERO,
+            duty: Duty::Serving,
             is_leave_final: false,
             is_leave_held: false,
             announce_leave_until: None,
@@ -228,6 +234,7 @@ impl Control {
         let (node, view) = (&self.node, self.node.view());
         let mut turn = Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox };
         node.on_bulk(&mut turn, ticket, response);
+        node.watch_bulk_asks(&turn);
     }
 
     /// Records which members are unreachable.
@@ -299,8 +306,12 @@ impl Control {
         let awaits_disk = states.condition().is_ejected()
             && states.dropped_write_at().is_some()
             && view.alive_count() == view.members().len();
-        let should = awaits_disk || ejection::should_be_ejected(&view, now);
-        if should && states.eject(now) {
+        let suspect_after = self.node.suspect_after(now);
+        self.duty = self.node.review_progress(&mut Turn { now, view: &view, suspect_after, outbox });
+        let is_withdrawn = self.duty != Duty::Serving;
+        let should = is_withdrawn || awaits_disk || ejection::should_be_ejected(&view, now);
+        // A catch-up is slow by nature, but that of an impaired node would never end.
+        if should && (is_withdrawn || !states.condition().is_fenced()) && states.eject(now) {
             outbox.count(Metric::Ejected);
         } else if !should && states.condition().is_ejected() {
             states.fence(now, SyncReason::Readmitted, now);
@@ -313,6 +324,7 @@ impl Control {
         let mut turn =
             Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox: &mut *outbox };
         let verdict = node.repair(&mut turn);
+        node.watch_bulk_asks(&turn);
         node.send_reports(&mut turn);
         node.notify_evicted(&mut turn);
         self.advance_join(now, verdict);
@@ -391,6 +403,7 @@ impl Control {
 
     fn member_status(&self, now: Instant, full: bool) -> MemberStatus {
         let (isolated_until, round) = self.isolated_until;
+        let status = self.node.states().condition().member_status();
         MemberStatus {
             layout: self.layouts.current().hash(),
             full,
@@ -399,7 +412,8 @@ impl Control {
             short: self.node.replica().is_short(),
             all_full: self.layouts.is_all_full(),
             awaits_data: self.awaits_data(),
-            ..self.node.states().condition().member_status()
+            leaving: status.leaving || self.duty == Duty::Unplaced,
+            ..status
         }
     }
 

@@ -151,6 +151,16 @@ pub struct Bugs {
     pub settings_are_not_compared: bool,
     /// Advertised addresses are not validated.
     pub addresses_are_not_proven: bool,
+    /// A node whose disk or replication stalls stays in service.
+    pub stalls_are_ignored: bool,
+    /// An impaired node withdraws although no healthy member covers its data.
+    pub last_copies_withdraw: bool,
+    /// Strict: a voter keeps its vote however many others share its site.
+    pub incumbents_outrank_sites: bool,
+    /// Strict: a directory whose ID is taken joins under a new one.
+    pub strict_directories_are_renamed: bool,
+    /// Strict: an empty node serves although an older cluster lists it.
+    pub older_clusters_are_ignored: bool,
     /// A member that restarts with its clock set back is rejected as an old generation.
     pub lower_generations_are_rejected: bool,
     /// Any process at a member's address is a member.

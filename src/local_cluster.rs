@@ -82,7 +82,7 @@ pub struct Plan {
 /// # Errors
 /// [`ClusterError`], one line, when the cluster cannot be started. Nothing is left running then.
 pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
-    let format = format(plan)?;
+    let config = node_config(plan)?;
     let addresses = addresses(plan)?;
     check_ports(&addresses)?;
     let ports = addresses[0].port()..=addresses[plan.nodes - 1].port();
@@ -100,11 +100,12 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     if let Ok(cluster_key) = key::read(&files.key) {
         client = client.with_cluster_key(&cluster_key);
     }
-    let client = client.with_format(format).with_policy(RetryPolicy::once(ANSWER_TIME_MAX));
+    let client = client.with_format(format(&config)).with_policy(RetryPolicy::once(ANSWER_TIME_MAX));
     match cluster.wait_for_members(client, interrupted)? {
         Joined::All => {}
         Joined::Interrupted => return Ok(INTERRUPTED_STATUS),
     }
+    config.durability_warning().iter().for_each(|warning| eprintln!("violet: {warning}"));
     let servers = files.servers.display();
     println!("violet: {} nodes are ready on {} to {}", plan.nodes, addresses[0], addresses[plan.nodes - 1]);
     println!("violet: server list {servers}, logs in {}", plan.directory.display());
@@ -129,10 +130,8 @@ const NO_NODE_STATUS: u8 = 1;
 /// Settings that differ from node to node, or that the cluster writes itself.
 const OWN_SETTINGS: [&str; 6] = ["listen", "advertise", "servers", "cluster-key-file", "admin", "data"];
 
-/// Checks the nodes' settings before any of them is started; returns the layout that they understand.
-/// Asking in the other one would not do: a raw node would run whatever command the envelope's bytes
-/// happen to spell.
-fn format(plan: &Plan) -> Result<Format, ClusterError> {
+/// Checks the nodes' settings before any of them is started.
+fn node_config(plan: &Plan) -> Result<Config, ClusterError> {
     for (name, _) in &plan.settings {
         if OWN_SETTINGS.contains(&name.as_str()) {
             return Err(ClusterError::ReservedSetting { name: name.clone() });
@@ -150,10 +149,16 @@ fn format(plan: &Plan) -> Result<Format, ClusterError> {
     if (1..=config.backups).contains(&plan.nodes) {
         return Err(StrictConflict::TooFewNodes(config.backups).into());
     }
-    Ok(match config.protocol {
+    Ok(config)
+}
+
+/// The layout that the nodes understand. Asking in the other one would not do: a raw node would run whatever command the
+/// envelope's bytes happen to spell.
+fn format(config: &Config) -> Format {
+    match config.protocol {
         Protocol::Raw => Format::Raw,
         Protocol::Auto | Protocol::Protobuf => Format::Protobuf,
-    })
+    }
 }
 
 fn addresses(plan: &Plan) -> Result<Vec<SocketAddr>, ClusterError> {

@@ -283,8 +283,13 @@ fn warn(config: &Config, members: &[SocketAddr]) {
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
-    for line in
-        [startup::open_access_warning(config), startup::open_memcached_warning(config)].into_iter().flatten()
+    for line in [
+        startup::open_access_warning(config),
+        startup::open_memcached_warning(config),
+        config.durability_warning(),
+    ]
+    .into_iter()
+    .flatten()
     {
         notice(&line);
     }

@@ -174,7 +174,7 @@ metrics! {
         PartitionsRecovered "partitions_recovered" "partitions" "Partitions that this node has replayed from a dead log and claimed."
         RecoveredBytes "recovered_bytes" "bytes" "Entries of dead logs that this node has replayed."
         SegmentsRereplicated "segments_rereplicated" "segments" "Copies of this node's segments that were made to replace lost ones."
-        Ejected "stood_aside" "times" "Times this node took itself out of service because peers reported it as slow."
+        Ejected "stood_aside" "times" "Times this node took itself out of service because it was slow or impaired."
         ProbesSent "probes_sent" "frames" "Probes sent to slow members."
         PeerSuspicions "peer_suspicions" "times" "Times an unresponsive member was bypassed before gossip declared it down."
         ItemsExpired "items_expired" "items" "Expired items that the background sweep has deleted."

@@ -33,7 +33,9 @@ pub mod state;
 mod statistics;
 mod sweep;
 mod timeouts;
+pub(crate) mod watchdog;
 
+pub use crate::peer::progress::Impairment;
 pub use cold_reads::COLD_READS_MAX;
 
 use crate::backup::Buffers;
@@ -216,6 +218,9 @@ pub struct Node {
     received_layouts: Mutex<Vec<ReceivedLayouts>>,
     /// A leaf lock.
     reassembly: Mutex<Reassembly>,
+    /// Locked before `reports`, the engine and the log.
+    watchdog: Mutex<watchdog::Watchdog>,
+    lanes: watchdog::LaneCounters,
     /// Only the tick locks it.
     upkeep: Mutex<items::Upkeep>,
 }
@@ -364,6 +369,8 @@ impl Node {
             replicas: AtomicU64::new(0),
             received_layouts: Mutex::default(),
             reassembly: Mutex::default(),
+            watchdog: Mutex::new(watchdog::Watchdog::new(config)),
+            lanes: watchdog::LaneCounters::default(),
             upkeep: Mutex::default(),
         }
     }

@@ -252,6 +252,11 @@ impl Outbox {
         self.asks.push(BulkAsk { to, member, ticket, request: request.to_vec() });
     }
 
+    /// The receivers of the bulk requests so far.
+    pub fn asked_members(&self) -> impl Iterator<Item = MemberId> {
+        self.asks.iter().map(|ask| ask.member)
+    }
+
     /// Takes out what is to be asked. [`Outbox::clear`] leaves it alone, so it does not matter which
     /// comes first.
     pub fn bulk_asks(&mut self) -> Vec<BulkAsk> {

@@ -3,8 +3,8 @@
 
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
-use crate::node::Node;
 use crate::node::state::{NodeState, ReportedState};
+use crate::node::{Impairment, Node};
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -30,6 +30,10 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
     page.requests(node.metrics());
     page.counts(node.metrics());
     page.gauge("ready", "1 while /readyz reports ready.", node.unready().is_none().into());
+    let impairment = node.impairment();
+    let causes =
+        Impairment::ALL.map(|it| (format!("{{cause=\"{}\"}}", it.label()), u8::from(impairment == Some(it))));
+    page.family("impaired", "gauge", "1 while this node cannot do all its work, by cause.", causes);
     page.state(&node.state());
     if let Some(status) = node.strict_status() {
         page.strict(&status);
@@ -284,6 +288,11 @@ impl Page<'_> {
             ),
             ("quorum", "1 if this node reaches a majority of the voters.", status.has_quorum.into()),
             (
+                "site_has_voter_majority",
+                "1 if one of several sites has a majority of the voters.",
+                status.site_has_voter_majority.into(),
+            ),
+            (
                 "partitions_unavailable",
                 "Partitions that cannot be read or written through this node.",
                 status.unavailable as u64,
@@ -399,6 +408,7 @@ mod tests {
             lost: 3,
             under_replicated: 9,
             foreign_members: 2,
+            site_has_voter_majority: true,
             backups: Some(BackupStatus::default()),
         };
         let mut text = String::new();
@@ -458,6 +468,7 @@ mod tests {
             violet_strict_recoveries 1
             violet_strict_active 1
             violet_strict_quorum 0
+            violet_strict_site_has_voter_majority 1
             violet_strict_partitions_unavailable 5
             violet_strict_partitions_read_only 4
             violet_strict_partitions_lost 3

@@ -123,10 +123,12 @@ impl Link {
             let start = out.len();
             push_answered(out, answered.iter().copied());
             message.encode(out);
-            if FRAGMENT_BYTES_MAX < out.len() - start
-                && ENVELOPE_BYTES + out.len() - start <= DATAGRAM_FRAME_BYTES_MAX
-                && self.cuts(member)
-            {
+            if out.len() - start <= FRAGMENT_BYTES_MAX {
+                return;
+            }
+            if DATAGRAM_FRAME_BYTES_MAX < ENVELOPE_BYTES + out.len() - start {
+                member.peer.has_streamed.store(true, Ordering::Relaxed);
+            } else if self.cuts(member) {
                 more_fragments = fragment_bodies(&member.peer, &out[start..]);
                 out.splice(start.., more_fragments.remove(0));
             }

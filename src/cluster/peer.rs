@@ -9,8 +9,10 @@ use super::reachability::Reachability;
 use crate::ids::{Generation, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::message::ANSWERED_MAX;
+use crate::peer::progress::Impairment;
 use crate::peer::{Answered, Envelope, MemberStatus};
 use crate::time::{Duration, Instant, LeastDuration, TailDuration, UsualDuration};
+use crossbeam_utils::atomic::AtomicCell;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
@@ -56,6 +58,10 @@ pub struct Peer {
     pub lateness: Lateness,
     /// Whether it receives this node's frames.
     pub reachability: Reachability,
+    /// The cause that it last reported. It is current only while the member is ejected.
+    pub impairment: AtomicCell<Option<Impairment>>,
+    /// A frame went to it over TCP since the watchdog last looked.
+    pub has_streamed: AtomicBool,
     /// A packed [`MemberStatus`].
     member_status: AtomicU64,
     newest_frames: AtomicU8,
@@ -208,6 +214,12 @@ impl Peer {
         self.inbound.lock().forget_ahead();
         self.ahead.store(0, Ordering::Relaxed);
         Some(ahead)
+    }
+
+    /// Why it has withdrawn from service, if it has.
+    #[must_use]
+    pub fn withdrawn_for(&self) -> Option<Impairment> {
+        self.impairment.load().filter(|_| self.member_status().ejected)
     }
 
     /// Records that it is unreachable.

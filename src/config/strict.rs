@@ -1,6 +1,6 @@
 //! The settings that `consistency=strict` and `backups` rule out.
 
-use super::{Config, Consistency, FanOut, ReadRule, Values, WriteRule};
+use super::{Config, Consistency, Durability, FanOut, ReadRule, Values, WriteRule};
 
 /// A setting that conflicts with `consistency=strict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +33,18 @@ pub enum StrictConflict {
 }
 
 impl Config {
+    /// A warning if a crash of the whole cluster would need an operator.
+    #[must_use]
+    pub fn durability_warning(&self) -> Option<String> {
+        let holders = if 0 < self.backups { "a key's master and backups" } else { "all replicas of a key" };
+        (self.consistency == Consistency::Strict && self.durability == Durability::Buffered).then(|| {
+            format!(
+                "warning: durability=buffered: if {holders} crash or lose power, even when idle, the key is down until \
+                 `violet-client recover --accept-loss` (set durability=sync)"
+            )
+        })
+    }
+
     /// Checks the settings of a node with or without a data directory against its consistency mode.
     ///
     /// # Errors

@@ -135,6 +135,9 @@ impl Control {
         if is_same_cluster {
             self.admitted.insert(sender.id, start);
         } else {
+            if theirs.start != 0 {
+                self.node.note_former_peer(sender.id);
+            }
             let outcome = self.applicants.refuse_foreign(now, datagram.from);
             self.apply_admission(now, datagram.from, outcome, outbox);
         }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `node-id` | The one given | It is refused |
 //! | A stored ID | That one, unless it has moved as its cluster's only member, or while an older release may run | A copy of that process's directory is refused; another directory gets a new ID |
+//! | A stored ID, in strict mode | That one, because its votes and chains are listed under it | It is refused |
 //! | Neither | The one that derives from its address | It gets a new ID, also if that member is down at another address |
 //!
 //! Invariant: a process is refused only on the word of the process that has the ID. Silence lets it start, so
@@ -45,6 +46,11 @@ pub enum Refusal {
     )]
     Replaced { id: MemberId, holder: SocketAddr },
     #[error(
+        "member {id} is already running at {holder} with another directory, and a strict directory keeps its ID; stop that \
+         node to bring this directory back, or empty this one if the cluster is healthy without it"
+    )]
+    Displaced { id: MemberId, holder: SocketAddr },
+    #[error(
         "node-id: the data directory belongs to member {stored}, not to {given}; remove the setting or use that node's directory"
     )]
     OtherMember { stored: MemberId, given: String },
@@ -79,9 +85,10 @@ pub struct Claim {
     identity: Identity,
     /// The stored cluster ID; 0 if there is none.
     cluster: u64,
-    /// The stored cluster has no other member and no layout register, and no member has reported the ID, so nothing depends on
+    /// The stored cluster has no other member, and no member has reported the ID, so nothing depends on
     /// it. Seeds do not count: directories that were created on the same loopback address must be able to form a cluster.
     is_standalone: bool,
+    is_strict: bool,
     has_met_old_release: bool,
     /// A member has answered about this candidate.
     has_met_member: bool,
@@ -141,9 +148,9 @@ impl Claim {
             origin,
             cluster: state.cluster,
             is_standalone: recalled.iter().all(|name| name.id == state.id())
-                && config.consistency != Consistency::Strict
                 && state.departed.is_empty()
                 && members.all(|id| id == state.id()),
+            is_strict: config.consistency == Consistency::Strict,
             has_met_old_release: false,
             has_met_member: false,
             pending: targets.iter().copied().collect(),
@@ -222,6 +229,9 @@ impl Claim {
                     self.refusal = Some(Refusal::Clone { id, holder })
                 }
                 Origin::Setting => self.refusal = Some(Refusal::Taken { id, holder }),
+                Origin::Directory if self.is_strict && !inject!(self, strict_directories_are_renamed) => {
+                    self.refusal = Some(Refusal::Displaced { id, holder })
+                }
                 Origin::Directory => self.next_candidate(now),
             };
         }
@@ -273,7 +283,7 @@ impl Claim {
             _ if self.id == MemberId::of(self.address) || inject!(self, moved_nodes_get_new_ids) => false,
             Origin::Setting if self.has_met_old_release && !is_in_use => return Err(Refusal::NotUpgraded),
             Origin::Setting | Origin::Address(_) => true,
-            Origin::Directory if inject!(self, sole_members_keep_ids) => true,
+            Origin::Directory if self.is_strict || inject!(self, sole_members_keep_ids) => true,
             Origin::Directory => is_in_use || (identity.mode == IdMode::Available && !self.is_standalone),
         };
         if keeps_id {

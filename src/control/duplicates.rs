@@ -152,6 +152,7 @@ impl Control {
                     Refusal::Clone { id, holder }
                 }
                 Some(holder) if self.has_chosen_id => Refusal::Taken { id, holder },
+                Some(holder) if self.is_strict => Refusal::Displaced { id, holder },
                 Some(holder) => Refusal::Replaced { id, holder },
             });
             outbox.request_exit();

@@ -10,6 +10,8 @@ use crate::cluster::membership::{Known, Name, Standing};
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::node::Impairment;
+use crate::node::watchdog::Duty;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ enum MemberChange {
     Moved,
     Forgotten,
     Ejected,
+    Withdrawn,
     Readmitted,
 }
 
@@ -67,6 +70,12 @@ impl MemberChange {
                 "member-late",
                 "is slow and has taken itself out of service",
                 "are slow and have taken themselves out of service",
+            ),
+            Self::Withdrawn => (
+                Level::Warn,
+                "member-impaired",
+                "has taken itself out of service",
+                "have taken themselves out of service",
             ),
             Self::Readmitted => {
                 (Level::Info, "member-in-time", "is in service again", "are in service again")
@@ -112,6 +121,8 @@ pub(super) struct EventLog {
     catch_up: Option<CatchUp>,
     is_isolated: bool,
     is_ejected: bool,
+    /// The impairment, and whether the node is out of service for it.
+    impairment: Option<(Impairment, bool)>,
     is_short: bool,
     is_disk_full: bool,
     is_log_damaged: bool,
@@ -126,6 +137,7 @@ const SHED: &[Metric] =
 impl Control {
     /// Logs the changes since the last call.
     pub(super) fn log_events(&mut self, now: Instant, outbox: &mut Outbox) {
+        self.log_impairment(outbox);
         let states = self.node.states();
         if !states.condition().has_joined() || now.since(self.event_log.polled_at) < POLL_EVERY {
             return;
@@ -151,6 +163,25 @@ impl Control {
         let left = if states.condition().is_fenced() { backlog.owned } else { backlog.syncing };
         event_log.log_catch_up(now, (left, backlog.owned), outbox);
         self.event_log = event_log;
+    }
+
+    /// Damage and a read-only log have their own events, as long as the node serves.
+    fn log_impairment(&mut self, outbox: &mut Outbox) {
+        let current = self
+            .node
+            .impairment()
+            .map(|it| (it, self.duty != Duty::Serving || it == Impairment::OlderCluster));
+        let current = current.filter(|it| !matches!(it, (Impairment::Damaged | Impairment::ReadOnly, false)));
+        let (level, text) = match (std::mem::replace(&mut self.event_log.impairment, current), current) {
+            (before, _) if before == current => return,
+            (_, Some((cause, true))) => (Level::Error, format!("out of service: {}", cause.text())),
+            (_, Some((cause, false))) => {
+                (Level::Warn, format!("serving until healthy members can take over, but {}", cause.text()))
+            }
+            (Some((_, true)), None) => (Level::Info, "returning to service".into()),
+            (_, None) => (Level::Info, "the stall has ended".into()),
+        };
+        outbox.say(level, "impaired", text);
     }
 
     /// Members that are alive, and all that are known, this node included.
@@ -224,7 +255,13 @@ impl Control {
                 ) => MemberChange::Readmitted,
                 _ => continue,
             };
-            event_log.enqueue(change, label(is.name));
+            match self.peers.get(id).and_then(|peer| peer.withdrawn_for()) {
+                Some(cause) if change == MemberChange::Ejected => {
+                    event_log
+                        .enqueue(MemberChange::Withdrawn, format!("{} ({})", label(is.name), cause.label()));
+                }
+                _ => event_log.enqueue(change, label(is.name)),
+            }
         }
         event_log.members = current;
     }
@@ -250,7 +287,8 @@ impl Control {
         ];
         change(&mut event_log.is_isolated, states.condition().is_isolated(), "cut-off", isolated);
         let ejected = ["out of service: peers report this node as slow", "back in service"];
-        change(&mut event_log.is_ejected, states.condition().is_ejected(), "late", ejected);
+        let is_late = states.condition().is_ejected() && (event_log.is_ejected || self.duty == Duty::Serving);
+        change(&mut event_log.is_ejected, is_late, "late", ejected);
         let memory = match replica.tiered() {
             None => ["memory is nearly full: new keys may be refused", "memory is available again"],
             Some(_) => [

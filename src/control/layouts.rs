@@ -8,6 +8,7 @@ use crate::cluster::membership::{Known, Membership};
 use crate::cluster::{ClusterView, Member, MemberState, Peer};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::node::watchdog::Duty;
 use crate::outbox::Outbox;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,7 @@ impl Control {
                 && !self.peers.get(id).is_some_and(|peer| peer.member_status().leaving)
         };
         let known = self.membership.known().iter().map(is_placed);
-        known.chain(std::iter::once(!self.node.is_leaving())).collect()
+        known.chain(std::iter::once(!self.node.is_leaving() && self.duty != Duty::Unplaced)).collect()
     }
 
     /// The member list of the next layout, including any replica count marker.
@@ -86,7 +87,7 @@ impl Control {
             // All other members want to leave as well, or are gone: one must keep the data.
             let _ = self.node.cancel_leave();
         }
-        if !self.node.is_leaving() {
+        if !self.node.is_leaving() && (self.duty != Duty::Unplaced || placed.is_empty()) {
             placed.insert(self.me.id);
         }
         if self.followed_replicas != 0 {

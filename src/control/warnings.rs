@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Under-replication is logged only after this long: routine repair ends sooner.
 const GRACE: Duration = Duration::from_secs(15);
+/// The voters follow a change of the members within this time.
+const VOTER_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
@@ -84,6 +86,7 @@ impl Control {
                 no_capacity,
                 "the other members have the capacity for this node's data",
             ),
+            ("voter-sites", VOTER_GRACE, self.majority_site(), "no site has a majority of the voters"),
             ("timeouts", CHECK_EVERY, self.node.timeout_warning(), "fence-after-ms applies as configured"),
             ("clock", CHECK_EVERY, self.wrong_clock(), "all clocks are within max-clock-offset-ms"),
         ];
@@ -97,6 +100,15 @@ impl Control {
                 outbox.say(Level::Info, name, resolved.to_owned());
             }
         }
+    }
+
+    fn majority_site(&self) -> Option<String> {
+        let voter = self.node.voter_of_majority_site()?;
+        let name = self.membership.known().get(&voter).map_or(self.membership.own_name(), |known| known.name);
+        Some(format!(
+            "strict: site {} has a majority of the voters, so its loss stops the cluster; run more nodes in other sites",
+            name.site
+        ))
     }
 
     /// Names a live member whose clock exceeds the limit, this node first.

@@ -38,7 +38,9 @@ impl Node {
     /// The next task of a lane. Report it to [`Node::on_backup_task`] before asking again.
     #[must_use]
     pub fn next_backup_task(&self, now: Instant, lane: Lane) -> Option<Task> {
-        self.ramcloud()?.store.lock().next_task(now, lane)
+        let task = self.ramcloud()?.store.lock().next_task(now, lane);
+        self.lanes.on_poll(lane, task.is_some());
+        task
     }
 
     /// Whether an fsync is due.

@@ -23,6 +23,9 @@ impl Node {
         if !self.accepts_bulk_from(from) {
             return false;
         }
+        if request == super::watchdog::PROBE {
+            return true;
+        }
         let operation = match *request {
             // Callers of this request treat any response as success.
             [REPLICAS, replicas] => return self.change_replicas(replicas).is_ok(),

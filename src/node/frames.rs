@@ -37,6 +37,7 @@ impl Node {
             return turn.outbox.count(Metric::PeerForged);
         };
         let Some(from) = turn.view.index_of(envelope.sender).filter(|from| *from != turn.view.me()) else {
+            self.on_stranger(envelope.sender, body);
             return turn.outbox.count(Metric::PeerUnknown);
         };
         let member = turn.view.member(from);
@@ -301,6 +302,8 @@ impl Node {
             Some(Notice::Flushed(token, floor, newest)) => {
                 self.roles.front_end.on_flushed(turn, from, token, floor, newest)
             }
+            Some(Notice::CheckProgress(report, probes)) => self.on_progress(turn, from, report, Some(probes)),
+            Some(Notice::Progress(report)) => self.on_progress(turn, from, report, None),
             Some(Notice::Evicted) => self.on_evicted(turn, from),
             Some(Notice::EvictedReceived) => drop(self.evictions.lock().remove(&sender.id)),
             Some(Notice::GcHistory(history)) => self.on_gc_history(sender.id, history),

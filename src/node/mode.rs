@@ -8,7 +8,7 @@ use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::log::Integrity;
 use crate::outbox::Outbox;
-use crate::peer::Message;
+use crate::peer::{Message, glance_body};
 use crate::replica::anti_entropy::{Backlog, Verdict};
 use crate::requests::shared::reply_cache::ReplayedRequests;
 use crate::requests::strict::status::{Recovery, StrictStatus};
@@ -63,16 +63,17 @@ impl Node {
 
     pub(crate) fn continue_copies(&self, now: Instant, outbox: &mut Outbox) {
         if self.next_copy_deadline() <= now {
-            self.repair(&mut Turn {
-                now,
-                view: &self.view.load(),
-                suspect_after: self.suspect_after(now),
-                outbox,
-            });
+            let turn =
+                &mut Turn { now, view: &self.view.load(), suspect_after: self.suspect_after(now), outbox };
+            self.repair(turn);
+            self.watch_bulk_asks(turn);
         }
     }
 
     pub(crate) fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
+        if self.on_link_probe(ticket, response.is_some()) {
+            return;
+        }
         match &self.roles.strict {
             Some(strict) => strict.on_bulk(turn, ticket, response),
             None => {
@@ -113,6 +114,28 @@ impl Node {
     /// Passes on the seed list, all of which must found a layout register together.
     pub(crate) fn update_seeds(&self, addresses: &[SocketAddr], is_complete: bool) {
         self.roles.strict.iter().for_each(|strict| strict.update_seeds(addresses, is_complete));
+    }
+
+    /// Takes an authentic frame from a sender that is no member here.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_stranger(&self, sender: MemberId, body: &[u8]) {
+        if let Some(strict) = &self.roles.strict
+            && let Some((_, Message::Strict(body))) = glance_body(body)
+        {
+            strict.on_stranger(sender.0, body);
+        }
+    }
+
+    /// Records that a member of another cluster knew an earlier process at this address.
+    pub(crate) fn note_former_peer(&self, sender: MemberId) {
+        self.roles.strict.iter().for_each(|strict| strict.note_former_peer(sender.0));
+    }
+
+    /// In strict mode with several sites, a voter of the site that has a majority of them.
+    #[must_use]
+    pub fn voter_of_majority_site(&self) -> Option<MemberId> {
+        self.roles.strict.as_ref()?.voter_of_majority_site(&self.view.load())
     }
 
     /// Whether a restarted node must wait for members with newer data. In strict mode the register says who has it.

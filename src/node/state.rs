@@ -1,11 +1,13 @@
 //! Gauges and the readiness probe.
 //!
-//! Invariant: readiness derives from the [state machine](crate::replica::state); only a detached log overrides it.
+//! Invariant: readiness derives from the [state machine](crate::replica::state); only a detached log and an
+//! older cluster override it.
 
 use super::Node;
 use super::health::Redundancy;
 use crate::clock::ClockHealth;
 use crate::cluster::MemberState;
+use crate::peer::progress::Impairment;
 use crate::replica::anti_entropy::Backlog;
 use crate::replica::state::{FullySynced, Unready};
 use crate::storage::Usage;
@@ -20,7 +22,7 @@ pub enum ReportedState {
     Alive,
     /// Handing off its data before it exits.
     Leaving,
-    /// Ejected for being slow.
+    /// Ejected for being slow or impaired.
     Aside,
     /// Has completed a planned leave.
     Left,
@@ -98,8 +100,8 @@ impl Node {
             let doing = match member.state {
                 MemberState::Down(_) if member.has_left() => ReportedState::Left,
                 MemberState::Down(_) => ReportedState::Down,
-                MemberState::Alive if said.leaving => ReportedState::Leaving,
                 MemberState::Alive if said.ejected => ReportedState::Aside,
+                MemberState::Alive if said.leaving => ReportedState::Leaving,
                 MemberState::Alive => ReportedState::Alive,
             };
             KnownMember { address: member.address, doing, usual_read: member.peer.usual_read.get() }
@@ -126,12 +128,15 @@ impl Node {
     #[must_use]
     pub fn unready(&self) -> Option<String> {
         self.note_synced();
-        let reason = match self.states.condition().unready() {
+        let (condition, impairment) = (self.states.condition(), self.impairment());
+        let is_out = condition.is_ejected() || impairment == Some(Impairment::OlderCluster);
+        let reason = match condition.unready() {
             Some(Unready::Left) => "left the cluster",
             Some(Unready::Leaving) => "leaving: handing off data to the other members",
             _ if self.replica.log_state().is_some_and(|log| log.is_detached) => {
-                "read-only: its data directory or a slot is missing or was replaced"
+                return Some("read-only: its data directory or a slot is missing or was replaced".into());
             }
+            _ if is_out && impairment.is_some() => "out of service",
             Some(Unready::Refused) => "refused by the cluster; see this node's log for the reason",
             Some(Unready::Bootstrapping) => "waiting for a running cluster or bootstrap-expect nodes",
             Some(Unready::AwaitingMembers) => "waiting for members that may have newer data",
@@ -146,7 +151,7 @@ impl Node {
             },
             None => return None,
         };
-        Some(reason.to_owned())
+        Some(impairment.map_or_else(|| reason.to_owned(), |cause| format!("{reason}: {}", cause.text())))
     }
 
     /// Whether three quarters of the budget are allocated.

@@ -129,6 +129,9 @@ impl Node {
             "cluster_time_ahead_ms": clock.cluster_ahead_ms,
         });
         stats["strict"] = self.strict_status().as_ref().map(strict_json).into();
+        let impairment =
+            self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": it.text() }));
+        stats["impairment"] = impairment.into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] = (!self.needs_own_ids() && !self.has_items()).into();
         stats["record_format"] = (1 + u8::from(self.has_items())).into();
@@ -179,6 +182,7 @@ fn strict_json(status: &StrictStatus) -> serde_json::Value {
         "quorum": status.has_quorum,
         "leader": status.leader.map(|id| id.to_string()),
         "voters": status.voters.iter().map(voter).collect::<Vec<_>>(),
+        "site_has_voter_majority": status.site_has_voter_majority,
         "unavailable_partitions": status.unavailable,
         "read_only_partitions": status.read_only,
         "lost_partitions": status.lost,
@@ -243,6 +247,7 @@ mod tests {
             VoterStatus { id: MemberId(2), address: None, is_reachable: false },
         ];
         let status = StrictStatus {
+            site_has_voter_majority: false,
             epoch: 7,
             recoveries: 1,
             is_active: true,
@@ -264,6 +269,7 @@ mod tests {
             ],
             "unavailable_partitions": 5, "read_only_partitions": 4, "lost_partitions": 3,
             "under_replicated_partitions": 9, "foreign_members": 2, "backups": null,
+            "site_has_voter_majority": false,
         });
         assert_eq!(strict_json(&status), expected);
     }

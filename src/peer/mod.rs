@@ -26,6 +26,7 @@ mod mac;
 pub mod message;
 pub mod notice;
 mod partition_set;
+pub mod progress;
 
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
@@ -60,6 +61,8 @@ pub const ITEMS_SINCE: u8 = 5;
 pub const SCOPED_FLOORS_SINCE: u8 = 6;
 /// Since this version a returning member prunes the keys whose tombstones it has missed.
 pub const PRUNING_SINCE: u8 = 6;
+/// Since this version members compare their [`progress`].
+pub const PROGRESS_SINCE: u8 = 6;
 /// Since this version members tell a returning member that they had evicted it.
 pub const EVICTION_NOTICES_SINCE: u8 = 5;
 /// Since this version a newcomer to a strict chain copies the client sessions that have freed completion records.
@@ -171,7 +174,7 @@ pub struct MemberStatus {
     pub leaving: bool,
     /// It has no layout transition in progress.
     pub settled: bool,
-    /// It has ejected itself for being slow ([`crate::cluster::ejection`]).
+    /// It has ejected itself for being slow or impaired ([`crate::cluster::ejection`]).
     pub ejected: bool,
     /// It is isolated from the majority ([`crate::cluster::isolation`]).
     pub cut_off: bool,

@@ -3,6 +3,7 @@
 //! A later release may append variants, and fields at the end of a variant: trailing bytes are ignored.
 
 use super::PartitionSet;
+use super::progress::{Probes, ProgressReport};
 use serde::{Deserialize, Serialize};
 
 /// The body of a [`Message::Notice`](super::Message::Notice). Times are cluster time in nanoseconds.
@@ -58,6 +59,10 @@ pub enum Notice {
     CheckReturn(ReturnQuery),
     /// The answer to [`Notice::CheckReturn`].
     ReturnHistory(ReturnHistory),
+    /// The sender suspects a stall, and asks for the receiver's measurements.
+    CheckProgress(ProgressReport, Probes),
+    /// The answer to [`Notice::CheckProgress`].
+    Progress(ProgressReport),
     /// The sender's log has lost entries. It asks until it knows a good copy of each of its partitions.
     CheckCopies(CopiesQuery),
     /// The answer to [`Notice::CheckCopies`].

@@ -219,7 +219,10 @@ impl AntiEntropy {
             state.resume_pulls(local, turn);
             state.begin_pulls(local, turn);
         }
-        let full = !local.states.condition().is_fenced() && state.syncing(local).next().is_none();
+        // A node that has withdrawn and given up its place may never finish a sync, and serves nothing.
+        let is_out = local.states.condition().is_ejected()
+            && !turn.view.is_placed(turn.view.member(turn.view.me()).id);
+        let full = is_out || (!local.states.condition().is_fenced() && state.syncing(local).next().is_none());
         let cluster_synced =
             full && confirmed && state.living(local, turn).all(|member| status_of(turn, member).full);
         let knows = |member: u16| status_of(turn, member).all_full;

@@ -10,7 +10,7 @@
 
 use super::commit::Evidence;
 use super::{Shared, Turn};
-use crate::peer::Message;
+use crate::peer::{CompletionRecord, Message};
 use violet_client::{Key, Status};
 
 /// Stands for the end of the log when the handler returns.
@@ -81,6 +81,12 @@ impl Shared {
         match message {
             Message::Stored { .. } | Message::WritesStored { .. }
                 if inject!(self.replica, replicas_skip_fsync) =>
+            {
+                return;
+            }
+            // This reveals no change, and the disk may hang.
+            Message::Completion { known: CompletionRecord::Nothing | CompletionRecord::NoRoom, .. }
+                if self.states.condition().is_ejected() =>
             {
                 return;
             }

@@ -70,6 +70,8 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn member_at(&self, _address: SocketAddr) -> Option<MemberId> {
         None
     }
+    /// A member has answered a request of this node.
+    fn on_response(&self, _from: MemberId) {}
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
     /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.
@@ -420,7 +422,10 @@ impl<P: BulkPlane> BulkThread<P> {
         for _ in 0..self.tools.ready.len() {
             let Some(token) = self.tools.ready.pop_front() else { break };
             self.answering.drive(token, &mut self.tools);
-            self.asking.drive(token, &mut self.tools);
+            self.asking
+                .drive(token, &mut self.tools)
+                .into_iter()
+                .for_each(|from| self.plane.on_response(from));
         }
     }
 }

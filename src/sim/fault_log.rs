@@ -35,6 +35,8 @@ pub enum OutageKind {
     Paused,
     /// Its VM was paused together with its clocks.
     Frozen,
+    /// Its disk hung or was read-only, or it had withdrawn.
+    Impaired,
     /// It had no process.
     Down,
 }

@@ -7,7 +7,7 @@ pub mod strict;
 
 pub use network::LONG_PARTITION;
 
-use super::host::{Host, ReadFaults, State};
+use super::host::{DiskState, Host, ReadFaults, State};
 use super::profile::{FaultProfile, Variant};
 use super::world::World;
 use crate::time::{Duration, Instant};
@@ -36,6 +36,8 @@ pub enum Fault {
     StallReplay(usize, bool),
     /// The disk has no room for more, or has again.
     FullDisk(usize, bool),
+    /// The disk hangs, turns read-only, or works again.
+    SetDisk(usize, DiskState),
     /// Reads of values from the disk have these faults.
     BadReads(usize, ReadFaults),
     /// The cluster is told, by this node, to have so many replicas.
@@ -121,6 +123,7 @@ impl Fault {
             Self::SlowReplay(node, time) => world.slow_replay_down(*node, *time),
             Self::StallReplay(node, is_stalled) => world.stall_replay(*node, *is_stalled),
             Self::FullDisk(node, is_full) => world.hosts[*node].fill_disk(*is_full),
+            Self::SetDisk(node, state) => world.set_disk(*node, *state),
             Self::BadReads(node, faults) => world.hosts[*node].read_faults = *faults,
             Self::Replicas(node, replicas) => {
                 world.change_replicas(*node, *replicas);
@@ -179,7 +182,20 @@ fn is_staying(host: &Host) -> bool {
 
 /// Starts a process on a machine: with the list that it has, if a node on it is there, or else with the name of one
 /// that is.
+/// A strict directory whose ID another node has taken is emptied.
 pub fn revive(world: &mut World, node: usize) {
+    let said = world.hosts[node].news.len();
+    start_with_seeds(world, node);
+    if world.hosts[node].news[said..].iter().any(|line| line.contains(DISPLACED)) {
+        world.lose_disk(node, true);
+        start_with_seeds(world, node);
+    }
+}
+
+/// A part of the message with which such a directory is refused.
+pub const DISPLACED: &str = "a strict directory keeps its ID";
+
+fn start_with_seeds(world: &mut World, node: usize) {
     let is_up = |other: usize| other != node && is_staying(&world.hosts[other]);
     let is_listed = |other: usize| world.hosts[node].members.contains(&world.hosts[other].address);
     let up: Vec<usize> = (0..world.hosts.len()).filter(|other| is_up(*other)).collect();
@@ -416,6 +432,24 @@ fn plan_burdens(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, 
         while at < until {
             plan.push((at, Fault::Burden(node, rng.time(Duration::ZERO, most))));
             at = at + rng.time(Duration::from_secs(1), Duration::from_secs(5));
+        }
+    }
+}
+
+/// The disk faults of `everything`: those of `disks`, a power cut, and two disks that hang or are read-only for a while.
+pub fn plan_disk_faults(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
+    if rng.chance(500_000) {
+        plan_bad_disks(nodes, plan, from, until, rng);
+    }
+    let [hung, read_only, cut] = [(); 3].map(|()| rng.index(nodes));
+    for (fault, end) in [
+        (Fault::SetDisk(hung, DiskState::Hung), Fault::SetDisk(hung, DiskState::Working)),
+        (Fault::SetDisk(read_only, DiskState::ReadOnly), Fault::SetDisk(read_only, DiskState::Working)),
+        (Fault::CutPower(vec![cut]), Fault::Start(cut)),
+    ] {
+        if rng.chance(600_000) {
+            let at = from + rng.time(Duration::ZERO, until.since(from));
+            plan.extend([(at, fault), (at + rng.time(Duration::ZERO, Duration::from_secs(10)), end)]);
         }
     }
 }

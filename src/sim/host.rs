@@ -8,6 +8,7 @@
 mod backups;
 mod controller;
 mod damage;
+mod disk_state;
 mod inspection;
 mod keeper;
 mod loading;
@@ -17,6 +18,7 @@ mod start;
 mod thread;
 
 pub use controller::Preemption;
+pub use disk_state::DiskState;
 pub use inspection::Report;
 pub use keeper::LOG_BYTES;
 pub use loading::REPLAY_STEP;
@@ -191,6 +193,7 @@ pub struct Host {
     plan: Plan,
     rng: Rng,
     disk: Disk,
+    disk_state: DiskState,
     /// Each task on the disk takes up to so much longer, and the most that it ever was.
     slow_disk: (Duration, Duration),
     /// What its disk has, while it has no process.
@@ -241,6 +244,7 @@ impl Host {
             plan,
             rng: Rng::of_part(seed, "host", number as u64),
             disk: Disk::default(),
+            disk_state: DiskState::Working,
             slow_disk: (Duration::ZERO, Duration::ZERO),
             kept: BTreeMap::new(),
             peers: Queue::default(),
@@ -478,6 +482,9 @@ impl Host {
         match plane {
             Plane::Data => self.step_data(now),
             Plane::Control => self.step_control(now),
+            Plane::Disk if self.disk_state == DiskState::Hung => {
+                Some(Stepped { leaves_at: now, next_at: now + keeper::LOOK_EVERY, handled: None })
+            }
             Plane::Disk => self.step_disk(now),
             Plane::Backups => self.step_backups(now),
         }

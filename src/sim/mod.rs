@@ -69,6 +69,8 @@ mod siblings_tests;
 #[cfg(test)]
 mod snapshot_tests;
 #[cfg(test)]
+mod stall_tests;
+#[cfg(test)]
 mod strict_tests;
 #[cfg(test)]
 mod tests;

@@ -66,6 +66,8 @@ pub enum FaultProfile {
     Expiry,
     /// Items expire while all nodes are stopped, and one node returns before the others.
     Restarts,
+    /// One node stays stalled, read-only, full or damaged, also across a cold start, and requests must succeed meanwhile.
+    Sick,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -127,7 +129,7 @@ impl Variant {
 
 impl FaultProfile {
     /// All profiles that a seed may choose.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -155,6 +157,7 @@ impl FaultProfile {
         Self::Used,
         Self::Expiry,
         Self::Restarts,
+        Self::Sick,
     ];
 
     /// Draws a profile. Those that fit only one or two faults into a run count twice.
@@ -195,6 +198,7 @@ impl FaultProfile {
             Self::Used => "used",
             Self::Expiry => "expiry",
             Self::Restarts => "restarts",
+            Self::Sick => "sick",
             Self::Timeline => "timeline",
         }
     }
@@ -215,7 +219,7 @@ impl FaultProfile {
             Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
             Self::Everything | Self::Used => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks | Self::Cold => 20,
-            Self::Forget | Self::Clocks | Self::Moves | Self::Expiry | Self::Restarts => 30,
+            Self::Forget | Self::Clocks | Self::Moves | Self::Expiry | Self::Restarts | Self::Sick => 30,
             Self::Tombstones | Self::Full | Self::Restores => 60,
         })
     }
@@ -229,8 +233,8 @@ impl FaultProfile {
     /// Whether its faults need data directories.
     #[must_use]
     pub fn needs_disks(self) -> bool {
-        use FaultProfile::{Clocks, Cold, Disks, Moves, Power, Restarts, Restores, Sync};
-        matches!(self, Power | Disks | Sync | Cold | Restores | Clocks | Moves | Restarts)
+        use FaultProfile::{Clocks, Cold, Disks, Moves, Power, Restarts, Restores, Sick, Sync};
+        matches!(self, Power | Disks | Sync | Cold | Restores | Clocks | Moves | Restarts | Sick)
     }
 
     /// Whether it fills the memory of the nodes with values.

@@ -17,7 +17,7 @@ use super::Bugs;
 use super::client::key_of;
 use super::convergence;
 use super::history::{Action, OpId, Seen};
-use super::host::{Host, Plan, Preemption};
+use super::host::{DiskState, Host, Plan, Preemption};
 use super::network::{Place, quiet};
 use super::world::World;
 use crate::config::{Config, Durability};
@@ -142,6 +142,7 @@ impl Script {
     /// disk NODE dies|is damaged            its process is killed, too
     /// damage NODE flip|garble|truncate|delete first|last|SEED|at TEXT    harms its log, whether or not it runs
     /// damaged                              the running nodes whose log awaits a repair
+    /// disk NODE hangs|is read-only|works   its process keeps running
     /// backup NODE / restore NODE           copies its disk / kills its process and puts the copy back
     /// replicas N via NODE / cancel NODE    changes the replica count / cancels a planned leave
     /// configure NODE setting=value         a setting of its next process
@@ -393,7 +394,10 @@ impl Script {
             "power" => world.cut_power(&[node]),
             "start" => world.start(node),
             "disk" if matches!(argument, "dies" | "is damaged") => world.lose_disk(node, argument == "dies"),
-            "disk" => return Err("expected 'disk NODE dies' or 'disk NODE is damaged'".into()),
+            "disk" => {
+                let usage = "expected 'disk NODE dies|is damaged|hangs|is read-only|works'";
+                world.set_disk(node, DiskState::named(argument).ok_or(usage)?);
+            }
             "backup" => world.back_up(node),
             "restore" => world.restore(node),
             "cancel" if world.cancel_leave(node) => {}

@@ -69,12 +69,14 @@ shows! {
     chained_writes_skip_fsync: "sync", "get k via n1\n  old";
     frozen_heads_order_writes: "frozen", "older value";
     last_delta_is_skipped: "last_delta", "older value";
-    outdated_copies_join: "late_offer", "older value";
     completions_are_not_copied: "moved_record", "get p7 via n0\n  first";
     restarted_members_stay_in_chains: "empty_restart", "no such key";
     crashes_count_as_clean_stops: "restart", "get k via n0 once\n  old";
     proposals_ignore_epochs: "stale_proposal", "no answer";
     minorities_decide: "minority", "get k via n0 once\n  old";
+    incumbents_outrank_sites: "voter_sites", "no quorum";
+    strict_directories_are_renamed: "keeps_id", "no quorum";
+    older_clusters_are_ignored: "older_cluster", "no such key";
     votes_skip_fsync: "vote_fsync", "put k=new via n0 once\n  ok";
     copies_are_chosen_by_restart_order: "recover_best", "older value";
     recovery_trusts_a_stale_layout: "recover_stale", " 0 rolled back";

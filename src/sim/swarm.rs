@@ -12,6 +12,7 @@ mod load;
 mod moves;
 mod operations;
 mod settings;
+mod sick;
 mod strict;
 mod sync;
 mod used;
@@ -31,6 +32,7 @@ use crate::config::{Config, Consistency, CutFrames, Values, WriteRule};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use settings::{config_of, draw_timeouts, limits_of, shrink_memory};
+use sick::Sickness;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_link::{Counts, Jitter, Rng};
@@ -143,7 +145,11 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     let profile = options.profile.unwrap_or(FaultProfile::draw(&mut rng));
     let nodes = options.size.map(|size| size.of_run(options.seed));
     // Each node that has to be filled costs time, and a node that returns alone serves only its own share of the keys.
-    let sizes = if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts) { 2 } else { 6 };
+    let sizes = if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts | FaultProfile::Sick) {
+        2
+    } else {
+        6
+    };
     let nodes = nodes.unwrap_or((Features::of(options, profile).backups + 2).max(3) + rng.index(sizes));
     (profile, nodes, rng)
 }
@@ -213,7 +219,7 @@ impl Stage {
         if has_item_load {
             config.format = 2;
         }
-        let is_memory_short = features.evicts || profile.fills_memory();
+        let mut is_memory_short = features.evicts || profile.fills_memory();
         if is_memory_short {
             shrink_memory(&mut config);
         }
@@ -241,6 +247,12 @@ impl Stage {
         let mut plans: Vec<Plan> = plans.collect();
         if variant.random_timeouts {
             plans.iter_mut().for_each(|plan| draw_timeouts(&mut plan.config, &mut rng));
+        }
+        if profile == FaultProfile::Sick
+            && let (node, Sickness::FullMemory) = Sickness::draw(options.seed, &features, nodes)
+        {
+            shrink_memory(&mut plans[node].config);
+            is_memory_short = true;
         }
         let mut world = World::new(options.seed, plans, nodes, links);
         for (node, host) in world.hosts.iter_mut().enumerate() {
@@ -318,6 +330,7 @@ impl Stage {
             FaultProfile::Used => self.join_used_nodes(until),
             FaultProfile::Expiry => self.delete_under_churn(until),
             FaultProfile::Restarts => self.restart_after_expiry(until),
+            FaultProfile::Sick => self.keep_one_sick(),
             FaultProfile::Full => self.operate_nearly_full(until),
             FaultProfile::Restores => self.restore_backups(until),
             FaultProfile::Sync => self.cut_power_at_replies(until),
@@ -328,6 +341,15 @@ impl Stage {
         let mut faults = faults::plan(self.profile, self.variant, self.first, from, until, &mut self.rng);
         if self.is_strict() {
             faults::strict::adapt(&mut faults, self.profile, self.variant, &mut self.rng);
+        }
+        if self.profile == FaultProfile::Everything && self.config.data.is_some() {
+            faults::plan_disk_faults(
+                self.first,
+                &mut faults,
+                from,
+                until,
+                &mut self.world.rng("disk faults", 0),
+            );
         }
         if 0 < self.config.backups {
             faults::strict::plan_rot(&mut faults, self.profile, self.first, (from, until), &mut self.rng);
@@ -379,6 +401,7 @@ impl Stage {
             | FaultProfile::Busy
             | FaultProfile::Power
             | FaultProfile::Cold
+            | FaultProfile::Sick
             | FaultProfile::Disks => AFTERMATH,
             FaultProfile::Timeline => AFTERMATH + self.far() * 10,
         }

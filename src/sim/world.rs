@@ -9,6 +9,7 @@ mod cold_reads;
 mod datagrams;
 mod events;
 mod identity;
+mod impairments;
 mod loading;
 mod memcached;
 mod operator;
@@ -23,7 +24,7 @@ use super::disk::{Harm, Spot};
 use super::fault_log::{Outage, OutageKind, Window};
 use super::faults;
 use super::history::{Action, History, Op, OpId};
-use super::host::{Host, Plan, Plane, Preemption, Report, State};
+use super::host::{DiskState, Host, Plan, Plane, Preemption, Report, State};
 use super::item_load::ItemLoad;
 use super::message_count;
 use super::network::{Network, Place};
@@ -191,8 +192,11 @@ impl World {
         self.end(node);
     }
 
-    /// Shuts a machine's process down cleanly (SIGTERM).
+    /// Shuts a machine's process down cleanly (SIGTERM), if its disk allows that.
     pub fn stop(&mut self, node: usize) {
+        if self.hosts[node].disk_state() != DiskState::Working {
+            return self.crash(node);
+        }
         self.write_down(format!("stop n{node}"));
         let now = self.now;
         self.end_by(node, |host| host.stop(now));
@@ -477,6 +481,9 @@ impl World {
         if let Some(until) = self.hosts[node].starved_until.take() {
             let window = Window { since: self.now, until };
             self.history.faults.outages.push(Outage { node, kind: OutageKind::Paused, window });
+        }
+        if plane == Plane::Control {
+            self.note_impairment(node);
         }
         if wiped_at < self.hosts[node].wiped_at() {
             let keys: Vec<usize> = self.history.newest_kept().map(|(key, ..)| key).collect();

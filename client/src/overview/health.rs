@@ -17,6 +17,8 @@ const FILL_SHARE_MAX: f64 = 0.85;
 const MEMBERS_NAMED_MAX: usize = 3;
 /// Characters kept of a version, which comes from the network.
 const VERSION_CHARS_MAX: usize = 32;
+/// The same for an impairment.
+const IMPAIRMENT_CHARS_MAX: usize = 200;
 
 /// The health reports of the members that answered one poll.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -50,6 +52,14 @@ struct Report {
     clock_offset_ms: Option<i64>,
     clock_within_limit: Option<bool>,
     strict: Option<Strict>,
+    impairment: Option<Impairment>,
+}
+
+/// Why a member cannot do all its work.
+#[derive(Clone, Debug, PartialEq)]
+struct Impairment {
+    cause: String,
+    text: String,
 }
 
 impl Health {
@@ -135,7 +145,13 @@ impl Health {
         let few = few.map(|it| {
             format!("{} active, {} needed to survive a failure", it.members, it.count.saturating_add(2))
         });
+        let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
+        let one_site = self
+            .strict()
+            .filter(|it| it.site_has_voter_majority)
+            .map(|_| "its loss stops the cluster".into());
         [
+            ("impaired", Level::Error, "impaired", impaired),
             (
                 "missing-segment",
                 Level::Error,
@@ -155,6 +171,7 @@ impl Health {
             ("incomplete", Level::Error, "incomplete partitions (out of memory or disk)", incomplete),
             ("clock-offset", Level::Error, "clock offset over the limit", skewed),
             ("voter-unreachable", Level::Warn, "unreachable voters", self.unreachable_voters()),
+            ("voter-sites", Level::Warn, "one site has a majority of the voters", one_site),
             ("orphaned", Level::Warn, "orphaned partitions (all replicas lost)", orphaned),
             ("under-replicated", Level::Warn, "under-replicated partitions", under_replicated),
             ("few-members", Level::Warn, "too few members for the backups", few),
@@ -190,6 +207,7 @@ impl Health {
             clock_offset_ms: None,
             clock_within_limit: all(|report| report.clock_within_limit),
             strict: self.strict().cloned(),
+            impairment: None,
         };
         total.write(&mut object);
         object["clock_offset_ms_max"] = self.clock_offset_ms_max().into();
@@ -201,6 +219,7 @@ impl Health {
             report.write(object);
             object["clock_offset_ms"] = report.clock_offset_ms.into();
             object["version"] = report.version.into();
+            object["impairment"] = report.impairment.map(|it| it.cause).into();
         }
         object
     }
@@ -230,6 +249,22 @@ impl Health {
     }
 }
 
+impl Impairment {
+    fn parse(impairment: &Value) -> Option<Self> {
+        let field = |name: &str| {
+            Some(
+                impairment[name]
+                    .as_str()?
+                    .chars()
+                    .filter(|it| !it.is_control())
+                    .take(IMPAIRMENT_CHARS_MAX)
+                    .collect(),
+            )
+        };
+        Some(Self { cause: field("cause")?, text: field("text")? })
+    }
+}
+
 impl Report {
     fn parse(stats: &Value) -> Self {
         let (repair, memory, clock) = (&stats["repair"], &stats["memory"], &stats["clock"]);
@@ -247,6 +282,7 @@ impl Report {
             clock_offset_ms: clock["offset_ms"].as_i64(),
             clock_within_limit: clock["within_limit"].as_bool(),
             strict: Strict::parse(stats),
+            impairment: Impairment::parse(&stats["impairment"]),
         }
     }
 

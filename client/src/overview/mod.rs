@@ -362,7 +362,7 @@ fn figures(stats: &Value) -> Option<Figures> {
         keys: memory("keys")?,
         hints: memory("hints")?,
         owned_partitions: placement["owned"].as_u64().zip(placement["partitions"].as_u64()),
-        is_settled: repair["unsettled"] == 0 && !health::lacks_copies(stats),
+        is_settled: repair["unsettled"] == 0 && !health::lacks_copies(stats) && stats["impairment"].is_null(),
     })
 }
 

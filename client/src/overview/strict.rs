@@ -27,6 +27,8 @@ pub struct Strict {
     pub leader: Option<MemberId>,
     /// The voters.
     pub voters: Vec<Voter>,
+    /// Whether one of several sites has a majority of them.
+    pub site_has_voter_majority: bool,
     /// Partitions that cannot be read or written through it.
     pub unavailable: u64,
     /// Other partitions that take no writes.
@@ -116,6 +118,7 @@ impl Strict {
             has_quorum: strict["quorum"] == true,
             leader: member_id(&strict["leader"]),
             voters: voters.take(VOTERS_MAX).filter_map(Voter::parse).collect(),
+            site_has_voter_majority: strict["site_has_voter_majority"] == true,
             unavailable: count("unavailable_partitions"),
             read_only: count("read_only_partitions"),
             lost: count("lost_partitions"),
@@ -145,6 +148,7 @@ impl Strict {
             "quorum": self.has_quorum,
             "leader": self.leader.map(|id| id.to_string()),
             "voters": self.voters.iter().map(Voter::to_json).collect::<Vec<_>>(),
+            "site_has_voter_majority": self.site_has_voter_majority,
             "unavailable_partitions": self.unavailable,
             "read_only_partitions": self.read_only,
             "lost_partitions": self.lost,

@@ -246,6 +246,14 @@ fn the_memory_warning_uses_live_bytes_and_names_few_members() {
     );
 }
 
+#[test]
+fn an_impaired_member_is_named_with_its_cause() {
+    let json = health_json(&[json!({ "impairment": { "cause": "disk-stalled", "text": "it\n hangs" } })]);
+    assert_eq!(json["warnings"][0]["text"], "impaired: 10.0.0.1:1 (it hangs)");
+    assert_eq!(json["members"][0]["impairment"], "disk-stalled");
+    assert_eq!(json["settled"], false);
+}
+
 /// The JSON after two polls, two seconds apart. Each member has its loss counters and latency buckets in both.
 fn traffic_json(members: &[[(Value, Value); 2]]) -> Value {
     let mut sheet = Sheet::default();
@@ -328,6 +336,7 @@ fn strict_status(epoch: u64, reachable: [bool; 3]) -> Value {
         ],
         "unavailable_partitions": 0, "read_only_partitions": 0, "lost_partitions": 0,
         "under_replicated_partitions": 0, "foreign_members": 0, "backups": null,
+        "site_has_voter_majority": false,
     })
 }
 

@@ -121,7 +121,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its log"
           description: "Its filesystem is full, or its data directory was moved or replaced. See the node's log."
+      # The other causes have rules of their own.
+      - alert: VioletNodeImpaired
+        expr: violet_impaired{cause!~"read-only|damaged"} == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is impaired: {{ $labels.cause }}"
+          description: "Its disk or its TCP replication is stalled, or an older cluster lists it. See the node's log."
       # The remaining rules apply only with consistency=strict.
+      - alert: VioletVotersInOneSite
+        expr: max by (job) (violet_strict_site_has_voter_majority) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One site of {{ $labels.job }} has a majority of the voters"
+          description: "The loss of that site stops the cluster. Restart the members that are down, or add nodes in other sites."
       - alert: VioletNoVoterMajority
         expr: count by (job) (violet_strict_quorum == 0)
         for: 1m

@@ -52,7 +52,7 @@ pub enum Leave {
 pub enum Service {
     /// Coordinators wait for this node.
     Active,
-    /// Coordinators skip this node because it is slow.
+    /// Coordinators skip this node because it is slow or impaired.
     Ejected,
 }
 
@@ -162,10 +162,10 @@ impl Condition {
             Event::Join(Join::Joined) if self.is_fenced() || self.is_unverified() => {}
             Event::Join(join) if !self.has_joined() => next.join = join,
             Event::Leave { from, to } if self.leave == from => next.leave = to,
-            Event::Ejected if !self.is_fenced() => next.service = Service::Ejected,
+            Event::Ejected => next.service = Service::Ejected,
             Event::Network(network) => next.network = network,
             Event::Directory(directory) => next.directory = directory,
-            Event::AllPartitionsSynced | Event::Join(_) | Event::Leave { .. } | Event::Ejected => {}
+            Event::AllPartitionsSynced | Event::Join(_) | Event::Leave { .. } => {}
         }
         self.check(event, next);
         next

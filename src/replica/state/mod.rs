@@ -240,11 +240,11 @@ impl ReplicaStates {
         self.apply(&self.history.lock(), Event::Leave { from, to }).leave
     }
 
-    /// Takes the node out of service until [`SyncReason::Readmitted`]. Returns `false` if it is not in service.
+    /// Takes the node out of service until [`SyncReason::Readmitted`]. Returns `false` if it is ejected already.
     pub fn eject(&self, now: Instant) -> bool {
         let mut history = self.history.lock();
         let has_changed = self.apply(&history, Event::Ejected) != self.condition();
-        if has_changed {
+        if has_changed && !self.condition().is_fenced() {
             history.absent_since = now;
         }
         has_changed

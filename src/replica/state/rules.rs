@@ -131,7 +131,7 @@ pub struct Rules {
     pub(super) replica: Arc<Replica>,
     clock: Arc<HybridClock>,
     /// How long unreachable replicas may still return with newer data on disk; zero without `--data`.
-    await_for: Duration,
+    pub(super) await_for: Duration,
 }
 
 impl Rules {

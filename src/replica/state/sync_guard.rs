@@ -2,6 +2,7 @@
 
 use super::Rules;
 use crate::cluster::Turn;
+use crate::peer::progress::Impairment;
 use crate::time::Instant;
 
 /// What anti-entropy knows of another replica's copy.
@@ -35,10 +36,16 @@ impl Rules {
         let (view, condition) = (turn.view, self.states.condition());
         let since = since.max(self.states.missed_write_at(partition));
         let reachable = || view.other_replicas(partition).filter(|replica| turn.is_usable(*replica));
+        // A member that TCP does not reach counts as down: it is awaited unless another replica is in sync.
+        let is_skipped = |replica: u16| {
+            view.member(replica).peer.withdrawn_for() == Some(Impairment::ReplicationStalled)
+                && (self.await_for <= turn.now.since(since)
+                    || reachable().any(|other| other != replica && source(other).is_in_sync))
+        };
         if condition.is_fenced()
             || condition.is_unverified()
-            || (self.replica.completeness.is_salvaged() && reachable().next().is_none())
-            || reachable().any(|replica| source(replica).verified_at < since)
+            || (self.replica.completeness.is_salvaged() && reachable().all(is_skipped))
+            || reachable().any(|replica| source(replica).verified_at < since && !is_skipped(replica))
         {
             return None;
         }

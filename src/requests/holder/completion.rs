@@ -50,10 +50,11 @@ impl Holder {
         );
     }
 
-    /// Reserves memory if this node is a replica of the key. Returns false if that fails.
+    /// Reserves memory if this node is a replica of the key in service. Returns false if that fails.
     pub(crate) fn reserve_memory(&self, turn: &Turn<'_>, room: &Room) -> bool {
         let partition = Shared::partition_of(turn, &room.key);
         !turn.view.is_replica_of(partition, turn.view.me())
+            || self.shared.states.condition().is_ejected()
             || self.shared.replica.reserve_memory(
                 partition,
                 &room.key,

@@ -44,7 +44,7 @@ const PEER_SHARE: usize = 8;
 /// The settings of the request path.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub(super) replicas: usize,
+    pub(crate) replicas: usize,
     pub(super) write_rule: WriteRule,
     pub(super) read_rule: ReadRule,
     pub(super) fan_out: FanOut,

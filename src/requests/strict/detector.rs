@@ -126,6 +126,12 @@ impl Detector {
         id != self.me && self.timeout < self.now.since(heard_at)
     }
 
+    /// Whether a member's latest process belongs to a register other than this one.
+    #[must_use]
+    pub fn has_other_register(&self, id: Id, register: u64) -> bool {
+        self.peers.get(&id).is_some_and(|peer| ![0, register].contains(&peer.heartbeat.register))
+    }
+
     /// For how long one process of a member has been silent, whether or not a later one runs.
     #[must_use]
     pub fn silence(&self, id: Id, process: &Process) -> Duration {

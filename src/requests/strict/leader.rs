@@ -2,8 +2,10 @@
 //!
 //! Invariant: the active members can all reach each other, and a majority of any new voters is active.
 
+use super::Strict;
 use super::chains::{Chain, Chains, Id, Process, Update, Voters};
 use super::detector::{Detector, Heartbeat};
+use super::withdrawal::has_last_copy;
 use crate::cluster::ClusterView;
 use crate::ids::MemberId;
 use crate::time::Duration;
@@ -17,7 +19,12 @@ fn voters_among(members: usize) -> usize {
 /// The members to deactivate and to activate. `None` while a further member is about to time out: members that failed
 /// together must go together, or a chain would shrink to one of them and depend on its return.
 #[must_use]
-pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Process)) -> Option<Update> {
+pub fn review_members(
+    chains: &Chains,
+    detector: &Detector,
+    (me, own): (Id, Process),
+    withdrawn: &BTreeSet<Id>,
+) -> Option<Update> {
     let timeout = detector.timeout();
     let process_of = |id: Id| {
         // An older heartbeat may be from a process that the listed one has replaced.
@@ -37,6 +44,11 @@ pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Proc
             is_any_late |= timeout * 2 / 3 < silence;
         }
     }
+    for id in withdrawn {
+        if !has_last_copy(chains, *id, &healthy) {
+            healthy.remove(id);
+        }
+    }
     // A member that has crashed is suspected by some a little earlier than by the leader.
     let cuts = |id: &Id, among: &BTreeSet<Id>| {
         among.iter().filter(|other| detector.are_cut(*id, **other, timeout / 2)).count()
@@ -53,6 +65,9 @@ pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Proc
     }
     let mut activate = Vec::new();
     for id in [me].into_iter().chain(detector.all_connected().map(|(id, _)| id)) {
+        if withdrawn.contains(&id) && !has_last_copy(chains, id, &healthy) {
+            continue;
+        }
         let reaches_all = || healthy.iter().all(|other| !detector.are_cut(id, *other, Duration::ZERO));
         // Its own directory may yet return, so an empty one must not take its place in a chain that is down.
         let is_down = |chain: &Chain| {
@@ -70,7 +85,8 @@ pub fn review_members(chains: &Chains, detector: &Detector, (me, own): (Id, Proc
     Some(Update { deactivate, activate, ..Update::default() })
 }
 
-/// The voters that there should be, if they differ. A voter is replaced once it leaves, is evicted or has lost its votes.
+/// The voters that there should be, if they differ. A voter is replaced once it leaves, is evicted or has lost its votes,
+/// or if a site with fewer voters has a member to spare.
 #[must_use]
 pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
     let member = |id: Id| view.index_of(MemberId(id)).map(|index| view.member(index));
@@ -79,7 +95,10 @@ pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
     let stays = |id: Id| !is_leaving(id) && (chains.is_active(id) || view.is_placed(MemberId(id)));
     let eligible = chains.members.iter().filter(|(id, it)| stays(**id) && (it.is_active || has_votes(id)));
     let rank = |id: Id| (!has_votes(&id), !chains.is_active(id));
-    let sites = eligible.map(|(id, _)| (*id, view.current().site_of(MemberId(*id))));
+    // Only the layout knows the sites, so they count once it places all candidates.
+    let has_sites = eligible.clone().all(|(id, _)| view.is_placed(MemberId(*id)));
+    let sites =
+        eligible.map(|(id, _)| (*id, if has_sites { view.current().site_of(MemberId(*id)) } else { 0 }));
     let mut chosen = choose_voters(&sites.collect(), rank);
     // An evicted voter that nobody can replace still helps if it returns.
     let evicted =
@@ -91,15 +110,28 @@ pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
     (has_majority && voters != chains.voters).then_some(voters)
 }
 
-/// Picks voters among members with sites: by lowest rank, and then from the least used site.
+/// Picks voters among members with sites: from the least used site, and then by lowest rank.
 #[must_use]
 pub fn choose_voters<R: Ord>(sites: &BTreeMap<Id, u64>, rank: impl Fn(Id) -> R) -> BTreeSet<Id> {
     let mut chosen = BTreeSet::new();
     for _ in 0..voters_among(sites.len()) {
         let neighbours = |site: u64| chosen.iter().filter(|id| sites[*id] == site).count();
         let others = sites.iter().filter(|(id, _)| !chosen.contains(*id));
-        let best = others.min_by_key(|(id, site)| (rank(**id), neighbours(**site))).map(|(id, _)| *id);
+        let best = others.min_by_key(|(id, site)| (neighbours(**site), rank(**id))).map(|(id, _)| *id);
         chosen.extend(best);
     }
     chosen
+}
+
+impl Strict {
+    /// If there are several sites, a voter of the one that has a majority of the voters.
+    #[must_use]
+    pub fn voter_of_majority_site(&self, view: &ClusterView) -> Option<MemberId> {
+        let (chains, layout) = (self.chains.load_full()?, view.current());
+        let voters = || chains.voters.keys().map(|id| (MemberId(*id), layout.site_of(MemberId(*id))));
+        let has_majority =
+            |site: u64| chains.majority() <= voters().filter(|(_, other)| *other == site).count();
+        let (voter, site) = voters().find(|(_, site)| *site != 0 && has_majority(*site))?;
+        layout.ids().iter().any(|id| ![0, site].contains(&layout.site_of(*id))).then_some(voter)
+    }
 }

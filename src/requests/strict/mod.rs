@@ -4,7 +4,7 @@
 //! | Part | Pure state machine | Driver |
 //! |---|---|---|
 //! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
-//! | Failure detection and shrinking | [`detector`], [`leader`] | `register` |
+//! | Failure detection and shrinking | [`detector`], [`leader`] | `register`, `withdrawal`, `rivals` |
 //! | Reads and writes | [`link`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
 //! | At-most-once | [`completions`], `sessions`, `pacing` | `retries` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
@@ -39,6 +39,7 @@ mod recover;
 mod register;
 mod resume;
 mod retries;
+mod rivals;
 mod routing;
 mod sessions;
 mod slots;
@@ -49,6 +50,7 @@ pub mod survey;
 pub mod target;
 #[cfg(test)]
 mod tests;
+mod withdrawal;
 mod writes;
 
 pub use labels::Replayed;
@@ -84,6 +86,8 @@ pub struct Strict {
     register_id: AtomicU64,
     /// This node reaches a majority of the voters.
     has_quorum: AtomicBool,
+    /// See [`Strict::is_superseded`].
+    is_superseded: AtomicBool,
     /// The log is closed, so nothing may change any more.
     is_closed: AtomicBool,
     register: Mutex<register::Register>,
@@ -119,6 +123,7 @@ impl Strict {
             chains: ArcSwapOption::empty(),
             register_id: AtomicU64::new(0),
             has_quorum: AtomicBool::new(false),
+            is_superseded: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             register: Mutex::new(register::Register::new((me.0, seed), now, shared.settings.suspect_after)),
             sessions: sessions::Sessions::new((config.memory_mib as usize) << 20, slots.count()),

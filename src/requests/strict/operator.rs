@@ -52,6 +52,7 @@ impl Strict {
             recoveries: chains.epoch >> 48,
             is_active: self.chains_if_active().is_some(),
             voters: chains.voters.keys().map(voter).collect(),
+            site_has_voter_majority: self.voter_of_majority_site(view).is_some(),
             has_quorum: chains.majority() <= voting.len(),
             leader: register.heartbeat.0.leader.map(MemberId),
             foreign_members: register

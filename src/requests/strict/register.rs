@@ -14,7 +14,9 @@ use super::logs::LogUpdate;
 use super::message::{Body, Control};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
 use super::recover::Pending;
+use super::rivals::Rivals;
 use super::survey::Survey;
+use super::withdrawal::{has_withdrawn, withdrawn};
 use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
@@ -71,6 +73,7 @@ pub(super) struct Register {
     /// It has changed since, so the next one goes out early.
     has_news: bool,
     quorum_since: Option<Instant>,
+    pub(super) rivals: Rivals,
     /// The proposals of this node's chains, and at the leader those of all members.
     proposals: BTreeMap<u16, Proposal>,
     received: BTreeMap<u16, Proposal>,
@@ -105,6 +108,7 @@ impl Register {
             heartbeat: (Heartbeat::default(), Instant::ZERO),
             has_news: false,
             quorum_since: None,
+            rivals: Rivals::default(),
             proposals: BTreeMap::new(),
             received: BTreeMap::new(),
             propose_at: now,
@@ -151,11 +155,17 @@ pub(super) fn founders<'a>(turn: &Turn<'a>) -> impl Iterator<Item = &'a Member> 
     view.members().iter().filter(|member| member.id == view.member(view.me()).id || !member.has_left())
 }
 
+/// The ID of the register that a process with this seed founds. The seed is also the ID of a log that it begins.
+pub(super) fn register_of(seed: u64) -> u64 {
+    seed | 1 << 63
+}
+
 impl Strict {
     /// Moves to a later value of the register.
     pub(super) fn install(&self, now: Instant, register: &mut Register, chains: Chains) {
         let is_own = register.chains.as_ref().is_none_or(|own| own.register == chains.register);
         if !is_own
+            || self.has_yielded(register)
             || chains.epoch <= register.epoch()
             || chains.chains.len() != usize::from(self.slots.count())
         {
@@ -173,6 +183,7 @@ impl Strict {
             |partition: &u16, it: &mut Proposal| chains.chains[usize::from(*partition)].epoch <= it.epoch;
         register.proposals.retain(is_open);
         register.received.retain(is_open);
+        self.is_superseded.store(false, Ordering::Relaxed);
         self.register_id.store(chains.register, Ordering::Release);
         register.chains = Some(Arc::new(chains));
         self.chains.store(register.chains.clone());
@@ -220,6 +231,7 @@ impl Strict {
         let register = &mut *self.register.lock();
         match control {
             Control::Heartbeat(heartbeat) => {
+                self.check_rival(register, from, &heartbeat);
                 let is_news =
                     register.detector.connected(from).is_none_or(|it| it.pressure != heartbeat.pressure);
                 register.detector.on_heartbeat(turn.now, from, heartbeat);
@@ -326,6 +338,9 @@ impl Strict {
         let every = (self.shared.settings.suspect_after / HEARTBEATS_PER_TIMEOUT).min(HEARTBEAT_EVERY_MAX);
         let every = every.max(HEARTBEAT_SPACING * turn.view.members().len() as u32);
         register.detector.advance(now, turn.suspect_after.max(every * HEARTBEATS_PER_TIMEOUT));
+        if self.has_yielded(register) {
+            return;
+        }
         let durable = self.shared.replica.local_log().map_or(0, |log| log.durable_offset());
         if register.started_at.is_none_or(|(_, offset)| durable < offset) {
             return turn.outbox.request_commit();
@@ -395,11 +410,14 @@ impl Strict {
             heartbeat.is_candidate = self.shared.states.condition().has_joined()
                 && detector.is_settled()
                 && register.unknown_seeds(turn).next().is_none()
-                && founders(turn).all(|member| is_blank(member.id.0));
+                && founders(turn).all(|member| is_blank(member.id.0))
+                && !self.yields_founding(register);
             return heartbeat;
         };
         (heartbeat.register, heartbeat.epoch) = (chains.register, chains.epoch);
-        heartbeat.suspects = chains.members.keys().copied().filter(|id| detector.suspects(*id)).collect();
+        let is_missing =
+            |id: &Id| detector.suspects(*id) || detector.has_other_register(*id, chains.register);
+        heartbeat.suspects = chains.members.keys().copied().filter(is_missing).collect();
         let overdue = chains.members.iter().filter(|(id, it)| {
             **id != self.me && detector.timeout() / 2 < detector.silence(**id, &it.process)
         });
@@ -407,8 +425,11 @@ impl Strict {
         // A voter that has just been reconnected has not heard all members yet, and would deactivate some.
         let is_steady =
             register.quorum_since.is_some_and(|since| detector.timeout() / 2 <= turn.now.since(since));
+        // A withdrawn voter leads only if no other can.
+        let defers = has_withdrawn(turn.view, self.me)
+            && register.voters(self.me).any(|(id, it)| it.is_candidate && !has_withdrawn(turn.view, id));
         heartbeat.is_candidate =
-            is_steady && detector.is_settled() && chains.votes(self.me, &heartbeat.process);
+            is_steady && !defers && detector.is_settled() && chains.votes(self.me, &heartbeat.process);
         let is_candidate =
             |id: Id, it: &Heartbeat| if id == self.me { heartbeat.is_candidate } else { it.is_candidate };
         heartbeat.leader =
@@ -473,11 +494,18 @@ impl Strict {
     }
 
     fn next_update(&self, turn: &Turn<'_>, register: &mut Register, chains: &Chains) -> Update {
-        let mut update =
-            review_members(chains, &register.detector, (self.me, self.process())).unwrap_or_default();
+        let mut update = review_members(
+            chains,
+            &register.detector,
+            (self.me, self.process()),
+            &withdrawn(chains, turn.view),
+        )
+        .unwrap_or_default();
         // The voters are chosen by who is active, so they change in a step of their own.
         if update == Update::default() && self.shared.states.condition().has_joined() {
-            update.voters = review_voters(chains, turn.view);
+            let is_kept = inject!(self, incumbents_outrank_sites)
+                && chains.voters.keys().all(|id| chains.is_active(*id));
+            update.voters = review_voters(chains, turn.view).filter(|_| !is_kept);
             let unplaced = chains.members.keys().copied().filter(|id| !turn.view.is_placed(MemberId(*id)));
             update.prune = unplaced.filter(|id| chains.is_unused(*id)).collect();
         }
@@ -505,7 +533,7 @@ impl Strict {
             let voters = choose_voters(&members.iter().map(|(id, (_, site))| (*id, *site)).collect(), |_| ());
             let (ids, count) = (members.keys().copied().collect(), members.len());
             let founding = Founding {
-                register: register.seed | 1 << 63,
+                register: register_of(register.seed),
                 voters: voters.into_iter().map(|id| (id, members[&id].0.directory)).collect(),
                 members,
                 replicas: turn.view.changed_replicas().unwrap_or(self.shared.settings.replicas),

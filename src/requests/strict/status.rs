@@ -14,6 +14,8 @@ pub struct StrictStatus {
     pub is_active: bool,
     /// The voters, ordered by ID.
     pub voters: Vec<VoterStatus>,
+    /// One of several sites has a majority of them.
+    pub site_has_voter_majority: bool,
     /// This node reaches a majority of the voters.
     pub has_quorum: bool,
     /// The voter that proposes changes.

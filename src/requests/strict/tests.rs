@@ -158,7 +158,7 @@ fn verdict(now_ms: u64, members: [(u64, &[Id]); 4]) -> Option<Vec<Id>> {
             detector.on_heartbeat(now, id, heartbeat);
         }
     }
-    review_members(&cluster(), &detector, (1, process(1))).map(|update| update.deactivate)
+    review_members(&cluster(), &detector, (1, process(1)), &[].into()).map(|update| update.deactivate)
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn the_heartbeat_of_a_replaced_process_does_not_bring_it_back() {
             2,
             Heartbeat { process: process(2), register: 7, epoch, ..Heartbeat::default() },
         );
-        review_members(&chains, &detector, (1, process(1))).unwrap().activate.len()
+        review_members(&chains, &detector, (1, process(1)), &[].into()).unwrap().activate.len()
     };
     assert_eq!([cluster().epoch, chains.epoch].map(activated), [0, 1]);
 }

@@ -320,7 +320,10 @@ impl Strict {
     ) -> Sequence {
         let epoch = write.epoch.unwrap_or(slot.link.epoch());
         self.advance_label(partition, slot, Position { epoch, sequence: slot.link.applied() + 1 });
-        (slot.logged_until, slot.stalled_since) = (self.shared.log_end(), None);
+        if !self.is_unlogged_refusal(write) {
+            slot.logged_until = self.shared.log_end();
+        }
+        slot.stalled_since = None;
         self.note_growth(now);
         if slot.link.is_drained() && !slot.link.is_tail() {
             (slot.sent_at, slot.resends) = (now, 0);
@@ -331,6 +334,12 @@ impl Strict {
             self.space.on_buffered(bytes.len());
             Unconfirmed { request: write.request.map_or(0, |(hash, _)| hash), bytes: bytes.into() }
         })
+    }
+
+    /// A read-only member logs no refusal, and would wait forever for an fsync.
+    #[inline]
+    fn is_unlogged_refusal(&self, write: &Write<'_>) -> bool {
+        matches!(write.status, Status::OutOfSpace) && self.shared.replica.is_read_only()
     }
 
     pub(super) fn send_write(
@@ -366,7 +375,9 @@ impl Strict {
         match self.shared.commit(turn, Evidence::AtTail(write.status)) {
             Some(committed) => self.shared.acknowledge(turn, &client, committed, payload.as_deref()),
             None => {
-                self.shared.require_log(turn);
+                if !self.is_unlogged_refusal(write) {
+                    self.shared.require_log(turn);
+                }
                 self.shared.reply(
                     turn,
                     &client,

@@ -185,16 +185,20 @@ impl Asking {
         }
     }
 
-    /// Goes on with a connection as far as it can now, or until one response is there.
-    pub(super) fn drive(&mut self, token: Token, tools: &mut Tools) {
-        let Some(member) = self.tokens.get(&token).copied() else { return };
+    /// Goes on with a connection as far as it can now, or until one response is there. Returns the member that sent it.
+    pub(super) fn drive(&mut self, token: Token, tools: &mut Tools) -> Option<MemberId> {
+        let member = self.tokens.get(&token).copied()?;
         let asked = self.members.get_mut(&member).expect("who has a connection is known");
         let connection = asked.connection.as_mut().expect("a token has its connection");
         match connection.go_on(&mut asked.queue, &mut self.queued_bytes, &mut self.outcomes, tools) {
             Ok(Turn::Waits) => {}
-            Ok(Turn::MayGoOn) => tools.ready.push_back(token),
+            Ok(Turn::MayGoOn) => {
+                tools.ready.push_back(token);
+                return Some(member);
+            }
             Err(end) => self.close(member, end, tools),
         }
+        None
     }
 
     /// When the next connection is too late.

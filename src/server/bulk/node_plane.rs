@@ -63,6 +63,10 @@ impl BulkPlane for NodePlane {
         members.max_by_key(|member| member.peer.heard_at()).map(|member| member.id)
     }
 
+    fn on_response(&self, from: MemberId) {
+        self.node.note_bulk_delivery(from);
+    }
+
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
         if request.starts_with(&PEER_MAGIC) {
             let view = self.node.view();

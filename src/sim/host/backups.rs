@@ -2,7 +2,7 @@
 
 use super::keeper::{LOOK_EVERY, SYNC_MAX, WRITE_MAX};
 use super::thread::Thread;
-use super::{Host, Stepped};
+use super::{DiskState, Host, Stepped};
 use crate::backup::store::{Lane, Task};
 use crate::log::Outcome;
 use crate::node::Node;
@@ -55,6 +55,9 @@ impl Host {
         let process = self.process.as_mut()?;
         let mut next_at = now + LOOK_EVERY;
         for (lane, running) in LANES.into_iter().zip(&mut process.backups.as_mut()?.tasks) {
+            if let Some((_, ends_at)) = running.as_mut().filter(|_| self.disk_state == DiskState::Hung) {
+                *ends_at = now + LOOK_EVERY;
+            }
             if let Some((task, _)) = running.take_if(|(_, ends_at)| *ends_at <= now) {
                 process.node.on_backup_task(
                     local,

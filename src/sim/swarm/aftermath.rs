@@ -4,7 +4,7 @@ use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES
 use crate::sim::checker::Violation;
 use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
 use crate::sim::history::{Action, OpId, Seen};
-use crate::sim::host::{Host, Preemption, REPLAY_STEP, ReadFaults, State};
+use crate::sim::host::{DiskState, Host, Preemption, REPLAY_STEP, ReadFaults, State};
 use crate::sim::network::quiet;
 use crate::sim::profile::FaultProfile;
 use crate::sim::world::World;
@@ -38,6 +38,7 @@ impl Stage {
             world.hosts[node].burdened_by = Duration::ZERO;
             world.hosts[node].slow_disk_down(Duration::ZERO);
             world.hosts[node].preemption = Preemption::Never;
+            world.hosts[node].set_disk(DiskState::Working);
             world.hosts[node].fill_disk(false);
             let eviction = world.hosts[node].read_faults.eviction;
             world.hosts[node].read_faults = ReadFaults { eviction, ..ReadFaults::default() };
@@ -49,7 +50,10 @@ impl Stage {
         self.restart_stopped();
         // A node exits if an empty one has taken its address and ID, and asks to be started again.
         let is_replaced = |host: &Host| {
-            !host.has_process() && host.news.last().is_some_and(|line| line.contains("start this node again"))
+            !host.has_process()
+                && host.news.last().is_some_and(|line| {
+                    line.contains("start this node again") || line.contains(faults::DISPLACED)
+                })
         };
         if self.world.hosts.iter().any(is_replaced) {
             self.mended_at = self.world.now;

@@ -24,6 +24,7 @@ impl Stage {
             | FaultProfile::Used
             | FaultProfile::Expiry
             | FaultProfile::Restarts
+            | FaultProfile::Sick
             | FaultProfile::Restores
             | FaultProfile::Clocks => 8 + self.rng.index(40),
             FaultProfile::Everything => 3 + self.rng.index(60),

@@ -39,7 +39,7 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
             config.forget_after_ms = [8_000, 300_000][rng.index(2)];
         }
         FaultProfile::Expiry => config.forget_after_ms = [2_000, 8_000][rng.index(2)],
-        FaultProfile::Restarts => config.await_members_s = 2,
+        FaultProfile::Restarts | FaultProfile::Sick => config.await_members_s = 2,
         FaultProfile::Forget | FaultProfile::Churn => config.forget_after_ms = 2_000 + rng.below(3_000),
         FaultProfile::Rolling => config.forget_after_ms = 2_000 + rng.below(8_000),
         FaultProfile::Tombstones => {

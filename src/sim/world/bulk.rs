@@ -97,6 +97,9 @@ impl World {
             State::Up => {
                 let response = response.filter(|_| !self.is_cut_between(ask));
                 self.note("answer", ask.ticket, response.as_ref().map_or(0, |bytes| xxh3_64(bytes)));
+                if let Some(process) = self.hosts[ask.asker].process.as_ref().filter(|_| response.is_some()) {
+                    process.node.note_bulk_delivery(ask.member);
+                }
                 self.hosts[ask.asker].on_bulk(self.now, ask.ticket, response.as_deref());
                 self.dispatch(ask.asker, self.now);
                 if 0 < self.hosts[ask.asker].config().backups {

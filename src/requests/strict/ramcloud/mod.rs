@@ -173,7 +173,7 @@ impl Strict {
                 .index_of(MemberId(id))
                 .is_some_and(|index| view.member(index).peer.member_status().leaving),
         };
-        others.map(candidate).collect()
+        others.filter(|(id, _)| !super::withdrawal::has_withdrawn(view, **id)).map(candidate).collect()
     }
 
     /// Runs the controller's work, and returns whether more is due within milliseconds.

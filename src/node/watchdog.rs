@@ -1,0 +1,352 @@
+//! Turns a node that runs but makes no progress into one that is out of service, in every mode.
+//!
+//! The controller samples the disk threads, and probes the TCP links that carry large values or stalled copies. On a suspicion it asks
+//! the other members for their measurements. If healthy members cover its data, the node *withdraws*: it
+//! [ejects](crate::cluster::ejection) itself until it has passed a probation. See "Stalled members" in
+//! docs/internals/membership.md.
+//!
+//! Invariant: a node withdraws only for members that do better, so a fault that all share removes none.
+
+mod cover;
+mod disks;
+mod links;
+mod meter;
+mod probation;
+
+pub(super) use disks::LaneCounters;
+pub(super) use links::PROBE;
+
+use super::Node;
+use crate::cluster::{Member, Turn};
+use crate::config::{Config, Durability};
+use crate::ids::MemberId;
+use crate::peer::PROGRESS_SINCE;
+use crate::peer::notice::Notice;
+use crate::peer::progress::{Impairment, Probes, ProgressReport};
+use crate::time::{Duration, Instant};
+use disks::Disks;
+use links::{Links, Silence};
+use meter::{Meter, SLOW_FROM};
+use probation::Probation;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+/// A disk without progress for this long is stalled. The members are asked from half of it on.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// With `durability=sync`, so is one whose fsyncs have all been slow for this long, if most members do better.
+const SLOW_FOR_MAX: Duration = Duration::from_secs(3);
+/// In the default mode, peers would accuse a node with this fsync latency again as soon as it returned.
+const LATE_FROM: Duration = Duration::from_millis(100);
+/// A member does better if its disk is this many times as fast.
+const FASTER_BY: u32 = 4;
+/// The interval between queries, and the time per member that a large cluster takes instead.
+const QUERY_EVERY: Duration = Duration::from_millis(250);
+const QUERY_EVERY_PER_MEMBER: Duration = Duration::from_millis(4);
+/// How long a member's report counts.
+const REPORT_TTL: Duration = Duration::from_secs(1);
+/// The further members with which each end of a silent link tests TCP.
+const WITNESSES: usize = 3;
+/// The rest of a longer gap between two reviews was a pause, in which the other threads did not run either.
+const STEP_MAX: Duration = Duration::from_millis(200);
+
+/// What the watchdog wants of the controller.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Duty {
+    /// The node is healthy, or cannot be spared.
+    #[default]
+    Serving,
+    /// It is out of service.
+    Withdrawn,
+    /// It has been so for `forget-after-ms`, and gives up its place in the layout as a dead member would.
+    Unplaced,
+}
+
+/// The measurements and the verdict.
+#[derive(Debug, Default)]
+pub(super) struct Watchdog {
+    is_sync: bool,
+    flush_after: Duration,
+    forget_after: Duration,
+    reviewed_at: Instant,
+    queried_at: Instant,
+    disks: Disks,
+    links: Links,
+    reports: BTreeMap<MemberId, (Instant, ProgressReport)>,
+    probation: Probation,
+    duty: Duty,
+    withdrawn_at: Instant,
+}
+
+impl Watchdog {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            is_sync: config.durability == Durability::Sync,
+            flush_after: Duration::from_millis(config.flush_ms),
+            forget_after: Duration::from_millis(config.forget_after_ms),
+            ..Self::default()
+        }
+    }
+
+    /// The silent links among this node and the members in service.
+    fn silences(&self, turn: &Turn<'_>, me: MemberId) -> Vec<Silence> {
+        let own = self.links.unanswered().map(|(to, lasts)| Silence { ends: [me, to], lasts });
+        let reported = self.reports.iter().flat_map(|(from, (_, report))| {
+            report.unanswered.iter().map(|&(to, millis)| Silence {
+                ends: [*from, MemberId(to)],
+                lasts: Duration::from_millis(millis.into()),
+            })
+        });
+        let counts =
+            |id: &MemberId| *id == me || turn.view.index_of(*id).is_some_and(|it| is_available(turn, it));
+        own.chain(reported).filter(|it| it.ends.iter().all(counts)).collect()
+    }
+
+    /// Whether a member's disk does better than one with this latency.
+    fn is_faster(&self, member: MemberId, latency: Duration) -> bool {
+        let disk_ms = self.reports.get(&member).and_then(|(_, report)| report.disk_ms);
+        disk_ms.is_some_and(|millis| Duration::from_millis(millis.into()) * FASTER_BY <= latency)
+    }
+
+    fn are_most_faster(&self) -> bool {
+        let latency = self.disks.worst(Meter::latency);
+        self.reports.len() < 2 * self.reports.keys().filter(|id| self.is_faster(**id, latency)).count()
+    }
+}
+
+impl Node {
+    /// Why this node cannot do all its work, if that is so.
+    #[must_use]
+    pub fn impairment(&self) -> Option<Impairment> {
+        if self.roles.strict.as_ref().is_some_and(|strict| strict.is_superseded()) {
+            return Some(Impairment::OlderCluster);
+        }
+        let view = self.view.load();
+        view.member(view.me())
+            .peer
+            .impairment
+            .load()
+            .or_else(|| self.is_damaged().then_some(Impairment::Damaged))
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.replica.log_state().is_some_and(|log| log.is_damaged())
+    }
+
+    /// Measures, compares and decides. The controller calls it every tick.
+    pub(crate) fn review_progress(&self, turn: &mut Turn<'_>) -> Duty {
+        if inject!(self.replica, stalls_are_ignored) {
+            return Duty::Serving;
+        }
+        let watchdog = &mut *self.watchdog.lock();
+        self.measure(turn, watchdog);
+        let silences = watchdog.silences(turn, self.me);
+        let symptom = self.symptom(watchdog, &silences);
+        // A probation does not end during what may be the next stall.
+        if symptom.is_some() || watchdog.disks.worst(Meter::stalled_for) < SLOW_FROM {
+            watchdog.probation.advance(turn.now, symptom);
+        }
+        turn.view.member(turn.view.me()).peer.impairment.store(watchdog.probation.impairment());
+        let duty = self.next_duty(turn, watchdog, symptom, &silences);
+        match (std::mem::replace(&mut watchdog.duty, duty), duty) {
+            (Duty::Serving, Duty::Withdrawn) => {
+                watchdog.probation.on_withdrawal(turn.now);
+                (watchdog.withdrawn_at, watchdog.queried_at) = (turn.now, Instant::ZERO);
+            }
+            (Duty::Withdrawn | Duty::Unplaced, Duty::Serving) => watchdog.probation.on_return(turn.now),
+            _ => {}
+        }
+        self.query(turn, watchdog, &silences);
+        duty
+    }
+
+    fn measure(&self, turn: &mut Turn<'_>, watchdog: &mut Watchdog) {
+        let elapsed = turn.now.since(std::mem::replace(&mut watchdog.reviewed_at, turn.now)).min(STEP_MAX);
+        if let Some(log) = self.replica.local_log() {
+            watchdog.disks.advance(elapsed, log, watchdog.flush_after, &self.lanes);
+        }
+        for member in turn.view.members() {
+            if member.peer.has_streamed.swap(false, Ordering::Relaxed) && self.reports_progress(member) {
+                watchdog.links.request(member);
+            }
+        }
+        watchdog.links.advance(turn, elapsed);
+        watchdog.reports.retain(|_, (at, _)| turn.now.since(*at) < REPORT_TTL);
+    }
+
+    fn symptom(&self, watchdog: &Watchdog, silences: &[Silence]) -> Option<Impairment> {
+        // The other end has stopped probing further links, so the ranks no longer say who is at fault.
+        let stays_blocked = watchdog.duty != Duty::Serving
+            && watchdog.probation.impairment() == Some(Impairment::ReplicationStalled)
+            && silences.iter().any(|it| it.ends.contains(&self.me));
+        if self.replica.local_log().is_some_and(|log| log.is_read_only()) {
+            Some(Impairment::ReadOnly)
+        } else if STALLED_AFTER <= watchdog.disks.worst(Meter::stalled_for)
+            || (self.is_slow(watchdog, SLOW_FOR_MAX) && watchdog.are_most_faster())
+        {
+            Some(Impairment::DiskStalled)
+        } else {
+            (stays_blocked || links::is_at_fault(self.me, silences)).then_some(Impairment::ReplicationStalled)
+        }
+    }
+
+    /// Whether slow fsyncs have delayed writes for this long, or would if the node returned to service.
+    fn is_slow(&self, watchdog: &Watchdog, time: Duration) -> bool {
+        let limit = if self.roles.strict.is_some() { SLOW_FROM } else { LATE_FROM };
+        watchdog.is_sync
+            && (time <= watchdog.disks.worst(Meter::slow_for)
+                || (self.states.condition().is_ejected() && watchdog.disks.worst(|it| it.took(limit))))
+    }
+
+    fn next_duty(
+        &self,
+        turn: &Turn<'_>,
+        watchdog: &Watchdog,
+        symptom: Option<Impairment>,
+        silences: &[Silence],
+    ) -> Duty {
+        if watchdog.duty == Duty::Serving {
+            let Some(symptom) = symptom else { return Duty::Serving };
+            let healthy = others(turn, |index| {
+                is_available(turn, index)
+                    && self.does_better(watchdog, turn.view.member(index), symptom, silences)
+            });
+            let withdraws =
+                self.is_covered_by(turn.view, &healthy) || inject!(self.replica, last_copies_withdraw);
+            return if withdraws { Duty::Withdrawn } else { Duty::Serving };
+        }
+        // Brief silence must not bring this node back.
+        let serving = others(turn, |index| {
+            self.is_there(turn.view, index) && !turn.view.member(index).peer.member_status().ejected
+        });
+        let is_needed = serving.len() < self.members_min() && !inject!(self.replica, last_copies_withdraw);
+        let is_overdue = symptom.is_some() && watchdog.forget_after <= turn.now.since(watchdog.withdrawn_at);
+        if watchdog.probation.impairment().is_none() || is_needed {
+            Duty::Serving
+        } else if is_overdue
+            && self.states.condition().has_joined()
+            && self.is_replaceable_by(turn.view, &serving)
+        {
+            Duty::Unplaced
+        } else {
+            watchdog.duty
+        }
+    }
+
+    /// Whether a member has shown that it does not share this node's symptom.
+    fn does_better(
+        &self,
+        watchdog: &Watchdog,
+        member: &Member,
+        symptom: Impairment,
+        silences: &[Silence],
+    ) -> bool {
+        let Some((_, report)) = watchdog.reports.get(&member.id) else {
+            // An older release cannot tell, and honors an ejection only in the default mode.
+            return !self.reports_progress(member) && self.roles.strict.is_none();
+        };
+        let latency = if symptom == Impairment::DiskStalled {
+            watchdog.disks.worst(Meter::latency)
+        } else {
+            Duration::MAX
+        };
+        report.impairment.is_none()
+            && watchdog.is_faster(member.id, latency.min(STALLED_AFTER))
+            && silences.iter().filter_map(|it| it.opposite(member.id)).all(|other| other == self.me)
+    }
+
+    /// While there is a suspicion, probes the local disk and exchanges measurements with all members.
+    fn query(&self, turn: &mut Turn<'_>, watchdog: &mut Watchdog, silences: &[Silence]) {
+        let silent: Vec<MemberId> = silences.iter().filter_map(|it| it.opposite(self.me)).collect();
+        let (is_impaired, is_slow) =
+            (watchdog.probation.impairment().is_some(), self.is_slow(watchdog, SLOW_FOR_MAX / 2));
+        let is_suspect = is_impaired
+            || is_slow
+            || !silent.is_empty()
+            || STALLED_AFTER / 2 <= watchdog.disks.worst(Meter::stalled_for);
+        let every = QUERY_EVERY.max(QUERY_EVERY_PER_MEMBER * turn.view.members().len() as u32);
+        if !is_suspect || turn.now.since(watchdog.queried_at) < every {
+            return;
+        }
+        watchdog.queried_at = turn.now;
+        if watchdog.probation.impairment() == Some(Impairment::DiskStalled) {
+            self.replica.local_log().into_iter().for_each(disks::probe);
+        }
+        let (report, view) = (self.progress_report(watchdog), turn.view);
+        let reachable = others(turn, |index| turn.is_usable(index));
+        let disk = is_slow || (watchdog.duty == Duty::Serving && self.is_covered_by(view, &reachable));
+        for (place, index) in
+            reachable.into_iter().filter(|it| self.reports_progress(view.member(*it))).enumerate()
+        {
+            let member = view.member(index);
+            let link = silent.contains(&member.id) || (!silent.is_empty() && place < WITNESSES);
+            if link {
+                watchdog.links.request(member);
+            }
+            self.send_notice(turn, index, &Notice::CheckProgress(report.clone(), Probes { disk, link }));
+        }
+    }
+
+    fn progress_report(&self, watchdog: &Watchdog) -> ProgressReport {
+        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let is_known =
+            watchdog.disks.log.is_measured() || self.replica.local_log().is_none_or(|log| log.is_full());
+        ProgressReport {
+            impairment: watchdog.probation.impairment(),
+            disk_ms: is_known.then(|| millis(watchdog.disks.worst(Meter::latency))),
+            unanswered: watchdog.links.unanswered().map(|(id, time)| (id.0, millis(time))).collect(),
+        }
+    }
+
+    fn reports_progress(&self, member: &Member) -> bool {
+        self.link.speaks(&member.peer, PROGRESS_SINCE)
+    }
+
+    /// Takes a member's report. If it comes with a query, starts the probes and answers with the results so far.
+    pub(super) fn on_progress(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        report: ProgressReport,
+        query: Option<Probes>,
+    ) {
+        let (member, mut watchdog) = (turn.view.member(from), self.watchdog.lock());
+        member.peer.impairment.store(report.impairment);
+        watchdog.reports.insert(member.id, (turn.now, report));
+        let Some(probes) = query else { return };
+        if probes.link {
+            watchdog.links.request(member);
+        }
+        let answer = Notice::Progress(self.progress_report(&watchdog));
+        drop(watchdog);
+        self.replica.local_log().filter(|_| probes.disk).into_iter().for_each(disks::probe);
+        self.send_notice(turn, from, &answer);
+    }
+
+    /// Takes the outcome of a bulk request, and returns whether that was a probe.
+    pub(super) fn on_link_probe(&self, ticket: u64, is_answered: bool) -> bool {
+        self.watchdog.lock().links.on_bulk(ticket, is_answered)
+    }
+
+    /// Watches the bulk requests in the outbox, so that a copy that stalls has its link probed.
+    pub(crate) fn watch_bulk_asks(&self, turn: &Turn<'_>) {
+        let asked =
+            turn.outbox.asked_members().filter(|id| *id != self.me).filter_map(|id| turn.view.index_of(id));
+        for member in asked.map(|index| turn.view.member(index)).filter(|it| self.reports_progress(it)) {
+            self.watchdog.lock().links.on_ask(turn.now, member);
+        }
+    }
+
+    /// Records that a member has answered some request over TCP.
+    pub fn note_bulk_delivery(&self, member: MemberId) {
+        self.watchdog.lock().links.on_delivery(member);
+    }
+}
+
+fn is_available(turn: &Turn<'_>, index: u16) -> bool {
+    turn.view.is_available(index, turn.now, turn.suspect_after)
+}
+
+/// The indexes of the other members that pass a test.
+fn others(turn: &Turn<'_>, test: impl Fn(u16) -> bool) -> Vec<u16> {
+    (0..turn.view.members().len() as u16).filter(|index| *index != turn.view.me() && test(*index)).collect()
+}

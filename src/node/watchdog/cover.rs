@@ -1,0 +1,52 @@
+//! Whether the other members can do without this node.
+//!
+//! Invariant: a node does not withdraw while it has the last copy of a partition.
+
+use crate::cluster::ClusterView;
+use crate::node::Node;
+use crate::peer::notice::Report;
+use std::sync::atomic::Ordering;
+
+/// Fewer voters tolerate no failure.
+const VOTERS_MIN: usize = 3;
+
+impl Node {
+    /// The fewest members that can acknowledge a write.
+    pub(super) fn members_min(&self) -> usize {
+        if self.roles.strict.is_some() { self.backups().max(1) + 1 } else { 1 }
+    }
+
+    /// Whether these members, by ascending index, can serve everything that this node does.
+    pub(super) fn is_covered_by(&self, view: &ClusterView, others: &[u16]) -> bool {
+        if others.len() < self.members_min() {
+            return false;
+        }
+        let is_among = |index: &u16| others.binary_search(index).is_ok();
+        if let Some(strict) = &self.roles.strict {
+            return strict.is_covered_by(|id| view.index_of(id).as_ref().is_some_and(is_among));
+        }
+        let reports = self.reports(view);
+        let has_copy = |partition: u16, index: u16| {
+            let report = reports[usize::from(index)].as_ref();
+            // After a cold start the others may be syncing only because they wait for this node.
+            let is_behind =
+                |it: &Report| it.syncing.contains(partition) && !self.states.is_syncing(partition);
+            view.is_read_replica(partition, index)
+                && view.member(index).peer.member_status().joined
+                && report.is_some_and(|it| !is_behind(it) && !it.lacking.contains(partition))
+        };
+        let mut held = (0..view.partitions()).filter(|partition| view.is_read_replica(*partition, view.me()));
+        held.all(|partition| {
+            view.other_replicas(partition).filter(is_among).any(|it| has_copy(partition, it))
+        })
+    }
+
+    /// Whether a layout of these members alone would restore full redundancy.
+    pub(super) fn is_replaceable_by(&self, view: &ClusterView, others: &[u16]) -> bool {
+        let replicas = view.changed_replicas().unwrap_or(self.roles.shared.settings.replicas);
+        let voters = if self.roles.strict.is_some() { VOTERS_MIN } else { 0 };
+        let placed = others.iter().filter(|index| view.is_placed(view.member(**index).id));
+        replicas.max(voters).max(self.members_min()) <= placed.count()
+            && self.failover_fits.load(Ordering::Relaxed)
+    }
+}

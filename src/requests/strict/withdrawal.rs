@@ -1,0 +1,46 @@
+//! What strict mode does about a member that has withdrawn because it makes no progress.
+//!
+//! The leader deactivates it like a dead member, but it keeps its heartbeats and its vote. With `backups` a master does not
+//! need its own disk, so a disk fault only ends its service as a backup.
+//!
+//! Invariant: a member stays active while a chain has no other.
+
+use super::Strict;
+use super::chains::{Chain, Chains, Id};
+use crate::cluster::{ClusterView, Member};
+use crate::ids::MemberId;
+use crate::peer::progress::Impairment;
+use std::collections::BTreeSet;
+
+impl Strict {
+    /// Whether these members can decide without this node, and are in all its chains.
+    pub fn is_covered_by(&self, is_healthy: impl Fn(MemberId) -> bool) -> bool {
+        let Some(chains) = self.chains.load_full() else { return false };
+        let is_healthy = |id: &Id| is_healthy(MemberId(*id));
+        let is_covered =
+            |chain: &Chain| !chain.members.contains(&self.me) || chain.members.iter().any(is_healthy);
+        chains.majority() <= chains.voters.keys().filter(|id| is_healthy(id)).count()
+            && (chains.logs.is_some() || chains.chains.iter().all(is_covered))
+    }
+}
+
+/// Whether a member has withdrawn, for any cause.
+pub(super) fn has_withdrawn(view: &ClusterView, id: Id) -> bool {
+    view.index_of(MemberId(id)).is_some_and(|index| view.member(index).peer.member_status().ejected)
+}
+
+/// The members that ask to be inactive.
+pub(super) fn withdrawn(chains: &Chains, view: &ClusterView) -> BTreeSet<Id> {
+    let asks = |member: &&Member| match chains.logs {
+        Some(_) => member.peer.withdrawn_for() == Some(Impairment::ReplicationStalled),
+        None => member.peer.member_status().ejected,
+    };
+    view.members().iter().filter(asks).map(|member| member.id.0).collect()
+}
+
+/// Whether a member is in a chain that has none of the other healthy ones.
+pub(super) fn has_last_copy(chains: &Chains, id: Id, healthy: &BTreeSet<Id>) -> bool {
+    let mut own = chains.chains.iter().filter(|chain| chain.members.contains(&id));
+    chains.logs.is_none()
+        && own.any(|chain| chain.members.iter().all(|it| *it == id || !healthy.contains(it)))
+}
