@@ -81,5 +81,7 @@ shows! {
     copies_are_chosen_by_restart_order: "recover_best", "older value";
     recovery_trusts_a_stale_layout: "recover_stale", " 0 rolled back";
     full_members_do_not_rejoin: "full_rejoin", "64 under-replicated";
+    torn_logs_are_trusted: "corrupt_tail", "once\n  old";
+    salvaged_copies_are_not_verified: "no_good_copy", "once\n  old";
     lost_directories_vote: "lost_votes", "get k via n2 once\n  old";
 }
