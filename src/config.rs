@@ -161,8 +161,8 @@ settings! {
         "Where values are kept: memory (all data must fit memory-mib) or disk (keys and recently used values in memory, the \
          rest in the log). disk needs data.";
     disk_mib "disk-mib": u64, "MiB", "0", range(0, 1 << 30),
-        "Size limit of the data directory with values=disk; 0 leaves only the filesystem's limit. Data can fill up to 70% of \
-         it, then PUT returns 'out of space'.";
+        "Size limit of the data directory with values=disk or backups; 0 leaves only the filesystem's limit. Data can fill up to 70% of \
+         it, or 30% with backups, then PUT returns 'out of space'.";
     scrub_mib_per_s "scrub-mib-per-s": u64, "MiB/s", "8", range(0, 65_536),
         "Maximum rate at which the background scrub reads the log, and with backups the segments, to find damage; 0 disables it.";
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),

@@ -369,6 +369,16 @@ pub struct Bugs {
     pub crashed_backups_are_trusted: bool,
     /// Backups: a damaged copy of the head passes for the end of the log.
     pub torn_heads_are_trusted: bool,
+    /// Backups: so does a copy that was cut between two chunks.
+    pub short_heads_are_trusted: bool,
+    /// Backups: a restart does not compare its copies with the lengths that were fsynced.
+    pub head_lengths_are_ignored: bool,
+    /// Backups: damage is found only when a recovery reads it.
+    pub segments_are_not_scrubbed: bool,
+    /// Backups: other programs can take all disk space.
+    pub backups_keep_no_reserve: bool,
+    /// Backups: masters write until the disks refuse.
+    pub masters_ignore_disk_space: bool,
     /// Backups: a log is replayed although a segment is missing.
     pub gaps_are_ignored: bool,
     /// Backups: cleaned segments are freed before a digest omits them.

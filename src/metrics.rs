@@ -173,6 +173,8 @@ metrics! {
         LogsEnded "logs_ended" "times" "Times this node was declared dead while it ran, and dropped its data, with backups."
         PartitionsRecovered "partitions_recovered" "partitions" "Partitions that this node has replayed from a dead log and claimed."
         RecoveredBytes "recovered_bytes" "bytes" "Entries of dead logs that this node has replayed."
+        SegmentsDamaged "segments_damaged" "segments" "Copies of other members' segments that this node has found damaged or missing."
+        SegmentScrubBytes "segment_scrub_bytes" "bytes" "Bytes of other members' segments that the scrub has verified."
         SegmentsRereplicated "segments_rereplicated" "segments" "Copies of this node's segments that were made to replace lost ones."
         Ejected "stood_aside" "times" "Times this node took itself out of service because it was slow or impaired."
         ProbesSent "probes_sent" "frames" "Probes sent to slow members."

@@ -355,7 +355,22 @@ impl Page<'_> {
                 it.under_replicated_segments as u64,
             ),
             ("stored_bytes", "Bytes of other members' segments on this node's disk.", it.copy_bytes),
-            ("disk_full", "1 if this node's disk refuses other members' segments.", it.is_disk_full.into()),
+            (
+                "disk_full",
+                "1 if other members avoid this node's disk because it is nearly full.",
+                it.is_disk_full.into(),
+            ),
+            (
+                "damaged_copies",
+                "Quarantined segments on this node's disk that are not replaced yet.",
+                it.damaged_copies as u64,
+            ),
+            ("log_free_bytes", "Further data of this node that the backups' disks admit.", it.log_free_bytes),
+            (
+                "log_full",
+                "1 if this node refuses new keys because the backups' disks are full.",
+                it.is_log_full.into(),
+            ),
             (
                 "partitions_recovering",
                 "Partitions of dead logs that are being recovered.",
@@ -485,6 +500,9 @@ mod tests {
             violet_backup_log_segments_under_replicated 0
             violet_backup_stored_bytes 0
             violet_backup_disk_full 0
+            violet_backup_damaged_copies 0
+            violet_backup_log_free_bytes 0
+            violet_backup_log_full 0
             violet_backup_partitions_recovering 0
             violet_backup_partitions_blocked 0
             violet_backup_replay_segments_left 0

@@ -5,6 +5,7 @@
 
 use super::SegmentNumber;
 use super::replicator::Replicator;
+use super::space::{Contents, Quota};
 use crate::log::{EPOCHS_MAX, Log};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
@@ -14,6 +15,8 @@ const LOG_SHARE: u64 = 2;
 const SEGMENTS_MIN: u64 = 4;
 /// An epoch takes this fraction (1/n) of the live data, and at least a segment.
 const EPOCH_SHARE: u64 = 4;
+/// Backups take up to this long to delete released segments and to report the space.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 struct Epoch {
@@ -22,6 +25,13 @@ struct Epoch {
     segment: SegmentNumber,
     offset: u64,
     begun_at: Instant,
+}
+
+impl Epoch {
+    /// Whether a segment from its first on has lost all copies.
+    fn is_damaged(&self, replicator: &Replicator) -> bool {
+        replicator.closed.newest_lost().is_some_and(|lost| self.segment <= lost)
+    }
 }
 
 /// The work that is due.
@@ -37,8 +47,12 @@ pub struct Pass {
 #[derive(Debug)]
 pub struct Cleaner {
     epochs: VecDeque<Epoch>,
-    /// The first needed segment, once the log is fsynced up to this offset.
-    releases: VecDeque<(SegmentNumber, u64)>,
+    /// The first needed log offset, once the log is fsynced up to the second.
+    releases: VecDeque<(u64, u64)>,
+    /// The completion records of the epochs before this one have been appended again.
+    completions_from: u64,
+    /// Since when an urgent pass has not fit the backups' disks.
+    lacks_room_since: Option<Instant>,
     segment_bytes: u64,
     reply_window: Duration,
 }
@@ -51,40 +65,80 @@ impl Cleaner {
         Self {
             epochs: [first].into(),
             releases: VecDeque::new(),
+            completions_from: 0,
+            lacks_room_since: None,
             segment_bytes: segment_bytes as u64,
             reply_window,
         }
     }
 
-    /// Begins epochs and releases segments. Returns the pass that is due for this much live data.
+    /// Begins epochs and releases segments.
     pub fn review(
         &mut self,
         now: Instant,
         log: &Log,
         replicator: &mut Replicator,
-        live_bytes: u64,
-    ) -> Option<Pass> {
+        contents: Contents,
+        quota: Quota,
+    ) {
         while let Some((first, _)) = self.releases.pop_front_if(|(_, offset)| *offset <= replicator.synced())
         {
-            replicator.release_before(first);
+            replicator.release_before(replicator.closed.first_after(first).unwrap_or(replicator.head()));
         }
-        let lost = replicator.closed.newest_lost();
-        let is_damaged = |epoch: &Epoch| lost.is_some_and(|lost| epoch.segment <= lost);
-        let (oldest, newest) = (*self.epochs.front()?, *self.epochs.back()?);
-        let is_long = (live_bytes / EPOCH_SHARE).max(self.segment_bytes) <= log.end() - newest.offset;
-        if (is_long || is_damaged(&newest)) && newest.number - oldest.number + 2 < EPOCHS_MAX {
+        let segment_bytes = self.segment_bytes.min(quota.segment_bytes());
+        replicator.set_segment_bytes(segment_bytes as usize);
+        let (Some(oldest), Some(newest)) = (self.epochs.front(), self.epochs.back()) else { return };
+        let epoch_bytes = (contents.live_bytes / EPOCH_SHARE).min(quota.step_bytes()).max(segment_bytes);
+        let holds_garbage =
+            self.epochs.len() == 1 && newest.segment < replicator.head() && quota.is_tight(contents);
+        let is_due =
+            epoch_bytes <= log.end() - newest.offset || holds_garbage || newest.is_damaged(replicator);
+        if is_due && newest.number - oldest.number + 2 < EPOCHS_MAX {
             let (segment, offset) = (replicator.head(), log.end());
             self.epochs.push_back(Epoch { number: log.begin_epoch(), segment, offset, begun_at: now });
         }
-        let is_early = now.since(self.epochs.get(1)?.begun_at) < self.reply_window;
-        let has_garbage =
-            (LOG_SHARE * live_bytes).max(SEGMENTS_MIN * self.segment_bytes) < log.end() - oldest.offset;
-        (is_damaged(&oldest) || (has_garbage && !is_early)).then_some(Pass { epoch: oldest.number, is_early })
+    }
+
+    /// Begins the pass that is due, if it fits the quota. No other may be running.
+    pub fn begin_pass(
+        &mut self,
+        now: Instant,
+        log: &Log,
+        replicator: &Replicator,
+        contents: Contents,
+        quota: Quota,
+    ) -> Option<Pass> {
+        let lacked_room_since = self.lacks_room_since.take();
+        let (oldest, next, newest) = (self.epochs.front()?, self.epochs.get(1)?, self.epochs.back()?);
+        let is_young = now.since(next.begun_at) < self.reply_window;
+        let is_early = is_young && self.completions_from <= oldest.number;
+        let completion_bytes = if is_early { contents.completion_bytes } else { 0 };
+        // Each urgent pass first frees its segments, so that the log grows by one epoch at most.
+        let is_urgent = quota.is_tight(contents) && self.releases.is_empty() && !replicator.is_releasing();
+        let record_bytes = contents.live_bytes.min(next.offset - oldest.offset);
+        if quota.spare_bytes < record_bytes + completion_bytes {
+            self.lacks_room_since = is_urgent.then(|| lacked_room_since.unwrap_or(now));
+            return None;
+        }
+        let gains = quota.cleaned_bytes(contents) + completion_bytes < contents.log_bytes;
+        let has_garbage = (LOG_SHARE * contents.live_bytes).max(SEGMENTS_MIN * self.segment_bytes)
+            < log.end() - oldest.offset;
+        let is_due = oldest.is_damaged(replicator) || (is_urgent && gains) || (has_garbage && !is_young);
+        if is_due && is_early {
+            self.completions_from = newest.number;
+        }
+        is_due.then_some(Pass { epoch: oldest.number, is_early })
+    }
+
+    /// Whether waiting for the cleaner frees space. Otherwise only deletes can make its pass fit.
+    #[must_use]
+    pub fn has_room(&self, now: Instant) -> bool {
+        self.lacks_room_since.is_none_or(|since| now.since(since) < ROOM_WAIT)
     }
 
     /// The pass is complete.
     pub fn on_passed(&mut self, log: &Log) {
         self.epochs.pop_front();
-        self.releases.extend(self.epochs.front().map(|oldest| (oldest.segment, log.request_sync())));
+        self.releases.extend(self.epochs.front().map(|oldest| (oldest.offset, log.request_sync())));
     }
 }

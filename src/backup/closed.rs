@@ -26,6 +26,8 @@ struct Holder {
 #[derive(Debug)]
 struct Segment {
     length: u32,
+    /// The log offset after its entries.
+    log_end: u64,
     closed_at: Instant,
     holders: Vec<Holder>,
 }
@@ -75,8 +77,8 @@ impl ClosedSegments {
         Self { log, backups, segments, last: None, loads, newest_lost: None, to_audit }
     }
 
-    /// Adds the former head.
-    pub fn push(&mut self, now: Instant, head: &Stream) {
+    /// Adds the former head, whose entries end at this log offset.
+    pub fn push(&mut self, now: Instant, head: &Stream, log_end: u64) {
         let length = head.committed();
         let holders = head.followers.iter().map(|it| Holder {
             backup: it.backup,
@@ -84,8 +86,10 @@ impl ClosedSegments {
             is_present: true,
             is_leaving: false,
         });
-        self.segments
-            .insert(head.name.segment, Segment { length, closed_at: now, holders: holders.collect() });
+        self.segments.insert(
+            head.name.segment,
+            Segment { length, log_end, closed_at: now, holders: holders.collect() },
+        );
         self.last = Some((head.name.segment, length));
     }
 
@@ -141,8 +145,11 @@ impl ClosedSegments {
             self.segments.iter().rfind(|(_, it)| it.present().next().is_none()).map(|(number, _)| *number);
     }
 
-    /// Takes a backup's report of an fsync.
+    /// Takes a backup's report of an fsync, or its refusal, which may mean damage.
     pub fn on_ack(&mut self, from: Id, ack: &Ack) {
+        if ack.is_refused {
+            self.to_audit.insert(from);
+        }
         let Some(segment) =
             self.segments.get_mut(&ack.name.segment).filter(|it| !ack.is_refused && it.length <= ack.synced)
         else {
@@ -168,7 +175,7 @@ impl ClosedSegments {
 
     /// Frees the segments that an fsynced digest no longer names.
     pub fn free_before(&mut self, first: SegmentNumber) {
-        if self.segments.range(..first).next().is_some() {
+        if self.has_before(first) {
             let freed = self.segments.extract_if(..first, |_, _| true);
             self.to_audit.extend(freed.flat_map(|(_, it)| it.holders).map(|it| it.backup.id));
             self.derive();
@@ -230,6 +237,18 @@ impl ClosedSegments {
             .take_while(|(_, it)| time <= it.closed_at)
             .last()
             .map(|(number, _)| *number)
+    }
+
+    /// The oldest segment with entries after this log offset.
+    #[must_use]
+    pub fn first_after(&self, offset: u64) -> Option<SegmentNumber> {
+        self.segments.iter().find(|(_, it)| offset < it.log_end).map(|(number, _)| *number)
+    }
+
+    /// Whether any segment before this one is not freed yet.
+    #[must_use]
+    pub fn has_before(&self, segment: SegmentNumber) -> bool {
+        self.segments.range(..segment).next().is_some()
     }
 
     /// The number of segments.

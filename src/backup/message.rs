@@ -39,7 +39,7 @@ pub struct Ack {
     pub received: u32,
     /// Those that are fsynced.
     pub synced: u32,
-    /// It takes no more: the log is fenced, the copy is gone or the disk is full. Only the name is valid.
+    /// It takes no more: the log is fenced, the copy is gone or damaged, or the disk is full. Only the name is valid.
     pub is_refused: bool,
 }
 
@@ -48,7 +48,7 @@ pub struct Ack {
 pub enum Condition {
     /// It has all that this member has acknowledged for the segment, and no trailer.
     Open,
-    /// The same after a restart that found an incomplete chunk at its end, which may also be damage.
+    /// The same after a restart that found no end mark, which a power cut or a truncation may have taken.
     Torn,
     /// It may lack an end: its process crashed with buffered writes, or it is damaged, or it is being re-replicated.
     Unproven,

@@ -3,7 +3,7 @@
 //!
 //! | Role | Parts |
 //! |---|---|
-//! | Master | [`replicator`] with [`rollover`] and [`stream`]; [`scatter`], [`closed`], [`cleaner`] |
+//! | Master | [`replicator`] with [`rollover`] and [`stream`]; [`scatter`], [`closed`], [`cleaner`], [`space`] |
 //! | Backup | [`store`], [`split`] |
 //! | Recovery | [`proof`], [`assignment`] |
 //!
@@ -19,6 +19,7 @@ pub mod replicator;
 pub mod rollover;
 pub mod scatter;
 pub mod segment;
+pub mod space;
 pub mod split;
 pub mod store;
 pub mod stream;

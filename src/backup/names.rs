@@ -7,7 +7,8 @@ use std::{fmt, io};
 pub type Id = u64;
 /// Numbers the segments of a log from 1. A number is never used twice, so it is also the epoch of the head.
 pub type SegmentNumber = u32;
-/// Fills a buffer from an offset of a copy's file.
+/// Fills a buffer from an offset of a copy's file. [`io::ErrorKind::ResourceBusy`] says nothing about the file; any other error
+/// counts as damage.
 pub type ReadCopy<'a> = &'a mut dyn FnMut(Name, usize, &mut [u8]) -> io::Result<()>;
 
 /// A log: a member has a new one whenever the layout register activates it.

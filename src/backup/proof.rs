@@ -46,12 +46,23 @@ type Copies<'a> = BTreeMap<SegmentNumber, Vec<(Id, &'a CopyInfo)>>;
 /// Plans the replay of a log with this anchor from the copies that members have reported.
 #[must_use]
 pub fn prove<'a>(anchor: SegmentNumber, inventories: impl Iterator<Item = (Id, &'a CopyInfo)>) -> Plan {
+    prove_among(&[], anchor, inventories)
+}
+
+/// The same if `everyone` lists all members, and all have answered. A backup without an intact copy is then known to be the
+/// damaged one, and no later segment can be hidden.
+#[must_use]
+pub fn prove_among<'a>(
+    everyone: &[Id],
+    anchor: SegmentNumber,
+    inventories: impl Iterator<Item = (Id, &'a CopyInfo)>,
+) -> Plan {
     if anchor == 0 {
         return Plan::default();
     }
     let mut copies = Copies::new();
     inventories.for_each(|(id, copy)| copies.entry(copy.segment).or_default().push((id, copy)));
-    let (head, newest) = (find_head(anchor, &copies), longest_before(&copies, SegmentNumber::MAX));
+    let (head, newest) = (find_head(everyone, anchor, &copies), longest_before(&copies, SegmentNumber::MAX));
     let unproven =
         newest.map_or(anchor, |it| anchor.max(it.segment + u32::from(it.condition == Condition::Closed)));
     let mut plan = Plan { gap: head.is_none().then_some(Gap::Head(unproven)), ..Plan::default() };
@@ -79,9 +90,9 @@ pub fn prove<'a>(anchor: SegmentNumber, inventories: impl Iterator<Item = (Id, &
 }
 
 /// The longest proven copy of the head.
-fn find_head<'a>(anchor: SegmentNumber, copies: &Copies<'a>) -> Option<&'a CopyInfo> {
+fn find_head<'a>(everyone: &[Id], anchor: SegmentNumber, copies: &Copies<'a>) -> Option<&'a CopyInfo> {
     for (_, copies) in copies.range(anchor..).rev() {
-        // A copy that was truncated between two chunks looks open. The other copies, and later segments, expose it.
+        // An outdated copy of a closed segment looks open. The other copies, and later segments, expose it.
         if copies.iter().any(|(_, it)| it.condition == Condition::Closed) {
             return None;
         }
@@ -90,7 +101,10 @@ fn find_head<'a>(anchor: SegmentNumber, copies: &Copies<'a>) -> Option<&'a CopyI
         // A power cut may tear all copies, but damage is assumed to hit only some.
         let is_proof = |it: &CopyInfo| {
             it.condition == Condition::Open
-                || it.backups.iter().all(|id| intact().any(|(holder, _)| holder == id))
+                || it
+                    .backups
+                    .iter()
+                    .all(|id| everyone.contains(id) || intact().any(|(holder, _)| holder == id))
         };
         if intact().any(|(_, it)| is_proof(it)) {
             return copies.iter().map(|(_, it)| *it).max_by_key(|it| it.length);
@@ -189,6 +203,22 @@ mod tests {
         check(1, &[(1, 2, 50, Torn), (2, 2, 60, Torn)], &[(2, 60)], None);
         check(1, &[(1, 2, 50, Open), (2, 2, 100, Closed)], &[(2, 100)], Some(Gap::Head(3)));
         check(1, &[(1, 2, 100, Open), (3, 3, 20, Unproven)], &[(2, 100), (3, 20)], Some(Gap::Head(3)));
+    }
+
+    #[test]
+    fn a_torn_copy_counts_alone_only_if_everyone_has_answered() {
+        let copy = |condition| CopyInfo {
+            segment: 1,
+            length: 50,
+            has_entries: true,
+            condition,
+            digest: Digest::default(),
+            backups: vec![1, 2],
+        };
+        let gap =
+            |everyone: &[Id], condition| prove_among(everyone, 1, [(1, &copy(condition))].into_iter()).gap;
+        assert_eq!(gap(&[1, 2, 3], Torn), None);
+        assert_eq!([gap(&[], Torn), gap(&[1, 3], Torn), gap(&[1, 2, 3], Unproven)], [Some(Gap::Head(1)); 3]);
     }
 
     #[test]

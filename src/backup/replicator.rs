@@ -159,6 +159,19 @@ impl Replicator {
         self.first = self.first.max(first);
     }
 
+    /// Whether released segments wait for that digest.
+    #[must_use]
+    pub fn is_releasing(&self) -> bool {
+        self.closed.has_before(self.first)
+    }
+
+    /// Changes the length at which a head is closed.
+    pub fn set_segment_bytes(&mut self, bytes: usize) {
+        let is_long = self.head.as_ref().is_some_and(|(head, _)| bytes <= head.length() as usize);
+        self.is_retired |= is_long && bytes < self.settings.segment_bytes;
+        self.settings.segment_bytes = bytes;
+    }
+
     /// Whether [`Replicator::open_head`] is due.
     #[must_use]
     pub fn needs_head(&self) -> bool {
@@ -183,7 +196,7 @@ impl Replicator {
         (self.previous, self.is_retired) = (None, false);
         if let Some((mut old, _)) = self.head.take().filter(|_| self.rollover.step() == Step::Write) {
             old.take_uncommitted().rev().for_each(|entries| self.queue.push_front(entries));
-            self.closed.push(now, &old);
+            self.closed.push(now, &old, self.committed);
             self.closed.follow(now, members);
             self.previous = Some(old).filter(|old| !old.has_failed());
         }

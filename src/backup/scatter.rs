@@ -1,8 +1,9 @@
 //! Chooses the backups of a segment: each is the best of a few random members (the power of two choices, Mitzenmacher 1996).
 //! Masters do not coordinate, and the randomness keeps them from all choosing the same member.
 //!
-//! Invariant: a copy shares a site with the master or another copy only if no other site has a healthy member.
+//! Invariant: a copy shares a site with the master or another copy only if no other site has a healthy member with room.
 
+use super::space::Room;
 use super::{Backup, Id};
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ pub struct Candidate {
     pub site: u64,
     /// It is about to leave the cluster.
     pub is_leaving: bool,
+    /// Its disk.
+    pub room: Room,
 }
 
 /// The state of one master.
@@ -56,13 +59,15 @@ impl Scatter {
     ) -> Option<Vec<Backup>> {
         let (mut chosen, mut others): (Vec<&Candidate>, Vec<_>) =
             members.iter().partition(|it| hold.contains(&it.backup.id));
+        others.retain(|it| it.room.takes_head());
         let held = chosen.len();
         for _ in 0..count {
             self.random = self.random.wrapping_add(1);
             let rank = |it: &Candidate| {
                 let neighbours = chosen.iter().filter(|other| other.site == it.site).count()
                     + usize::from(it.site == self.site);
-                (self.avoided.get(&it.backup.id).is_some_and(|until| now < *until), it.is_leaving, neighbours)
+                let is_avoided = self.avoided.get(&it.backup.id).is_some_and(|until| now < *until);
+                (is_avoided, it.is_leaving, it.room.is_full(), neighbours, it.room.is_crowded())
             };
             others.sort_by_cached_key(|it| {
                 (rank(it), xxh3_64_with_seed(&it.backup.id.to_le_bytes(), self.random))
@@ -85,6 +90,7 @@ mod tests {
                 backup: Backup { id, ..Backup::default() },
                 site: id % sites,
                 is_leaving: false,
+                room: Room::UNLIMITED,
             })
             .collect()
     }

@@ -28,6 +28,9 @@ pub enum Kind {
     Entries,
     /// Nothing: a later segment exists.
     Trailer,
+    /// Nothing: the file of a head ends here. A backup puts it after each write and overwrites it with the next, so a
+    /// truncated file lacks it. It is no part of the segment, and [`chunks`] stops at it.
+    EndMark,
 }
 
 /// The log digest, as of the moment when a segment was opened.
@@ -87,6 +90,12 @@ pub fn chunk_head(name: Name, at: usize, kind: Kind, payload: &[u8]) -> [u8; CHU
     head[..4].copy_from_slice(&word.to_le_bytes());
     head[4..].copy_from_slice(&checksum.to_le_bytes());
     head
+}
+
+/// The [end mark](Kind::EndMark) of a copy with this many bytes.
+#[must_use]
+pub fn end_mark(name: Name, at: usize) -> [u8; CHUNK_HEAD_BYTES] {
+    chunk_head(name, at, Kind::EndMark, &[])
 }
 
 /// The length of the chunk that begins with these bytes, if it is valid.

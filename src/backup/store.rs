@@ -1,13 +1,22 @@
-//! A backup's copies of other masters' segments: an index and write buffers. `disk` schedules their I/O.
+//! A backup's copies of other masters' segments: an index and write buffers. `disk` schedules their I/O, `room` accounts
+//! for their space, `load` and `scrub` find damage, and `damage` quarantines it.
 //!
 //! Invariant: nothing is acknowledged, stored or deleted for a master once its log is fenced. A fence is not persisted,
 //! because appends name the process that they are for.
 
+mod damage;
 mod disk;
+mod load;
+mod room;
+mod scrub;
 #[cfg(test)]
 mod tests;
 
-pub use disk::{Lane, Task, UnknownFormat};
+pub use damage::{Cause, Finding, read_valid_until};
+pub use disk::{Lane, Task};
+pub use load::UnknownFormat;
+pub use room::DiskSpace;
+pub use scrub::Piece;
 
 use super::message::{Ack, Append, COPIES_PER_PAGE, Condition, CopyInfo, Inventory, Response};
 use super::segment::{CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, Header, Kind, chunk_head, chunks};
@@ -42,14 +51,17 @@ struct Copy {
     /// It was written while the segment was the head.
     is_original: bool,
     is_closed: bool,
+    /// Its file had neither a trailer nor an end mark at startup.
     is_torn: bool,
-    /// The length of its valid part, if a read has found damage.
+    /// The length of its valid part, if it is quarantined.
     valid: Option<u32>,
     /// Its bytes so far, with a trailer. The file has the first `written`; then come `writing` and `buffer`.
     received: u32,
     written: u32,
     synced: u32,
     writing: Bytes,
+    /// `writing` and the end mark after it, if any.
+    marked: Bytes,
     buffer: Vec<u8>,
     /// Chunks that have overtaken another, by offset.
     early: BTreeMap<u32, Vec<u8>>,
@@ -86,11 +98,23 @@ pub struct Store {
     full_until: Option<Instant>,
     /// The last copy that each lane has served.
     turns: [Option<Name>; 2],
+    /// The disk space for what is not written yet; `None` until it is measured.
+    spare_bytes: Option<u64>,
+    heads: load::Heads,
+    scrub: scrub::Scrub,
+    /// The quarantined copies, and the damage that is not logged yet.
+    damaged: BTreeSet<Name>,
+    findings: Vec<Finding>,
 }
 
 impl Copy {
     fn length(&self) -> u32 {
         self.valid.unwrap_or(self.received - if self.is_closed { CHUNK_HEAD_BYTES as u32 } else { 0 })
+    }
+
+    /// Whether its file ends with an end mark once all is written.
+    fn is_marked(&self) -> bool {
+        self.is_original && !self.is_closed && !self.is_torn
     }
 
     fn memory_bytes(&self) -> usize {
@@ -138,6 +162,11 @@ impl Store {
             flush_after,
             full_until: None,
             turns: [None; 2],
+            spare_bytes: None,
+            heads: load::Heads::default(),
+            scrub: scrub::Scrub::default(),
+            damaged: BTreeSet::new(),
+            findings: Vec::new(),
         }
     }
 
@@ -159,7 +188,7 @@ impl Store {
             synced: 0,
             is_refused: false,
         };
-        let (is_full, has_room) = (self.full_until.is_some(), self.has_room(chunk.len()));
+        let (is_full, has_room) = (!self.has_space(chunk.len()), self.has_room(chunk.len()));
         let is_other_process = incarnation != ack.incarnation;
         let log = self.logs.entry(name.log).or_default();
         if log.is_fenced || is_other_process || is_full {
@@ -169,7 +198,7 @@ impl Store {
         if is_new
             && at == 0
             && has_room
-            && let Some(copy) = disk::with_header(name, chunk).ok().flatten()
+            && let Some(copy) = load::with_header(name, chunk).ok().flatten()
         {
             log.newest_head = name.segment;
             self.insert(name, copy);
@@ -177,6 +206,10 @@ impl Store {
         let Some(copy) = self.copies.get_mut(&name) else {
             return (Ack { is_refused: !is_new, ..ack }, false);
         };
+        let cannot_sync = wants_sync && self.full_until.is_some() && copy.written < copy.received;
+        if copy.valid.is_some() || cannot_sync {
+            return (Ack { is_refused: true, ..ack }, false);
+        }
         let before = copy.memory_bytes();
         if at == copy.received && has_room && !chunk.is_empty() && !copy.is_closed {
             copy.extend(now, name, chunk);
@@ -215,6 +248,8 @@ impl Store {
         if let Some(copy) = self.copies.remove(&name) {
             self.buffered_bytes -= copy.memory_bytes();
             self.dirty.remove(&name);
+            self.damaged.remove(&name);
+            self.heads.forget(name);
             self.garbage.insert(name);
         }
     }
@@ -239,19 +274,21 @@ impl Store {
 
     /// Takes chunks of a segment that is being re-replicated.
     pub fn write(&mut self, now: Instant, (name, at, serial): (Name, u32, u64), bytes: &[u8]) -> Response {
-        if !self.admits(name.log, serial) || self.full_until.is_some() {
+        if !self.admits(name.log, serial) || !self.has_space(bytes.len()) {
             return Response::Refused;
         }
         if !self.has_room(bytes.len()) {
             return Response::Busy;
         }
         if at == 0
-            && let Some(copy) = disk::with_header(name, bytes).ok().flatten()
+            && let Some(copy) = load::with_header(name, bytes).ok().flatten()
         {
             self.insert(name, copy);
         }
-        let Some(copy) =
-            self.copies.get_mut(&name).filter(|it| it.received == at && !it.is_original && !it.is_closed)
+        let Some(copy) = self
+            .copies
+            .get_mut(&name)
+            .filter(|it| it.received == at && !it.is_original && !it.is_closed && it.valid.is_none())
         else {
             return Response::Refused;
         };
@@ -275,10 +312,9 @@ impl Store {
         let extra: Vec<Name> =
             self.of_log(log, range).map(|(name, _)| *name).filter(|it| !is_kept(it)).collect();
         extra.into_iter().for_each(|name| self.remove(name));
-        let lacks = |(segment, length): &&(SegmentNumber, u32)| {
-            self.copies.get(&Name { log, segment: *segment }).is_none_or(|it| it.length() < *length)
-        };
-        Response::Missing(keep.iter().filter(lacks).map(|(segment, _)| *segment).collect())
+        let lacking =
+            keep.iter().filter(|(segment, length)| !self.confirm(Name { log, segment: *segment }, *length));
+        Response::Missing(lacking.map(|(segment, _)| *segment).collect())
     }
 
     /// Fences a log and lists its copies.
@@ -342,11 +378,6 @@ impl Store {
         )
     }
 
-    /// Records that a read has found a copy valid only up to this offset.
-    pub fn note_damage(&mut self, name: Name, valid: u32) {
-        self.copies.entry(name).and_modify(|copy| copy.valid = Some(valid.min(copy.length())));
-    }
-
     /// Deletes the logs that are neither live nor being recovered.
     pub fn collect(&mut self, is_gone: impl Fn(LogId) -> bool) {
         let gone: Vec<LogId> = self.logs.extract_if(.., |log, _| is_gone(*log)).map(|(log, _)| log).collect();
@@ -362,12 +393,6 @@ impl Store {
     #[must_use]
     pub fn usage(&self) -> (usize, u64) {
         (self.copies.len(), self.copies.values().map(|it| u64::from(it.received)).sum())
-    }
-
-    /// Whether the disk has refused the last write.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.full_until.is_some()
     }
 }
 

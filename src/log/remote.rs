@@ -2,7 +2,7 @@
 //! backups have buffered them, and "durable" that they have fsynced them.
 
 use super::format::BATCH_HEAD_BYTES;
-use super::{Entry, Log};
+use super::{Entry, Log, Pressure};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 
@@ -49,6 +49,16 @@ impl Log {
     /// They have fsynced them.
     pub fn note_fsynced(&self, offset: u64) {
         self.note_durable(offset);
+    }
+
+    /// Records whether writes must wait until cleaning has freed space on the backups.
+    pub fn note_throttled(&self, is_throttled: bool) {
+        self.note_full(false, if is_throttled { Pressure::ClientWrites } else { Pressure::None });
+    }
+
+    /// Records whether the backups have no space at all, which makes the log [read-only](Log::is_read_only).
+    pub fn note_exhausted(&self, is_exhausted: bool) {
+        self.is_blocked.store(is_exhausted, Ordering::Relaxed);
     }
 
     /// The offset that [`Log::request_sync`] has last asked for.

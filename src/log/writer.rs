@@ -132,6 +132,8 @@ pub struct Writer {
     times: Times,
     /// Entries stay for [`Times::keep_for`] even on a full disk, and writes wait instead.
     pub never_compacts_early: bool,
+    /// The log has only cluster state, as with `backups`. It then alternates between two slots, and needs no further disk space.
+    pub has_no_records: bool,
     /// The slots of the segments that are needed, the oldest first.
     segments: VecDeque<u32>,
     /// Bytes of entries in each of them.
@@ -247,6 +249,7 @@ impl Writer {
             begun_by: generation,
             times,
             never_compacts_early: false,
+            has_no_records: false,
             segments: VecDeque::new(),
             filled: VecDeque::new(),
             closed_at: VecDeque::new(),
@@ -531,6 +534,7 @@ impl Writer {
     fn spares(&self) -> usize {
         match &self.space {
             Some(space) => space.spare_slots(self.segments.len()),
+            None if self.has_no_records => usize::from(self.made < 2),
             None => SPARE_SLOTS + self.segments.len() / SPARE_SHARE + self.oldest_segments(),
         }
     }
@@ -567,6 +571,9 @@ impl Writer {
         let has_waste = SEGMENT_BYTES + self.standing_bytes / 16 < waste || segments < self.segments.len();
         let is_long = limit < log_bytes || (self.refused_at.is_some() && has_waste);
         let (oldest, next) = (self.epochs.front()?, self.epochs.get(1)?);
+        if self.has_no_records && self.release.is_none() {
+            return Some(oldest.number);
+        }
         let is_old = self.times.keep_for <= now.since(next.begun_at)
             || self.is_hurried()
             || (self.refused_at.is_some() && !self.never_compacts_early);

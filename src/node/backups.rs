@@ -1,7 +1,7 @@
 //! What the shell calls with `backups`: the files of other masters' segments, and the bulk requests that read them.
 
 use super::Node;
-use crate::backup::store::{Lane, Task, UnknownFormat};
+use crate::backup::store::{DiskSpace, Lane, Task, UnknownFormat};
 use crate::backup::{Name, ReadCopy};
 use crate::cluster::Turn;
 use crate::ids::MemberId;
@@ -30,6 +30,44 @@ impl Node {
         self.ramcloud().map_or(Ok(()), |cloud| cloud.store.lock().load(name, bytes, read))
     }
 
+    /// Takes the heads file, after all segment files.
+    pub fn load_heads(&self, file: &[u8]) {
+        self.ramcloud().iter().for_each(|cloud| cloud.store.lock().load_heads(file));
+    }
+
+    /// The new content of the heads file, if it has changed.
+    #[must_use]
+    pub fn take_heads(&self) -> Option<Vec<u8>> {
+        self.ramcloud()?.store.lock().take_heads()
+    }
+
+    /// Takes a measurement of the disk between two writes, and returns the size that the reserve should have.
+    #[must_use]
+    pub fn on_backup_space(&self, space: DiskSpace) -> u64 {
+        let log_bytes = self.replica.log_state().map_or(0, |log| log.held_bytes);
+        self.ramcloud().map_or(0, |cloud| {
+            cloud.store.lock().on_measured(space, cloud.disk_bytes_max.saturating_sub(log_bytes))
+        })
+    }
+
+    /// Verifies a piece of a segment if the scrub's rate allows that. Returns when the next one is due.
+    pub fn scrub_segments(&self, now: Instant, read: ReadCopy<'_>) -> Instant {
+        let Some(cloud) = self.ramcloud() else { return Instant::FAR };
+        let piece = cloud.store.lock().next_piece(now, cloud.scrub_bytes_per_s);
+        if let Some(mut piece) = piece
+            && piece.verify(read)
+        {
+            cloud.store.lock().on_verified(&piece);
+        }
+        cloud.store.lock().scrub_deadline()
+    }
+
+    /// The number of quarantined segment files.
+    #[must_use]
+    pub fn damaged_copies(&self) -> usize {
+        self.ramcloud().map_or(0, |cloud| cloud.store.lock().damaged())
+    }
+
     /// Whether `test` holds for a write buffer of a segment.
     pub fn any_backup_buffer(&self, test: impl FnMut(&[u8]) -> bool) -> bool {
         self.ramcloud().is_some_and(|cloud| cloud.store.lock().write_buffers().any(test))
@@ -49,10 +87,9 @@ impl Node {
         self.ramcloud().is_some_and(|cloud| cloud.store.lock().due(now, Lane::Sync).is_some())
     }
 
-    /// Whether the copy of a running task still exists. Otherwise its file may be gone.
-    #[must_use]
-    pub fn needs_backup_task(&self, task: &Task) -> bool {
-        self.ramcloud().is_some_and(|cloud| cloud.store.lock().needs(task))
+    /// The file of a running task is gone or was truncated. Report the task as done afterwards.
+    pub fn on_backup_file_lost(&self, task: &Task) {
+        self.ramcloud().iter().for_each(|cloud| cloud.store.lock().on_file_lost(task));
     }
 
     /// Takes the outcome of a task. Only an fsync sends something.

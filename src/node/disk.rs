@@ -231,6 +231,7 @@ impl DiskPlane {
         };
         // The entries are also the completion records, and strict mode must not execute a retry again.
         writer.never_compacts_early = node.roles.strict.is_some();
+        writer.has_no_records = 0 < node.backups();
         #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
         let lost_period = lost_period

@@ -129,7 +129,7 @@ impl Node {
     }
 
     fn is_damaged(&self) -> bool {
-        self.replica.log_state().is_some_and(|log| log.is_damaged())
+        self.replica.log_state().is_some_and(|log| log.is_damaged()) || 0 < self.damaged_copies()
     }
 
     /// Measures, compares and decides. The controller calls it every tick.

@@ -1,7 +1,10 @@
-//! The files of other masters' segments, in `backups/` of the data directory, and the two threads that write and fsync them.
+//! The files of other masters' segments, in `backups/` of the data directory, and the threads that write, fsync and scrub them.
 //! What is written and when is decided in [`crate::backup::store`].
 //!
-//! Invariant: a failed write or fsync is never reported as done. A full disk is retried; any other error ends the process.
+//! Invariant: a failed write or fsync is never reported to a master as done. A full disk is retried, a lost file is quarantined,
+//! and any other error ends the process.
+
+mod reserve;
 
 use super::data::{DataError, open_file};
 use super::disk::{DISK_STATUS, create};
@@ -12,10 +15,12 @@ use crate::backup::Name;
 use crate::backup::store::{Lane, Task};
 use crate::log::Outcome;
 use crate::node::Node;
+use crate::time::Instant;
 use crossbeam_utils::sync::{Parker, Unparker};
+use reserve::Reserve;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::io::{self, ErrorKind, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +32,12 @@ use violet_cli_support::text::shown;
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// A shutdown waits for this many of those.
 const LAST_LOOKS_MAX: usize = 1_000;
+/// The disk's space is measured this often.
+const MEASURE_EVERY: Duration = Duration::from_millis(50);
+/// Direct I/O needs offsets, lengths and addresses that are multiples of this.
+const BLOCK_BYTES: usize = 4 << 10;
+/// See [`Node::take_heads`].
+const HEADS_FILE: &str = "heads";
 
 /// The directory of the segments.
 #[derive(Clone, Debug)]
@@ -50,19 +61,57 @@ impl SegmentFiles {
         for entry in fs::read_dir(&self.0).map_err(fail)? {
             let entry = entry.map_err(fail)?;
             let Some(name) = entry.file_name().to_str().and_then(Name::parse) else { continue };
-            // A file that cannot be opened is a mistake of the operator, and must not pass for a damaged copy.
-            let file = open_file(&entry.path(), false, false)
-                .map_err(|error| DataError::io(&entry.path(), error))?;
-            let read = &mut |_, at, bytes: &mut [u8]| file.read_exact_at(bytes, at as u64);
-            node.load_copy(name, file.metadata().map_err(fail)?.len(), read)
-                .map_err(|error| fail(io::Error::other(error)))?;
+            let file = match open_file(&entry.path(), false, false) {
+                // This is a mistake of the operator, and must not pass for a damaged copy.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Err(DataError::io(&entry.path(), error));
+                }
+                opened => opened.ok(),
+            };
+            let length = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |it| it.len());
+            let read = &mut |_, at, bytes: &mut [u8]| {
+                file.as_ref().ok_or(ErrorKind::NotFound)?.read_exact_at(bytes, at as u64)
+            };
+            node.load_copy(name, length, read).map_err(|error| fail(io::Error::other(error)))?;
             on_progress();
         }
+        node.load_heads(&fs::read(self.0.join(HEADS_FILE)).unwrap_or_default());
         Ok(())
     }
 
+    /// The file is only further evidence of damage, so it is not fsynced, and an error is ignored.
+    fn save_heads(&self, node: &Node) {
+        if let Some(bytes) = node.take_heads() {
+            let _ =
+                open_file(&self.0.join(HEADS_FILE), true, true).and_then(|file| file.write_all_at(&bytes, 0));
+        }
+    }
+
+    /// Reads from the device, or from the page cache if the filesystem has no direct I/O.
+    fn read_uncached(&self, name: Name, at: usize, bytes: &mut [u8]) -> io::Result<()> {
+        let skip = at % BLOCK_BYTES;
+        let length = (skip + bytes.len()).next_multiple_of(BLOCK_BYTES);
+        let mut buffer = vec![0; length + BLOCK_BYTES];
+        let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
+        let blocks = &mut buffer[start..][..length];
+        let file =
+            File::options().read(true).custom_flags(libc::O_DIRECT).open(self.0.join(name.to_string()));
+        match file.and_then(|file| file.read_at(blocks, (at - skip) as u64)) {
+            Ok(count) => {
+                bytes.copy_from_slice(
+                    blocks[..count].get(skip..skip + bytes.len()).ok_or(ErrorKind::UnexpectedEof)?,
+                );
+                Ok(())
+            }
+            Err(error) if error.kind() == ErrorKind::InvalidInput => self.read(name, at, bytes),
+            Err(error) => Err(classify(error)),
+        }
+    }
+
     pub(super) fn read(&self, name: Name, at: usize, bytes: &mut [u8]) -> io::Result<()> {
-        open_file(&self.0.join(name.to_string()), false, false)?.read_exact_at(bytes, at as u64)
+        open_file(&self.0.join(name.to_string()), false, false)
+            .map_err(classify)?
+            .read_exact_at(bytes, at as u64)
     }
 
     /// Files are opened for each task, so that any number of masters takes no descriptors.
@@ -70,10 +119,18 @@ impl SegmentFiles {
         let (Task::Write { name, .. } | Task::Sync { name, .. } | Task::Remove(name)) = task;
         let path = self.0.join(name.to_string());
         match task {
+            Task::Write { at: 0, bytes, .. } => {
+                // A new file gets other blocks than a damaged one, and the directory may have been deleted too.
+                remove(&path)?;
+                if !self.exist() && self.0.parent().is_some_and(Path::is_dir) {
+                    create(&self.0)?;
+                }
+                open_file(&path, true, true)?.write_all_at(bytes, 0)
+            }
             Task::Write { at, bytes, .. } => {
-                let file = open_file(&path, true, *at == 0)?;
-                if *at == 0 {
-                    file.set_len(0)?;
+                let mut file = open_file(&path, true, false)?;
+                if file.seek(SeekFrom::End(0))? < u64::from(*at) {
+                    return Err(ErrorKind::UnexpectedEof.into());
                 }
                 file.write_all_at(bytes, (*at).into())
             }
@@ -81,8 +138,7 @@ impl SegmentFiles {
                 open_file(&path, true, false)?.sync_data()?;
                 if *is_new { File::open(&self.0)?.sync_all() } else { Ok(()) }
             }
-            Task::Remove(_) => fs::remove_file(path)
-                .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }),
+            Task::Remove(_) => remove(&path),
         }
     }
 
@@ -103,40 +159,52 @@ pub(super) struct BackupThreads {
 }
 
 impl BackupThreads {
-    /// Starts the writer, which sleeps on `parker`, and the thread that fsyncs.
+    /// Starts the writer, which sleeps on `parker`, and the threads that fsync and scrub.
     pub(super) fn start(
         node: &Arc<Node>,
         files: SegmentFiles,
         parker: Parker,
         runners: Vec<Runner>,
     ) -> io::Result<Self> {
-        let (is_stopping, syncer) = (Arc::new(AtomicBool::new(false)), Parker::new());
-        let lanes = [
-            (Lane::Write, "v-backup-write", parker, Some(syncer.unparker().clone())),
-            (Lane::Sync, "v-backup-sync", syncer, None),
-        ];
-        let mut threads = Vec::new();
-        for ((lane, name, parker, syncer), mut runner) in lanes.into_iter().zip(runners) {
-            let (node, files, is_stopping, unparker) =
-                (Arc::clone(node), files.clone(), Arc::clone(&is_stopping), parker.unparker().clone());
-            let run = move || {
-                let wake_syncer =
-                    |now| syncer.iter().filter(|_| node.is_backup_sync_due(now)).for_each(Unparker::unpark);
-                while !is_stopping.load(Ordering::Acquire) {
-                    while let Some(task) = node.next_backup_task(runner.clock.now(), lane) {
-                        let outcome = execute(&node, &files, &task);
-                        node.on_backup_task(runner.clock.now(), &task, outcome, &mut runner.outbox);
-                        runner.flush();
-                        wake_syncer(runner.clock.now());
-                    }
-                    wake_syncer(runner.clock.now());
-                    parker.park_timeout(LOOK_EVERY);
-                }
-                Ok(())
-            };
-            threads.push((unparker, spawn(name.into(), run)?));
+        let mut all =
+            Self { node: Arc::clone(node), files, is_stopping: Arc::default(), threads: Vec::new() };
+        if let Some(clock) = runners.first().map(|runner| runner.clock) {
+            all.spawn("v-backup-scrub", Parker::new(), move |node, files| {
+                let read = &mut |name, at, bytes: &mut [u8]| files.read_uncached(name, at, bytes);
+                node.scrub_segments(clock.now(), read).since(clock.now())
+            })?;
         }
-        Ok(Self { node: Arc::clone(node), files, is_stopping, threads })
+        let syncer = Parker::new();
+        let waker = syncer.unparker().clone();
+        let lanes = [(Lane::Write, "v-backup-write", parker), (Lane::Sync, "v-backup-sync", syncer)];
+        for ((lane, name, parker), runner) in lanes.into_iter().zip(runners) {
+            let mut worker = Worker { lane, runner, syncer: waker.clone(), chore_due: Instant::ZERO };
+            all.spawn(name, parker, move |node, files| worker.step(node, files))?;
+        }
+        Ok(all)
+    }
+
+    /// Starts a thread that repeats a step, and sleeps for as long as that returns.
+    fn spawn(
+        &mut self,
+        name: &str,
+        parker: Parker,
+        mut step: impl FnMut(&Node, &SegmentFiles) -> Duration + Send + 'static,
+    ) -> io::Result<()> {
+        let (node, files, is_stopping) =
+            (Arc::clone(&self.node), self.files.clone(), Arc::clone(&self.is_stopping));
+        let unparker = parker.unparker().clone();
+        let run = move || {
+            while !is_stopping.load(Ordering::Acquire) {
+                let pause = step(&node, &files);
+                if !pause.is_zero() {
+                    parker.park_timeout(pause);
+                }
+            }
+            Ok(())
+        };
+        self.threads.push((unparker, spawn(name.into(), run)?));
+        Ok(())
     }
 
     /// Returns once all segments are fsynced; exits the process if they cannot be.
@@ -149,7 +217,7 @@ impl BackupThreads {
         });
         if !is_flushed {
             self.files.fail(
-                "timed out flushing the segments at shutdown; is the disk full? The other backups have them",
+                "timed out flushing the segments at shutdown; their latest writes are not on this disk. Check it",
             );
         }
         self.is_stopping.store(true, Ordering::Release);
@@ -157,16 +225,81 @@ impl BackupThreads {
             unparker.unpark();
             super::join(thread);
         }
+        self.files.save_heads(&self.node);
+    }
+}
+
+/// The thread of one lane.
+struct Worker {
+    lane: Lane,
+    runner: Runner,
+    syncer: Unparker,
+    /// When the writer next measures the disk, or the other thread saves the heads file.
+    chore_due: Instant,
+}
+
+impl Worker {
+    /// Does one task, and returns how long to sleep.
+    fn step(&mut self, node: &Node, files: &SegmentFiles) -> Duration {
+        let clock = self.runner.clock;
+        let now = clock.now();
+        match self.lane {
+            _ if now < self.chore_due => {}
+            Lane::Write => {
+                Reserve::of(&files.0).adjust(node);
+                self.chore_due = clock.now() + MEASURE_EVERY;
+            }
+            Lane::Sync => {
+                files.save_heads(node);
+                self.chore_due = clock.now() + LOOK_EVERY;
+            }
+        }
+        let task = node.next_backup_task(now, self.lane);
+        if let Some(task) = &task {
+            let outcome = execute(node, files, task);
+            node.on_backup_task(clock.now(), task, outcome, &mut self.runner.outbox);
+            self.runner.flush();
+        }
+        if self.lane == Lane::Write && node.is_backup_sync_due(clock.now()) {
+            self.syncer.unpark();
+        }
+        if task.is_some() { Duration::ZERO } else { LOOK_EVERY }
     }
 }
 
 fn execute(node: &Node, files: &SegmentFiles, task: &Task) -> Outcome {
-    match (files.run(task).map_err(|error| (error.kind(), error)), task) {
-        (Ok(()), _) => Outcome::Done,
-        (Err((ErrorKind::StorageFull | ErrorKind::QuotaExceeded, _)), Task::Write { .. }) => Outcome::NoRoom,
-        (Err((ErrorKind::NotFound, _)), Task::Sync { .. }) if !node.needs_backup_task(task) => Outcome::Done,
-        (Err((_, error)), _) => files.fail(&format!(
-            "{error}; exiting because other members' segments may not be on disk. Check the disk"
-        )),
+    use ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, StorageFull, UnexpectedEof};
+    while let Err(error) = files.run(task) {
+        match (error.kind(), task) {
+            (StorageFull | QuotaExceeded, Task::Write { bytes, .. }) => {
+                if !Reserve::of(&files.0).release(bytes.len()) {
+                    return Outcome::NoRoom;
+                }
+            }
+            (
+                NotFound | PermissionDenied | UnexpectedEof,
+                Task::Write { at: 1.., .. } | Task::Sync { .. },
+            ) => {
+                node.on_backup_file_lost(task);
+                break;
+            }
+            _ => files.fail(&format!(
+                "{error}; exiting because other members' segments may not be on disk. Check the disk"
+            )),
+        }
     }
+    Outcome::Done
+}
+
+/// Keeps a lack of descriptors or memory from counting as damage; see [`ReadCopy`](crate::backup::ReadCopy).
+fn classify(error: io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EINTR) => ErrorKind::ResourceBusy.into(),
+        _ => error,
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -25,6 +25,8 @@ use violet_client::servers::{self, Family, ServersError};
 /// The log buffer's share of memory (one part in this many), and its bounds in bytes.
 const LOG_SHARE: usize = 16;
 const LOG_BYTES: (usize, usize) = (1 << 20, 64 << 20);
+/// The smallest `disk-mib` with `backups`. The node's own log takes half of it.
+const BACKUPS_DISK_MIB_MIN: u64 = 32;
 /// Most members of a list.
 const MEMBERS_MAX: usize = 4_096;
 
@@ -56,7 +58,7 @@ pub enum BootError {
     Items(#[from] ItemConflict),
     #[error("values: disk needs a data directory; set data")]
     DiskValuesWithoutData,
-    #[error("disk-mib: applies only to values=disk")]
+    #[error("disk-mib: applies only to values=disk and to backups")]
     DiskLimitWithoutDiskValues,
     #[error("disk-mib: compaction needs at least {0} MiB with this memory-mib")]
     DiskLimitTooLow(u64),
@@ -155,7 +157,8 @@ fn check_storage(config: &Config) -> Result<(), BootError> {
             Err(BootError::SyncWithoutData)
         }
         (Values::Disk, _) if config.data.is_none() => Err(BootError::DiskValuesWithoutData),
-        (Values::Memory, 1..) => Err(BootError::DiskLimitWithoutDiskValues),
+        (Values::Memory, 1..) if config.backups == 0 => Err(BootError::DiskLimitWithoutDiskValues),
+        (Values::Memory, 1..BACKUPS_DISK_MIB_MIN) => Err(BootError::DiskLimitTooLow(BACKUPS_DISK_MIB_MIN)),
         (Values::Disk, mib @ 1..) if mib < disk_mib_min => Err(BootError::DiskLimitTooLow(disk_mib_min)),
         _ => Ok(()),
     }

@@ -85,6 +85,23 @@ fn more_members_recover_the_same_data_faster() {
     assert!(2_000 < few && 3 * many < 2 * few, "{few} ms and {many} ms");
 }
 
+/// A scenario up to a command. With the bug, the rest would only wait for timeouts.
+fn until<'a>(scenario: &'a str, command: &str) -> &'a str {
+    scenario.split_once(command).unwrap().0
+}
+
+#[test]
+fn backups_keep_no_reserve() {
+    let scenario = until(include_str!("scenarios/backups_full_disk.txt"), "start n0-n4");
+    check_shows(Bugs { backups_keep_no_reserve: true, ..Bugs::default() }, scenario, "once\n  out of space");
+}
+
+#[test]
+fn masters_ignore_disk_space() {
+    let scenario = until(include_str!("scenarios/backups_quota.txt"), "puts 40");
+    check_shows(Bugs { masters_ignore_disk_space: true, ..Bugs::default() }, scenario, "once\n  ok");
+}
+
 /// A test that plays a scenario with one injected bug.
 macro_rules! shows {
     ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
@@ -106,6 +123,9 @@ shows! {
     anchors_are_ignored: "anchor", "get k via b once\n  buffered";
     crashed_backups_are_trusted: "restart", "get k via n0 once\n  old";
     torn_heads_are_trusted: "torn_head", "get k via x once\n  old";
+    short_heads_are_trusted: "short_head", "get k via x once\n  old";
+    head_lengths_are_ignored: "lost_head", "get k via m once\n  old";
+    segments_are_not_scrubbed: "scrub", "1 with 1 copies";
     gaps_are_ignored: "damage", "recover via f1\n  nothing to recover";
     segments_are_freed_early: "cleaning", "no answer";
     dead_logs_are_freed_early: "claim", "no answer";

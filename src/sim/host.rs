@@ -314,7 +314,7 @@ impl Host {
     /// Other programs fill its disk up, or make room again.
     pub fn fill_disk(&mut self, is_full: bool) {
         self.disk.limit(if is_full { self.disk.count().max(1) } else { 0 });
-        self.disk.segments.is_full = is_full;
+        self.disk.segments.fill(is_full);
     }
 
     /// Its disk has room for this many slots.

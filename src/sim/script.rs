@@ -119,6 +119,7 @@ impl Script {
     /// fill SIZE via NODE                   puts keys of this size until one is refused, '$refused' from then on, and
     ///                                      another: 'refused'
     /// puts COUNT[*SIZE][=TEXT] via NODE    puts p0=TEXT0, p1=TEXT1 … at once, repeated to SIZE bytes
+    /// removes COUNT via NODE               removes them
     /// gets COUNT[=TEXT] via NODE           reads them all at once; says how many are found
     /// watch COUNT[=TEXT] via NODES for TIME     reads them in turn through these nodes, one every 2 ms
     /// copies COUNT                         how many of them have how many copies
@@ -158,7 +159,8 @@ impl Script {
     /// recover [plan] via NODE              accepts the loss of voters or chains; 'plan' only says what would be lost
     /// outage via NODE for TIME after COMMAND    the longest time without an answer for any of 16 keys
     /// let NAMES = NODES|others|head of NODE|first of NODE    names nodes, or those with a copy of a segment of its log
-    /// flip|truncate head|first of NODE on NODES    damages these copies
+    /// flip|truncate|shorten|unlink|spoil head|first of NODE on NODES    damages these copies
+    /// segment-space NODES BYTES|unlimited  the disk space for their segments
     /// segments NODE                        how many copies on running nodes the segments of its log have
     /// block-tcp NODE yes|no                a firewall drops its TCP traffic, or ends that
     /// fill-disk NODE yes|no                its disk has no room, or has again
@@ -189,7 +191,7 @@ impl Script {
             "client" => self.name_client(rest),
             "repeat" => self.repeat(rest),
             "fill" => self.fill(rest),
-            "puts" | "gets" => self.request_many(command, rest),
+            "puts" | "gets" | "removes" => self.request_many(command, rest),
             "watch" => self.watch(rest),
             "copies" => self.copies(rest),
             "join" | "leave" => self.change_members(command, rest),
@@ -205,9 +207,10 @@ impl Script {
             "chain" => self.chain(rest),
             "recover" => self.recover(rest),
             "let" => self.name_nodes(rest),
-            "flip" | "truncate" => self.damage_segment(command, rest),
             "damage" => self.harm_log(rest),
             "damaged" => self.list_damaged(),
+            "flip" | "truncate" | "shorten" | "unlink" | "spoil" => self.damage_segment(command, rest),
+            "segment-space" => self.limit_segments(rest),
             "segments" => self.count_segments(rest),
             "time-recovery" => self.time_recovery(rest),
             "outage" => self.measure_outage(rest),

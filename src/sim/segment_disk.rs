@@ -1,8 +1,9 @@
 //! The segment files on a machine's disk. A power cut may take whatever was not fsynced: any part of a file's end, or a
-//! whole new file.
+//! whole new file. It always takes the heads file.
 
 use crate::backup::Name;
-use crate::backup::store::Task;
+use crate::backup::segment::{CHUNK_HEAD_BYTES, chunks};
+use crate::backup::store::{DiskSpace, Task};
 use crate::log::{Outcome, PAGE_BYTES};
 use std::collections::BTreeMap;
 use std::io;
@@ -14,31 +15,98 @@ struct File {
     synced: usize,
     /// Its directory entry is fsynced.
     is_linked: bool,
+    is_unreadable: bool,
+}
+
+/// What may happen to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// A bit is flipped.
+    Flip,
+    /// It ends early.
+    Truncate,
+    /// It ends early, between two chunks.
+    Shorten,
+    /// It is deleted.
+    Unlink,
+    /// Reads of it fail.
+    Spoil,
 }
 
 /// The `backups` directory.
 #[derive(Clone, Debug, Default)]
 pub struct SegmentDisk {
     files: BTreeMap<Name, File>,
-    /// Writes fail.
-    pub is_full: bool,
+    /// The heads file.
+    pub heads: Vec<u8>,
+    /// The size of the reserve.
+    pub reserve_bytes: u64,
+    /// The space for the segments and the reserve, if it is limited.
+    size_bytes: Option<u64>,
 }
 
 impl SegmentDisk {
+    /// Gives the disk this size, even if that takes from the reserve, or an unlimited one.
+    pub fn resize(&mut self, size_bytes: Option<u64>) {
+        self.size_bytes = size_bytes;
+        self.reserve_bytes = self.reserve_bytes.min(self.available_bytes());
+    }
+
+    /// Other programs take all free space, or the disk becomes unlimited.
+    pub fn fill(&mut self, is_full: bool) {
+        self.resize(is_full.then(|| self.used_bytes() + self.reserve_bytes));
+    }
+
+    /// A measurement.
+    #[must_use]
+    pub fn space(&self) -> DiskSpace {
+        DiskSpace {
+            reserve_bytes: self.reserve_bytes,
+            free_bytes: self.available_bytes() - self.reserve_bytes,
+        }
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.files.values().map(|file| file.bytes.len() as u64).sum()
+    }
+
+    fn available_bytes(&self) -> u64 {
+        self.size_bytes.map_or(u64::MAX, |size| size.saturating_sub(self.used_bytes()))
+    }
+
+    /// Whether the file that a task continues was deleted or truncated.
+    #[must_use]
+    pub fn has_lost(&self, task: &Task) -> bool {
+        match task {
+            Task::Write { name, at, .. } => {
+                self.files.get(name).map_or(0, |it| it.bytes.len()) < *at as usize
+            }
+            Task::Sync { name, .. } => !self.files.contains_key(name),
+            Task::Remove(_) => false,
+        }
+    }
+
     /// Does a task.
     pub fn obey(&mut self, task: &Task) -> Outcome {
         match task {
-            Task::Write { .. } if self.is_full => return Outcome::NoRoom,
+            _ if self.has_lost(task) => {}
+            Task::Write { bytes, .. } if self.available_bytes() < bytes.len() as u64 => {
+                return Outcome::NoRoom;
+            }
             Task::Write { name, at, bytes, .. } => {
                 let file = self.files.entry(*name).or_default();
                 file.bytes.resize(*at as usize, 0);
                 file.synced = file.synced.min(file.bytes.len());
                 file.bytes.extend_from_slice(bytes);
+                file.is_unreadable &= 0 < *at;
+                self.resize(self.size_bytes);
             }
             Task::Sync { name, length, is_new, .. } => {
                 if let Some(file) = self.files.get_mut(name) {
-                    (file.synced, file.is_linked) =
-                        (file.bytes.len().min(*length as usize), file.is_linked || *is_new);
+                    (file.synced, file.is_linked) = (
+                        file.bytes.len().min(*length as usize + CHUNK_HEAD_BYTES),
+                        file.is_linked || *is_new,
+                    );
                 }
             }
             Task::Remove(name) => _ = self.files.remove(name),
@@ -59,9 +127,9 @@ impl SegmentDisk {
     /// Reads from an offset of a file.
     ///
     /// # Errors
-    /// The file is missing or too short.
+    /// The file is missing, unreadable or too short.
     pub fn read(&self, name: Name, at: usize, bytes: &mut [u8]) -> io::Result<()> {
-        let file = self.files.get(&name).ok_or(io::ErrorKind::NotFound)?;
+        let file = self.files.get(&name).filter(|it| !it.is_unreadable).ok_or(io::ErrorKind::NotFound)?;
         bytes.copy_from_slice(file.bytes.get(at..at + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -71,23 +139,37 @@ impl SegmentDisk {
         self.files.get_mut(&name).map(|file| &mut file.bytes)
     }
 
-    /// Flips a bit of some file, or cuts off some of its end.
+    /// Damages a file at this offset, which it must have.
+    pub fn damage(&mut self, name: Name, at: usize, damage: Damage) {
+        let Some(File { bytes, is_unreadable, .. }) = self.files.get_mut(&name) else { return };
+        match damage {
+            Damage::Flip => bytes[at] ^= 1,
+            Damage::Truncate => bytes.truncate(at),
+            Damage::Shorten => {
+                bytes.truncate(chunks(name, 0, &bytes[..at]).last().map_or(0, |chunk| chunk.end))
+            }
+            Damage::Unlink => _ = self.files.remove(&name),
+            Damage::Spoil => *is_unreadable = true,
+        }
+    }
+
+    /// Damages some segment in some way, and sometimes the heads file with it.
     pub fn rot(&mut self, rng: &mut Rng) {
-        let index = rng.index(self.files.len().max(1));
-        let Some(File { bytes, .. }) = self.files.values_mut().nth(index).filter(|it| !it.bytes.is_empty())
-        else {
-            return;
-        };
-        match rng.index(bytes.len()) {
-            // Odd, because a cut between two chunks looks like a clean end, and is noticed only beside another copy.
-            at if rng.chance(300_000) => bytes.truncate(bytes.len().saturating_sub(at | 1)),
-            at => bytes[at] ^= 1,
+        const KINDS: [Damage; 5] =
+            [Damage::Flip, Damage::Truncate, Damage::Shorten, Damage::Unlink, Damage::Spoil];
+        let file = self.list().nth(rng.index(self.files.len().max(1)));
+        if let Some((name, length @ 1..)) = file {
+            self.damage(name, rng.index(length), KINDS[rng.index(KINDS.len())]);
+        }
+        if rng.chance(200_000) {
+            self.heads.pop();
         }
     }
 
     /// See the module's text.
     pub fn lose_power(&mut self, rng: &mut Rng) {
-        self.files.retain(|_, File { bytes, synced, is_linked }| {
+        self.heads.clear();
+        self.files.retain(|_, File { bytes, synced, is_linked, .. }| {
             let mut some = |bytes: &[u8]| {
                 (*synced).min(bytes.len()) + rng.index(bytes.len().saturating_sub(*synced) + 1)
             };

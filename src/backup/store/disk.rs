@@ -1,11 +1,11 @@
-//! The disk I/O of a [`Store`]: the scan at startup, and tasks in two lanes, so that an fsync delays no write.
+//! The disk I/O of a [`Store`]: tasks in two lanes, so that an fsync delays no write.
 //!
 //! Invariant: bytes stay in memory until they are written, and are reported as fsynced only by an fsync that began later.
 
-use super::{Copy, Store, valid_until};
+use super::{Copy, Store};
+use crate::backup::Name;
 use crate::backup::message::Ack;
-use crate::backup::segment::{CHUNK_HEAD_BYTES, Header, Kind, chunk_bytes, chunk_head, chunks};
-use crate::backup::{Name, ReadCopy};
+use crate::backup::segment::{CHUNK_HEAD_BYTES, end_mark};
 use crate::log::Outcome;
 use crate::time::{Duration, Instant};
 use bytes::Bytes;
@@ -13,8 +13,6 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 /// A full disk is tried again after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// No master writes a longer file; a longer one is damaged.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Each lane runs one task at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,57 +29,13 @@ pub enum Lane {
 pub enum Task {
     /// Writes bytes at an offset. Offset 0 replaces the file.
     Write { name: Name, serial: u64, at: u32, bytes: Bytes },
-    /// Fsyncs a file of this length, and the directory if the file is new. It may have been deleted meanwhile.
+    /// Fsyncs a copy of this length, and the directory if the file is new. It may have been deleted meanwhile.
     Sync { name: Name, serial: u64, length: u32, is_new: bool },
     /// Deletes a file, if it exists.
     Remove(Name),
 }
 
-/// A later release has written a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} needs a later version of Violet")]
-pub struct UnknownFormat(Name);
-
-/// An empty copy with the header at the start of these bytes; `None` if there is no valid one.
-pub(super) fn with_header(name: Name, bytes: &[u8]) -> Result<Option<Copy>, UnknownFormat> {
-    let Some(chunk) = chunks(name, 0, bytes).next() else { return Ok(None) };
-    let header = Some(Header::decode(chunk.payload).ok_or(UnknownFormat(name))?);
-    Ok(Some(Copy {
-        header,
-        header_bytes: chunk.end as u32,
-        is_original: chunk.kind == Kind::Header,
-        ..Copy::default()
-    }))
-}
-
 impl Store {
-    /// Adds a file that an earlier process has left. Of a closed copy it reads only both ends. An unreadable one is kept as
-    /// empty, until its master or the end of its log deletes it.
-    ///
-    /// # Errors
-    /// [`UnknownFormat`].
-    pub fn load(&mut self, name: Name, file_bytes: u64, read: ReadCopy<'_>) -> Result<(), UnknownFormat> {
-        let length = file_bytes.min(FILE_BYTES_MAX) as usize;
-        let mut get = |at: usize, count: usize| {
-            let mut bytes = vec![0; count.min(length - at)];
-            read(name, at, &mut bytes).map_or(Vec::new(), |()| bytes)
-        };
-        let header_bytes = get(0, CHUNK_HEAD_BYTES).first_chunk().map_or(0, chunk_bytes);
-        let mut copy = with_header(name, &get(0, header_bytes))?.unwrap_or_default();
-        if let Some(header) = &mut copy.header {
-            let trailer_at = length - CHUNK_HEAD_BYTES;
-            copy.is_closed =
-                get(trailer_at, CHUNK_HEAD_BYTES) == chunk_head(name, trailer_at, Kind::Trailer, &[]);
-            let valid = if copy.is_closed { length } else { valid_until(name, 0, &get(0, length)) };
-            header.sizes.retain(|_| !copy.is_closed);
-            copy.is_torn = valid < length;
-            (copy.received, copy.written, copy.synced) = (valid as u32, valid as u32, valid as u32);
-        }
-        self.logs.entry(name.log).or_default();
-        self.insert(name, copy);
-        Ok(())
-    }
-
     /// The copy that a lane should serve now.
     #[must_use]
     pub fn due(&self, now: Instant, lane: Lane) -> Option<Name> {
@@ -120,9 +74,15 @@ impl Store {
             return Some(Task::Sync { name, serial, length: copy.written, is_new: copy.synced == 0 });
         }
         if copy.writing.is_empty() {
-            copy.writing = std::mem::take(&mut copy.buffer).into();
+            let (length, mut bytes) = (copy.buffer.len(), std::mem::take(&mut copy.buffer));
+            if copy.is_marked() {
+                bytes.reserve_exact(CHUNK_HEAD_BYTES);
+                bytes.extend_from_slice(&end_mark(name, copy.received as usize));
+            }
+            copy.marked = bytes.into();
+            copy.writing = copy.marked.slice(..length);
         }
-        Some(Task::Write { name, serial, at: copy.written, bytes: copy.writing.clone() })
+        Some(Task::Write { name, serial, at: copy.written, bytes: copy.marked.clone() })
     }
 
     /// Takes the outcome of a task. Returns the report of an fsync for the master.
@@ -137,10 +97,17 @@ impl Store {
         let Task::Sync { length, .. } = *task else {
             let written = std::mem::take(&mut copy.writing).len();
             copy.written += written as u32;
+            copy.marked = Bytes::new();
             self.buffered_bytes -= written;
+            self.spare_bytes = self.spare_bytes.map(|spare| spare.saturating_sub(written as u64));
             return None;
         };
         copy.synced = length;
+        if copy.is_marked() {
+            self.heads.record(name, length)
+        } else {
+            self.heads.forget(name)
+        }
         if copy.synced == copy.received {
             self.dirty.remove(&name);
         }

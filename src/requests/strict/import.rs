@@ -34,6 +34,9 @@ impl Strict {
     /// This node's part in a chain, if it would vouch for the epoch to a read.
     #[must_use]
     pub fn link(&self, partition: u16) -> Option<Link> {
+        if self.ramcloud.as_ref().is_some_and(|cloud| !cloud.is_writable()) {
+            return None;
+        }
         let link = &self.slots.get(partition)?.link;
         let place = link.place().filter(|_| link.vouches_for(link.epoch()))? as u8;
         let length = link.members().len() as u8;

@@ -10,6 +10,7 @@ use super::paxos::{Ask, Vote};
 use super::survey::Page;
 use crate::backup::LogId;
 use crate::backup::message::{Ack, Append};
+use crate::backup::space::Room;
 use crate::ids::{Form, MemberId, OwnAddress, Version};
 use crate::requests::Client;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,7 @@ const FETCHED: u8 = 4;
 const CONTROL: u8 = 5;
 const APPEND: u8 = 6;
 const ACK: u8 = 7;
+const ROOM: u8 = 8;
 
 /// A decoded body.
 #[derive(Clone, Debug)]
@@ -42,6 +44,8 @@ pub enum Body<'a> {
     Append(Append, [&'a [u8]; 2]),
     /// The answer.
     Ack(Ack),
+    /// A backup's disk space. Since frame version 6.
+    Room(Room),
     /// Anything else.
     Control(Control),
 }
@@ -189,6 +193,10 @@ impl<'a> Body<'a> {
                 out.push(ACK);
                 *out = postcard::to_extend(ack, std::mem::take(out)).expect("a vector takes any length");
             }
+            Self::Room(room) => {
+                out.push(ROOM);
+                out.extend(to_bytes(room));
+            }
             Self::Control(control) => {
                 out.push(CONTROL);
                 out.extend(to_bytes(control));
@@ -228,6 +236,7 @@ impl<'a> Body<'a> {
                 Self::Append(append, [chunk, &[]])
             }
             ACK => Self::Ack(postcard::from_bytes(reader.rest()).ok()?),
+            ROOM => Self::Room(postcard::from_bytes(reader.rest()).ok()?),
             CONTROL => Self::Control(postcard::from_bytes(reader.rest()).ok()?),
             _ => return None,
         })

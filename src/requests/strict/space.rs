@@ -133,7 +133,8 @@ impl Strict {
             self.space.overdrawn_bytes.store(0, Relaxed);
         }
         let overloaded_until = self.pacing.poll_overload(now).inspect(|until| self.wake_register(*until));
-        Pressure { is_short, is_full: self.is_full(), is_overloaded: overloaded_until.is_some() }
+        let is_full = self.is_full() || self.ramcloud.as_ref().is_some_and(|cloud| cloud.refuses_growth());
+        Pressure { is_short, is_full, is_overloaded: overloaded_until.is_some() }
     }
 
     /// Sends a heartbeat at once if the last write has made this node nearly full.

@@ -53,8 +53,14 @@ pub struct BackupStatus {
     pub copies: usize,
     /// Their bytes.
     pub copy_bytes: u64,
-    /// That disk refuses writes.
+    /// Those that are quarantined.
+    pub damaged_copies: usize,
+    /// Masters avoid that disk, because it is nearly full.
     pub is_disk_full: bool,
+    /// By how much its live data may grow on the backups' disks.
+    pub log_free_bytes: u64,
+    /// It refuses new keys for lack of that.
+    pub is_log_full: bool,
     /// The segments that it has read for recoveries.
     pub segments_read: u64,
     /// In the cluster: partitions that are being recovered.

@@ -69,6 +69,9 @@ impl Strict {
             return Routed::Done;
         }
         if replica.is_behind() && !self.yields(turn, partition, slot) {
+            if self.ramcloud.as_ref().is_some_and(|cloud| cloud.is_throttled()) {
+                return Routed::Hold;
+            }
             turn.outbox.count(Metric::ShedDisk);
             return Routed::Done;
         }
@@ -184,6 +187,9 @@ impl Strict {
 
     #[cold]
     pub(super) fn grows(&self, partition: u16, key: &Key, value: Value<'_>) -> bool {
+        if self.ramcloud.as_ref().is_some_and(|cloud| cloud.refuses_overwrites()) {
+            return true;
+        }
         let mut bytes = Vec::new();
         match self.shared.replica.read_stored(partition, key, &mut bytes) {
             Ok(meta) => meta.is_none() || bytes.len() < value.bytes.len(),

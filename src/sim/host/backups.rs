@@ -10,11 +10,14 @@ use crate::sim::segment_disk::SegmentDisk;
 use crate::time::{Duration, Instant};
 
 const LANES: [Lane; 2] = [Lane::Write, Lane::Sync];
+/// The disk's space is measured this often.
+const MEASURE_EVERY: Duration = Duration::from_millis(50);
 
 /// Both threads.
 #[derive(Debug)]
 pub(super) struct BackupThreads {
     pub(super) thread: Thread,
+    measured_at: Instant,
     /// Each lane's task, and when it ends.
     tasks: [Option<(Task, Instant)>; 2],
 }
@@ -26,8 +29,31 @@ impl BackupThreads {
             node.load_copy(name, bytes as u64, &mut |name, at, bytes| disk.read(name, at, bytes))
                 .expect("it has written the file");
         }
-        (0 < node.backups()).then(|| Self { thread: Thread::new(now), tasks: [None, None] })
+        node.load_heads(&disk.heads);
+        (0 < node.backups()).then(|| Self {
+            thread: Thread::new(now),
+            measured_at: Instant::ZERO,
+            tasks: [None, None],
+        })
     }
+
+    /// Measures the disk, saves the heads file and scrubs, in no virtual time.
+    fn do_chores(&mut self, node: &Node, disk: &mut SegmentDisk, local: Instant) {
+        if MEASURE_EVERY <= local.since(self.measured_at) {
+            (self.measured_at, disk.reserve_bytes) = (local, node.on_backup_space(disk.space()));
+        }
+        if let Some(heads) = node.take_heads() {
+            disk.heads = heads;
+        }
+        node.scrub_segments(local, &mut |name, at, bytes| disk.read(name, at, bytes));
+    }
+}
+
+fn execute(node: &Node, disk: &mut SegmentDisk, task: &Task) -> Outcome {
+    if disk.has_lost(task) {
+        node.on_backup_file_lost(task);
+    }
+    disk.obey(task)
 }
 
 impl Host {
@@ -62,7 +88,7 @@ impl Host {
                 process.node.on_backup_task(
                     local,
                     &task,
-                    self.disk.segments.obey(&task),
+                    execute(&process.node, &mut self.disk.segments, &task),
                     &mut process.outbox,
                 );
             }
@@ -82,6 +108,7 @@ impl Host {
             }
             next_at = running.as_ref().map_or(next_at, |(_, ends_at)| next_at.min(*ends_at));
         }
+        process.backups.as_mut()?.do_chores(&process.node, &mut self.disk.segments, local);
         Some(Stepped { leaves_at: now, next_at, handled: None })
     }
 
@@ -94,7 +121,7 @@ impl Host {
                 running.take().map(|it| it.0).or_else(|| process.node.next_backup_task(local, lane))
             };
             let Some(task) = LANES.into_iter().zip(&mut *tasks).find_map(next) else { return false };
-            let outcome = self.disk.segments.obey(&task);
+            let outcome = execute(&process.node, &mut self.disk.segments, &task);
             process.node.on_backup_task(local, &task, outcome, &mut process.outbox);
             if outcome == Outcome::NoRoom {
                 return false;

@@ -6,6 +6,7 @@ use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::sim::client::key_of;
 use crate::sim::resources::Rates;
+use crate::sim::segment_disk::Damage;
 use crate::sim::world::{BEGIN, World};
 use crate::time::Duration;
 use std::collections::BTreeMap;
@@ -56,16 +57,36 @@ impl Script {
         Ok(Vec::new())
     }
 
-    /// `flip|truncate head|first of NODE on NODES`: damages the last bytes but a trailer.
+    /// `flip|truncate|shorten|unlink|spoil head|first of NODE on NODES`: damages the last bytes but a trailer or an end mark.
     pub(super) fn damage_segment(&mut self, command: &str, rest: &str) -> Output {
         const FROM_END: usize = 21;
         let (segment, holders) = rest.split_once(" on ").ok_or("expected 'SEGMENT on NODES'")?;
         let (name, holders) = (self.segment(segment)?.0, self.nodes(holders)?);
+        let damage = match command {
+            "flip" => Damage::Flip,
+            "truncate" => Damage::Truncate,
+            "shorten" => Damage::Shorten,
+            "unlink" => Damage::Unlink,
+            _ => Damage::Spoil,
+        };
         for holder in holders {
-            let bytes =
-                self.world()?.hosts[holder].segments().bytes_mut(name).ok_or("that node has no copy")?;
-            let at = bytes.len() - FROM_END;
-            if command == "flip" { bytes[at] ^= 1 } else { bytes.truncate(at) }
+            let disk = self.world()?.hosts[holder].segments();
+            let at = disk
+                .bytes_mut(name)
+                .and_then(|it| it.len().checked_sub(FROM_END))
+                .ok_or("that node has no copy")?;
+            disk.damage(name, at, damage);
+        }
+        Ok(Vec::new())
+    }
+
+    /// `segment-space NODES BYTES|unlimited`.
+    pub(super) fn limit_segments(&mut self, rest: &str) -> Output {
+        const USAGE: &str = "expected 'NODES BYTES' or 'NODES unlimited'";
+        let (nodes, size) = rest.rsplit_once(' ').ok_or(USAGE)?;
+        let size = (size != "unlimited").then(|| size.parse()).transpose().map_err(|_| USAGE)?;
+        for node in self.nodes(nodes)? {
+            self.world()?.hosts[node].segments().resize(size);
         }
         Ok(Vec::new())
     }

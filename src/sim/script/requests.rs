@@ -139,6 +139,7 @@ impl Script {
         for number in 0..count {
             let line = match command {
                 "puts" => format!("put p{number}={value}{number}{size} via {node}"),
+                "removes" => format!("remove p{number} via {node}"),
                 _ => format!("get p{number} via {node}"),
             };
             self.request(&line, false)?;

@@ -3,20 +3,22 @@
 //!
 //! Invariant: bytes from the disk leave only after their checksums are verified.
 
-use super::{RamCloud, backup_of};
+use super::{RamCloud, backup_of, name_of};
 use crate::backup::message::{Append, Request, Response};
 use crate::backup::segment::{CHUNK_BYTES_MAX, chunks};
 use crate::backup::split::Split;
-use crate::backup::store::{Owner, Task};
+use crate::backup::store::{Cause, Owner, Task, read_valid_until};
 use crate::backup::{Name, ReadCopy};
 use crate::cluster::{ClusterView, Turn};
+use crate::events::Level;
 use crate::log::{Entry, Outcome};
+use crate::metrics::Metric;
 use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::requests::strict::Strict;
 use crate::requests::strict::chains::{Chains, Id};
 use crate::requests::strict::message::Body;
 use crate::requests::strict::stored::partition_of_request;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use std::ops::Range;
 
 /// The payload of a bulk frame.
@@ -25,6 +27,8 @@ const _: () = assert!(4 * CHUNK_BYTES_MAX < PAGE_BYTES);
 
 /// The most segments that a backup keeps split beyond its reserved memory.
 const CACHED_SEGMENTS_MAX: usize = 8;
+/// Masters are reminded of quarantined copies this often.
+const TELL_DAMAGE_EVERY: Duration = Duration::from_millis(500);
 
 impl RamCloud {
     /// Reads a range of a copy from its file and its buffers. A read error counts as damage.
@@ -32,8 +36,13 @@ impl RamCloud {
         let unwritten = self.store.lock().unwritten(name, range.clone())?;
         let written = range.len() - unwritten.len();
         bytes.resize(range.len(), 0);
-        if 0 < written && read(name, range.start as usize, &mut bytes[..written]).is_err() {
-            self.store.lock().note_damage(name, range.start);
+        if 0 < written
+            && let Err(error) = read(name, range.start as usize, &mut bytes[..written])
+        {
+            if error.kind() != std::io::ErrorKind::ResourceBusy {
+                let valid = read_valid_until(name, range.start..range.start + written as u32, read);
+                self.store.lock().quarantine(name, valid, Cause::Checksum);
+            }
             return None;
         }
         bytes[written..].copy_from_slice(&unwritten);
@@ -52,7 +61,7 @@ impl RamCloud {
         let bytes =
             self.read(name, range.start..range.end.min((start + PAGE_BYTES) as u32), read, Vec::new())?;
         let Some(last) = chunks(name, start, &bytes).last() else {
-            self.store.lock().note_damage(name, range.start);
+            self.store.lock().quarantine(name, range.start, Cause::Checksum);
             return None;
         };
         Response::Chunks.encode(out);
@@ -100,6 +109,36 @@ impl Strict {
         }
     }
 
+    /// Logs and counts what the store has found, and has the masters replace the quarantined copies.
+    pub(super) fn report_damage(&self, turn: &mut Turn<'_>, cloud: &RamCloud, told_at: &mut Option<Instant>) {
+        let mut store = cloud.store.lock();
+        let (findings, notices) = (store.take_findings(), store.damage_notices());
+        turn.outbox.count_many(Metric::SegmentScrubBytes, store.take_scrubbed_bytes());
+        drop(store);
+        if let [first, others @ ..] = &findings[..] {
+            turn.outbox.count_many(Metric::SegmentsDamaged, findings.len() as u64);
+            let others =
+                if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+            let master = name_of(turn.view, first.name.log.master);
+            let text = format!(
+                "backups: {first}{others}; this copy of the log of {master} is quarantined. Check the disk"
+            );
+            turn.outbox.say(Level::Warn, "segment-damaged", text);
+        }
+        if notices.is_empty() {
+            if told_at.take().is_some() {
+                turn.outbox.say(
+                    Level::Info,
+                    "segment-damage-cleared",
+                    "backups: no damaged copy is left on this node".to_owned(),
+                );
+            }
+        } else if !findings.is_empty() || told_at.is_none_or(|at| TELL_DAMAGE_EVERY <= turn.now.since(at)) {
+            *told_at = Some(turn.now);
+            notices.into_iter().for_each(|it| self.send(turn, it.name.log.master, &Body::Ack(it), 0));
+        }
+    }
+
     /// Appends the response to a member's bulk request for this backup. Returns `false` for any other request.
     pub fn answer_backup(
         &self,
@@ -115,7 +154,7 @@ impl Strict {
         let response = match request {
             Request::Fence(log, from) => {
                 let mut inventory = cloud.store.lock().fence(log, from);
-                inventory.free_bytes = self.free_bytes(cloud);
+                inventory.free_bytes = self.free_bytes(cloud, log);
                 Some(Response::Inventory(inventory))
             }
             Request::Entries { name, length, partitions, cursor, readers } => {
@@ -123,7 +162,9 @@ impl Strict {
                     let split = Split::new(name, cloud.read(name, 0..length, read, buffer)?, |entry| {
                         partition_of(view, entry)
                     });
-                    split.inspect_err(|valid| cloud.store.lock().note_damage(name, *valid)).ok()
+                    split
+                        .inspect_err(|valid| cloud.store.lock().quarantine(name, *valid, Cause::Checksum))
+                        .ok()
                 };
                 // Nodes that drift apart need more, which memory that nothing uses can give.
                 let (segment_bytes, mut cache) = (self.segment_bytes(cloud), cloud.cache.lock());

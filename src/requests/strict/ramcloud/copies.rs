@@ -52,6 +52,7 @@ impl Copies {
         &mut self,
         now: Instant,
         replicator: &mut Replicator,
+        may_copy: bool,
         members: impl FnOnce() -> Vec<Candidate>,
     ) {
         if self.work.is_some() || now < self.not_before {
@@ -67,6 +68,7 @@ impl Copies {
         }
         self.attempts += 1;
         self.work = match self.attempts % 2 {
+            _ if !may_copy => self.plan_audit(replicator, &members),
             0 => self.plan_audit(replicator, &members).or_else(|| self.plan_copy(now, replicator, &members)),
             _ => self.plan_copy(now, replicator, &members).or_else(|| self.plan_audit(replicator, &members)),
         };
@@ -99,10 +101,14 @@ impl Copies {
     /// The newest segment comes first: it is the least likely to be cleaned soon.
     fn plan_copy(&self, now: Instant, replicator: &mut Replicator, members: &[Candidate]) -> Option<Work> {
         let Replicator { closed, scatter, .. } = replicator;
-        let staying: Vec<Candidate> = members.iter().filter(|it| !it.is_leaving).copied().collect();
         closed.shortages().rev().find_map(|it| {
+            let is_eligible = |member: &&Candidate| {
+                !member.is_leaving
+                    && (member.room.takes_copy(it.length) || it.holders.contains(&member.backup.id))
+            };
+            let eligible: Vec<Candidate> = members.iter().filter(is_eligible).copied().collect();
             let source = *it.sources.get(self.attempts / 2 % it.sources.len().max(1))?;
-            let target = scatter.choose(now, &staying, (1, &it.holders), |id| closed.held_by(id))?[0];
+            let target = scatter.choose(now, &eligible, (1, &it.holders), |id| closed.held_by(id))?[0];
             Some(Work::Copy { name: it.name, length: it.length, source, target, at: 0, page: Vec::new() })
         })
     }

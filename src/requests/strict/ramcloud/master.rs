@@ -50,6 +50,13 @@ impl Master {
     }
 }
 
+impl RamCloud {
+    /// Whether this node's log has a head with all its backups, so that a round can end. The caller must hold no slot's lock.
+    pub(in super::super) fn is_writable(&self) -> bool {
+        self.master.lock().replicator.as_ref().is_some_and(Replicator::is_healthy)
+    }
+}
+
 struct Frames<'a, 'b> {
     strict: &'a Strict,
     turn: &'a mut Turn<'b>,
@@ -87,6 +94,8 @@ impl Strict {
     pub(in super::super) fn pump_replies(&self, turn: &mut Turn<'_>, cloud: &RamCloud) {
         if cloud.replies.lock().is_due() {
             self.pump(turn, cloud);
+        } else {
+            cloud.check_credit();
         }
     }
 
@@ -104,6 +113,7 @@ impl Strict {
             return;
         };
         let (now, log) = (turn.now, &*cloud.log);
+        let is_throttled = cloud.check_credit();
         if reviewed.0 < chains.epoch || (reviewed.0 == chains.epoch && REVIEW_EVERY <= now.since(reviewed.1))
         {
             *reviewed = (chains.epoch, now);
@@ -129,8 +139,10 @@ impl Strict {
         if replicator.needs_head() && reviewed.0 == chains.epoch {
             replicator.open_head(now, &self.candidates(turn.view, &chains), || self.sizes());
         }
-        let wants_sync =
-            replicator.synced() < log.urgent_offset() && log.urgent_offset() <= replicator.taken();
+        // Writes that wait for disk space need the fsync of the digest that frees it.
+        let wants_sync = (replicator.synced() < log.urgent_offset()
+            && log.urgent_offset() <= replicator.taken())
+            || (is_throttled && replicator.is_releasing());
         if replicator.send(now, wants_sync, &mut Frames { strict: self, turn }) {
             self.wake_at(now + PROBE_AFTER);
         }

@@ -6,10 +6,12 @@
 //! | `master`, `replies` | workers | Rounds, and the replies that wait for them |
 //! | `backup` | workers, bulk, disk | Other masters' segments |
 //! | `upkeep`, `copies` | controller | Cleaning, audits and re-replication |
+//! | `admission` | controller | Disk space |
 //! | `survey`, `recovery`, `replay` | controller | Fencing, proving, dividing and replaying dead logs |
 //!
 //! Invariant: a reply that depends on a partition leaves only after a round that began later.
 
+mod admission;
 mod backup;
 mod copies;
 mod master;
@@ -49,7 +51,12 @@ pub struct RamCloud {
     backups: usize,
     is_sync: bool,
     buffers: Buffers,
+    /// `scrub-mib-per-s`, in bytes.
+    pub scrub_bytes_per_s: u64,
+    /// `disk-mib`, in bytes.
+    pub disk_bytes_max: u64,
     log: Arc<Log>,
+    admission: admission::Admission,
     master: Mutex<master::Master>,
     replies: Mutex<replies::Replies>,
     /// Other masters' segments. The disk threads take their tasks from it.
@@ -69,6 +76,9 @@ struct Control {
     recovery: recovery::Recovery,
     /// The register's epoch and the time of the last review.
     reviewed: (u64, Instant),
+    room: admission::Reported,
+    /// When masters were last told of quarantined copies, while there are any.
+    damage_told_at: Option<Instant>,
 }
 
 /// Why a bulk request was sent.
@@ -124,7 +134,10 @@ impl RamCloud {
             backups: config.backups,
             is_sync: config.durability == Durability::Sync,
             buffers,
+            scrub_bytes_per_s: config.scrub_mib_per_s << 20,
+            disk_bytes_max: if config.disk_mib == 0 { u64::MAX } else { config.disk_mib << 20 },
             log,
+            admission: admission::Admission::default(),
             master: Mutex::default(),
             replies: Mutex::default(),
             store: Mutex::new(Store::new(buffers.store_bytes, Duration::from_millis(config.flush_ms))),
@@ -172,6 +185,7 @@ impl Strict {
             is_leaving: view
                 .index_of(MemberId(id))
                 .is_some_and(|index| view.member(index).peer.member_status().leaving),
+            room: self.room_of(id),
         };
         others.filter(|(id, _)| !super::withdrawal::has_withdrawn(view, **id)).map(candidate).collect()
     }
@@ -200,6 +214,8 @@ impl Strict {
         if is_due {
             control.reviewed = (chains.epoch, turn.now);
             self.review_recovery(turn, cloud, control, chains);
+            self.exchange_rooms(turn, cloud, &mut control.room, chains);
+            self.report_damage(turn, cloud, &mut control.damage_told_at);
         }
         let is_busy = self.continue_backups(turn, cloud, control, chains);
         if is_due {

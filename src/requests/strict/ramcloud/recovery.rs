@@ -162,7 +162,7 @@ impl Strict {
         if logs.dead.is_empty() || logs.of(self.me) != Some(own) {
             return false;
         }
-        let has_news = self.advance_surveys(turn, control, logs);
+        let has_news = self.advance_surveys(turn, control, chains, logs);
         if has_news || control.reviewed.1 == turn.now {
             self.divide(turn, &control.recovery, chains, logs);
         }
@@ -183,6 +183,7 @@ impl Strict {
         &self,
         turn: &mut Turn<'_>,
         Control { recovery, asks, .. }: &mut Control,
+        chains: &Chains,
         logs: &Logs,
     ) -> bool {
         let (members, mut has_news): (BTreeSet<LogId>, _) = (logs.live.keys().copied().collect(), false);
@@ -202,7 +203,8 @@ impl Strict {
             } else {
                 dead.anchor.segment
             };
-            has_news |= survey.advance(turn, asks, (*log, anchor), &members);
+            has_news |=
+                survey.advance(turn, asks, (*log, anchor), &members, members.len() == chains.members.len());
             if let Some(findings) = &mut survey.findings {
                 findings.plan.gap.take_if(|_| inject!(self, gaps_are_ignored));
             }
@@ -238,10 +240,15 @@ impl Strict {
         }
         let (targets, mut orphans, mut free_bytes) =
             (Targets::new(turn.view, chains), Vec::new(), BTreeMap::new());
-        for (dead, findings) in
-            logs.dead.iter().filter_map(|(log, dead)| Some((dead, recovery.usable(*log, dead)?)))
+        for (log, dead, findings) in
+            logs.dead.iter().filter_map(|(log, dead)| Some((log, dead, recovery.usable(*log, dead)?)))
         {
-            free_bytes.extend(findings.free_bytes.iter().filter(|(id, _)| chains.is_active(**id)));
+            for (&id, &bytes) in findings.free_bytes.iter().filter(|(id, _)| chains.is_active(**id)) {
+                // A member offers more for its own log.
+                if id == log.master || !free_bytes.contains_key(&id) {
+                    free_bytes.insert(id, bytes);
+                }
+            }
             orphans.extend(dead.partitions().map(|(partition, assignee)| {
                 let size = findings.sizes.get(&partition).copied().unwrap_or_default();
                 Orphan { partition, size, target: targets.of(partition).first().copied(), assignee }

@@ -170,7 +170,9 @@ impl Strict {
         replay: &mut Replay,
         (asks, chains): (&mut Asks, &Chains),
     ) -> Progress {
-        while let Some(fetch) = replay.fetches.front_mut().filter(|_| cloud.log.admits_background()) {
+        while let Some(fetch) =
+            replay.fetches.front_mut().filter(|_| cloud.log.admits_background() && !cloud.log.is_behind())
+        {
             let is_recent =
                 replay.recent <= fetch.part.segment && !inject!(self, completions_are_not_recovered);
             if let Some(bytes) = fetch.pages.pop_front() {
@@ -206,8 +208,10 @@ impl Strict {
     ) {
         let Some(&epoch) = replay.partitions.get(&partition) else { return };
         let slot = &mut *self.slots.lock(partition);
+        // This node's own data has fit before, but overwrites may have taken it into the memory reserve.
+        let may_use_reserve = replay.log.master == self.me;
         while slot.link.is_spare(epoch) && !entries.is_empty() {
-            let apply = |entry| self.apply_entry(now, (partition, slot), &entry, is_recent);
+            let apply = |entry| self.apply_entry(now, (partition, slot), &entry, is_recent, may_use_reserve);
             if !Entry::decode(&mut entries).is_ok_and(|entry| entry.is_none_or(apply)) {
                 self.shared.replica.forget_partition(partition);
                 replay.abandoned.extend(replay.partitions.remove_entry(&partition));
@@ -223,6 +227,7 @@ impl Strict {
         (partition, slot): (u16, &mut Slot),
         entry: &Entry<'_>,
         is_recent: bool,
+        may_use_reserve: bool,
     ) -> bool {
         let replica = &self.shared.replica;
         match *entry {
@@ -233,7 +238,9 @@ impl Strict {
                     self.pacing
                         .change(&mut slot.completions, |it| it.insert(request.short(), Status::Success));
                 }
-                return self.store(partition, &Effect { key, version, value, form }, request, false);
+                let store =
+                    |reserve| self.store(partition, &Effect { key, version, value, form }, request, reserve);
+                return store(false) || (may_use_reserve && store(true));
             }
             Entry::Gone { key } => {
                 replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX })

@@ -3,6 +3,7 @@
 use super::recovery::describe_gap;
 use super::{Control, RamCloud};
 use crate::backup::LogId;
+use crate::backup::space::Room;
 use crate::cluster::Turn;
 use crate::events::Level;
 use crate::requests::strict::Strict;
@@ -10,6 +11,10 @@ use crate::requests::strict::chains::Chains;
 use crate::requests::strict::status::{BackupStatus, Recovery, StrictStatus};
 use crate::time::Instant;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Overwrites may have taken a node's data beyond its capacity by less than this fraction (1/n).
+const OWN_RESERVE_SHARE: usize = 32;
 
 /// The latest findings of the controller.
 #[derive(Debug, Default)]
@@ -40,8 +45,11 @@ impl Strict {
             status.under_replicated_segments = it.closed.shortages().count();
         }
         let store = cloud.store.lock();
-        ((status.copies, status.copy_bytes), status.is_disk_full) = (store.usage(), store.is_full());
+        ((status.copies, status.copy_bytes), status.damaged_copies) = (store.usage(), store.damaged());
+        status.is_disk_full = store.room().is_some_and(Room::is_full);
         drop(store);
+        (status.log_free_bytes, status.is_log_full) =
+            (cloud.admission.free_bytes.load(Relaxed), cloud.refuses_growth());
         status.replayed_segments = recovery.replay.as_ref().map_or((0, 0), |it| it.segments);
         let gap_of = |log: &LogId| Some(recovery.dead.get(log)?.survey.findings.as_ref()?.plan.gap);
         status.missing =
@@ -73,11 +81,12 @@ impl Strict {
             (status, has_gap, turn.now < recovery.is_full_until);
     }
 
-    /// The memory that this node has for further partitions.
-    pub(super) fn free_bytes(&self, cloud: &RamCloud) -> u64 {
+    /// The memory that this node has for the partitions of a dead log. Its own may also take the reserve.
+    pub(super) fn free_bytes(&self, cloud: &RamCloud, log: LogId) -> u64 {
         let replica = &self.shared.replica;
-        let is_full = cloud.report.lock().is_full;
-        if is_full { 0 } else { replica.capacity_bytes().saturating_sub(replica.usage().live_bytes) as u64 }
+        let reserve = if log.master == self.me { replica.capacity_bytes() / OWN_RESERVE_SHARE } else { 0 };
+        let free = (replica.capacity_bytes() + reserve).saturating_sub(replica.usage().live_bytes);
+        if cloud.report.lock().is_full { 0 } else { free as u64 }
     }
 }
 
@@ -104,6 +113,8 @@ impl RamCloud {
 
     /// Adds to a plan the partitions of the dead logs that may lose writes, and returns those logs. If the voters are
     /// replaced, no log can be surveyed first.
+    ///
+    /// An empty plan says that all is served, so it is an error while that is not so.
     pub(in super::super) fn plan_recovery(
         &self,
         chains: &Chains,
@@ -122,13 +133,21 @@ impl RamCloud {
             }
         }
         plan.rolled_back.sort_unstable();
-        Ok(logs)
+        match chains.logs.as_ref().filter(|_| plan.is_empty()) {
+            Some(all) if all.live.len() <= self.backups => {
+                Err("nothing is served, because each member needs `backups` others; start or add nodes")
+            }
+            Some(all) if !all.dead.is_empty() => Err(
+                "partitions are still being recovered; if this lasts, no member has the memory or disk space for them",
+            ),
+            _ => Ok(logs),
+        }
     }
 }
 
 impl BackupStatus {
     /// The conditions that need an operator, by name.
-    pub(in super::super) fn warnings(&self) -> [(&'static str, Option<String>); 4] {
+    pub(in super::super) fn warnings(&self) -> [(&'static str, Option<String>); 5] {
         let Self { backups, members, blocked, recovering, .. } = *self;
         let effect =
             if members <= backups { "nothing is served" } else { "the next failure stops the cluster" };
@@ -140,9 +159,12 @@ impl BackupStatus {
                 "backups={backups} needs {} members to survive a failure, and {members} are active: {effect}", backups + 2
             ))),
             ("slow-recovery", (0 < recovering && self.replayed_segments.1 == 0).then(|| format!(
-                "{recovering} partitions are still being recovered; if this lasts, no member has the memory or the backups for them"
+                "{recovering} partitions are still being recovered; if this lasts, no member has the memory, the backups or the disk space for them"
             ))),
             ("backup-disk-full", self.is_disk_full.then(|| "the disk is full, so this node takes no segments of other members".into())),
+            ("backups-full", self.is_log_full.then(|| {
+                "the backups' disks have no space for more data, so this node refuses new keys; delete keys, or add disk space or nodes".into()
+            })),
         ]
     }
 }

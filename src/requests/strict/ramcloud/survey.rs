@@ -5,7 +5,7 @@
 
 use super::{Answer, Asks, Purpose};
 use crate::backup::message::{Inventory, Request, Response};
-use crate::backup::proof::{Plan, prove};
+use crate::backup::proof::{Plan, prove_among};
 use crate::backup::{Id, LogId, SegmentNumber, Size};
 use crate::cluster::Turn;
 use crate::time::{Duration, Instant};
@@ -68,6 +68,7 @@ impl Survey {
         asks: &mut Asks,
         (log, anchor): (LogId, SegmentNumber),
         members: &BTreeSet<LogId>,
+        are_all_active: bool,
     ) -> bool {
         let Some((begun_at, answers)) = &mut self.round else { return false };
         answers.retain(|id, _| members.iter().any(|it| it.master == *id));
@@ -89,8 +90,13 @@ impl Survey {
         }
         let complete =
             || answers.iter().filter(|(_, it)| it.is_complete).map(|(id, it)| (*id, &it.inventory));
-        let plan =
-            prove(anchor, complete().flat_map(|(id, it)| it.copies.iter().map(move |copy| (id, copy))));
+        let is_everyone = are_all_active && complete().count() == members.len();
+        let everyone: Vec<Id> = answers.keys().copied().filter(|_| is_everyone).collect();
+        let plan = prove_among(
+            &everyone,
+            anchor,
+            complete().flat_map(|(id, it)| it.copies.iter().map(move |copy| (id, copy))),
+        );
         let newest = complete().map(|(_, it)| it).filter(|it| !it.sizes.is_empty());
         let newest = newest.max_by_key(|it| it.copies.last().map(|copy| copy.segment));
         let sizes = newest.iter().flat_map(|it| it.sizes.iter().copied()).collect();

@@ -8,6 +8,7 @@ use crate::backup::LogId;
 use crate::backup::cleaner::{Cleaner, Pass};
 use crate::backup::replicator::{Replicator, Settings};
 use crate::backup::scatter::Scatter;
+use crate::backup::space::{Contents, Quota};
 use crate::cluster::Turn;
 use crate::events::Level;
 use crate::ids::MemberId;
@@ -20,6 +21,11 @@ use crate::time::{Duration, Instant};
 
 /// How often the cleaner is asked for work.
 const REVIEW_EVERY: Duration = Duration::from_millis(50);
+/// With less credit than this the log is reviewed at every tick, unless it has not grown for so long.
+const AMPLE_CREDIT_BYTES: u64 = 32 << 20;
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// A completion record takes up to this many times its memory in the log.
+const LOGGED_COMPLETION_FACTOR: u64 = 3;
 /// Index pages that the cleaner visits in one step.
 const PAGES_PER_STEP: usize = 256;
 
@@ -32,6 +38,12 @@ pub(super) struct Upkeep {
     /// The running pass, and where it continues.
     pass: Option<(Pass, u16, Cursor)>,
     reviewed_at: Instant,
+    /// The end of the log at that review, and when it had last grown.
+    grown: (u64, Instant),
+    /// Writes may use up their credit before the next regular review.
+    is_tight: bool,
+    /// The pass waits for the next review at this log offset, so that epochs stay short.
+    clean_until: u64,
 }
 
 impl Strict {
@@ -88,7 +100,16 @@ impl Strict {
         );
         master.replicator = Some(Replicator::new(log, cloud.log.written(), settings, scatter));
         let cleaner = Cleaner::new(turn.now, &cloud.log, segment_bytes, reply_window);
-        Some(Upkeep { log, copies: Copies::default(), cleaner, pass: None, reviewed_at: Instant::ZERO })
+        Some(Upkeep {
+            log,
+            copies: Copies::default(),
+            cleaner,
+            pass: None,
+            reviewed_at: Instant::ZERO,
+            grown: Default::default(),
+            is_tight: false,
+            clean_until: 0,
+        })
     }
 
     /// Returns whether more is due within milliseconds.
@@ -102,28 +123,57 @@ impl Strict {
         let Some(upkeep) = &mut control.upkeep else { return false };
         let mut master = cloud.master.lock();
         let Some(replicator) = master.replicator.as_mut().filter(|it| it.is_healthy()) else { return false };
-        if upkeep.pass.is_none() && REVIEW_EVERY <= turn.now.since(upkeep.reviewed_at) {
-            upkeep.reviewed_at = turn.now;
-            let live_bytes = self.shared.replica.logged_bytes();
-            upkeep.pass = upkeep
-                .cleaner
-                .review(turn.now, &cloud.log, replicator, live_bytes)
-                .map(|pass| (pass, 0, Cursor::default()));
+        let (now, members) = (turn.now, || self.candidates(turn.view, chains));
+        if (upkeep.is_tight && upkeep.reviewed_at < now) || REVIEW_EVERY <= now.since(upkeep.reviewed_at) {
+            upkeep.reviewed_at = now;
+            if let Some(quota) = self.quota(cloud, &members()) {
+                self.review_log(now, cloud, upkeep, replicator, quota);
+            }
         }
-        // Re-replication yields to a replay, because partitions are unavailable until that ends.
-        let members = || self.candidates(turn.view, chains);
-        if replicator.is_writable() && !control.recovery.is_urgent(turn.now, chains) {
-            upkeep.copies.plan(turn.now, replicator, members);
+        // Re-replication yields to a replay, because partitions are unavailable until that ends. Audits free space for it.
+        let may_copy = !control.recovery.is_urgent(now, chains);
+        if replicator.is_writable() && (may_copy || upkeep.is_tight || cloud.log.is_behind()) {
+            upkeep.copies.plan(now, replicator, may_copy, members);
         }
         drop(master);
         upkeep.copies.send(turn, &mut control.asks);
         self.clean(turn.now, cloud, upkeep);
-        upkeep.pass.is_some() || upkeep.copies.is_busy()
+        upkeep.pass.is_some() || upkeep.copies.is_busy() || upkeep.is_tight
+    }
+
+    /// Decides what to clean and which writes to admit.
+    fn review_log(
+        &self,
+        now: Instant,
+        cloud: &RamCloud,
+        upkeep: &mut Upkeep,
+        replicator: &mut Replicator,
+        quota: Quota,
+    ) {
+        let (log, end) = (&*cloud.log, cloud.log.end());
+        let contents = Contents {
+            log_bytes: replicator.bytes() + log.waiting_bytes() as u64,
+            live_bytes: self.shared.replica.logged_bytes(),
+            completion_bytes: LOGGED_COMPLETION_FACTOR * self.pacing.record_bytes() as u64,
+        };
+        upkeep.cleaner.review(now, log, replicator, contents, quota);
+        if upkeep.pass.is_none() {
+            let pass = upkeep.cleaner.begin_pass(now, log, replicator, contents, quota);
+            upkeep.pass = pass.map(|pass| (pass, 0, Cursor::default()));
+        }
+        let credit = self.admit_writes(now, cloud, contents, quota, upkeep.cleaner.has_room(now));
+        if upkeep.grown.0 < end {
+            upkeep.grown = (end, now);
+        }
+        upkeep.is_tight = credit < AMPLE_CREDIT_BYTES && now.since(upkeep.grown.1) < IDLE_AFTER;
+        upkeep.clean_until = end + quota.step_bytes().min(quota.spare_bytes);
     }
 
     fn clean(&self, now: Instant, cloud: &RamCloud, upkeep: &mut Upkeep) {
         let Some((Pass { epoch, is_early }, partition, cursor)) = &mut upkeep.pass else { return };
-        for _ in (0..PAGES_PER_STEP).take_while(|_| cloud.log.admits_background()) {
+        for _ in (0..PAGES_PER_STEP)
+            .take_while(|_| cloud.log.admits_background() && cloud.log.end() < upkeep.clean_until)
+        {
             let next = self.shared.replica.compact(*partition, *epoch, *cursor);
             if next.is_none() && *is_early {
                 self.log_records_again(now, *partition);
