@@ -1,8 +1,32 @@
-//! Stalled members: the absence of each rule is detected.
+//! Sick members: the cluster makes progress, and the absence of each rule is detected.
 
 use super::Bugs;
+use super::features::Draw;
+use super::profile::FaultProfile::Sick;
+use super::report::story_of;
 use super::script::play_with;
-use super::strict_tests::check_shows;
+use super::strict_tests::{check_shows, options};
+use super::swarm::{self, Options};
+use crate::config::Consistency::{Available, Strict};
+
+#[test]
+fn every_mode_makes_progress_while_a_node_is_sick() {
+    for (seed, (consistency, backups)) in
+        (1..=6).zip([(Available, 0), (Strict, 0), (Strict, 2)].into_iter().cycle())
+    {
+        let options = Options { consistency, backups, draw: Draw::WithinMode, ..options(seed, Sick) };
+        let run = swarm::run(&options);
+        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+    }
+}
+
+#[test]
+fn random_runs_find_a_stall_that_is_ignored() {
+    let bugs = Bugs { stalls_are_ignored: true, ..Bugs::default() };
+    let mut violations =
+        (1..=30).flat_map(|seed| swarm::run(&Options { bugs, ..options(seed, Sick) }).findings.violations);
+    assert!(violations.any(|it| it.claim == "requests succeed while one node is sick"));
+}
 
 #[test]
 fn stalls_are_ignored() {

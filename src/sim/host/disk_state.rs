@@ -47,6 +47,12 @@ impl Host {
         }
     }
 
+    /// Whether damage was injected into its log.
+    #[must_use]
+    pub fn is_harmed(&self) -> bool {
+        self.disk.is_harmed()
+    }
+
     /// Records that its disk may have kept a write waiting for this long.
     pub fn note_disk_delay(&mut self, delay: Duration) {
         self.slow_disk.1 = self.slow_disk.1.max(delay);

@@ -5,6 +5,8 @@
 
 use super::Stage;
 use crate::config::{Durability, Values};
+use crate::metrics::Metric;
+use crate::node::Impairment;
 use crate::sim::client::key_of;
 use crate::sim::disk::{Harm, Spot};
 use crate::sim::features::Features;
@@ -150,6 +152,21 @@ impl Stage {
             for action in [&put, &Action::Get, &Action::Remove] {
                 self.check_round(ward, &keys, action, claim);
                 self.world.run_for(ROUND_EVERY);
+            }
+        }
+        self.check_withdrawals(ward);
+    }
+
+    fn check_withdrawals(&mut self, ward: &Ward) {
+        for number in self.world.living() {
+            let host = &self.world.hosts[number];
+            let Some(process) = host.process.as_ref().filter(|_| host.has_withdrawn()) else { continue };
+            let (cause, times) = (process.node.impairment(), process.metrics.total(Metric::Ejected));
+            let is_merely_full = ward.sickness.is_full() && cause != Some(Impairment::ReadOnly);
+            if number != ward.node || is_merely_full || 1 < times {
+                let story =
+                    format!("n{}: {:?}\nn{number}: {cause:?}, {times} times", ward.node, ward.sickness);
+                self.fail("only a stalled node withdraws, and only once", story);
             }
         }
     }

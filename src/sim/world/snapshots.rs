@@ -123,6 +123,12 @@ impl World {
                 self.snapshots.checked += 1;
                 required.iter().find_map(|required| self.check_copied(*required, &copied))
             }
+            // The real client begins again without that member.
+            Err(Error::Refused(member, Refusal::Damaged))
+                if Host::at(&self.hosts, member).is_some_and(|node| self.hosts[node].is_harmed()) =>
+            {
+                None
+            }
             Err(error @ (Error::Malformed(_) | Error::Refused(_, Refusal::Damaged))) => {
                 Some(error.to_string())
             }
