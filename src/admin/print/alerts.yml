@@ -197,6 +197,22 @@ groups:
         annotations:
           summary: "{{ $labels.job }} stops serving if another node fails"
           description: "Each node needs other members as its backups. Restart the members that are down or add nodes."
+      - alert: VioletBackupsFull
+        expr: violet_backup_log_full == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses new keys, because its backups have no room"
+          description: "Delete keys, free disk space, raise disk-mib or add nodes."
+      - alert: VioletSegmentDamaged
+        expr: violet_backup_damaged_copies > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged segment files"
+          description: "They have not been replaced from other copies yet. Check the disk and the node's log."
       - alert: VioletSegmentMissing
         expr: max by (job) (violet_backup_partitions_blocked) > 0
         for: 1m

@@ -81,7 +81,10 @@ impl Stage {
             Sickness::Disk(state) => self.world.set_disk(node, state),
             Sickness::SlowFsync => self.world.hosts[node].fsync_delay = Duration::from_secs(1),
             Sickness::BlockedTcp => self.world.hosts[node].is_tcp_blocked = true,
-            Sickness::FullDisk => self.world.hosts[node].fill_disk(true),
+            Sickness::FullDisk => {
+                self.world.hosts[node].fill_disk(true);
+                self.world.hosts[node].segments().resize(Some(0));
+            }
             Sickness::FullMemory => {}
             Sickness::Damaged => self.damage(node),
         }
