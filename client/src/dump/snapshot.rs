@@ -4,6 +4,7 @@
 //! durably, and [`stored`] verifies and reads it. The protocol is in [`violet_client::members::snapshot`].
 
 mod bar;
+mod failover;
 mod files;
 mod manifest;
 pub mod stored;
@@ -19,6 +20,7 @@ use super::progress::{Progress, say};
 use crate::interrupt::Interrupt;
 use crate::report::Failure;
 use bar::Bar;
+use failover::{Failover, Setback};
 use files::Target;
 use violet_client::members::dump_writer::has_value;
 use violet_client::members::snapshot::{Ask, Error, Refusal, Snapshot, Step};
@@ -34,57 +36,76 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 pub fn snapshot(client: &mut Client, list: &str, arguments: &SnapshotArguments) -> Result<(), Failure> {
     files::check_unused(&arguments.directory)?;
     let cluster = Cluster::connect(client, list, &arguments.options)?;
-    let progress = Progress::new(arguments.options.rate);
-    let snapshot = pin(&cluster)?;
+    let mut failover = Failover::new(Duration::from_secs(arguments.options.wait_seconds));
+    let mut pinned = pin(&cluster, &[])?;
     let mut interrupt = Interrupt::catch();
+    loop {
+        let Err(setback) = pinned.and_then(|pinned| copy(&cluster, &pinned, arguments, &mut interrupt))
+        else {
+            return Ok(());
+        };
+        let pause = failover.on_setback(Instant::now(), setback);
+        if interrupt.sleep(pause.as_ref().copied().unwrap_or_default()) {
+            say("interrupted; no snapshot was written");
+            interrupt.deliver();
+            return Err(Failure::NotReached("interrupted".into()));
+        }
+        pause.map_err(|error| failure(error, arguments))?;
+        pinned = pin(&cluster, failover.skipped())?;
+    }
+}
+
+/// Writes the snapshot while another thread renews its pins, and releases them.
+fn copy(
+    cluster: &Cluster<'_>,
+    snapshot: &Snapshot,
+    arguments: &SnapshotArguments,
+    interrupt: &mut Interrupt,
+) -> Result<(), Setback> {
+    let progress = Progress::new(arguments.options.rate);
     let result = std::thread::scope(|scope| {
         let (_running, stopped) = mpsc::channel::<()>();
-        let (cluster, snapshot) = (&cluster, &snapshot);
         scope.spawn(move || {
             while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
                 snapshot.renew(&mut ask(cluster));
             }
         });
-        write(cluster, snapshot, arguments, &progress, &mut interrupt)
+        failover::attribute(&mut ask(cluster), |ask| write(ask, snapshot, arguments, &progress, interrupt))
     });
-    snapshot.release(&mut ask(&cluster));
-    match &result {
-        Ok(()) => say(&format!("wrote {}: {}", arguments.directory.display(), progress.summary())),
-        Err(_) if interrupt.sleep(Duration::ZERO) => {
-            say("interrupted; no snapshot was written");
-            interrupt.deliver();
-        }
-        Err(_) => {}
-    }
-    result
+    snapshot.release(&mut ask(cluster));
+    result.inspect(|()| say(&format!("wrote {}: {}", arguments.directory.display(), progress.summary())))
 }
 
 fn ask(cluster: &Cluster<'_>) -> impl FnMut(SocketAddr, &[u8]) -> io::Result<Vec<u8>> {
     |node, request| cluster.with(node, |connection| connection.snapshot(request))
 }
 
-/// Pins all logs under one layout, retrying while the cluster changes.
-fn pin(cluster: &Cluster<'_>) -> Result<Snapshot, Failure> {
-    let pinned = cluster.retry(|placement, _| match pin_once(cluster, placement) {
-        Err(Error::Io(error)) if error.kind() == ErrorKind::Unsupported => Ok(Err(Error::Io(error))),
-        Err(error @ Error::Refused(_, Refusal::NoLog | Refusal::ReadOnly | Refusal::HasBackups)) => {
-            Ok(Err(error))
-        }
-        Err(error) => Err(io::Error::other(error)),
-        Ok(snapshot) => Ok(Ok(snapshot)),
+/// Pins the logs under one layout, retrying while the cluster changes.
+fn pin(cluster: &Cluster<'_>, skipped: &[SocketAddr]) -> Result<Result<Snapshot, Setback>, Failure> {
+    let is_transient = |error: &Error| match error {
+        Error::Io(error) => error.kind() != ErrorKind::Unsupported,
+        Error::Refused(_, refusal) => !matches!(refusal, Refusal::NoLog | Refusal::HasBackups),
+        Error::NoCompleteCopy(_) => skipped.is_empty(),
+        _ => true,
+    };
+    let pinned = cluster.retry(|placement, _| match pin_once(cluster, placement, skipped) {
+        Err(Setback { error, sick_member: None }) if is_transient(&error) => Err(io::Error::other(error)),
+        result => Ok(result),
     });
-    match pinned {
-        Ok(pinned) => pinned.map_err(failure),
-        Err(error) => Err(Failure::NotReached(format!(
+    pinned.map_err(|error| Failure::NotReached(format!(
             "no snapshot was written: {error}. Try again when 'top' shows a settled cluster, or raise --wait-seconds"
-        ))),
-    }
+    )))
 }
 
-fn pin_once(cluster: &Cluster<'_>, placement: &Placement) -> Result<Snapshot, Error> {
+fn pin_once(
+    cluster: &Cluster<'_>,
+    placement: &Placement,
+    skipped: &[SocketAddr],
+) -> Result<Snapshot, Setback> {
     let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), std::process::id());
     let members: Vec<_> = live_nodes(placement).collect();
-    let mut snapshot = Snapshot::new(id, placement.version(), placement.partitions(), &members);
+    let mut snapshot =
+        Snapshot::new(id, placement.version(), placement.partitions(), &members).skipping(skipped);
     let started = Instant::now();
     let pinned = await_pins(&mut snapshot, &mut ask(cluster), || {
         std::thread::sleep(POLL_EVERY);
@@ -98,35 +119,32 @@ fn await_pins(
     snapshot: &mut Snapshot,
     ask: Ask<'_>,
     mut pause: impl FnMut() -> Duration,
-) -> Result<(), Error> {
-    let error = loop {
-        match snapshot.pin(ask) {
+) -> Result<(), Setback> {
+    let setback = loop {
+        match failover::attribute(ask, |ask| snapshot.pin(ask)) {
             Ok(None) => return Ok(()),
             Ok(Some(_)) if pause() < PIN_WAIT_MAX => {}
             Ok(Some(node)) => {
-                break Error::Io(io::Error::other(format!("{node}: its disk is not keeping up")));
+                let error = Error::Io(io::Error::other(format!("{node}: its disk is not keeping up")));
+                break Setback { error, sick_member: Some(node) };
             }
-            Err(error) => break error,
+            Err(setback) => break setback,
         }
     };
     snapshot.release(ask);
-    Err(error)
+    Err(setback)
 }
 
 fn write(
-    cluster: &Cluster<'_>,
+    ask: Ask<'_>,
     snapshot: &Snapshot,
     arguments: &SnapshotArguments,
     progress: &Progress,
     interrupt: &mut Interrupt,
-) -> Result<(), Failure> {
-    let unwritable = |error: io::Error| {
-        let directory = arguments.directory.display();
-        Failure::Usage(format!("no snapshot was written: cannot write to {directory}: {error}"))
-    };
-    let mut target = Target::create(&arguments.directory).map_err(unwritable)?;
+) -> Result<(), Error> {
+    let mut target = Target::create(&arguments.directory).map_err(Error::Output)?;
     let mut bar = Bar::on_terminal();
-    let copied = snapshot.copy(&mut ask(cluster), &mut |step| {
+    snapshot.copy_with_scratch(ask, &|| files::scratch(&arguments.directory), &mut |step| {
         match step {
             Step::Listed(fraction) => bar.show("reading logs", fraction),
             Step::Fetched(record, fraction) if has_value(record) => {
@@ -137,17 +155,17 @@ fn write(
             Step::Fetched(..) => {}
         }
         if interrupt.sleep(Duration::ZERO) { Err(ErrorKind::Interrupted.into()) } else { Ok(()) }
-    });
-    match copied {
-        Ok(()) => target.commit(snapshot.time(), snapshot.members().count()).map_err(unwritable),
-        Err(Error::Output(error)) => Err(unwritable(error)),
-        Err(error) => Err(failure(error)),
-    }
+    })?;
+    target.commit(snapshot.time(), snapshot.members().count()).map_err(Error::Output)
 }
 
-fn failure(error: Error) -> Failure {
+fn failure(error: Error, arguments: &SnapshotArguments) -> Failure {
     let message = format!("no snapshot was written: {error}");
     match error {
+        Error::Output(error) => {
+            let directory = arguments.directory.display();
+            Failure::Usage(format!("no snapshot was written: cannot write to {directory}: {error}"))
+        }
         Error::Refused(..) => Failure::Refused(message),
         Error::Io(error) if error.kind() == ErrorKind::Unsupported => Failure::Refused(message),
         _ => Failure::NotReached(format!("{message}. Run the same command again")),
@@ -175,7 +193,7 @@ mod tests {
             waited.set(waited.get() + POLL_EVERY);
             waited.get()
         });
-        (result.map_err(|error| error.to_string()), last)
+        (result.map_err(|setback| setback.error.to_string()), last)
     }
 
     #[test]

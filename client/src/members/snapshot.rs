@@ -2,14 +2,17 @@
 //!
 //! A client *pins* each member's log: the member keeps the entries up to that moment readable while it goes on writing
 //! and compacting. The client lists the changes in every pinned log without their values, finds the newest record of each
-//! key ([`Index`]), and fetches only those. [`Snapshot`] runs these steps. Nodes decode their logs themselves, so no
+//! key by sorting, and fetches only those. [`Snapshot`] runs these steps. Nodes decode their logs themselves, so no
 //! client depends on the log format. Nodes up to release `5895255` close the connection on these requests.
 
 mod copy;
 mod index;
+mod merge;
+mod sort;
 
 pub use copy::{Ask, Error, Snapshot, Step};
 pub use index::{Index, Newest};
+pub use sort::{NewScratch, Scratch};
 
 use std::fmt;
 use std::ops::Range;
@@ -145,8 +148,7 @@ impl fmt::Display for Refusal {
                 "its disk is full and it had to reuse the pinned log; free space or raise disk-mib, or use 'dump'"
             }
             Self::Damaged => {
-                "its log is unreadable or damaged, so it would not restart; save the data with 'dump' before you stop it. \
-                 With values=disk it repairs itself: retry when it logs that the damage is gone"
+"its log is unreadable or damaged; retry when it logs that the damage is repaired, or use 'dump'"
             }
         })
     }

@@ -93,6 +93,8 @@ pub struct Chain {
 #[derive(Debug, Default)]
 pub struct Chains {
     by_partition: BTreeMap<u16, Chain>,
+    /// The members of those chains, from head to tail.
+    members: BTreeMap<u16, Vec<SocketAddr>>,
     last_error: Option<io::Error>,
 }
 
@@ -118,10 +120,12 @@ impl Chains {
                 continue;
             };
             let chain = Chain { epoch, head, tail, confirmed: link.confirmed };
+            if !links.keys().copied().eq(0..link.length) {
+                continue;
+            }
+            chains.members.insert(partition, links.values().map(|(member, _)| *member).collect());
             // Two whole chains mean a change between two answers, or a cluster that an operator has split.
-            if links.keys().copied().eq(0..link.length)
-                && chains.by_partition.insert(partition, chain).is_some()
-            {
+            if chains.by_partition.insert(partition, chain).is_some() {
                 ambiguous.insert(partition);
             }
         }
@@ -140,6 +144,11 @@ impl Chains {
                 .map_or("it is changing, lost, or has a member that is down".into(), io::Error::to_string);
             io::Error::other(format!("the chain of partition {partition} is unavailable ({cause})"))
         })
+    }
+
+    /// The member of a partition's chain that is closest to its tail, apart from some.
+    pub(super) fn last_member(&self, partition: u16, except: &[SocketAddr]) -> Option<SocketAddr> {
+        self.members.get(&partition)?.iter().copied().rfind(|member| !except.contains(member))
     }
 
     /// Checks that a partition still has the chain that was found earlier, so that its tail was the tail throughout.

@@ -13,12 +13,14 @@ use crate::report::Failure;
 use sha2::{Digest, Sha256};
 use violet_cli_support::directory;
 use violet_client::members::questions::Copied;
+use violet_client::members::snapshot::Scratch;
 
 /// The keys, as a dump.
 pub const RECORDS: &str = "records.jsonl";
 /// The [`Manifest`].
 pub const MANIFEST: &str = "manifest.json";
 const UNFINISHED_MANIFEST: &str = "manifest.json.tmp";
+const SCRATCH: &str = "sort.tmp";
 /// Lines are written when there are this many bytes.
 const FLUSH_BYTES: usize = 256 * 1024;
 
@@ -34,6 +36,12 @@ pub fn check_unused(directory: &Path) -> Result<(), Failure> {
         Ok(false) => "it is not empty; choose a new directory".into(),
     };
     Err(Failure::Usage(format!("cannot write a snapshot to {}: {problem}", directory.display())))
+}
+
+/// Creates a file without a name on the directory's filesystem. The system's temporary directory may be in memory.
+pub fn scratch(directory: &Path) -> io::Result<Box<dyn Scratch>> {
+    // Dropping the list removes the name.
+    Ok(Box::new(Created::default().file(directory.join(SCRATCH))?))
 }
 
 /// A snapshot that is being written. Dropping it before [`Target::commit`] removes what it has created.
@@ -121,7 +129,7 @@ impl Created {
         let options = &mut OpenOptions::new();
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
-        let file = options.write(true).create_new(true).open(&path)?;
+        let file = options.read(true).write(true).create_new(true).open(&path)?;
         self.files.push(path);
         Ok(file)
     }

@@ -5,19 +5,21 @@
 //! one of them may be the only log that a recent write has reached. Their older records are ignored: the tombstones that
 //! superseded those may have been collected.
 //!
-//! With `consistency=strict` a partition is read only from the tail of a chain that was the same before and after the pins.
+//! With `consistency=strict` a partition is read from one member of a chain that was the same before and after the pins. That is
+//! the tail unless it is skipped. Any other member has all committed writes too, and perhaps some that are still in flight.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::{fmt, io};
 
-use super::{
-    ACCEPTED, Action, Change, FETCH_LOCATORS_MAX, Index, Locator, Newest, PinStatus, Refusal, Request,
-};
+use super::merge::{Address, Event, Merge};
+use super::sort::{NewScratch, Sorter, in_memory};
+use super::{ACCEPTED, Action, Change, FETCH_LOCATORS_MAX, Locator, PinStatus, Refusal, Request};
 use crate::members::questions::{self, Copied};
 use crate::members::strict::Chains;
-use crate::wire::Key;
+
+/// While the listings are merged, progress is reported after this many entries, which lets the caller cancel.
+const REPORT_EVERY: u64 = 65_536;
 
 /// Sends a bulk request to a member and returns the response.
 pub type Ask<'a> = &'a mut dyn FnMut(SocketAddr, &[u8]) -> io::Result<Vec<u8>>;
@@ -72,6 +74,8 @@ pub struct Snapshot {
     pin: u64,
     layout: u64,
     members: Vec<Member>,
+    /// Live members whose logs are not read.
+    skipped: Vec<SocketAddr>,
     time: u64,
     /// The latest [`PinStatus::purged_until`] of any member.
     purged_until: u64,
@@ -102,10 +106,19 @@ impl Snapshot {
             pin,
             layout,
             members: members.iter().map(member).collect(),
+            skipped: Vec::new(),
             time: 0,
             purged_until: 0,
             chains: None,
         }
+    }
+
+    /// The same new snapshot without the logs of these members, as if they were down. The others need a copy of each partition.
+    #[must_use]
+    pub fn skipping(mut self, members: &[SocketAddr]) -> Self {
+        let skipped = self.members.extract_if(.., |member| members.contains(&member.address));
+        self.skipped.extend(skipped.map(|member| member.address));
+        self
     }
 
     /// The members whose logs are read.
@@ -147,11 +160,11 @@ impl Snapshot {
         if let Some(before) = &self.chains {
             let after = self.find_chains(ask);
             let tail = |partition| {
-                after.check_unchanged(before, partition).and(after.of(partition)).map(|it| it.tail)
+                after.check_unchanged(before, partition).map(|()| after.last_member(partition, &self.skipped))
             };
             let tails: Vec<_> = self.partitions().map(tail).collect::<Result<_, _>>().map_err(Error::Io)?;
             for member in &mut self.members {
-                member.complete = tails.iter().map(|tail| *tail == member.address).collect();
+                member.complete = tails.iter().map(|tail| *tail == Some(member.address)).collect();
             }
         }
         let partitions = self.members.first().map_or(1, |member| member.complete.len());
@@ -169,7 +182,11 @@ impl Snapshot {
     }
 
     fn find_chains(&self, ask: Ask<'_>) -> Chains {
-        Chains::find(ask, &Vec::from_iter(self.members()), &Vec::from_iter(self.partitions()))
+        Chains::find(
+            ask,
+            &Vec::from_iter(self.members().chain(self.skipped.iter().copied())),
+            &Vec::from_iter(self.partitions()),
+        )
     }
 
     fn partitions(&self) -> impl Iterator<Item = u16> + use<> {
@@ -192,7 +209,7 @@ impl Snapshot {
         }
     }
 
-    /// Reports each key's newest record once, unless it is a tombstone.
+    /// Reports each key's newest record once, unless it is a tombstone. It keeps the listings of all logs in memory.
     ///
     /// # Errors
     /// The records reported so far are not a snapshot.
@@ -204,52 +221,81 @@ impl Snapshot {
         ask: Ask<'_>,
         report: &mut dyn FnMut(Step<'_>) -> io::Result<()>,
     ) -> Result<(), Error> {
-        let mut newest: BTreeMap<(u64, Key), (Newest, usize)> = BTreeMap::new();
-        for (number, member) in self.members.iter().enumerate() {
-            let index = self.list(member, ask, &mut |fraction| {
-                report(Step::Listed((number as f64 + fraction) / self.members.len() as f64))
+        self.copy_with_scratch(ask, &in_memory, report)
+    }
+
+    /// [`Self::copy`] in bounded memory: it sorts the listings in temporary files.
+    ///
+    /// # Errors
+    /// The records reported so far are not a snapshot. A failure of those files is an [`Error::Output`].
+    ///
+    /// # Panics
+    /// If [`Self::pin`] has not finished.
+    pub fn copy_with_scratch(
+        &self,
+        ask: Ask<'_>,
+        new_scratch: NewScratch<'_>,
+        report: &mut dyn FnMut(Step<'_>) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let mut merge = Merge::new(new_scratch);
+        for (number, member) in (0..).zip(&self.members) {
+            self.list(member, ask, &mut |change| merge.add(number, change), &mut |fraction| {
+                report(Step::Listed((f64::from(number) + fraction) / self.members.len() as f64))
             })?;
-            for ((hash, key), record) in index.into_records() {
-                let partition = ((u128::from(hash) * member.complete.len() as u128) >> u64::BITS) as usize;
-                if member.complete[partition] || self.purged_until < record.version.time {
-                    let known = newest.entry((hash, key)).or_insert((record, number));
-                    if known.0.version < record.version {
-                        *known = (record, number);
-                    }
-                }
+        }
+        let (mut wanted, mut total, mut steps) = (Sorter::new(new_scratch), 0_u64, 0_u64);
+        let on_progress = &mut || {
+            steps += 1;
+            if steps.is_multiple_of(REPORT_EVERY) { report(Step::Listed(1.0)) } else { Ok(()) }
+        };
+        let want = |address| wanted.push(address).map(|()| total += 1);
+        merge.each_value(|event| self.counts(event), on_progress, want).map_err(Error::Output)?;
+        let (mut wanted, mut fetched) = (wanted.finish(on_progress).map_err(Error::Output)?, 0_u64);
+        while fetched < total {
+            let batch: io::Result<Vec<Address>> = wanted.by_ref().take(FETCH_LOCATORS_MAX).collect();
+            let batch = batch.map_err(Error::Output)?;
+            assert!(!batch.is_empty(), "sorting loses nothing");
+            for addresses in batch.chunk_by(|a, b| a.member == b.member) {
+                let locators = Vec::from_iter(addresses.iter().map(|address| address.locator));
+                self.fetch(
+                    self.members[usize::from(addresses[0].member)].address,
+                    &locators,
+                    ask,
+                    &mut |record| {
+                        fetched += 1;
+                        report(Step::Fetched(record, fetched as f64 / total as f64))
+                    },
+                )?;
             }
         }
-        let mut wanted = vec![Vec::new(); self.members.len()];
-        for (record, number) in newest.into_values().filter(|(record, _)| record.has_value) {
-            wanted[number].push(record.locator);
-        }
-        let (total, mut fetched) = (wanted.iter().map(Vec::len).sum::<usize>(), 0_u64);
-        for (member, mut locators) in self.members.iter().zip(wanted) {
-            locators.sort_unstable();
-            self.fetch(member.address, &locators, ask, &mut |record| {
-                fetched += 1;
-                report(Step::Fetched(record, fetched as f64 / total as f64))
-            })?;
-        }
         Ok(())
+    }
+
+    /// Whether a record is of a complete copy, or too new for its tombstone to be gone.
+    fn counts(&self, event: &Event) -> bool {
+        let complete = &self.members[usize::from(event.address.member)].complete;
+        let partition = ((u128::from(event.hash) * complete.len() as u128) >> u64::BITS) as usize;
+        complete[partition] || self.purged_until < event.version.time
     }
 
     fn list(
         &self,
         member: &Member,
         ask: Ask<'_>,
+        add: &mut dyn FnMut(Change) -> io::Result<()>,
         report: &mut dyn FnMut(f64) -> io::Result<()>,
-    ) -> Result<Index, Error> {
+    ) -> Result<(), Error> {
         let Range { start, end } = member.pinned.clone().expect("every log is pinned before it is copied");
-        let (mut index, mut from) = (Index::default(), start);
+        let (mut changes, mut from) = (Vec::new(), start);
         while from < end {
             let body = request(ask, member.address, self.pin, Action::List(from))?;
-            let next = Change::decode_all(&body, |change| index.apply(change));
+            let next = Change::decode_all(&body, |change| changes.push(change));
             from =
                 next.filter(|next| from < *next && *next <= end).ok_or(Error::Malformed(member.address))?;
+            changes.drain(..).try_for_each(&mut *add).map_err(Error::Output)?;
             report((from - start) as f64 / (end - start) as f64).map_err(Error::Output)?;
         }
-        Ok(index)
+        Ok(())
     }
 
     fn fetch(
@@ -295,8 +341,9 @@ mod tests {
     use super::*;
     use crate::members::Version;
     use crate::members::questions::Answer;
+    use crate::members::snapshot::Newest;
     use crate::members::strict::Link;
-    use crate::wire::Value;
+    use crate::wire::{Key, Value};
 
     /// A member of a one-partition cluster: whether its copy is complete before and after the pin, and the time and
     /// kind of its record of the only key. Tombstones are purged until time 10.
@@ -362,6 +409,13 @@ mod tests {
     /// Pins a strict cluster of one partition, whose members all claim to be its tail. Each has an epoch, place and chain
     /// length before and after its log is pinned. Returns the members whose copy counts.
     fn check_strict(members: &[[(u64, u8, u8); 2]]) -> Result<Vec<u16>, String> {
+        check_strict_without(members, &[])
+    }
+
+    fn check_strict_without(
+        members: &[[(u64, u8, u8); 2]],
+        skipped: &[SocketAddr],
+    ) -> Result<Vec<u16>, String> {
         let mut is_pinned = vec![false; members.len()];
         let mut ask = |member: SocketAddr, request: &[u8]| {
             let (number, mut out) = (usize::from(member.port()), Vec::new());
@@ -378,7 +432,7 @@ mod tests {
             Ok(out)
         };
         let addresses = Vec::from_iter((0..members.len() as u16).map(|port| ([127, 0, 0, 1], port).into()));
-        let mut snapshot = Snapshot::new(7, 1, 1, &addresses);
+        let mut snapshot = Snapshot::new(7, 1, 1, &addresses).skipping(skipped);
         assert_eq!(snapshot.pin(&mut ask).map_err(|error| error.to_string())?, None);
         Ok(snapshot.members.iter().filter(|it| it.complete[0]).map(|it| it.address.port()).collect())
     }
@@ -391,6 +445,14 @@ mod tests {
             Err("the chain of partition 0 has changed".into())
         );
         assert!(check_strict(&[[(1, 2, 3); 2]]).unwrap_err().contains("is unavailable"));
+    }
+
+    #[test]
+    fn a_skipped_tail_is_replaced_only_by_a_member_of_its_chain() {
+        let members = [[(2, 0, 2); 2], [(2, 1, 2); 2], [(1, 2, 3); 2]];
+        let [head, tail] = [0, 1].map(|port| ([127, 0, 0, 1], port).into());
+        assert_eq!(check_strict_without(&members, &[tail]), Ok(vec![0]));
+        assert!(check_strict_without(&members, &[head, tail]).unwrap_err().contains("no complete copy"));
     }
 
     #[test]
