@@ -84,8 +84,11 @@ fn page(
                 0 < entries_left && answer.bytes() + cold_bytes < ANSWER_BYTES
             });
         // Only a page with a large item is longer than what older readers accept.
-        let frame_bytes_max =
-            if FRAME_BYTES_MAX < answer.bytes() { LARGE_FRAME_BYTES_MAX } else { FRAME_BYTES_MAX };
+        let frame_bytes_max = if FRAME_BYTES_MAX < answer.bytes() + cold_bytes + PAGE_TRAILER_BYTES {
+            LARGE_FRAME_BYTES_MAX
+        } else {
+            FRAME_BYTES_MAX
+        };
         let mut bytes = Vec::new();
         for key in cold_keys {
             let record = replica.read_through(partition, &key, read, &mut bytes)?;

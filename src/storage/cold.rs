@@ -7,13 +7,17 @@ use crate::log::{Entry, Location, ReadSlot};
 use violet_client::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
+/// Enough for the largest item. It leaves 43 bits to the hash.
+const LENGTH_BITS: u32 = 21;
+const _: () = assert!(violet_client::members::item::BYTES_MAX < 1 << LENGTH_BITS);
+
 /// Where a value is, and how to recognise it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ColdValue {
     /// The log entry of its record.
     pub entry: Location,
-    bytes: u16,
-    hash: [u8; 6],
+    /// The length in the low [`LENGTH_BITS`], and a hash above them.
+    fingerprint: [u8; 8],
 }
 
 impl ColdValue {
@@ -21,27 +25,25 @@ impl ColdValue {
     pub(super) const BYTES: usize = 14;
 
     pub(super) fn of(entry: Location, value: &[u8]) -> Self {
-        let hash = *xxh3_64(value).to_le_bytes().first_chunk().expect("it is shorter than a u64");
-        Self { entry, bytes: value.len() as u16, hash }
+        Self { entry, fingerprint: (xxh3_64(value) << LENGTH_BITS | value.len() as u64).to_le_bytes() }
     }
 
     /// The in-memory encoding, which starts with that of the location.
     pub(super) fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..6].copy_from_slice(&self.entry.to_bytes());
-        bytes[6..8].copy_from_slice(&self.bytes.to_le_bytes());
-        bytes[8..].copy_from_slice(&self.hash);
+        bytes[6..].copy_from_slice(&self.fingerprint);
         bytes
     }
 
-    pub(super) fn from_bytes([a, b, c, d, e, f, low, high, hash @ ..]: [u8; Self::BYTES]) -> Self {
-        Self { entry: Location::from_bytes([a, b, c, d, e, f]), bytes: u16::from_le_bytes([low, high]), hash }
+    pub(super) fn from_bytes([a, b, c, d, e, f, fingerprint @ ..]: [u8; Self::BYTES]) -> Self {
+        Self { entry: Location::from_bytes([a, b, c, d, e, f]), fingerprint }
     }
 
     /// The length of the value.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.bytes.into()
+        (u64::from_le_bytes(self.fingerprint) % (1 << LENGTH_BITS)) as usize
     }
 
     /// The offset of the value in its slot.

@@ -42,6 +42,14 @@ impl LargeValues {
         }
     }
 
+    pub(super) fn bytes(&self, number: u32) -> usize {
+        self.values[number as usize].bytes
+    }
+
+    pub(super) fn first_page(&self, number: u32) -> u32 {
+        self.values[number as usize].pages[0]
+    }
+
     pub(super) fn free(&mut self, table: &mut PageTable, number: u32) {
         std::mem::take(&mut self.values[number as usize]).pages.iter().for_each(|page| table.free(*page));
         self.vacant.push(number);

@@ -35,6 +35,8 @@ const ITEM_FIELD_BYTES: usize = 6;
 const PREFIX_BYTES_MAX: usize = HEADER_BYTES + KEY_BYTES_MAX + ITEM_FIELD_BYTES;
 /// The header has the length of a large value in units of this, rounded up.
 const LARGE_UNIT_BYTES: usize = 32;
+/// The number of a large value is padded to this length. Its head is then longer than a cold record, so eviction visits it.
+const LARGE_FIELD_BYTES: usize = 64;
 const LENGTH_MAX: usize = u16::MAX as usize;
 const UNITS_MAX: usize = (PREFIX_BYTES_MAX + LENGTH_MAX).div_ceil(UNIT_BYTES);
 
@@ -108,11 +110,7 @@ impl Header {
         let expires_at = Item::decode(bytes).map_or(0, |item| item.expires_at);
         (self.detail, self.expiry_high) = (self.detail | expires_at << 32, (expires_at >> 32) as u16);
         self.key_bytes |= ITEM;
-        if LENGTH_MAX < bytes.len() {
-            self.key_bytes |= LARGE;
-            self.value_bytes = bytes.len().div_ceil(LARGE_UNIT_BYTES) as u16;
-        }
-        self
+        self.with_value_bytes(bytes.len())
     }
 
     /// Sets the epoch of the record's last log entry.
@@ -215,9 +213,17 @@ impl Header {
         (self.key_bytes % ITEM).into()
     }
 
-    /// The same header for a value of another length. A large value keeps its own.
+    /// The same header for a value of another length.
     pub(super) fn with_value_bytes(self, value_bytes: usize) -> Self {
-        if self.is_large() { self } else { Self { value_bytes: value_bytes as u16, ..self } }
+        if LENGTH_MAX < value_bytes {
+            Self {
+                key_bytes: self.key_bytes | LARGE,
+                value_bytes: value_bytes.div_ceil(LARGE_UNIT_BYTES) as u16,
+                ..self
+            }
+        } else {
+            Self { key_bytes: self.key_bytes & !LARGE, value_bytes: value_bytes as u16, ..self }
+        }
     }
 
     fn key_end(&self) -> usize {
@@ -232,7 +238,7 @@ impl Header {
     }
 
     fn units(&self) -> usize {
-        let value_bytes = if self.is_large() { ADDRESS_BYTES } else { self.value_bytes.into() };
+        let value_bytes = if self.is_large() { LARGE_FIELD_BYTES } else { self.value_bytes.into() };
         (self.prefix_bytes() + value_bytes).max(HEAD_BYTES_MIN).div_ceil(UNIT_BYTES)
     }
 

@@ -189,8 +189,24 @@ impl Slabs {
         Some(moved)
     }
 
+    /// The length of a value, which the header of a large one rounds up.
+    pub(super) fn value_bytes(&self, head: u32, header: &Header) -> usize {
+        if header.is_large() {
+            self.large.bytes(self.link(head, link_at(header, 0)))
+        } else {
+            header.value_bytes()
+        }
+    }
+
+    fn first_large_page(&self, head: u32, header: &Header) -> u32 {
+        self.large.first_page(self.link(head, link_at(header, 0)))
+    }
+
     /// The first bytes of a value.
     pub(super) fn value_start<const BYTES: usize>(&self, head: u32, header: &Header) -> [u8; BYTES] {
+        if header.is_large() {
+            return layout::field(self.table.page(self.first_large_page(head, header)), 0);
+        }
         let mut bytes = [0; BYTES];
         let (at, in_head) = start_in_head(header, BYTES);
         bytes[..in_head].copy_from_slice(&self.cell(head)[at..][..in_head]);
@@ -203,6 +219,10 @@ impl Slabs {
 
     /// Overwrites [`value_start`](Self::value_start).
     pub(super) fn set_value_start(&mut self, head: u32, header: &Header, bytes: &[u8]) {
+        if header.is_large() {
+            let page = self.first_large_page(head, header);
+            return self.table.page_mut(page)[..bytes.len()].copy_from_slice(bytes);
+        }
         let (at, in_head) = start_in_head(header, bytes.len());
         self.cell_mut(head)[at..][..in_head].copy_from_slice(&bytes[..in_head]);
         if let rest @ [_, ..] = &bytes[in_head..] {
@@ -230,7 +250,8 @@ impl Slabs {
         *hand = Hand { class, cell: hand.cell + 1 };
         let cell = slab.pages[page] * PAGE_UNITS + (offset / UNIT_BYTES) as u32;
         if !is_piece {
-            return Some(cell).filter(|head| !self.header(*head).has_pieces());
+            let header = self.header(cell);
+            return (header.is_large() || !header.has_pieces()).then_some(cell);
         }
         // A record with pieces is represented by its first one.
         Some(self.link(cell, 0)).filter(|head| self.link(*head, link_at(&self.header(*head), 0)) == cell)

@@ -130,7 +130,10 @@ impl Shard {
             Some(old) => self.overwrite(place, key, old, new, bytes),
             None => self.insert(place, key, new, bytes),
         }
-        self.tier().scratch = field;
+        // No budget covers the buffer of a large value.
+        if !new.is_large() {
+            self.tier().scratch = field;
+        }
         self.has_held_sets |= new.is_set();
         self.count_in(&new);
         self.pool.give(held(old).saturating_sub(new.cost()));

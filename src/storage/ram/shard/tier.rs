@@ -4,7 +4,7 @@
 //!
 //! | State | Value field |
 //! |---|---|
-//! | `Resident` | The value. Tombstones, sibling sets, short and large values never leave memory |
+//! | `Resident` | The value. Tombstones, sibling sets and short values never leave memory |
 //! | `Unwritten`, `Hot` | The [`Location`] of the log entry, then the value |
 //! | `Cold` | A [`ColdValue`] |
 //!
@@ -19,7 +19,6 @@ use crate::storage::ram::slabs::Hand;
 use crate::storage::{ColdValue, Usage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use violet_client::wire::REQUEST_BYTES_MAX;
 
 /// The length of the longest cold record. Eviction cannot shrink a record that is no longer.
 pub(super) const COLD_RECORD_BYTES: usize = 72;
@@ -74,7 +73,7 @@ impl State {
 /// Whether the value of a record, as `values=memory` would store it, may leave memory.
 pub(super) fn is_evictable(plain: &Header) -> bool {
     let is_long = COLD_RECORD_BYTES < plain.prefix_bytes() + plain.value_bytes();
-    is_long && !plain.is_set() && plain.value_bytes() <= REQUEST_BYTES_MAX
+    is_long && !plain.is_set()
 }
 
 /// What records add to the figures of a shard.
@@ -235,7 +234,7 @@ impl Shard {
     pub(super) fn plain_header(&self, head: u32, header: &Header) -> Header {
         header.with_value_bytes(match State::of(header) {
             State::Resident { .. } => header.value_bytes(),
-            State::Unwritten | State::Hot { .. } => header.value_bytes() - Location::BYTES,
+            State::Unwritten | State::Hot { .. } => self.slabs.value_bytes(head, header) - Location::BYTES,
             State::Cold => self.cold_value(head, header).bytes(),
         })
     }

@@ -59,6 +59,30 @@ fn the_cache_yields_to_other_users_of_the_budget() {
     }
 }
 
+#[test]
+fn large_items_leave_memory_and_return() {
+    let (engine, _) = tiered(4 * CHUNK_BYTES);
+    let lengths = (65_525..65_545).chain([100_000, 100_001]).chain([1 << 20; 12]);
+    let values: Vec<(u32, Vec<u8>)> = (0..).zip(lengths.map(|length| pattern(7, length))).collect();
+    for (number, bytes) in &values {
+        let value = Some(Value { bytes, version: 0 });
+        let record = Record { version: at(1), value, form: crate::ids::Form::Item, ..Record::default() };
+        assert_ne!(engine.write(partition_of(*number), &key(*number), &record, false), Written::NoSpace);
+        engine.place(partition_of(*number), &key(*number), &record, Location { slot: *number, at: 8 });
+        assert!(engine.usage().resident_bytes <= 4 * CHUNK_BYTES);
+    }
+    engine.evict(1 << 30);
+    for (number, bytes) in &values {
+        let (partition, key, mut found) = (partition_of(*number), key(*number), Vec::new());
+        let cold = engine.cold(partition, &key).unwrap();
+        assert!(cold.matches(bytes) && cold.entry == Location { slot: *number, at: 8 });
+        engine.install(partition, &key, bytes, |_| true);
+        assert!(engine.read(partition, &key, &mut found).is_ok() && found == *bytes);
+    }
+    values.iter().for_each(|(number, _)| engine.forget_partition(partition_of(*number)));
+    assert_eq!((engine.live_log_bytes(), engine.usage().payload_bytes), (0, 0));
+}
+
 proptest! {
     #[test]
     fn eviction_and_installs_change_no_result(
