@@ -229,6 +229,14 @@ pub struct Bugs {
     pub refused_records_are_ignored: bool,
     /// A leave or a higher replica count is accepted without a capacity check.
     pub capacity_is_not_checked: bool,
+    /// A node joins although its share does not fit on its disk.
+    pub joins_ignore_disk_space: bool,
+    /// A log on a full disk keeps room only for its oldest epoch, and makes writes wait although no compaction is due.
+    pub full_logs_keep_no_room: bool,
+    /// Values on disk are transferred in index order.
+    pub logs_are_not_scanned: bool,
+    /// A log scan also sends entries that the index no longer has.
+    pub scans_send_dead_entries: bool,
     /// Cluster time follows any member clock, however wrong.
     pub any_clock_is_followed: bool,
     /// Tombstone GC uses the local clock instead of cluster time.

@@ -12,6 +12,7 @@ pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod control;
+mod descriptors;
 pub mod events;
 pub mod ids;
 pub mod limits;

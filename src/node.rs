@@ -29,6 +29,7 @@ mod returns;
 pub mod room;
 mod scope;
 mod snapshot;
+mod standby;
 pub mod state;
 mod statistics;
 mod sweep;
@@ -204,6 +205,9 @@ pub struct Node {
     last_plan: Mutex<Option<Layout>>,
     /// The other members could take over this node's data.
     failover_fits: AtomicBool,
+    /// The bytes that the log has or could get on its filesystem; 0 if unknown.
+    disk_bytes: AtomicU64,
+    join_check: Mutex<standby::JoinCheck>,
     /// Locked before the engine and the log.
     persisted: Mutex<PersistedState>,
     /// [`Node::needs_own_ids`].
@@ -362,6 +366,8 @@ impl Node {
             reports: Mutex::default(),
             last_plan: Mutex::default(),
             failover_fits: AtomicBool::new(true),
+            disk_bytes: AtomicU64::new(0),
+            join_check: Mutex::default(),
             persisted: Mutex::default(),
             needs_own_ids: AtomicBool::new(false),
             evictions: Mutex::default(),

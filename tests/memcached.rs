@@ -298,3 +298,20 @@ fn a_planned_leave_drains_the_port() {
     assert!(nodes[0].wait().success());
     assert_eq!(Client::connect(port + 1).get("probe").len(), 0);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn idle_connections_leave_descriptors_to_the_log() {
+    use rustix::process::{Resource, Rlimit, prlimit};
+    let directory = tempfile::tempdir().unwrap();
+    let (nodes, port) = separate_nodes(1, &["--data", directory.path().to_str().unwrap()]);
+    prlimit(Some(nodes[0].pid()), Resource::Nofile, Rlimit { current: Some(200), maximum: Some(200) })
+        .unwrap();
+    let mut writer = Client::connect(port);
+    let mut idle = Vec::from_iter((0..200).map(|_| Client::connect(port)));
+    assert_eq!(idle[199].line(), "ERROR Too many open connections");
+    idle.extend((0..64).map(|_| Client::connect(port + 1)));
+    for _ in 0..24 {
+        wait_until("a write", || writer.set("key", &vec![7; MIB]) == "STORED");
+    }
+}

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("clock", &["ids", "time"]),
     ("limits", &[]),
+    ("descriptors", &[]),
     ("config", &["events", "ids"]),
     ("events", &[]),
     ("ids", &[]),
@@ -57,6 +58,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "backup",
             "config",
             "control",
+            "descriptors",
             "events",
             "ids",
             "log",
@@ -68,7 +70,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "time",
         ],
     ),
-    ("admin", &["metrics", "node", "requests"]),
+    ("admin", &["descriptors", "metrics", "node", "requests"]),
     ("local_cluster", &["config"]),
     // Items of `main.rs`.
     ("cli", &["Failure", "command_line"]),

@@ -5,6 +5,7 @@
 //! would reset it and discard the response. When a table is full, its oldest connection is closed.
 
 use super::{CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
+use crate::descriptors::Port;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -123,6 +124,8 @@ impl Acceptor {
     /// Accepts one connection per round, so that each can be read before it is evicted.
     fn accept(&mut self) {
         match self.listener.accept().and_then(|(stream, _)| Connection::new(stream)) {
+            // Closing an older connection frees a descriptor for the next one.
+            Ok(connection) if !Port::Admin.admits(&connection.stream) => drop(self.waiting.pop_front()),
             Ok(connection) => {
                 if self.waiting.len() == WAITING_MAX {
                     self.waiting.pop_front();

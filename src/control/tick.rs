@@ -82,6 +82,7 @@ impl Control {
             Step::Housekeeping => {
                 self.deliver_hints(now, outbox);
                 self.log_events(now, outbox);
+                self.node.review_join(outbox);
                 self.log_warnings(now, outbox);
                 if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
                     self.note_cluster(now);

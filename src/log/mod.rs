@@ -30,6 +30,7 @@ mod superseded;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod unpinned;
 mod window;
 mod writer;
 
@@ -97,6 +98,8 @@ pub struct Log {
     urgent: AtomicU64,
     /// The disk has no room for a longer log.
     is_full: AtomicBool,
+    /// See [`Log::is_exhausted`].
+    is_exhausted: AtomicBool,
     /// A [`Pressure`].
     pressure: AtomicU8,
     /// Set for `values=disk`.
@@ -166,6 +169,7 @@ impl Log {
             durable: AtomicU64::new(0),
             urgent: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
+            is_exhausted: AtomicBool::new(false),
             pressure: AtomicU8::new(Pressure::None as u8),
             space: None,
             quarantine: Mutex::default(),
@@ -392,6 +396,12 @@ impl Log {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk is so full that longer values are refused too.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.is_exhausted.load(Ordering::Relaxed)
     }
 
     /// How it is doing now.

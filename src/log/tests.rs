@@ -336,7 +336,7 @@ fn a_full_disk_takes_what_replaces_something() {
     for round in 0..4_000_u32 {
         now = now + Duration::from_millis(20);
         // As much as the disk takes, and then the same keys again and again.
-        let number = round % 64;
+        let number = round % 72;
         let is_new = !node.contents.contains_key(&number);
         if node.log.is_behind() || (is_new && node.log.is_full()) {
             refused += 1;
@@ -347,8 +347,46 @@ fn a_full_disk_takes_what_replaces_something() {
         let steps = (0..10_000).take_while(|_| node.work(now, &mut disk, false)).count();
         assert!(steps < 10_000, "it works for nothing");
     }
-    assert!(0 < refused && 2_000 < written, "{written} written, {refused} refused");
+    assert!(0 < refused && 1_500 < written, "{written} written, {refused} refused");
     node.restart(&mut disk, now);
+}
+
+/// Fills a disk, restarts, grows as far as longer values may, and overwrites one key many times. Returns whether writes never had to stop.
+fn keeps_writing_when_full(slots: u32, bugs: Bugs) -> bool {
+    let (mut disk, now) = (Disk::with_slots(slots), Instant::ZERO);
+    let mut node = Node::start(&mut disk, now, 0, bugs).expect("a new disk");
+    let settle = |node: &mut Node, disk: &mut Disk| {
+        (0..10_000).any(|_| !node.work(now, disk, false)) && !node.log.is_behind()
+    };
+    let mut keys = 0;
+    while settle(&mut node, &mut disk) && !node.log.is_full() {
+        node.record(keys, Some(57_000));
+        keys += 1;
+    }
+    let mut node = node.restart(&mut disk, now);
+    (0..2 * keys + 20).all(|round| {
+        let is_writable = settle(&mut node, &mut disk);
+        let grows = round < keys && !node.log.is_exhausted();
+        if grows {
+            node.record(keys + round, Some(57_000))
+        } else {
+            node.record(0, Some(57_000))
+        }
+        is_writable
+    })
+}
+
+#[test]
+fn a_full_disk_of_any_size_keeps_room_for_compaction() {
+    for slots in [2, 3, 5, 8, 16, 60] {
+        assert!(keeps_writing_when_full(slots, Bugs::default()), "{slots} slots");
+    }
+    for slots in [2, 60] {
+        assert!(
+            !keeps_writing_when_full(slots, Bugs { full_logs_keep_no_room: true, ..Bugs::default() }),
+            "{slots} slots"
+        );
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! a successor exists, and only then writes entries to the new segment. Recovery thus detects any missing segment,
 //! including the newest, and does not mistake a crash during rollover for loss.
 
+mod full;
 mod pinning;
 mod reclaim;
 mod repair;
@@ -185,6 +186,7 @@ pub struct Writer {
     refused_at: Option<Instant>,
     retry: retry::Retry,
     repair: repair::Repair,
+    passes: full::Passes,
     /// A batch has to say that everything before it is safe.
     is_closing: bool,
     /// Planted, for proving that tests find them.
@@ -279,6 +281,7 @@ impl Writer {
             refused_at: None,
             retry: retry::Retry::default(),
             repair: repair::Repair::default(),
+            passes: full::Passes::default(),
             is_closing: false,
             #[cfg(test)]
             bugs: Bugs::default(),
@@ -376,12 +379,14 @@ impl Writer {
         }
         self.update_blocked(log, outcome, then);
         let is_full = self.refused_at.is_some() || self.retry.is_blocked;
+        self.review_passes();
         let pressure = match &self.space {
             Some(space) if !self.retry.is_blocked => self.pressure(space),
-            _ if is_full && self.free.len() <= self.oldest_segments() => Pressure::AllWrites,
+            _ if is_full && self.free.len() <= self.oldest_segments() => self.pressure_without_spares(),
             _ => Pressure::None,
         };
         log.note_full(is_full, pressure);
+        log.is_exhausted.store(self.is_exhausted(), Relaxed);
     }
 
     /// The bytes of entries in the running task, if it writes a new batch.
@@ -535,7 +540,7 @@ impl Writer {
         match &self.space {
             Some(space) => space.spare_slots(self.segments.len()),
             None if self.has_no_records => usize::from(self.made < 2),
-            None => SPARE_SLOTS + self.segments.len() / SPARE_SHARE + self.oldest_segments(),
+            None => SPARE_SLOTS + self.segments.len() / SPARE_SHARE + self.slots_for_an_epoch(),
         }
     }
 
@@ -569,7 +574,9 @@ impl Writer {
         // Each process begins a segment, and some end soon.
         let segments = 2 + (self.standing_bytes + self.standing_bytes / 8).div_ceil(SEGMENT_BYTES);
         let has_waste = SEGMENT_BYTES + self.standing_bytes / 16 < waste || segments < self.segments.len();
-        let is_long = limit < log_bytes || (self.refused_at.is_some() && has_waste);
+        let is_long = limit < log_bytes
+            || (self.refused_at.is_some() && has_waste)
+            || (self.is_starved() && !self.is_releasing());
         let (oldest, next) = (self.epochs.front()?, self.epochs.get(1)?);
         if self.has_no_records && self.release.is_none() {
             return Some(oldest.number);

@@ -4,6 +4,7 @@ use super::Node;
 use crate::ids::MemberId;
 use crate::log::ReadSlot;
 use crate::peer::transfer::{REPLICAS, WATCH};
+use crate::replica::log_scan::{LOG_SCAN, source::Source};
 use crate::replica::{listing, prune};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
@@ -92,13 +93,16 @@ impl Node {
         read: ReadSlot<'_>,
         response: &mut Vec<u8>,
     ) -> bool {
+        let is_complete = &|partition| self.is_complete(partition);
+        let source = Source { replica: &self.replica, view: &self.view(), is_complete };
         self.may_share(from)
-            && listing::answer(
-                &self.replica,
-                &|partition| self.is_complete(partition),
-                read,
-                request,
-                response,
-            )
+            && (source.answer(request, read, response)
+                || listing::answer(&self.replica, is_complete, read, request, response))
+    }
+
+    /// Whether a bulk request reads the log in sequence, so that read-ahead pays.
+    #[must_use]
+    pub fn reads_in_sequence(request: &[u8]) -> bool {
+        request.first() == Some(&LOG_SCAN)
     }
 }

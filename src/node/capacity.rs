@@ -24,6 +24,8 @@ pub struct Shortfall {
     usable_bytes: u64,
     /// This node has `values=disk`, so the member probably has too.
     has_values_on_disk: bool,
+    /// The same for a data directory.
+    has_disk: bool,
 }
 
 impl fmt::Display for Shortfall {
@@ -32,8 +34,9 @@ impl fmt::Display for Shortfall {
             .map(|bytes| bytes as f64 / f64::from(1 << 20));
         write!(
             f,
-            "{} would need {needed:.1} MiB (now {live:.1} MiB) and has {usable:.1} MiB usable; add nodes, delete keys or raise memory-mib{}",
+            "{} would need {needed:.1} MiB (now {live:.1} MiB) and has {usable:.1} MiB usable; add nodes, delete keys{} or raise memory-mib{}",
             self.address,
+            if self.has_disk { ", free disk space" } else { "" },
             if self.has_values_on_disk { " or disk-mib" } else { "" }
         )
     }
@@ -61,8 +64,11 @@ impl Node {
         let plan = view.current().planned(stays, replicas);
         let shortfall = worst_member(&view, &plan, &reports, &self.partition_bytes(&view, &reports));
         *self.last_plan.lock() = Some(plan);
-        shortfall
-            .map(|shortfall| Shortfall { has_values_on_disk: self.replica.tiered().is_some(), ..shortfall })
+        shortfall.map(|shortfall| Shortfall {
+            has_values_on_disk: self.replica.tiered().is_some(),
+            has_disk: self.replica.keeps_data(),
+            ..shortfall
+        })
     }
 
     /// Checks whether the other members could take over this node's data, and remembers the result for metrics.
@@ -76,7 +82,8 @@ impl Node {
         shortfall
     }
 
-    fn partition_bytes(&self, view: &ClusterView, reports: &[Option<Report>]) -> Vec<u64> {
+    /// The live bytes of each partition.
+    pub(super) fn partition_bytes(&self, view: &ClusterView, reports: &[Option<Report>]) -> Vec<u64> {
         let holders = |partition| match view.oldest_replicas(partition) {
             [] => view.replicas_of(partition),
             oldest => oldest,
@@ -138,6 +145,7 @@ fn worst_member(
             needed_bytes,
             usable_bytes,
             has_values_on_disk: false,
+            has_disk: false,
         })
     };
     (0..)

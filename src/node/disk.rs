@@ -195,6 +195,9 @@ impl DiskPlane {
         let loaded = load_windows(slots, &log, &mut recovery)?;
         let Recovery { requests, mut persisted, floors, strict, restorer, entries, .. } = recovery;
         restorer.finish();
+        if 0 < node.replica.usage().keys {
+            node.end_join_check();
+        }
         if let Some((tiered, space)) = node.replica.tiered().zip(log.space())
             && let Some((_, slot)) = loaded.as_ref().and_then(|loaded| loaded.segments().last())
             && !space.admits_stored(tiered.live_log_bytes())

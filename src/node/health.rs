@@ -141,7 +141,7 @@ impl Node {
             capacity_bytes: if self.replica.is_disk_full() {
                 live_bytes
             } else {
-                self.replica.capacity_bytes() as u64
+                self.reported_capacity_bytes()
             },
             has_leftovers: self
                 .replica

@@ -58,14 +58,21 @@ impl Node {
 
     /// When the controller should call [`Node::continue_copies`] ahead of its next tick. Writes wait for strict copies.
     pub(crate) fn next_copy_deadline(&self) -> Instant {
-        self.roles.strict.as_ref().map_or(Instant::FAR, |strict| strict.next_control_deadline())
+        self.roles
+            .strict
+            .as_ref()
+            .map_or_else(|| self.anti_entropy.next_scan_deadline(), |strict| strict.next_control_deadline())
     }
 
     pub(crate) fn continue_copies(&self, now: Instant, outbox: &mut Outbox) {
         if self.next_copy_deadline() <= now {
             let turn =
                 &mut Turn { now, view: &self.view.load(), suspect_after: self.suspect_after(now), outbox };
-            self.repair(turn);
+            if self.roles.strict.is_some() {
+                self.repair(turn);
+            } else {
+                self.anti_entropy.resume_scans(turn);
+            }
             self.watch_bulk_asks(turn);
         }
     }

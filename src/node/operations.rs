@@ -116,6 +116,14 @@ impl Node {
     /// # Errors
     /// The other members cannot take the data.
     pub fn begin_leaving(&self) -> Result<(), Refusal> {
+        self.check_leave()?;
+        self.end_join_check();
+        self.states.advance_leave(Leave::None, Leave::HandingOff);
+        Ok(())
+    }
+
+    /// Checks that the other members can take this node's data.
+    pub(super) fn check_leave(&self) -> Result<(), Refusal> {
         let view = self.view.load();
         let stays = |index: u16| {
             index != view.me()
@@ -137,7 +145,6 @@ impl Node {
         {
             return Err(Refusal::NoCapacity(shortfall));
         }
-        self.states.advance_leave(Leave::None, Leave::HandingOff);
         Ok(())
     }
 
@@ -146,6 +153,9 @@ impl Node {
     /// # Errors
     /// There is none, or it is complete.
     pub fn cancel_leave(&self) -> Result<(), Refusal> {
+        if self.is_leaving() {
+            self.end_join_check();
+        }
         match self.states.advance_leave(Leave::HandingOff, Leave::None) {
             Leave::None => Err(Refusal::NotLeaving),
             Leave::HandingOff => Ok(()),
@@ -153,9 +163,9 @@ impl Node {
         }
     }
 
-    /// Makes the leave final; `false` if it was cancelled first.
+    /// Makes the leave final; `false` if it was cancelled first, or is a standby.
     pub(crate) fn commit_leave(&self) -> bool {
-        self.states.advance_leave(Leave::HandingOff, Leave::Exiting) != Leave::None
+        !self.is_standing_by() && self.states.advance_leave(Leave::HandingOff, Leave::Exiting) != Leave::None
     }
 
     /// Whether a planned leave is in progress.

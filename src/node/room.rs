@@ -1,16 +1,17 @@
-//! Estimates whether the records of a restore would fit into this node. The caller supplies the filesystem's figures.
+//! Estimates how much fits into this node, for restores, joins and leaves. The caller supplies the filesystem's figures.
 
 use super::Node;
 use super::disk::ENTRY_BYTES;
-use crate::log::{Log, SEGMENT_BYTES};
+use crate::log::{self, Log, SEGMENT_BYTES, Writer};
 use crate::storage::chunks::CHUNK_BYTES;
+use std::sync::atomic::Ordering;
 use violet_client::members::room::{Demand, Room, Space};
 
 /// Memory is taken in chunks, and indexes can keep the last one out of reach. A large demand gets one chunk as a margin,
 /// and a small one this fraction (1/n) of its size.
 const MARGIN_SHARE: u64 = 8;
-/// The log refuses new keys when it cannot keep its reserve: up to a third of its size, and this many slots.
-const RESERVE_SHARE: u64 = 3;
+/// The log refuses new keys when it cannot keep its reserve: up to so many eighths of its size, and this many slots.
+const RESERVE_EIGHTHS: u64 = 3;
 const RESERVE_SLOTS: u64 = 4;
 
 /// The filesystem of the data directory.
@@ -23,6 +24,45 @@ pub struct Filesystem {
 }
 
 impl Node {
+    /// Takes the free space of the data directory's filesystem.
+    pub fn note_free_space(&self, free_bytes: u64) {
+        let held_bytes = self.replica.log_state().map_or(0, |log| log.held_bytes);
+        // Whole slots, so that other users of the filesystem rarely change the node's report.
+        let usable_bytes = free_bytes - free_bytes % SEGMENT_BYTES as u64;
+        self.disk_bytes.store(held_bytes.saturating_add(usable_bytes), Ordering::Relaxed);
+    }
+
+    /// The live bytes at which the memory or the disk refuses new keys. A cache reports when it evicts.
+    pub(super) fn reported_capacity_bytes(&self) -> u64 {
+        let disk_bytes = self.disk_capacity_bytes().filter(|_| !self.replica.eviction.is_on());
+        // A capacity of 0 stands for an unknown one.
+        (self.replica.capacity_bytes() as u64).min(disk_bytes.unwrap_or(u64::MAX)).max(1)
+    }
+
+    /// About the live bytes at which the filesystem or `disk-mib` refuses new keys, if the free space is known.
+    pub(super) fn disk_capacity_bytes(&self) -> Option<u64> {
+        let disk_bytes = Some(self.disk_bytes.load(Ordering::Relaxed)).filter(|bytes| 0 < *bytes)?;
+        let (log, live_bytes) = (self.replica.local_log()?, self.replica.usage().live_bytes as u64);
+        if log.is_full() {
+            // Under a quota the filesystem reports space that the node cannot get.
+            return Some(live_bytes);
+        }
+        if 0 < self.backups() {
+            // A member backs up about as much as it masters, and the old copies of moved records stay for a while.
+            let free_bytes = disk_bytes.saturating_sub(log.state().held_bytes);
+            return Some(live_bytes + free_bytes / (2 * self.backups() as u64));
+        }
+        let entry_bytes = log.space().map_or(Writer::capacity_bytes(disk_bytes), |limit| {
+            log::Space::new(disk_bytes, log.limit_bytes())
+                .capacity_bytes(true)
+                .min(limit.capacity_bytes(false)) as u64
+        });
+        // Further records are assumed to be like the stored ones, or with few of those, to take as much memory as log.
+        let [live, logged] =
+            [live_bytes, self.replica.logged_bytes()].map(|bytes| u128::from(bytes) + SEGMENT_BYTES as u128);
+        Some(u64::try_from(u128::from(entry_bytes) * live / logged).unwrap_or(u64::MAX))
+    }
+
     /// What a demand would take, and what is free. Without a `filesystem` only the capacity is reported.
     #[must_use]
     pub fn room_for(&self, demand: &Demand, filesystem: Option<Filesystem>) -> Room {
@@ -66,7 +106,7 @@ impl Node {
         let live = usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones);
         let bytes = added.saturating_add(live as u64);
         let slots =
-            bytes.saturating_add(bytes / RESERVE_SHARE).div_ceil(SEGMENT_BYTES as u64) + RESERVE_SLOTS;
+            bytes.saturating_add(bytes / 8 * RESERVE_EIGHTHS).div_ceil(SEGMENT_BYTES as u64) + RESERVE_SLOTS;
         let growth = slots.saturating_mul(SEGMENT_BYTES as u64).saturating_sub(log.state().held_bytes);
         growth.max(if log.is_full() { SEGMENT_BYTES as u64 } else { 0 })
     }

@@ -132,6 +132,7 @@ impl Node {
         let impairment =
             self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": it.text() }));
         stats["impairment"] = impairment.into();
+        stats["standby"] = self.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] = (!self.needs_own_ids() && !self.has_items()).into();
         stats["record_format"] = (1 + u8::from(self.has_items())).into();

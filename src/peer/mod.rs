@@ -65,6 +65,8 @@ pub const PRUNING_SINCE: u8 = 6;
 pub const PROGRESS_SINCE: u8 = 6;
 /// Since this version backups report their disk space.
 pub const BACKUP_ROOM_SINCE: u8 = 6;
+/// The first version that transfers partitions in log order.
+pub const LOG_SCANS_SINCE: u8 = 6;
 /// Since this version members tell a returning member that they had evicted it.
 pub const EVICTION_NOTICES_SINCE: u8 = 5;
 /// Since this version a newcomer to a strict chain copies the client sessions that have freed completion records.

@@ -18,6 +18,7 @@ mod exchange;
 mod handoff;
 mod partner;
 mod pulling;
+mod scanning;
 mod syncing;
 mod wipeouts;
 
@@ -217,6 +218,7 @@ impl AntiEntropy {
             state.end_syncs(local, turn);
             state.send_compares(local, turn);
             state.resume_pulls(local, turn);
+            state.begin_scans(local, turn);
             state.begin_pulls(local, turn);
         }
         // A node that has withdrawn and given up its place may never finish a sync, and serves nothing.
@@ -271,8 +273,9 @@ impl AntiEntropy {
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
         let syncing = state.sure.iter().filter(|partition| self.local.states.is_syncing(**partition)).count();
-        let pulls =
-            state.partners.values().filter(|partner| partner.running.is_some()).count() + state.pulls_waiting;
+        let pulls = state.partners.values().filter(|partner| partner.running.is_some()).count()
+            + state.scans().count()
+            + state.pulls_waiting;
         Backlog { syncing, owned: state.sure.len(), leftovers: state.leftovers.len(), pulls }
     }
 }

@@ -30,6 +30,11 @@ impl Replica {
         self.engine.tiered()
     }
 
+    /// With `values=disk`, the number of records in a partition; otherwise 0.
+    pub(super) fn records_in(&self, partition: u16) -> usize {
+        self.tiered().map_or(0, |tiered| tiered.records_in(partition))
+    }
+
     /// The key's value, if it is only on disk.
     #[must_use]
     pub fn cold(&self, partition: u16, key: &Key) -> Option<ColdValue> {

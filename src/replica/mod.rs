@@ -12,6 +12,7 @@ pub mod floors;
 pub mod hint;
 pub mod import;
 pub mod listing;
+pub mod log_scan;
 mod logging;
 pub mod numbers;
 pub mod prune;

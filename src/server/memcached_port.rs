@@ -5,6 +5,7 @@
 use super::connections::{Connections, Entry, INDEX_BITS};
 use super::drain::Drain;
 use crate::config::{Config, Networks};
+use crate::descriptors::Port;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
@@ -140,7 +141,7 @@ impl MemcachedPort {
         from: SocketAddr,
     ) -> Option<()> {
         (self.allowed.is_empty() || self.allowed.contains(from.ip())).then_some(())?;
-        if self.connections_max <= self.connections.count.load(Relaxed) {
+        if self.connections_max <= self.connections.count.load(Relaxed) || !Port::Memcached.admits(&stream) {
             // It is closed whether or not it gets the reason.
             let _ = stream.write(b"ERROR Too many open connections\r\n");
             return None;

@@ -26,6 +26,7 @@ pub mod data;
 mod disk;
 mod drain;
 mod floods;
+mod free_space;
 mod heartbeat;
 pub mod huge_pages;
 mod job;
@@ -166,6 +167,8 @@ pub struct Server {
     controller_waker: Arc<Waker>,
     /// While it is there, names are looked up again.
     _looking: flume::Sender<()>,
+    /// The same for the free disk space.
+    _measuring: Option<flume::Sender<()>>,
 }
 
 impl Server {
@@ -182,15 +185,15 @@ impl Server {
             .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
         let heartbeat = RefCell::new(HeartbeatSender::new(config, &boot, clock));
         claim::run(config, &mut boot, clock, &heartbeat)?;
+        let few_descriptors =
+            crate::descriptors::raise_limit(config.memcached.map_or(0, |_| config.memcached_connections));
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let bind = |address| {
             bulk::bind(address, memcached_port::BACKLOG)
                 .map_err(|error| StartError::Memcached(address, error))
         };
         let memcached_listener = config.memcached.map(bind).transpose()?;
-        if memcached_listener.is_some() {
-            resources::allow_connections(config.memcached_connections).iter().for_each(|text| warn(text));
-        }
+        few_descriptors.iter().for_each(|text| warn(text));
         let (address, granted, is_steered) = (sockets.address, sockets.granted.clone(), sockets.is_steered());
         let Sockets { clients, flooders, members, mut senders, .. } = sockets;
         // With port 0 the system has chosen one, and the node must know itself by it.
@@ -301,6 +304,7 @@ impl Server {
             exits_after_leave: config.after_leave == AfterLeave::Exit,
         };
         let controller = spawn("v-control".into(), move || controller.run())?;
+        let measuring = config.data.as_deref().map(|data| free_space::start(data, &node)).transpose()?;
         let looking = names::start(config, &node, commands.clone(), Arc::clone(&controller_waker))?;
         Ok(Self {
             node,
@@ -319,6 +323,7 @@ impl Server {
             commands,
             controller_waker,
             _looking: looking,
+            _measuring: measuring,
         })
     }
 

@@ -6,6 +6,7 @@
 use super::data::open_file;
 use super::job::{Runner, Shared};
 use super::spawn;
+use crate::descriptors::open_slots_max;
 use crate::log::slot_name;
 use crate::metrics::Metric;
 use crate::node::{COLD_READS_MAX, Node};
@@ -24,14 +25,14 @@ use std::thread::JoinHandle;
 
 /// Reads that one thread has in flight.
 const BATCH_READS_MAX: usize = 32;
-/// Slots that stay open. Any other costs an `open` per read.
-const OPEN_MAX: usize = 256;
+/// A reader sends a longer value at once, and keeps no buffer for it.
+const KEPT_BYTES_MAX: usize = 64 << 10;
 /// Replies that a reader sends at once, so that the first ones do not wait for the last read.
 const REPLIES_PER_FLUSH: usize = 8;
 
 type OpenSlot = (u32, Arc<File>);
 
-/// A direct-mapped cache of read-only slot files, shared by all threads that read values.
+/// A direct-mapped cache of read-only slot files, shared by all threads that read values. A miss costs an `open`.
 #[derive(Debug)]
 pub(super) struct OpenSlots {
     directory: PathBuf,
@@ -42,12 +43,12 @@ impl OpenSlots {
     pub(super) fn new(directory: &Path) -> Arc<Self> {
         Arc::new(Self {
             directory: directory.to_owned(),
-            open: (0..OPEN_MAX).map(|_| Mutex::new(None)).collect(),
+            open: (0..open_slots_max()).map(|_| Mutex::new(None)).collect(),
         })
     }
 
     fn get(&self, slot: u32) -> io::Result<Arc<File>> {
-        let mut cached = self.open[slot as usize % OPEN_MAX].lock();
+        let mut cached = self.open[slot as usize % self.open.len()].lock();
         if let Some((_, file)) = cached.as_ref().filter(|(open, _)| *open == slot) {
             return Ok(Arc::clone(file));
         }
@@ -60,7 +61,7 @@ impl OpenSlots {
 
     /// Closes a slot that was deleted, which returns its space.
     pub(super) fn close(&self, slot: u32) {
-        self.open[slot as usize % OPEN_MAX].lock().take_if(|(open, _)| *open == slot);
+        self.open[slot as usize % self.open.len()].lock().take_if(|(open, _)| *open == slot);
     }
 
     pub(super) fn read(&self, slot: u32, at: usize, bytes: &mut [u8]) -> io::Result<()> {
@@ -138,11 +139,14 @@ impl Reader {
             if 1 < batch.len() {
                 batch.iter().for_each(|read| self.slots.start(read));
             }
-            for reads in batch.chunks(REPLIES_PER_FLUSH) {
+            let is_large = |read: &ColdRead| KEPT_BYTES_MAX < read.value.bytes();
+            for reads in batch.split_inclusive(is_large).flat_map(|reads| reads.chunks(REPLIES_PER_FLUSH)) {
                 reads.iter().for_each(|read| self.complete(read));
                 self.runner.flush();
             }
             batch.clear();
+            self.bytes.clear();
+            self.bytes.shrink_to(KEPT_BYTES_MAX);
             self.runner.log_events(&*self.node);
             self.shared.wake_for(|| self.node.next_deadline());
         }
@@ -165,7 +169,7 @@ mod tests {
     #[test]
     fn slots_that_share_a_descriptor_are_read_from_their_own_files() {
         let directory = tempfile::tempdir().unwrap();
-        let (slots, other) = (OpenSlots::new(directory.path()), OPEN_MAX as u32);
+        let (slots, other) = (OpenSlots::new(directory.path()), open_slots_max() as u32);
         let path = |slot| directory.path().join(slot_name(slot));
         let read = |slot| {
             let mut byte = [0];

@@ -89,15 +89,3 @@ mod tests {
         assert!(check(64).ends_with("raise the limit to 202 MiB"), "memory-mib cannot be that low");
     }
 }
-/// Raises the limit on open files for this many memcached connections. Returns a warning if the hard limit is too low.
-pub(super) fn allow_connections(connections: usize) -> Option<String> {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    /// For the node's own sockets and files.
-    const OWN_FILES: u64 = 1_024;
-    let (wanted, Rlimit { current, maximum }) = (connections as u64 + OWN_FILES, getrlimit(Resource::Nofile));
-    let current = current.filter(|current| *current < wanted)?;
-    let raised = wanted.min(maximum.unwrap_or(wanted));
-    let limit =
-        setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum }).map_or(current, |()| raised);
-    (limit < wanted).then(|| format!("memcached-connections={connections} needs {wanted} open files, but the limit is {limit}; raise it (ulimit -n)"))
-}

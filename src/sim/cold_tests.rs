@@ -1,5 +1,7 @@
 //! `values=disk`: data larger than memory, compaction from the disk, `disk-mib`, and damaged values.
 
+mod joins;
+
 use super::client::{Client, ClientProfile, key_of};
 use super::history::{Action, OpId, Seen};
 use super::host::{Plan, ReadFaults};
@@ -35,14 +37,17 @@ fn key(number: usize) -> Key {
 
 impl Cluster {
     fn start(nodes: usize, disk_mib: u64, bugs: Bugs) -> Self {
+        Self::start_with(nodes, Config { disk_mib, ..Config::default() }, bugs)
+    }
+
+    fn start_with(nodes: usize, config: Config, bugs: Bugs) -> Self {
         let config = Config {
             partitions_log2: 6,
             data: Some("data".into()),
             values: Values::Disk,
             memory_mib: MEMORY_MIB,
-            disk_mib,
             reply_window_ms: 1_000,
-            ..Config::default()
+            ..config
         };
         let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_upgraded: false };
         // One more machine may join.
@@ -385,7 +390,11 @@ fn a_handoff_copies_cold_values_without_caching_them() {
         (0..600).all(is_copied) && convergence::restless(&cluster.world).is_empty()
     };
     assert!(run(Bugs::default()));
-    assert!(!run(Bugs { cold_values_are_not_transferred: true, ..Bugs::default() }));
+    assert!(!run(Bugs {
+        cold_values_are_not_transferred: true,
+        logs_are_not_scanned: true,
+        ..Bugs::default()
+    }));
 }
 
 #[test]

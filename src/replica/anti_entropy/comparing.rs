@@ -4,6 +4,7 @@ use super::{ASK_AGAIN, AntiEntropy, Local, Partner, SYNC_RETRY_AFTER, State};
 use crate::cluster::Turn;
 use crate::peer::Roots;
 use crate::time::{Duration, Instant};
+use std::collections::BTreeSet;
 
 impl AntiEntropy {
     /// Compares a partition with its other replicas at the next tick.
@@ -72,7 +73,13 @@ impl Partner {
     }
 
     /// Sends one datagram of due items and returns their number.
-    fn send_compare(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, skipped: &[u16]) -> usize {
+    fn send_compare(
+        &mut self,
+        local: &Local,
+        turn: &mut Turn<'_>,
+        index: u16,
+        skipped: &BTreeSet<u16>,
+    ) -> usize {
         let takes = self.takes(turn, index);
         let mut roots = Vec::new();
         let mut asked = 0;

@@ -98,7 +98,10 @@ impl AntiEntropy {
             if theirs == item.asked_root || theirs == 0 || is_known {
                 item.verified_at = asked_at;
             } else if owned.contains(&partition) {
-                let is_routine = local.states.is_current(partition) && turn.view.is_settled();
+                // A log scan fills all partitions of the peer at once, so each would be listed in vain until it ends.
+                let may_be_scanning = !since.serves && local.replica.tiered().is_some();
+                let is_routine =
+                    local.states.is_current(partition) && (turn.view.is_settled() || may_be_scanning);
                 if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
                     partner.wanted.insert(partition);
                 }

@@ -1,6 +1,7 @@
 //! Per-peer anti-entropy state. Invariant: comparison results describe one generation of the peer.
 
 use super::pulling::Running;
+use super::scanning::Scanning;
 use crate::cluster::Turn;
 use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
@@ -26,6 +27,9 @@ pub(super) struct Partner {
     /// The last `verified_at` of the partitions of which it has ceased to be a replica.
     pub(super) copied_until: BTreeMap<u16, Instant>,
     pub(super) running: Option<Running>,
+    pub(super) scanning: Option<Scanning>,
+    /// The syncing partitions that it was asked to scan.
+    pub(super) offered: BTreeSet<u16>,
     pub(super) not_before: Instant,
 }
 
@@ -69,6 +73,8 @@ impl Partner {
     }
 
     pub(super) fn forget_results(&mut self) {
+        self.scanning = None;
+        self.offered.clear();
         self.copied_until.clear();
         self.tombstones_from = 0;
         self.unanswered_since = None;

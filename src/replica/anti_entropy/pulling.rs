@@ -72,18 +72,27 @@ impl AntiEntropy {
                 response.map_or(Step::Broken, |bytes| running.pull.on_answer(&self.local.replica, bytes));
             partner.proceed(&self.local, turn, *member, running, step);
         }
+        state.on_scan_response(&self.local, turn, ticket, response);
         state.publish_lacking(&self.local);
     }
 }
 
 impl State {
     /// Partitions that are half streamed. Comparing one would only make its replicas list what they have just sent.
-    pub(super) fn half_streamed(&self, now: Instant) -> Vec<u16> {
+    pub(super) fn half_streamed(&self, now: Instant) -> BTreeSet<u16> {
         let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
         running
             .filter(|running| running.is_active(now))
             .filter_map(|running| running.pull.half_streamed())
+            .chain(self.in_scans())
             .collect()
+    }
+
+    /// The partitions of the scans, and of the pulls that have not stalled.
+    pub(super) fn in_transfer(&self, now: Instant) -> BTreeSet<u16> {
+        let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
+        let active = running.filter(|running| running.is_active(now));
+        active.flat_map(|running| running.pull.partitions().keys().copied()).chain(self.in_scans()).collect()
     }
 
     /// Continues the pulls that wait for the disk.
@@ -100,11 +109,8 @@ impl State {
     /// Starts pulls. A partition is pulled from one source at a time, so that its records cross the network once.
     pub(super) fn begin_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
         let limits = local.replica.limits();
-        let all_running = || self.partners.values().filter_map(|partner| partner.running.as_ref());
-        let mut count = all_running().count();
-        let active = all_running().filter(|running| running.is_active(turn.now));
-        let mut in_transfer: BTreeSet<u16> =
-            active.flat_map(|running| running.pull.partitions().keys().copied()).collect();
+        let mut count = self.partners.values().filter(|partner| partner.running.is_some()).count();
+        let mut in_transfer = self.in_transfer(turn.now);
         let (completeness, served) = (&local.replica.completeness, self.served_while_lacking(turn));
         let mut sources: Vec<_> = self
             .partners
@@ -134,12 +140,13 @@ impl State {
                             .is_some_and(|index| turn.view.is_replica_of(*partition, index))
                     }))
             });
-            let free = partner.wanted.extract_if(.., |partition| in_transfer.insert(*partition));
-            let may_stream = |partition| {
-                local.states.is_syncing(partition) && !local.replica.completeness.is_lacking(partition)
-            };
-            let partitions =
-                free.take(limits.partitions_per_pull).map(|partition| (partition, may_stream(partition)));
+            let unoffered = partner.unoffered(local, turn, *member);
+            let free = partner
+                .wanted
+                .extract_if(.., |partition| !unoffered.contains(partition) && in_transfer.insert(*partition));
+            let partitions = free
+                .take(limits.partitions_per_pull)
+                .map(|partition| (partition, local.may_stream(partition)));
             let (mut pull, request) =
                 Pull::begin(partitions, local.link.speaks(&turn.view.member(index).peer, NOTICES_SINCE));
             if pull.partitions().is_empty() {
@@ -277,7 +284,14 @@ impl Partner {
     }
 }
 
-fn usable_index(turn: &Turn<'_>, member: MemberId) -> Option<u16> {
+impl Local {
+    /// Whether a partition may be copied without comparing its keys first.
+    pub(super) fn may_stream(&self, partition: u16) -> bool {
+        self.states.is_syncing(partition) && !self.replica.completeness.is_lacking(partition)
+    }
+}
+
+pub(super) fn usable_index(turn: &Turn<'_>, member: MemberId) -> Option<u16> {
     turn.view.index_of(member).filter(|index| turn.is_usable(*index))
 }
 

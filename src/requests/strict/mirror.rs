@@ -150,7 +150,7 @@ impl Mirror {
     }
 
     /// Stores the records of a response, and returns how many of the requested items it finishes.
-    fn take_records(&mut self, strict: &Strict, bytes: &[u8]) -> Result<usize, Failure> {
+    pub(super) fn take_records(&mut self, strict: &Strict, bytes: &[u8]) -> Result<usize, Failure> {
         let (replica, mut unfit, mut copied) = (&strict.shared.replica, None, 0);
         let finished = transfer::records(bytes, |&Copied { partition, key, version, value, is_set }| {
             if unfit.is_some() {

@@ -33,6 +33,7 @@ mod newcomer;
 mod operator;
 mod pacing;
 pub mod paxos;
+mod preload;
 pub mod ramcloud;
 mod reads;
 mod recover;

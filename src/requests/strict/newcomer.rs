@@ -14,6 +14,7 @@ use super::head::{Freeze, Question, RecordPage};
 use super::link::{FreezeId, Offer, Phase, Sequence};
 use super::message::Control;
 use super::mirror::{Failure, Mirror};
+use super::preload::{Preload, Preloaded};
 use super::sessions::Summary;
 use super::target::Targets;
 use crate::cluster::Turn;
@@ -47,6 +48,7 @@ pub(super) struct Copies {
     offers: BTreeMap<Id, (Vec<Offer>, Instant)>,
     /// Partitions that wait until this time, unless their epoch changes.
     delayed: BTreeMap<u16, (Epoch, Instant)>,
+    preloaded: Preloaded,
     tickets: u64,
     asked_at: Instant,
     /// The epoch and the layout of the last scan, and when the next one is due.
@@ -78,6 +80,8 @@ struct Batch {
 
 #[derive(Debug)]
 enum Stage {
+    /// A batch of its own, which freezes nothing.
+    Preload(Preload),
     Mirror(Mirror),
     Freeze,
     /// The remaining partitions, and how many records of the first were received.
@@ -180,7 +184,10 @@ impl Strict {
             wanted.into_iter().take(replica.limits().pulls.saturating_sub(copies.batches.len()))
         {
             turn.outbox.count(Metric::RepairPulls);
-            let stage = Stage::Mirror(Mirror::new(partitions.clone()));
+            let (partitions, stage) = match copies.preloaded.begin(self, turn, chains, head) {
+                Some(preload) => (preload.mirror.partitions.clone(), Stage::Preload(preload)),
+                None => (partitions.clone(), Stage::Mirror(Mirror::new(partitions))),
+            };
             let peer = turn.view.index_of(MemberId(head)).map(|index| &turn.view.member(index).peer);
             let has_sessions = peer.is_some_and(|peer| self.shared.link.speaks(peer, STRICT_SESSIONS_SINCE));
             copies.batches.insert(
@@ -230,6 +237,11 @@ impl Strict {
             return;
         }
         let request = match &mut batch.stage {
+            Stage::Preload(Preload { scan, .. }) => match scan.next_request(&self.shared.replica) {
+                Some(request) => request,
+                None if scan.is_done() => return self.end_batch(turn, copies, head, Duration::ZERO),
+                None => return,
+            },
             Stage::Mirror(mirror) => mirror.next_request(self).unwrap_or_else(|| {
                 if batch.rounds == 0 {
                     batch.partitions = std::mem::take(&mut mirror.partitions);
@@ -328,6 +340,7 @@ impl Strict {
         response: &[u8],
     ) -> Result<bool, Failure> {
         match &mut batch.stage {
+            Stage::Preload(preload) => preload.on_response(self, turn, response).map(|()| true),
             Stage::Mirror(mirror) => {
                 let taken = mirror.on_response(self, response);
                 turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut mirror.copied));

@@ -12,6 +12,7 @@
 
 use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn, new_nonce};
+use crate::descriptors::Port;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::BulkAsk;
@@ -88,7 +89,7 @@ impl<P: BulkPlane> Answering<P> {
 
     /// Takes in a new connection, if there is room: those that are there have come first.
     pub(super) fn accept(&mut self, stream: TcpStream, tools: &mut Tools) {
-        if INBOUND_MAX <= self.connections.len() {
+        if INBOUND_MAX <= self.connections.len() || !Port::Bulk.admits(&stream) {
             return tools.count(Metric::BulkRefusedFull, 1);
         }
         let Some(nonce) = new_nonce() else { return };

@@ -4,10 +4,10 @@ use super::BulkPlane;
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
-use crate::node::room::Filesystem;
 use crate::peer::PEER_MAGIC;
 use crate::server::Clock;
 use crate::server::backups::SegmentFiles;
+use crate::server::free_space::filesystem;
 use crate::server::job::{Job, JobInlet, Shared};
 use crate::server::readers::OpenSlots;
 use crossbeam_utils::sync::Unparker;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,16 +40,6 @@ pub(in crate::server) struct NodePlane {
     /// Takes streamed frames to the workers.
     pub(in crate::server) inlet: JobInlet,
     pub(in crate::server) clock: Clock,
-}
-
-impl NodePlane {
-    /// `None` without a data directory, or if the filesystem reports no size.
-    fn filesystem(&self) -> Option<Filesystem> {
-        let directory = self.directory.as_ref()?;
-        let space = rustix::fs::statvfs(directory).ok().filter(|space| 0 < space.f_blocks)?;
-        let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
-        Some(Filesystem { device: directory.metadata().ok()?.dev(), free_bytes })
-    }
 }
 
 impl BulkPlane for NodePlane {
@@ -78,7 +68,7 @@ impl BulkPlane for NodePlane {
             return true;
         }
         if let Some(demand) = Demand::decode(request) {
-            self.node.room_for(&demand, self.filesystem()).encode(response);
+            self.node.room_for(&demand, self.directory.as_deref().and_then(filesystem)).encode(response);
             return true;
         }
         if let Some((files, writer)) = &self.segments
@@ -103,6 +93,9 @@ impl BulkPlane for NodePlane {
             let file = kept.map_or_else(|| File::open(directory.join(slot_name(slot))), Ok)?;
             open.insert((slot, file)).1.read_exact_at(bytes, at as u64)
         };
+        if Node::reads_in_sequence(request) {
+            return self.node.answer_bulk(from, request, &mut read, response);
+        }
         let mut read_value = |slot, at, bytes: &mut [u8]| {
             self.open_slots.as_ref().ok_or(io::ErrorKind::NotFound)?.read(slot, at, bytes)
         };

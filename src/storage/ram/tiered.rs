@@ -81,6 +81,12 @@ impl Tiered {
         self.ram.record_cost(payload_bytes.min(KEY_BYTES_MAX + ColdValue::BYTES))
     }
 
+    /// The values and tombstones of a partition. Unlike [`Engine::size`], it locks one shard.
+    #[must_use]
+    pub fn records_in(&self, partition: u16) -> usize {
+        self.ram.size(partition).records
+    }
+
     /// The memory for records.
     #[must_use]
     pub fn memory_capacity_bytes(&self) -> usize {

@@ -44,6 +44,7 @@ impl Shard {
             };
             if written != Written::NoSpace
                 || self.lacks_disk(limit_for(old, record, limit))
+                || self.refuses_growth(old)
                 || !self.reclaim(record.version.time, shards)
             {
                 return written;
@@ -80,12 +81,15 @@ impl Shard {
     /// Whether the key's next value is going to fit.
     pub(in super::super) fn has_room(&mut self, place: Place, key: &Key, value_bytes: usize) -> bool {
         let old = self.find(place, key).filter(|old| old.is_value());
-        let plain = Header::of(place.slot, key, &Record::default())
-            .with_value_bytes(value_bytes.min(u16::MAX.into()));
+        let plain = Header::of(place.slot, key, &Record::default()).with_value_bytes(value_bytes);
         self.admits(old, &plain, if old.is_some() { Limit::Reserve } else { Limit::Normal }, true)
     }
 
     fn admits(&mut self, old: Option<Found>, plain: &Header, limit: Limit, is_promise: bool) -> bool {
+        let grows = |old: Found| self.plain_header(old.head, &old.header).cost() < plain.cost();
+        if self.refuses_growth(old) && old.is_some_and(grows) {
+            return false;
+        }
         let old = old.map_or_else(Weight::default, |old| self.weigh(old.head, &old.header));
         let new = Weight::of(plain, State::Unwritten);
         !self.lacks_disk(limit) && self.tier().totals.admit(&old, &new, limit, is_promise)

@@ -40,6 +40,7 @@ impl Shard {
             };
             if written != Written::NoSpace
                 || self.lacks_disk(limit_for(old, record, limit))
+                || self.refuses_growth(old)
                 || !self.reclaim(record.version.time, shards)
             {
                 return written;
@@ -169,7 +170,9 @@ impl Shard {
         let limit = limit_for(old, record, limit);
         let promised = self.promises.end(Some(place), record.version.time);
         let (held, cost) = (promised + old.map_or(0, |old| old.header.cost()), new.cost());
-        if self.lacks_disk(limit) || (held < cost && !self.take_quota(cost - held, limit)) {
+        if self.lacks_disk(limit)
+            || (held < cost && (self.refuses_growth(old) || !self.take_quota(cost - held, limit)))
+        {
             self.pool.give(promised);
             return Written::NoSpace;
         }
@@ -219,6 +222,12 @@ impl Shard {
 
     pub(super) fn take_quota(&self, bytes: usize, limit: Limit) -> bool {
         (self.quota_bytes() + bytes) as u64 <= SHARD_BYTES_MAX && self.pool.take(bytes, limit)
+    }
+
+    /// Whether a full disk refuses a longer value in place of this record.
+    #[inline]
+    pub(super) fn refuses_growth(&self, old: Option<Found>) -> bool {
+        old.is_some() && self.log.as_ref().is_some_and(|log| log.is_exhausted())
     }
 
     /// Whether a full disk refuses a write, so that freeing memory would not help.

@@ -1,0 +1,104 @@
+//! The disk-space check of a join. A replica with a full disk refuses new keys for the whole cluster, so a node that starts empty
+//! and has no room for its share *stands by*: it stays a member and forwards requests, but holds no partitions.
+//!
+//! To the other members that is a planned leave that does not end. The node joins by itself once its share fits.
+
+use super::Node;
+use crate::cluster::ClusterView;
+use crate::events::Level;
+use crate::outbox::Outbox;
+use crate::peer::PartitionSet;
+use crate::replica::state::Leave;
+
+/// The share must fit with one part in this many to spare before a node ends its standby, so that it does not flap.
+const REJOIN_MARGIN_SHARE: u64 = 8;
+
+/// The progress of the check. Locked before the reports.
+#[derive(Debug, Default)]
+pub(super) enum JoinCheck {
+    /// The node is copying its first partitions.
+    #[default]
+    Copying,
+    /// These partitions did not fit.
+    StandingBy(PartitionSet),
+    /// The node has or had its data, or an operator has decided.
+    Ended,
+}
+
+impl Node {
+    /// Whether this node holds no partitions because its disk is too small for them.
+    #[must_use]
+    pub fn is_standing_by(&self) -> bool {
+        matches!(*self.join_check.lock(), JoinCheck::StandingBy(_))
+    }
+
+    /// Makes the node keep or leave its place whatever its disk space.
+    pub(super) fn end_join_check(&self) {
+        *self.join_check.lock() = JoinCheck::Ended;
+    }
+
+    /// Begins or ends the standby.
+    pub(crate) fn review_join(&self, outbox: &mut Outbox) {
+        let check = &mut *self.join_check.lock();
+        if matches!(check, JoinCheck::Ended)
+            || 0 < self.backups()
+            || inject!(self.replica, joins_ignore_disk_space)
+        {
+            return;
+        }
+        let (view, Some(capacity)) = (self.view.load(), self.disk_capacity_bytes()) else { return };
+        if let JoinCheck::StandingBy(partitions) = check {
+            let needed = self.share_bytes(&view, partitions);
+            // The partitions of a member that is down look empty.
+            if view.is_settled()
+                && self.are_all_placed_there(&view)
+                && needed + needed / REJOIN_MARGIN_SHARE <= capacity
+            {
+                self.states.advance_leave(Leave::HandingOff, Leave::None);
+                *check = JoinCheck::Copying;
+                outbox.say(
+                    Level::Info,
+                    "standby",
+                    "the disk has room for this node's share now, so it joins".to_owned(),
+                );
+            }
+            return;
+        }
+        let partitions: PartitionSet =
+            (0..view.partitions()).filter(|it| view.replicas_of(*it).contains(&view.me())).collect();
+        if partitions.iter().all(|partition| self.is_complete(partition)) {
+            if self.states.condition().has_joined() && !partitions.is_empty() {
+                *check = JoinCheck::Ended;
+            }
+            return;
+        }
+        let needed = self.share_bytes(&view, &partitions);
+        if capacity < needed && self.check_leave().is_ok() {
+            self.states.advance_leave(Leave::None, Leave::HandingOff);
+            *check = JoinCheck::StandingBy(partitions);
+            let [needed, capacity] = [needed, capacity].map(|bytes| bytes as f64 / f64::from(1 << 20));
+            let text = format!(
+                "not enough disk space to join: this node's share is {needed:.1} MiB of data, and its disk can hold \
+                 {capacity:.1} MiB. It holds no partitions and is listed as leaving until you free space or raise disk-mib"
+            );
+            outbox.say(Level::Warn, "standby", text);
+        }
+    }
+
+    fn are_all_placed_there(&self, view: &ClusterView) -> bool {
+        (0..)
+            .zip(view.members())
+            .all(|(index, member)| !view.is_placed(member.id) || self.is_there(view, index))
+    }
+
+    /// The live bytes of these partitions, as far as this node's memory admits them.
+    fn share_bytes(&self, view: &ClusterView, partitions: &PartitionSet) -> u64 {
+        let sizes = self.partition_bytes(view, &self.reports(view));
+        let bytes = partitions.iter().map(|partition| sizes[usize::from(partition)]).sum();
+        if self.replica.tiered().is_some() {
+            bytes
+        } else {
+            (self.replica.capacity_bytes() as u64).min(bytes)
+        }
+    }
+}

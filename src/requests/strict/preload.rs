@@ -1,0 +1,67 @@
+//! With `values=disk`, a newcomer first copies all partitions of a head by one [`LogScan`]. The batches that follow then find
+//! little to fetch.
+
+use super::Strict;
+use super::chains::{Chains, Epoch, Id};
+use super::mirror::{Failure, Mirror};
+use super::target::Targets;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::peer::LOG_SCANS_SINCE;
+use crate::replica::log_scan::LogScan;
+use std::collections::BTreeMap;
+
+/// A scan in progress.
+#[derive(Debug)]
+pub(super) struct Preload {
+    pub(super) scan: LogScan,
+    /// Stores the records.
+    pub(super) mirror: Mirror,
+}
+
+impl Preload {
+    pub(super) fn on_response(
+        &mut self,
+        strict: &Strict,
+        turn: &Turn<'_>,
+        response: &[u8],
+    ) -> Result<(), Failure> {
+        let taken = self.mirror.take_records(strict, self.scan.on_response(response).ok_or(Failure::Broken)?);
+        turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut self.mirror.copied));
+        taken.map(drop)
+    }
+}
+
+/// The epoch in which each partition was last offered for a scan.
+#[derive(Debug, Default)]
+pub(super) struct Preloaded(BTreeMap<u16, Epoch>);
+
+impl Preloaded {
+    /// A scan of the partitions that this node should copy from a head, unless all were offered in their current epoch.
+    pub(super) fn begin(
+        &mut self,
+        strict: &Strict,
+        turn: &Turn<'_>,
+        chains: &Chains,
+        head: Id,
+    ) -> Option<Preload> {
+        strict.shared.replica.tiered()?;
+        let peer = &turn.view.member(turn.view.index_of(MemberId(head))?).peer;
+        if !strict.shared.link.speaks(peer, LOG_SCANS_SINCE) || strict.is_full() {
+            return None;
+        }
+        let (targets, mut partitions) = (Targets::new(turn.view, chains), BTreeMap::new());
+        for (partition, chain) in (0..).zip(&chains.chains) {
+            let is_wanted = chains.is_up(chain)
+                && chain.members.first() == Some(&head)
+                && !chain.members.contains(&strict.me)
+                && targets.of(partition).contains(&strict.me);
+            if is_wanted && self.0.insert(partition, chain.epoch) != Some(chain.epoch) {
+                partitions.insert(partition, chain.epoch);
+            }
+        }
+        let scan = LogScan::new(partitions.keys().copied().collect());
+        (!partitions.is_empty()).then(|| Preload { scan, mirror: Mirror::new(partitions) })
+    }
+}
