@@ -36,7 +36,8 @@ pub(super) struct Healing {
     partitions: PartitionSet,
     answers: BTreeMap<MemberId, Copies>,
     ask_at: Instant,
-    warn_at: Instant,
+    /// Set when the wait begins.
+    warn_at: Option<Instant>,
 }
 
 impl Healing {
@@ -78,7 +79,7 @@ impl Node {
             complete.iter().flat_map(|(_, set)| set.iter()).chain(held).filter(|it| *it < count).collect()
         };
         self.replica.completeness.set_salvaged(true);
-        let (ask_at, warn_at) = (Instant::ZERO, self.states.started_at() + WARN_AFTER);
+        let (ask_at, warn_at) = (Instant::ZERO, None);
         *self.healing.lock() =
             Some(Healing { period, partitions, answers: BTreeMap::new(), ask_at, warn_at });
     }
@@ -119,8 +120,8 @@ impl Node {
             }
             return true;
         }
-        if healing.warn_at <= turn.now {
-            healing.warn_at = turn.now + WARN_EVERY;
+        if *healing.warn_at.get_or_insert(turn.now + WARN_AFTER) <= turn.now {
+            healing.warn_at = Some(turn.now + WARN_EVERY);
             let text = format!(
                 "data: the log has lost entries, and no reachable member has a good copy of {}; this node serves nothing. \
                  Start the other replicas, or stop it and run `violet log --accept-loss`",
