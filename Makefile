@@ -176,7 +176,7 @@ overload: build ## Run four times as many clients as saturate the cluster
 endure: build ## Run one fault scenario (SCENARIO=name): crashes, pauses, joins or network partitions under load
 	$(ENDURE) $(SCENARIO)
 
-endure-all: build ## Run all fault scenarios except many-keys (10 to 30 minutes); results in DIR/endure.json
+endure-all: build ## Run all fault scenarios except many-keys (30 to 60 minutes); results in DIR/endure.json
 	$(ENDURE) --allow-skip --json $(DIR)/endure.json all
 
 upgrade: build ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one; UPGRADE_MODES='default items strict backups')

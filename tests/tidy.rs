@@ -244,7 +244,7 @@ const IMPURE: &[&str] = &[
 const THREADED: [&str; 3] = ["sim/many.rs", "ram/tests/threads.rs", "reply_cache/tests.rs"];
 
 /// The shell.
-const SHELL: &[&str] = &["server", "admin", "local_cluster", "cli", "main"];
+const SHELL: &[&str] = &["server", "admin", "descriptors", "local_cluster", "cli", "main"];
 
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();

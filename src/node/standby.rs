@@ -35,6 +35,7 @@ impl Node {
     /// Makes the node keep or leave its place whatever its disk space.
     pub(super) fn end_join_check(&self) {
         *self.join_check.lock() = JoinCheck::Ended;
+        self.replica.note_standby(false);
     }
 
     /// Begins or ends the standby.
@@ -56,6 +57,7 @@ impl Node {
             {
                 self.states.advance_leave(Leave::HandingOff, Leave::None);
                 *check = JoinCheck::Copying;
+                self.replica.note_standby(false);
                 outbox.say(
                     Level::Info,
                     "standby",
@@ -76,6 +78,7 @@ impl Node {
         if capacity < needed && self.check_leave().is_ok() {
             self.states.advance_leave(Leave::None, Leave::HandingOff);
             *check = JoinCheck::StandingBy(partitions);
+            self.replica.note_standby(true);
             let [needed, capacity] = [needed, capacity].map(|bytes| bytes as f64 / f64::from(1 << 20));
             let text = format!(
                 "not enough disk space to join: this node's share is {needed:.1} MiB of data, and its disk can hold \

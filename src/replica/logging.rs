@@ -7,6 +7,7 @@ use crate::ids::{MemberId, RequestKey};
 use crate::log::{Entry, Log, LogState};
 use crate::storage::Cursor;
 use crate::time::Instant;
+use std::sync::atomic::Ordering;
 
 impl Replica {
     /// Whether the log has room for the entries of a background sweep.
@@ -18,6 +19,16 @@ impl Replica {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.is_full() || log.is_read_only())
+    }
+
+    /// Whether transfers should bring no new keys, because the disk is full or they would fill it.
+    pub(super) fn declines_copies(&self) -> bool {
+        self.is_disk_full() || self.is_standing_by.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the node gives up its partitions for lack of disk space.
+    pub fn note_standby(&self, is_standing_by: bool) {
+        self.is_standing_by.store(is_standing_by, Ordering::Relaxed);
     }
 
     /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Replica::take_durable_claim`].

@@ -40,7 +40,7 @@ use expiry::Expiry;
 use hint::Hints;
 use numbers::Numbers;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Key;
 use witness::Witnesses;
 
@@ -68,6 +68,8 @@ pub struct Replica {
     drops: drops::Allowance,
     removals: removals::Removals,
     unreadable: cold::Unreadable,
+    /// See [`Replica::declines_copies`].
+    is_standing_by: AtomicBool,
     limits: std::sync::OnceLock<Limits>,
     /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
     wipe_floor: AtomicU64,
@@ -89,6 +91,7 @@ impl Replica {
             claims: Claims::new(log.clone()),
             drops: drops::Allowance::default(),
             removals: removals::Removals::default(),
+            is_standing_by: AtomicBool::new(false),
             unreadable: cold::Unreadable::default(),
             local_log: log.clone(),
             log,

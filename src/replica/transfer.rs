@@ -168,7 +168,7 @@ impl Pull {
     /// A full node still needs overwrites and tombstones for the keys it has. One whose disk takes nothing at all must not
     /// wait for it: that would hold up the partitions that need no record.
     fn skip_what_cannot_be_stored(&mut self, replica: &Replica) {
-        if !self.is_full && !replica.is_disk_full() {
+        if !self.is_full && !replica.declines_copies() {
             return;
         }
         while let Some(range) = self.to_stream.pop_back() {

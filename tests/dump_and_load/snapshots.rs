@@ -160,3 +160,16 @@ fn a_new_volume_takes_a_snapshot_or_a_salvaged_log() {
     offline("violet", &salvage, 2, "is not empty");
     assert_eq!(sorted(&offline("violet", &format!("log {salvaged} --dump"), 0, "")), sorted(&dump));
 }
+
+#[test]
+fn a_snapshot_uses_the_other_copies_of_a_damaged_log() {
+    use std::os::unix::fs::FileExt;
+    let (nodes, (_parent, path)) = (Nodes::with_data(3, 3, ""), scratch());
+    nodes.check("load", &lines(0..100, "v"), 0, "");
+    let data = nodes.data.as_ref().unwrap().path().join(nodes.addresses[0].port().to_string());
+    let slot = fs::File::options().write(true).open(data.join("0001.slot")).unwrap();
+    slot.write_all_at(&[7; 100], 4_096).unwrap();
+    assert!(nodes.command(&format!("snapshot {path}")).wait_with_output().unwrap().status.success());
+    let stored = offline("violet-client", &format!("dump --snapshot {path}"), 0, "");
+    assert_eq!(sorted(&stored), sorted(&nodes.dump()));
+}

@@ -109,7 +109,7 @@ impl State {
                 *advanced_at = turn.now;
             }
             let may_continue = turn.now.since(*advanced_at) < STALLED_AFTER
-                && !local.replica.is_disk_full()
+                && !local.replica.declines_copies()
                 && scan.partitions().iter().any(|partition| local.states.is_syncing(partition));
             if scan.is_done() {
                 scanned.extend(scan.partitions().iter());
