@@ -116,7 +116,7 @@ impl Fault {
                 (file.path.clone(), batch.start..batch.end.min(batch.start + 2 * CHUNK_HEAD_BYTES))
             }
             Aim::Batch => (file.path.clone(), batch),
-            Aim::LastBatch => (newest.path.clone(), newest.parts[newest.parts.len() - 1].clone()),
+            Aim::LastBatch => (newest.path.clone(), newest.last_write()),
             Aim::AnyByte => {
                 let mut all = files::list(directory);
                 let path = all.swap_remove(self.file.of(all.len()));

@@ -20,6 +20,14 @@ pub struct UsedFile {
     pub parts: Vec<Range<usize>>,
 }
 
+impl UsedFile {
+    /// The last batch, or the last chunk that has a payload and any empty one after it.
+    pub fn last_write(&self) -> Range<usize> {
+        let first = self.parts.iter().rfind(|part| CHUNK_HEAD_BYTES < part.len());
+        first.map_or(0, |part| part.start)..self.parts.last().map_or(0, |part| part.end)
+    }
+}
+
 /// The files in a directory, by name.
 pub fn list(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();

@@ -75,12 +75,11 @@ impl Inspector {
         Ok(())
     }
 
-    /// The chunks of each copy, without the head of the first, which differs in a re-replicated copy.
+    /// The chunks of each copy, without the head of the first and the empty one at the end, which differ in a re-replicated copy.
     fn read_copies(&self, path: &Path) -> Vec<Vec<u8>> {
         let chunks = |bytes: Vec<u8>| {
-            files::chunks(&bytes)
-                .last()
-                .map_or_else(Vec::new, |last| bytes[CHUNK_HEAD_BYTES..last.end].to_vec())
+            let last = files::chunks(&bytes).into_iter().rfind(|chunk| CHUNK_HEAD_BYTES < chunk.len());
+            last.map_or_else(Vec::new, |last| bytes[CHUNK_HEAD_BYTES..last.end].to_vec())
         };
         self.directories
             .iter()
