@@ -79,6 +79,11 @@ impl SegmentFiles {
         Ok(())
     }
 
+    /// Creates the directory again if it was deleted, but not the data directory.
+    fn recreate(&self) -> io::Result<()> {
+        if !self.exist() && self.0.parent().is_some_and(Path::is_dir) { create(&self.0) } else { Ok(()) }
+    }
+
     /// The file is only further evidence of damage, so it is not fsynced, and an error is ignored.
     fn save_heads(&self, node: &Node) {
         if let Some(bytes) = node.take_heads() {
@@ -120,11 +125,9 @@ impl SegmentFiles {
         let path = self.0.join(name.to_string());
         match task {
             Task::Write { at: 0, bytes, .. } => {
-                // A new file gets other blocks than a damaged one, and the directory may have been deleted too.
+                // A new file gets other blocks than a damaged one.
                 remove(&path)?;
-                if !self.exist() && self.0.parent().is_some_and(Path::is_dir) {
-                    create(&self.0)?;
-                }
+                self.recreate()?;
                 open_file(&path, true, true)?.write_all_at(bytes, 0)
             }
             Task::Write { at, bytes, .. } => {
@@ -246,7 +249,9 @@ impl Worker {
         match self.lane {
             _ if now < self.chore_due => {}
             Lane::Write => {
-                Reserve::of(&files.0).adjust(node);
+                if files.recreate().is_ok() {
+                    Reserve::of(&files.0).adjust(node);
+                }
                 self.chore_due = clock.now() + MEASURE_EVERY;
             }
             Lane::Sync => {

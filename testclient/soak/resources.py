@@ -48,7 +48,7 @@ def sample(pid: int, data: Path, seconds: float) -> Sample:
     """Measures a running process and its data directory."""
     process, segments = Path(f"/proc/{pid}"), data / "backups"
     if segments.is_dir():
-        disk, state_log = allocated_mib(segments.rglob("*")), allocated_mib(data.glob("*.slot"))
+        disk, state_log = allocated_mib(segments.glob("*.segment")), allocated_mib(data.glob("*.slot"))
     else:
         disk, state_log = allocated_mib(data.rglob("*")), 0
     rss_kib = int((process / "status").read_text().partition("VmRSS:")[2].split()[0])

@@ -61,6 +61,15 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
 }
 
 #[test]
+fn recover_and_dump_fail_while_too_few_nodes_are_left() {
+    let mut nodes = Nodes::with_data(3, 1, "--backups 2 --suspect-after-ms 1000");
+    nodes.kill(2);
+    wait_until(|| nodes.strict(0, "backups")["active_members"] == 2);
+    nodes.check("recover --accept-loss --wait-seconds 1", "", 3, "");
+    nodes.check("dump --wait-seconds 1", "", 3, "the dump is incomplete");
+}
+
+#[test]
 fn a_local_cluster_needs_more_nodes_than_backups() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_violet"));

@@ -60,11 +60,12 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|own| own == extension)
 }
 
-/// The whole chunks of a backup segment.
+/// The whole chunks of a backup segment, without the end mark of a head, which the next write replaces.
 pub fn chunks(bytes: &[u8]) -> Vec<Range<usize>> {
+    const END_MARK: u8 = 5;
     let chunk_at = |at: usize| {
         let end = at + CHUNK_HEAD_BYTES + number(bytes, at..at + 3)? as usize;
-        (end <= bytes.len() && bytes[at + 3] != 0).then_some(at..end)
+        (end <= bytes.len() && (1..END_MARK).contains(&bytes[at + 3])).then_some(at..end)
     };
     std::iter::successors(chunk_at(0), |last| chunk_at(last.end)).collect()
 }
