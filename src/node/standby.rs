@@ -6,12 +6,16 @@
 use super::Node;
 use crate::cluster::ClusterView;
 use crate::events::Level;
+use crate::log::SEGMENT_BYTES;
 use crate::outbox::Outbox;
 use crate::peer::PartitionSet;
+use crate::peer::notice::Report;
 use crate::replica::state::Leave;
 
 /// The share must fit with one part in this many to spare before a node ends its standby, so that it does not flap.
 const REJOIN_MARGIN_SHARE: u64 = 8;
+/// A log grows by whole slots, so a full one can exceed its estimated capacity by about this much.
+const ESTIMATE_ERROR_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
 /// The progress of the check. Locked before the reports.
 #[derive(Debug, Default)]
@@ -75,7 +79,9 @@ impl Node {
             return;
         }
         let needed = self.share_bytes(&view, &partitions);
-        if capacity < needed && self.check_leave().is_ok() {
+        let mut others = self.reports(&view);
+        others[usize::from(view.me())] = None;
+        if is_too_small(capacity, needed, &others) && self.check_leave().is_ok() {
             self.states.advance_leave(Leave::None, Leave::HandingOff);
             *check = JoinCheck::StandingBy(partitions);
             self.replica.note_standby(true);
@@ -103,5 +109,28 @@ impl Node {
         } else {
             (self.replica.capacity_bytes() as u64).min(bytes)
         }
+    }
+}
+
+/// Whether a disk cannot take a share. In a full cluster it gets the benefit of the doubt: new keys are refused anyway, and a
+/// replacement with the same disk as the others must be able to restore the redundancy.
+fn is_too_small(capacity_bytes: u64, share_bytes: u64, others: &[Option<Report>]) -> bool {
+    let is_full = |report: &Report| 0 < report.capacity_bytes && report.capacity_bytes <= report.live_bytes;
+    let tolerance = if others.iter().flatten().any(is_full) { ESTIMATE_ERROR_BYTES } else { 0 };
+    capacity_bytes.saturating_add(tolerance) < share_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_like_those_of_the_full_members_is_large_enough() {
+        let share = 10 * ESTIMATE_ERROR_BYTES;
+        let others =
+            |capacity_bytes| [Some(Report { live_bytes: share, capacity_bytes, ..Report::default() })];
+        assert!(!is_too_small(share - ESTIMATE_ERROR_BYTES, share, &others(share)));
+        assert!(is_too_small(share - ESTIMATE_ERROR_BYTES - 1, share, &others(share)));
+        assert!(is_too_small(share - 1, share, &others(2 * share)));
     }
 }
