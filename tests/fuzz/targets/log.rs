@@ -26,15 +26,20 @@ const BATCH_HEADER_BYTES: usize = 64;
 
 pub fn check(input: &[u8]) -> Option<()> {
     let mut directory = Directory::of(input, flip_bit);
-    let (loaded, salvaged) = (directory.load(), directory.salvage());
+    let (loaded, salvaged) = (directory.load(), salvage(&mut directory));
     let mut erased = Directory::of(input, |bytes| bytes.fill(0));
     if erased != directory {
-        assert_eq!(erased.salvage(), salvaged, "a corrupt write was read");
+        assert_eq!(salvage(&mut erased), salvaged, "a corrupt write was read");
         assert_eq!(erased.load(), loaded, "a corrupt write was read");
     }
     let loaded = loaded?;
     // With several slots, the two may disagree on which segments are obsolete.
-    assert!(1 < directory.count() || salvaged.starts_with(&loaded), "salvage lost entries of a valid log");
+    if directory.count() == 1 && !salvaged.starts_with(&loaded) {
+        // Replay corrects the last batch by its parity. `violet log --accept-loss` does so by mending first.
+        let mending = log::Mending::plan(&mut directory, 1).expect("a valid log can be mended");
+        let mended = salvage(&mut mending.over(&mut directory));
+        assert!(mended.starts_with(&loaded), "salvage lost entries of a valid log");
+    }
     Some(())
 }
 
@@ -90,16 +95,16 @@ impl Directory {
         });
         Some(out)
     }
+}
 
-    fn salvage(&mut self) -> Vec<u8> {
-        let mut out = Vec::new();
-        let salvaged = log::salvage::<()>(self, &mut |entry| {
-            entry.encode(&mut out);
-            Ok(())
-        });
-        salvaged.expect("only the callback can fail");
-        out
-    }
+fn salvage(slots: &mut dyn Slots) -> Vec<u8> {
+    let mut out = Vec::new();
+    let salvaged = log::salvage::<()>(slots, &mut |entry| {
+        entry.encode(&mut out);
+        Ok(())
+    });
+    salvaged.expect("only the callback can fail");
+    out
 }
 
 impl Slots for Directory {
