@@ -53,20 +53,33 @@ fn data_larger_than_memory_opens_in_the_modes_that_it_fits() {
     node.stop();
 
     let _node = start_command(serve_with(data, address, &ON_DISK));
+    assert!(has(&mut client, 100));
+}
+
+/// The log has no garbage, so compaction does not move the value away, and the damage is too wide for parity.
+#[test]
+fn a_damaged_only_copy_is_an_error_until_it_is_overwritten() {
+    let (root, address) = (tempfile::tempdir().unwrap(), free_address());
+    let (data, mut client) = (Some(root.path()), client(address));
+    let mut node = start_command(serve_with(data, address, &ON_DISK));
+    (0..100).for_each(|number| client.put(number.to_string().as_bytes(), &value(number), 0).unwrap());
+    node.stop();
+
+    let _node = start_command(serve_with(data, address, &ON_DISK));
     for (path, bytes) in slots(root.path()) {
         if let Some(at) = bytes.windows(6).position(|window| window == b"<7><7>") {
             std::fs::OpenOptions::new()
                 .write(true)
                 .open(path)
                 .unwrap()
-                .write_all_at(b"!", at as u64)
+                .write_all_at(b"!!!!!!!!!!!!", at as u64)
                 .unwrap();
         }
     }
     let key = Key::parse(b"7").unwrap();
     assert_eq!(client.ask(address, Operation::Get { key }).unwrap().status, Status::InternalFailure);
     client.put(b"7", &value(7), 0).unwrap();
-    assert!(has(&mut client, 100));
+    assert!((0..100).all(|number| get(&mut client, &number.to_string()) == Some(value(number))));
 }
 
 #[test]
