@@ -56,8 +56,10 @@ pub fn free(count: u16) -> u16 {
     let in_use = in_use();
     for _ in 0..COUNT {
         let drawn = DRAWN.fetch_add(count, Ordering::Relaxed);
-        let first = FIRST + start.wrapping_add(drawn) % (COUNT - count);
-        if !in_use.iter().any(|port| (first..first + count).contains(port))
+        // The modulus must not depend on `count`, or ranges of different lengths overlap after the wrap-around.
+        let first = FIRST + start.wrapping_add(drawn) % COUNT;
+        if first + count <= FIRST + COUNT
+            && !in_use.iter().any(|port| (first..first + count).contains(port))
             && (first..first + count).all(reserve)
         {
             return first;
