@@ -231,6 +231,10 @@ generator: build ## Compare the load engine's single-core rate with the benchmar
 sim: build ## Simulate SEEDS seeds
 	$(VIOLET) sim --seeds $(SEEDS)
 
+.PHONY: sim-compare
+sim-compare: build ## Compare simulator traces and scenario transcripts with those of another binary (OTHER=path); COMPARE_OPTIONS=--help lists the options
+	exec python3 -B tests/compare_traces.py $(or $(OTHER),$(error OTHER is empty; name a violet binary)) $(VIOLET) --cache $(DIR)/sim-compare $(COMPARE_OPTIONS)
+
 swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everything` fault profile (about a second per seed and core)
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
