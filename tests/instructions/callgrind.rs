@@ -81,7 +81,7 @@ pub fn count(wanted: &str, folder: Option<&Path>) -> Result<Vec<Row>, String> {
         .arg(format!("--callgrind-out-file={}", counts.display()))
         // Collecting only inside the sections saves a dump before each, and keeps the set-up out of every dump's work.
         .args(["--collect-atstart=no", "--toggle-collect=*::counted_section"])
-        .arg("--dump-after=*::counted_section")
+        .arg("--dump-after=instructions::end_of_sample")
         .arg(program)
         .args([WORK_FLAG, wanted])
         .output()

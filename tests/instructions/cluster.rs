@@ -40,11 +40,11 @@ const KEYS_TRIED: usize = 65_536;
 /// The number of members has nothing to do with the number of partitions, and few of these are quickly made.
 const PARTITIONS_LOG2: &str = "8";
 /// A new cluster gets this time to come to rest; it is looked at afterwards.
-const SETTLE: Duration = Duration::from_secs(3);
+pub const SETTLE: Duration = Duration::from_secs(3);
 /// Requests follow each other at this distance: a node whose last read is 10 ms old would count as idle.
-const BETWEEN: Duration = Duration::from_nanos(500);
+pub const BETWEEN: Duration = Duration::from_nanos(500);
 /// By then every node has told what it held back to send it with something else.
-const TOLD_AFTER: Duration = Duration::from_millis(9);
+pub const TOLD_AFTER: Duration = Duration::from_millis(9);
 /// The default of the setting.
 const SUSPECT_AFTER: Duration = Duration::from_millis(350);
 
@@ -101,7 +101,7 @@ impl<'a> Rows<'a> {
 }
 
 /// The row under which something is counted, if it is.
-type Row<'a> = Option<(Wanted<'a>, String)>;
+pub type Row<'a> = Option<(Wanted<'a>, String)>;
 
 /// A cluster at rest, whose nodes are handed datagrams.
 struct Stage {

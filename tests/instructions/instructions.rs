@@ -2,7 +2,7 @@
 //!
 //! The program is runner and workload at once. As the runner it starts itself under callgrind, adds up what
 //! was counted and compares it with the book of its build ([`book::NAME`]); as the workload ([`WORK_FLAG`]) it does the
-//! work. Callgrind collects only inside [`counted_section`] and dumps its counts after each call, so that
+//! work. Callgrind collects only inside [`counted_section`] and dumps its counts after [`end_of_sample`], so that
 //! nothing but the work is counted: not the start, not the cluster that is made for it.
 //!
 //! Deliberately not here: time, but for `--lookups`, which compares with nothing; caches and branches, which
@@ -11,7 +11,9 @@
 mod book;
 mod callgrind;
 mod cluster;
+mod driver;
 mod lookups;
+mod modes;
 mod paths;
 
 use std::hint::black_box;
@@ -37,6 +39,13 @@ fn counted_section(work: &mut dyn FnMut()) -> u32 {
     black_box(1)
 }
 
+/// Names what was counted since the last call. Callgrind knows this function by its name too.
+#[inline(never)]
+fn end_of_sample(row: &str, times: usize) -> u32 {
+    println!("{row}\t{times}");
+    black_box(1)
+}
+
 /// Which rows of the table are wanted.
 #[derive(Clone, Copy)]
 pub struct Wanted<'a>(&'a str);
@@ -48,9 +57,21 @@ impl Wanted<'_> {
     }
 
     /// Counts `work`, which does what `row` says `times` times. Sections of one row are added up.
-    fn count(self, row: &str, times: usize, mut work: impl FnMut()) {
+    fn count(self, row: &str, times: usize, work: impl FnMut()) {
+        self.collect(row, work);
+        self.report(row, times);
+    }
+
+    /// Adds what was collected to the row. This costs a dump, which takes callgrind about 20 ms.
+    fn report(self, row: &str, times: usize) {
         if row.contains(self.0) {
-            println!("{row}\t{times}");
+            end_of_sample(row, times);
+        }
+    }
+
+    /// Counts `work` toward the next report, which must be of the same row.
+    fn collect(self, row: &str, mut work: impl FnMut()) {
+        if row.contains(self.0) {
             counted_section(&mut work);
         } else {
             work();
@@ -87,6 +108,7 @@ fn main() -> ExitCode {
 fn work(wanted: Wanted<'_>) {
     paths::run(wanted);
     cluster::run(wanted);
+    modes::run(wanted);
 }
 
 fn compare() -> Result<(), String> {
