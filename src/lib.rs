@@ -1,31 +1,9 @@
 //! Violet: a replicated key-value store over UDP. See `docs/internals/architecture.md` for an overview.
+//!
+//! This library only re-exports the crates in the folders beside it. See "Crates" in docs/contributing.md.
 
-#[macro_use]
-extern crate violet_cli_support;
-
-#[macro_use]
-pub mod inject;
-
-pub mod admin;
-pub mod backup;
-pub mod clock;
-pub mod cluster;
-pub mod config;
-pub mod control;
-mod descriptors;
-pub mod events;
-pub mod ids;
-pub mod limits;
-pub mod local_cluster;
-pub mod log;
-pub mod memcached;
-pub mod metrics;
-pub mod node;
-pub mod outbox;
-pub mod peer;
-pub mod replica;
-pub mod requests;
-pub mod server;
-pub mod sim;
-pub mod storage;
-pub mod time;
+pub use violet_base::{clock, config, events, ids, inject, limits, metrics, peer, time};
+pub use violet_core::{cluster, control, memcached, node, outbox, replica, requests};
+pub use violet_server::{self as server, admin, local_cluster};
+pub use violet_sim as sim;
+pub use violet_store::{backup, log, storage};

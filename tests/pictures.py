@@ -166,7 +166,7 @@ def main():
             time.sleep(LOOK_SECONDS / 4)
             for name, *how in PICTURES:
                 picture = with_few_colours(browser.picture(*how))
-                path = ROOT / "src/admin/page" / f"{name}.png"
+                path = ROOT / "src/server/admin/page" / f"{name}.png"
                 path.write_bytes(picture)
                 print(f"{path.relative_to(ROOT)}: {len(picture)} bytes")
                 if BYTES_MAX < len(picture):

@@ -99,7 +99,7 @@ pub fn share_one_heap() {
 }
 
 /// Switches the delay off, or on again.
-pub(super) fn purge_at_once(at_once: bool) {
+pub fn purge_at_once(at_once: bool) {
     let usual = *USUAL_DELAY;
     mi_option_set(PURGE_DELAY, if at_once { 0 } else { usual });
     #[cfg(target_env = "gnu")]
@@ -116,13 +116,14 @@ pub(super) fn purge_at_once(at_once: bool) {
 
 /// Applies the policy on the controller's ticks.
 #[derive(Debug, Default)]
-pub(super) struct Purger {
+pub struct Purger {
     at_once: Option<bool>,
     trimmed_at: Option<Instant>,
 }
 
 impl Purger {
-    pub(super) fn tick(&mut self, now: Instant, at_once: bool) {
+    /// Returns freed memory if that is due.
+    pub fn tick(&mut self, now: Instant, at_once: bool) {
         if self.at_once.replace(at_once) != Some(at_once) {
             purge_at_once(at_once);
         }
@@ -142,7 +143,7 @@ impl Purger {
 mod tests {
     use super::*;
 
-    /// All unit tests of the crate run on the node's allocator, which is also faster for the simulator.
+    /// All unit tests of the crate run on the node's allocator.
     #[global_allocator]
     static ALLOCATOR: Allocator = Allocator;
 

@@ -37,7 +37,6 @@ pub struct HybridClock {
     steps: Mutex<Vec<(Instant, i64)>>,
     writer: u64,
     /// Injected bug: the writer under which versions are counted up, whatever the time is.
-    #[cfg(test)]
     reused: std::sync::OnceLock<u64>,
 }
 
@@ -67,16 +66,17 @@ impl HybridClock {
     }
 
     /// Injected bug: starts from the same time, with the same writer, at every start.
-    #[cfg(test)]
-    pub(crate) fn reuse(&self, from: u64, writer: u64) {
+    pub fn reuse(&self, from: u64, writer: u64) {
         self.last.store(from, Ordering::Relaxed);
         self.reused.get_or_init(|| writer);
     }
 
     /// The next version.
+    #[inline]
     pub fn next(&self, now: Instant) -> Version {
-        #[cfg(test)]
-        if let Some(writer) = self.reused.get() {
+        if crate::inject::IS_ENABLED
+            && let Some(writer) = self.reused.get()
+        {
             return Version { time: self.last.fetch_add(1, Ordering::Relaxed) + 1, writer: *writer };
         }
         let now = self.latest(now).as_nanos();
@@ -88,12 +88,14 @@ impl HybridClock {
     }
 
     /// Whether a version is one of this process.
+    #[inline]
     #[must_use]
     pub fn has_issued(&self, version: Version) -> bool {
         version.writer == self.writer
     }
 
     /// Cluster time.
+    #[inline]
     #[must_use]
     pub fn latest(&self, now: Instant) -> Instant {
         shifted(now, self.offset.load(Ordering::Relaxed))
@@ -101,6 +103,7 @@ impl HybridClock {
 
     /// What cluster time was at an earlier local time. Ages are measured with this, so that a jump of cluster time does
     /// not make tombstones and hints expire early.
+    #[inline]
     #[must_use]
     pub fn time_at(&self, then: Instant) -> Instant {
         let steps = self.steps.lock();
@@ -156,12 +159,14 @@ impl HybridClock {
     }
 
     /// The time from which a TTL counts: the median member clock. Cluster time may be far ahead of it.
+    #[inline]
     #[must_use]
     pub fn time_for_ttl(&self, now: Instant) -> Instant {
         shifted(now, self.upper_median.load(Ordering::Relaxed))
     }
 
     /// The time against which expiry is checked, which is no later than that; `None` while too few clocks are known.
+    #[inline]
     #[must_use]
     pub fn time_for_expiry(&self, now: Instant) -> Option<Instant> {
         self.is_median_known
@@ -194,6 +199,7 @@ impl HybridClock {
     }
 
     /// Observes the time of a version that another process assigned.
+    #[inline]
     pub fn observe(&self, time: u64) {
         // Most versions are older, and a load does not take the cache line from other workers.
         if self.last() < time {
@@ -202,10 +208,12 @@ impl HybridClock {
     }
 }
 
+#[inline]
 fn shifted(time: Instant, offset: i64) -> Instant {
     Instant::from_nanos(time.as_nanos().saturating_add_signed(offset))
 }
 
+#[inline]
 fn offset_of(theirs: Instant, ours: Instant) -> i64 {
     theirs.as_nanos().wrapping_sub(ours.as_nanos()) as i64
 }

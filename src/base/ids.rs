@@ -80,6 +80,7 @@ pub struct RequestKey(pub u128);
 
 impl RequestKey {
     /// The key of a request datagram.
+    #[inline]
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
         Self(xxh3_128(datagram))

@@ -1,12 +1,17 @@
 //! Bug injection (mutation testing): tests disable one rule at a time to prove that the simulator detects its absence.
 //!
-//! Invariant: no bug can be enabled outside test builds.
+//! Invariant: no bug can be enabled without the `inject` feature, which only dev-dependencies turn on. The feature sets
+//! [`IS_ENABLED`] and nothing else, so it changes no type, format or behaviour by itself.
+
+/// Whether this build obeys injected bugs.
+pub const IS_ENABLED: bool = cfg!(feature = "inject");
 
 /// Whether a test has injected this field of [`Bugs`] into the component. Constant `false` outside test builds, so read
 /// the surrounding code as if the branch did not exist.
+#[macro_export]
 macro_rules! inject {
     ($component:expr, $bug:ident) => {
-        $component.injected().$bug
+        ($crate::inject::IS_ENABLED && $component.injected().$bug)
     };
 }
 

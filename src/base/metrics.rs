@@ -226,6 +226,7 @@ impl Sheet {
     }
 
     /// Adds to a count. Only the sheet's own thread may call this: it is a load and a store.
+    #[inline]
     pub fn add(&self, metric: Metric, amount: u64) {
         let count = &self.counts[metric as usize];
         count.store(count.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
@@ -233,7 +234,7 @@ impl Sheet {
 
     /// Adds the time of a request; like [`Sheet::add`] for the sheet's own thread alone.
     #[inline]
-    pub(crate) fn add_time(&self, command: u8, nanos: u64) {
+    pub fn add_time(&self, command: u8, nanos: u64) {
         self.times.add(command, nanos);
     }
 }

@@ -20,24 +20,28 @@ impl Instant {
     pub const FAR: Self = Self(u64::MAX);
 
     /// The moment this many nanoseconds after the epoch.
+    #[inline]
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
     /// Nanoseconds since the epoch.
+    #[inline]
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
     /// Milliseconds since the epoch.
+    #[inline]
     #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000_000
     }
 
     /// Time since `earlier`; zero when `earlier` is later.
+    #[inline]
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -46,6 +50,7 @@ impl Instant {
 
 impl Add<Duration> for Instant {
     type Output = Self;
+    #[inline]
     fn add(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
@@ -53,6 +58,7 @@ impl Add<Duration> for Instant {
 
 impl Sub<Duration> for Instant {
     type Output = Self;
+    #[inline]
     fn sub(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
@@ -71,6 +77,7 @@ pub struct UsualDuration(AtomicU64);
 
 impl UsualDuration {
     /// One more sample; it weighs a sixteenth.
+    #[inline]
     pub fn note(&self, sample: Duration) {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
         let old = self.0.load(Ordering::Relaxed);
@@ -78,6 +85,7 @@ impl UsualDuration {
     }
 
     /// The mean.
+    #[inline]
     #[must_use]
     pub fn get(&self) -> Duration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed))
@@ -85,6 +93,7 @@ impl UsualDuration {
 
     /// From when on something counts as late: `floor`, or eight times the usual while everything is
     /// slow, so that load alone does not make everything late; at most `ceiling`.
+    #[inline]
     #[must_use]
     pub fn late_after(&self, floor: Duration, ceiling: Duration) -> Duration {
         floor.max((self.get() * 8).min(ceiling))
@@ -107,6 +116,7 @@ impl LeastDuration {
     const RISE: u64 = 1_000;
 
     /// One more sample.
+    #[inline]
     pub fn note(&self, now: Instant, sample: Duration) {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
         let passed = now.since(Instant::from_nanos(self.noted_at.swap(now.as_nanos(), Ordering::Relaxed)));
@@ -125,6 +135,7 @@ impl LeastDuration {
     }
 
     /// The least; zero before the first sample.
+    #[inline]
     #[must_use]
     pub fn get(&self) -> Duration {
         Duration::from_nanos(self.nanos.load(Ordering::Relaxed))
@@ -152,6 +163,7 @@ impl TailDuration {
     const RAISE_MIN: u64 = 1_000;
 
     /// One more sample.
+    #[inline]
     pub fn note(&self, sample: Duration) {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
         let new = match self.0.load(Ordering::Relaxed) {
@@ -164,6 +176,7 @@ impl TailDuration {
     }
 
     /// The estimate; `None` before the first sample.
+    #[inline]
     #[must_use]
     pub fn get(&self) -> Option<Duration> {
         let nanos = self.0.load(Ordering::Relaxed);

@@ -141,15 +141,15 @@ impl Control {
     /// Both planes of a process that starts now.
     #[must_use]
     pub fn start(config: &Config, boot: &Boot, metrics: Arc<crate::metrics::Metrics>) -> Planes {
-        Self::start_with(config, boot, metrics, |_| {})
+        Self::start_with(config, boot, metrics, &|_| {})
     }
 
     /// [`Control::start`], with a last change to the node before it is shared.
-    pub(crate) fn start_with(
+    pub fn start_with(
         config: &Config,
         boot: &Boot,
         metrics: Arc<crate::metrics::Metrics>,
-        change: impl FnOnce(&mut Node),
+        change: &dyn Fn(&mut Node),
     ) -> Planes {
         let address = config.address();
         let listed = boot.sites.get(&address).copied().unwrap_or_default();

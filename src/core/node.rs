@@ -257,8 +257,9 @@ impl Node {
         let hints = Hints::new(Arc::clone(&budget), share(config.hints_mib, 4));
         let chunks = Chunks::new(Arc::clone(&budget), memory_bytes / RECORDS_SHARE, boot.huge_pages);
         let buffers = Buffers::of(log_bytes);
-        let remote_log =
-            (0 < config.backups).then(|| Arc::new(Log::remote(buffers.log_bytes, config.partitions_log2)));
+        let geometry = boot.log.as_ref().map(|log| log.geometry()).unwrap_or_default();
+        let remote_log = (0 < config.backups)
+            .then(|| Arc::new(Log::remote(geometry, buffers.log_bytes, config.partitions_log2)));
         let log = remote_log.clone().or_else(|| boot.log.clone());
         let engine = Ram::with_workers(chunks, boot.seed, log.clone(), config.workers);
         let engine: Box<dyn Engine> = match boot.log.as_ref().and_then(|log| log.space()) {
@@ -580,15 +581,18 @@ impl Node {
         self.view.store(Arc::new(view));
     }
 
-    pub(crate) fn link(&self) -> &Link {
+    /// How it sends frames to other members.
+    pub fn link(&self) -> &Link {
         &self.link
     }
 
-    pub(crate) fn clock(&self) -> &HybridClock {
+    /// The source of its versions.
+    pub fn clock(&self) -> &HybridClock {
         &self.roles.shared.clock
     }
 
-    pub(crate) fn states(&self) -> &ReplicaStates {
+    /// The state of each partition on this replica.
+    pub fn states(&self) -> &ReplicaStates {
         &self.states
     }
 
@@ -616,11 +620,10 @@ impl Node {
         &self.metrics
     }
 
-    /// See [`crate::inject`].
-    #[cfg(test)]
-    pub(crate) fn inject(&mut self, bugs: crate::sim::Bugs) {
+    /// See [`mod@crate::inject`]. A reused writer counts its versions from `origin`.
+    pub fn inject(&mut self, bugs: crate::inject::Bugs, origin: Instant) {
         if bugs.reused_writer {
-            self.roles.shared.clock.reuse(crate::sim::world::BEGIN.as_nanos(), self.me.0);
+            self.roles.shared.clock.reuse(origin.as_nanos(), self.me.0);
         }
         self.reassembly.get_mut().takes_spares_for_parts = bugs.parity_is_used_as_data;
         self.replica.hints.keeps_older.store(bugs.hint_keeps_older, Ordering::Relaxed);

@@ -205,18 +205,21 @@ impl Outbox {
     }
 
     /// The datagrams to send, in the order they were pushed.
+    #[inline]
     #[must_use]
     pub fn sends(&self) -> &[Send] {
         &self.sends
     }
 
     /// The bytes of one of [`Outbox::sends`].
+    #[inline]
     #[must_use]
     pub fn bytes(&self, send: &Send) -> &[u8] {
         &self.buffer[send.range.clone()]
     }
 
     /// Whether there is nothing to send.
+    #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sends.is_empty()
@@ -224,6 +227,7 @@ impl Outbox {
 
     /// Forgets the datagrams, keeps the memory for the next ones (up to a bound: one large list of
     /// large values must not be paid for ever).
+    #[inline]
     pub fn clear(&mut self) {
         const KEPT_BYTES_MAX: usize = 1024 * 1024;
         self.buffer.clear();
@@ -279,6 +283,7 @@ impl Outbox {
     }
 
     /// Whether there are events to log.
+    #[inline]
     #[must_use]
     pub fn has_news(&self) -> bool {
         !self.news.is_empty()
@@ -296,6 +301,7 @@ impl Outbox {
     }
 
     /// Whether requests were taken up whose time has not ended.
+    #[inline]
     #[must_use]
     pub fn has_requests(&self) -> bool {
         !self.taken_up.is_empty()
@@ -310,11 +316,13 @@ impl Outbox {
     }
 
     /// Counts one event.
+    #[inline]
     pub fn count(&self, metric: Metric) {
         self.sheet.add(metric, 1);
     }
 
     /// Counts `amount` events or units.
+    #[inline]
     pub fn count_many(&self, metric: Metric, amount: u64) {
         self.sheet.add(metric, amount);
     }

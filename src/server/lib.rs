@@ -9,11 +9,13 @@
 //! ```
 //!
 //! [`Server::start`] opens everything and starts the threads, once; [`Server::stop`] ends and joins
-//! them. The core is handed datagrams, the time and an outbox, and does no I/O itself. Only `main`
-//! imports this module.
+//! them. The core is handed datagrams, the time and an outbox, and does no I/O itself.
 
+#[macro_use]
+extern crate violet_cli_support;
+
+pub mod admin;
 mod alarm;
-pub mod allocator;
 mod backups;
 mod batch;
 mod bulk;
@@ -23,6 +25,7 @@ mod clock;
 mod connections;
 mod controller;
 pub mod data;
+mod descriptors;
 mod disk;
 mod drain;
 mod floods;
@@ -33,6 +36,7 @@ mod job;
 mod job_size;
 mod listener;
 mod loading;
+pub mod local_cluster;
 pub mod logging;
 mod memcached_port;
 mod moved;
@@ -53,6 +57,12 @@ mod worker;
 pub use clock::Clock;
 pub use drain::DRAIN_TIME_MAX;
 pub use sockets::{Granted, OpenError};
+pub use violet_base::allocator;
+
+use crate as server;
+use violet_base::{config, events, ids, metrics, peer, time};
+use violet_core::{control, memcached, node, outbox, requests};
+use violet_store::{backup, log};
 
 use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, Switch};
 use crate::control::Planes;

@@ -7,7 +7,7 @@ use super::heartbeat::ReportingSlots;
 use super::warn;
 use crate::config::Config;
 use crate::control::{Control, Planes};
-use crate::log::{Damage, ReplayError, SEGMENT_BYTES, Superseded};
+use crate::log::{Damage, Geometry, ReplayError, SEGMENT_BYTES, Superseded};
 use crate::metrics::Metrics;
 use crate::node::disk::{Restored, new_log};
 use crate::node::healing::has_other_copies;
@@ -35,7 +35,7 @@ pub(super) fn load_to_fit(
     if let Some(&ReplayError::DiskLimit { needed_mib }) = refusal(&loaded)
         && boot.log.as_ref().is_some_and(|log| SEGMENT_BYTES < log.limit_bytes())
     {
-        boot.log = Some(Arc::new(new_log(config, SEGMENT_BYTES)));
+        boot.log = Some(Arc::new(new_log(config, Geometry::STANDARD, SEGMENT_BYTES)));
         loaded = Ok(load(config, boot, clock, (&superseded, &on_progress))?);
         warn(&format!(
             "the stored data leaves no disk space for the log buffer of this memory-mib, so the node runs with a smaller \
@@ -103,7 +103,7 @@ fn replay(
 ) -> Result<Loaded, DataError> {
     let config = opening.config;
     // An earlier attempt has used the log.
-    boot.log = boot.log.take().map(|log| Arc::new(new_log(config, log.limit_bytes())));
+    boot.log = boot.log.take().map(|log| Arc::new(new_log(config, Geometry::STANDARD, log.limit_bytes())));
     let metrics = Arc::new(Metrics::default());
     let planes = Control::start(config, boot, Arc::clone(&metrics));
     let start = |(path, log)| Disk::start(path, &planes.node, log, opening, clock, on_progress);

@@ -74,10 +74,10 @@ fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::Bugs;
-    use crate::sim::host::Plan;
-    use crate::sim::network::quiet;
-    use crate::sim::world::World;
+    use violet_sim::Bugs;
+    use violet_sim::host::Plan;
+    use violet_sim::network::quiet;
+    use violet_sim::world::World;
 
     #[test]
     fn the_list_is_read_again_only_while_something_is_missing() {

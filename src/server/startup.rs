@@ -5,7 +5,7 @@
 use super::data;
 use crate::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
 use crate::ids::Site;
-use crate::log::Space;
+use crate::log::{Geometry, Space};
 use crate::node::Boot;
 use crate::node::disk::new_log;
 use crate::node::identity::Identity;
@@ -133,7 +133,7 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     }
     check_advertised(config, &members)?;
     let (pid, seed) = (std::process::id(), random_seed()?);
-    let log = config.data.as_ref().map(|_| Arc::new(new_log(config, log_bytes(config))));
+    let log = config.data.as_ref().map(|_| Arc::new(new_log(config, Geometry::STANDARD, log_bytes(config))));
     let identity = Identity::default();
     Ok((
         Boot { now, pid, seed, identity, accord, client_keys, members, sites, log, huge_pages: true },

@@ -6,6 +6,7 @@ use super::host::Plan;
 use super::network::quiet;
 use super::world::World;
 use crate::config::Config;
+use crate::log::Geometry;
 use crate::time::Duration;
 use violet_link::Settings;
 
@@ -23,7 +24,8 @@ fn run(seed: u64, listed: usize) -> Option<String> {
     let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
     let mut links = quiet();
     links.apply(&Settings::parse_change("loss=30%").expect("it is allowed"));
-    let mut world = World::new(seed, (0..NODES).map(|_| plan()).collect(), NODES, links);
+    let mut world =
+        World::new(seed, (0..NODES).map(|_| plan()).collect(), NODES, links).with_geometry(Geometry::SMALL);
     let mut rng = world.rng("apart", 0);
     let mut starts: Vec<(Duration, usize)> =
         (0..NODES).map(|node| (rng.time(Duration::ZERO, APART), node)).collect();

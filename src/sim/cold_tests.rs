@@ -9,7 +9,7 @@ use super::network::quiet;
 use super::world::{BEGIN, World};
 use super::{Bugs, convergence};
 use crate::config::{Config, Values};
-use crate::log::SEGMENT_BYTES;
+use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::replica::cold::UNREADABLE_MAX;
@@ -51,7 +51,8 @@ impl Cluster {
         };
         let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_upgraded: false };
         // One more machine may join.
-        let mut world = World::new(1, (0..=nodes).map(|_| plan()).collect(), nodes, quiet());
+        let mut world = World::new(1, (0..=nodes).map(|_| plan()).collect(), nodes, quiet())
+            .with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(3));
         let profile = ClientProfile {
@@ -190,7 +191,11 @@ fn a_full_directory_refuses_new_keys_takes_overwrites_and_shrinks_after_deletes(
         assert_eq!(cluster.wrong_keys(), []);
         cluster.remove(20..2_600);
         cluster.rest(5);
-        assert!(cluster.log_bytes() <= 30 * SEGMENT_BYTES as u64, "{}", cluster.log_bytes());
+        assert!(
+            cluster.log_bytes() <= 30 * Geometry::SMALL.segment_bytes() as u64,
+            "{}",
+            cluster.log_bytes()
+        );
         cluster.restart();
         assert_eq!((cluster.put(20..1_000), cluster.wrong_keys()), (980, vec![]));
     }

@@ -7,6 +7,7 @@ use super::size::Size;
 use super::swarm::{Options, Run};
 use super::timeline::Timeline;
 use crate::config::Consistency;
+use crate::log::Geometry;
 use crate::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::num::NonZeroUsize;
@@ -188,6 +189,7 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
+        geometry: Geometry::STANDARD,
         bugs: Bugs::default(),
     };
     // The events of runs side by side would be mixed up.

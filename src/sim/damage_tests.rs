@@ -2,8 +2,8 @@
 
 use super::Bugs;
 use super::disk::Harm;
-use super::script::play;
 use super::strict_tests::check_shows;
+use super::tests::play;
 
 /// Damages one node of three again and again: while it runs, after a stop, after a kill, and with all nodes down.
 fn check_heals(settings: &str) {

@@ -7,7 +7,7 @@ use super::network::quiet;
 use super::world::World;
 use super::{Bugs, convergence};
 use crate::config::Config;
-use crate::log::LogState;
+use crate::log::{Geometry, LogState};
 use crate::metrics::Metric;
 use crate::time::Duration;
 use violet_client::{Format, Key, RetryPolicy, Status};
@@ -28,7 +28,8 @@ impl Cluster {
     fn start(nodes: usize, bugs: Bugs) -> Self {
         let config = Config { partitions_log2: 6, data: Some("data".into()), ..Config::default() };
         let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_upgraded: false };
-        let mut world = World::new(1, (0..nodes).map(|_| plan()).collect(), nodes, quiet());
+        let mut world = World::new(1, (0..nodes).map(|_| plan()).collect(), nodes, quiet())
+            .with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(3));
         let profile = ClientProfile {

@@ -6,12 +6,13 @@ use super::report::story_of;
 use super::swarm::{self, Options};
 use super::{Bugs, command};
 use crate::config::Config;
+use crate::log::Geometry;
 use std::collections::BTreeSet;
 
 fn options(seed: u64, flags: &str) -> Options {
     let words = std::iter::once("sim").chain(flags.split_whitespace());
     let matches = command::command().try_get_matches_from(words).expect("a command line");
-    Options { seed, ..command::request(&matches, None).options }
+    Options { seed, geometry: Geometry::SMALL, ..command::request(&matches, None).options }
 }
 
 /// The features of the first 500 seeds.

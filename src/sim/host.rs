@@ -32,7 +32,7 @@ use crate::config::{Config, Durability};
 use crate::control::{Control, Tick};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::limits::Limits;
-use crate::log::Slots;
+use crate::log::{Geometry, Slots};
 use crate::metrics::{Metric, Metrics};
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
@@ -49,7 +49,7 @@ use violet_client::Key;
 use violet_link::Rng;
 
 /// The content of any simulated `client-key-file`.
-pub(super) const CLIENT_KEY: &[u8] = b"simulated client key";
+pub const CLIENT_KEY: &[u8] = b"simulated client key";
 
 /// What a receive buffer holds, as the kernel counts: payload and what it keeps beside it.
 const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -93,7 +93,8 @@ pub enum State {
 pub struct Process {
     /// Its data plane.
     pub node: Arc<Node>,
-    pub(crate) control: Control,
+    /// Its control plane.
+    pub control: Control,
     /// Its counts.
     pub metrics: Arc<Metrics>,
     /// What it wants sent.
@@ -322,9 +323,14 @@ impl Host {
         self.disk.limit(slots);
     }
 
+    /// Gives it empty disks of this geometry, before its first start.
+    pub(crate) fn format_disks(&mut self, geometry: Geometry) {
+        (self.disk, self.backup) = (Disk::new(geometry), Disk::new(geometry));
+    }
+
     /// Its disk dies with the process, and it gets an empty one.
     pub fn lose_disk(&mut self) {
-        self.disk = Disk::default();
+        self.disk = Disk::new(self.disk.geometry());
         self.crash();
         self.kept.clear();
     }
@@ -335,7 +341,7 @@ impl Host {
         self.disk.rot(&mut self.rng);
         let kept = keeper::contents(&mut self.disk);
         if kept.is_err() {
-            self.disk = Disk::default();
+            self.disk = Disk::new(self.disk.geometry());
         }
         self.kept = kept.unwrap_or_default();
     }

@@ -9,11 +9,13 @@
 //!
 //! Deliberately not here: races between workers. Each datagram, and each step of a controller tick, is atomic.
 
+#[macro_use]
+extern crate violet_cli_support;
+
 pub mod checker;
 pub mod client;
 pub mod command;
 pub mod convergence;
-pub mod disk;
 pub mod failover;
 pub mod fault_log;
 pub mod faults;
@@ -31,10 +33,7 @@ pub mod record;
 pub mod report;
 pub mod reproduction;
 pub mod resources;
-#[cfg(test)]
-mod retention_tests;
 pub mod script;
-pub mod segment_disk;
 pub mod size;
 pub mod swarm;
 pub mod timeline;
@@ -42,35 +41,10 @@ pub mod trace;
 pub mod verbs;
 pub mod world;
 
-pub use crate::inject::Bugs;
+pub use violet_base::inject::Bugs;
+pub use violet_store::simulated::{disk, segment_disk};
 
-#[cfg(test)]
-mod access_tests;
-#[cfg(test)]
-mod apart_tests;
-#[cfg(test)]
-mod backup_tests;
-#[cfg(test)]
-mod bad_node_tests;
-#[cfg(test)]
-mod cold_tests;
-#[cfg(test)]
-mod damage_tests;
-#[cfg(test)]
-mod disk_tests;
-#[cfg(test)]
-mod feature_tests;
-#[cfg(test)]
-mod item_tests;
-#[cfg(test)]
-mod limit_tests;
-#[cfg(test)]
-mod siblings_tests;
-#[cfg(test)]
-mod snapshot_tests;
-#[cfg(test)]
-mod stall_tests;
-#[cfg(test)]
-mod strict_tests;
-#[cfg(test)]
-mod tests;
+use crate as sim;
+use violet_base::{config, ids, limits, metrics, peer, time};
+use violet_core::{cluster, control, memcached, node, outbox, replica, requests};
+use violet_store::{backup, log, storage};

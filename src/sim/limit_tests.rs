@@ -14,6 +14,7 @@ use super::network::quiet;
 use super::world::World;
 use crate::config::Config;
 use crate::ids::{Form, OwnAddress, RequestKey, Version};
+use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
@@ -57,7 +58,7 @@ impl Cluster {
 
     /// Starts the first `nodes` machines.
     fn with_plans(plans: Vec<Plan>, nodes: usize) -> Self {
-        let mut world = World::new(1, plans, nodes, quiet());
+        let mut world = World::new(1, plans, nodes, quiet()).with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         // Past the reply window, in which a new coordinator asks the replicas about retries first.
         world.run_for(Duration::from_secs(14));

@@ -1,7 +1,8 @@
 //! The order, deadlines and progress of a connection, against simulated nodes.
 
-use super::{Connection, Context, Options, Room};
 use crate::config::Config;
+use crate::log::Geometry;
+use crate::memcached::{Connection, Context, Options, Room};
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::sim::Bugs;
@@ -25,7 +26,7 @@ fn cluster_with_links(settings: &str, links: Settings) -> World {
     };
     let config = Config { format: 2, ..Config::load(None, |_| None, flag).unwrap() };
     let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
-    let mut world = World::new(1, vec![plan; 3], 3, links);
+    let mut world = World::new(1, vec![plan; 3], 3, links).with_geometry(Geometry::SMALL);
     (0..3).for_each(|node| world.start(node));
     world.run_for(Duration::from_secs(10));
     world

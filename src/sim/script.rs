@@ -23,6 +23,7 @@ use super::world::World;
 use crate::config::{Config, Durability};
 use crate::ids::Site;
 use crate::limits::Limits;
+use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::time::Duration;
 use std::collections::BTreeMap;
@@ -50,15 +51,15 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// # Errors
 /// The line that cannot be obeyed, and why.
 pub fn play(text: &str) -> Result<String, String> {
-    play_with(text, Bugs::default())
+    play_on(text, Geometry::STANDARD, Bugs::default())
 }
 
-/// [`play`], with bugs planted in every node (test builds only).
+/// [`play`], with logs of this geometry, and with bugs planted in every node (test builds only).
 ///
 /// # Errors
 /// The line that cannot be obeyed, and why.
-pub fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
-    let mut script = Script { bugs, ..Script::default() };
+pub fn play_on(text: &str, geometry: Geometry, bugs: Bugs) -> Result<String, String> {
+    let mut script = Script { geometry, bugs, ..Script::default() };
     let mut played = String::new();
     for (number, line) in text.lines().enumerate() {
         if line.starts_with(' ') {
@@ -83,6 +84,7 @@ pub fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
 #[derive(Debug, Default)]
 struct Script {
     world: Option<World>,
+    geometry: Geometry,
     bugs: Bugs,
     named: BTreeMap<String, usize>,
     /// Nodes, by the names that `let` has given them.
@@ -321,7 +323,7 @@ impl Script {
             Ok(Plan { config, skew_nanos, bugs: self.bugs, is_upgraded: false })
         };
         let plans = skews.into_iter().enumerate().map(plan).collect::<Result<_, String>>()?;
-        let mut world = World::new(1, plans, nodes, links);
+        let mut world = World::new(1, plans, nodes, links).with_geometry(self.geometry);
         world.hosts.iter_mut().for_each(|host| host.limits = limits);
         for node in 0..nodes {
             world.start(node);
@@ -544,51 +546,5 @@ fn time_of(text: &str) -> Result<Duration, String> {
         "ms" => Ok(Duration::from_millis(number)),
         "us" => Ok(Duration::from_micros(number)),
         _ => Err(format!("'{text}' is not a duration; use e.g. 50ms or 5s")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::path::PathBuf;
-
-    #[test]
-    fn every_scenario_plays_as_written() {
-        let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/sim/scenarios");
-        let mut files: Vec<PathBuf> = std::fs::read_dir(directory)
-            .expect("the directory is there")
-            .map(|entry| entry.expect("it can be read").path())
-            .collect();
-        let wanted = std::env::var("VIOLET_SCENARIO").unwrap_or_default();
-        files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&wanted)));
-        files.sort();
-        assert!(!files.is_empty());
-        let files = std::sync::Mutex::new(files);
-        let next = || files.lock().expect("nothing panics under the lock").pop();
-        let play_all = || {
-            for file in std::iter::from_fn(next) {
-                let text = std::fs::read_to_string(&file).expect("it can be read");
-                let played = play(&text).unwrap_or_else(|why| panic!("{}: {why}", file.display()));
-                expect_test::expect_file![file].assert_eq(&played);
-            }
-        };
-        std::thread::scope(|scope| {
-            scope.spawn(play_all);
-            play_all();
-        });
-    }
-
-    #[test]
-    fn blanks_at_the_end_of_a_line_mean_nothing() {
-        assert_eq!(play("nodes 1\t\nput k=v via n0  \n").as_deref(), Ok("nodes 1\nput k=v via n0\n  ok\n"));
-    }
-
-    #[test]
-    fn what_cannot_be_obeyed_is_named() {
-        let error = |text| play(text).expect_err("it is wrong");
-        assert_eq!(error("run 5s"), "line 1: run 5s: 'nodes' comes first");
-        assert_eq!(error("nodes 1\n\nrun 5"), "line 3: run 5: '5' is not a duration; use e.g. 50ms or 5s");
-        assert_eq!(error("nodes 1\nget k via n1"), "line 2: get k via n1: there is no n1");
-        assert_eq!(error("nodes 1\ndance"), "line 2: dance: no such command");
     }
 }

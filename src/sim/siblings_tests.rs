@@ -7,6 +7,7 @@ use super::network::quiet;
 use super::world::World;
 use crate::config::Config;
 use crate::ids::{Form, RequestKey, Version};
+use crate::log::Geometry;
 use crate::peer::Write;
 use crate::storage::siblings::Siblings;
 use crate::time::Duration;
@@ -61,7 +62,7 @@ impl Cluster {
         let flag = |name: &str| settings.get(name).map(|value| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).expect("good settings");
         let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
-        let mut world = World::new(seed, vec![plan; nodes], nodes, quiet());
+        let mut world = World::new(seed, vec![plan; nodes], nodes, quiet()).with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(3));
         let profile = ClientProfile { format, needs_front_end: false, policy: RetryPolicy::default() };

@@ -9,7 +9,7 @@ use super::host::Plan;
 use super::network::quiet;
 use super::world::World;
 use crate::config::Config;
-use crate::log::{PIN_IDLE_MAX, PINS_MAX, SEGMENT_BYTES};
+use crate::log::{Geometry, PIN_IDLE_MAX, PINS_MAX};
 use crate::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
@@ -44,7 +44,8 @@ impl Cluster {
         let config =
             Config { partitions_log2: 6, replicas: 2, reply_window_ms: 1_000, data, ..Config::default() };
         let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_upgraded: false };
-        let mut world = World::new(seed, (0..=nodes).map(|_| plan()).collect(), nodes, quiet());
+        let mut world = World::new(seed, (0..=nodes).map(|_| plan()).collect(), nodes, quiet())
+            .with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(3));
         let profile = ClientProfile {
@@ -153,7 +154,7 @@ impl Cluster {
 
     fn held_slots(&self) -> u64 {
         let node = &self.world.hosts[0].process.as_ref().expect("it runs").node;
-        node.replica().log_state().expect("it has a log").held_bytes / SEGMENT_BYTES as u64
+        node.replica().log_state().expect("it has a log").held_bytes / Geometry::SMALL.segment_bytes() as u64
     }
 
     /// Sends one request to node 0, and returns the body of the response.

@@ -4,9 +4,10 @@ use super::Bugs;
 use super::features::Draw;
 use super::profile::FaultProfile;
 use super::report::story_of;
-use super::script::play_with;
 use super::swarm::{self, Options};
+use super::tests::play_with;
 use crate::config::Consistency;
+use crate::log::Geometry;
 use crate::time::Duration;
 
 pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
@@ -22,6 +23,7 @@ pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
         timeline: None,
         trouble,
         is_traced: false,
+        geometry: Geometry::SMALL,
         bugs: Bugs::default(),
     }
 }

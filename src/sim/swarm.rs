@@ -29,6 +29,7 @@ use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
 use crate::config::{Config, Consistency, CutFrames, Values, WriteRule};
+use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use settings::{config_of, draw_timeouts, limits_of, shrink_memory};
@@ -86,6 +87,8 @@ pub struct Options {
     pub trouble: Duration,
     /// Every event is printed.
     pub is_traced: bool,
+    /// The segment size of the logs.
+    pub geometry: Geometry,
     /// Planted bugs (test builds only).
     pub bugs: Bugs,
 }
@@ -254,7 +257,7 @@ impl Stage {
             shrink_memory(&mut plans[node].config);
             is_memory_short = true;
         }
-        let mut world = World::new(options.seed, plans, nodes, links);
+        let mut world = World::new(options.seed, plans, nodes, links).with_geometry(options.geometry);
         for (node, host) in world.hosts.iter_mut().enumerate() {
             host.limits = limits;
             host.is_foreign = profile == FaultProfile::Used && !is_strict && nodes <= node;

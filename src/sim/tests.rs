@@ -10,6 +10,7 @@ use super::script;
 use super::size::Size;
 use super::swarm::{self, Options};
 use crate::config::Consistency;
+use crate::log::Geometry;
 use crate::time::Duration;
 use std::num::NonZeroUsize;
 
@@ -25,6 +26,7 @@ fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,
+        geometry: Geometry::SMALL,
         bugs: Bugs::default(),
     }
 }
@@ -239,13 +241,13 @@ fn bugs_of_requests_are_found() {
 /// A planted bug must change how a scenario plays. `every_scenario_plays_as_written` checks that the file is the
 /// transcript without bugs.
 fn check_changes(bugs: Bugs, scenario: &str) {
-    let played = script::play_with(scenario, bugs).expect("every scenario can be played");
+    let played = play_with(scenario, bugs).expect("every scenario can be played");
     assert_ne!(played, scenario, "{bugs:?}");
 }
 
 /// The same of a bug that shows only beside others.
 fn check_changes_beside(others: Bugs, bugs: Bugs, scenario: &str) {
-    let play = |bugs| script::play_with(scenario, bugs).expect("every scenario can be played");
+    let play = |bugs| play_with(scenario, bugs).expect("every scenario can be played");
     assert_ne!(play(bugs), play(others), "{bugs:?}");
 }
 
@@ -491,4 +493,14 @@ fn values_on_disk_are_never_missing_or_wrong() {
     check(FaultProfile::Cold, 6);
     check_is_found(Bugs { cold_values_are_missing: true, ..Bugs::default() }, FaultProfile::Cold, 5);
     check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 30);
+}
+
+/// Plays a script on small segments, so that short scenarios reach rollover and compaction.
+pub(crate) fn play(text: &str) -> Result<String, String> {
+    play_with(text, Bugs::default())
+}
+
+/// [`play`] with injected bugs.
+pub(crate) fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
+    script::play_on(text, Geometry::SMALL, bugs)
 }

@@ -33,6 +33,7 @@ use super::verbs::VerbLoad;
 use crate::backup::message::Request;
 use crate::config::Consistency;
 use crate::ids::MemberId;
+use crate::log::Geometry;
 use crate::peer::PEER_MAGIC;
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
@@ -133,6 +134,13 @@ impl World {
             tenants: BTreeMap::new(),
             monitored_at: BEGIN,
         }
+    }
+
+    /// The same new world, whose logs have this geometry instead of the standard one.
+    #[must_use]
+    pub fn with_geometry(mut self, geometry: Geometry) -> Self {
+        self.hosts.iter_mut().for_each(|host| host.format_disks(geometry));
+        self
     }
 
     /// Starts a process on a machine; a running one is killed first.

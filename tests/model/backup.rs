@@ -6,15 +6,15 @@
     reason = "the model needs and documents less than the server"
 )]
 
-#[path = "../../src/backup/message.rs"]
+#[path = "../../src/store/backup/message.rs"]
 pub mod message;
-#[path = "../../src/backup/names.rs"]
+#[path = "../../src/store/backup/names.rs"]
 mod names;
-#[path = "../../src/backup/proof.rs"]
+#[path = "../../src/store/backup/proof.rs"]
 pub mod proof;
-#[path = "../../src/backup/rollover.rs"]
+#[path = "../../src/store/backup/rollover.rs"]
 pub mod rollover;
-#[path = "../../src/backup/segment.rs"]
+#[path = "../../src/store/backup/segment.rs"]
 pub mod segment;
 
 use names::to_bytes;

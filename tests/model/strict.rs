@@ -2,15 +2,15 @@
 
 #![allow(dead_code, reason = "the models do not need all that the drivers do")]
 
-#[path = "../../src/requests/strict/chains.rs"]
+#[path = "../../src/core/requests/strict/chains.rs"]
 pub mod chains;
-#[path = "../../src/requests/strict/compare.rs"]
+#[path = "../../src/core/requests/strict/compare.rs"]
 pub mod compare;
-#[path = "../../src/requests/strict/link.rs"]
+#[path = "../../src/core/requests/strict/link.rs"]
 pub mod link;
-#[path = "../../src/requests/strict/logs.rs"]
+#[path = "../../src/core/requests/strict/logs.rs"]
 pub mod logs;
-#[path = "../../src/requests/strict/paxos.rs"]
+#[path = "../../src/core/requests/strict/paxos.rs"]
 pub mod paxos;
 
 /// What `chains.rs` needs of the server's module of this name.

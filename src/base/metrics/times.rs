@@ -23,7 +23,8 @@ pub(super) struct Times {
 }
 
 /// The place of a command that is counted so.
-pub(crate) const fn command_of(metric: Metric) -> u8 {
+#[inline]
+pub const fn command_of(metric: Metric) -> u8 {
     (metric as u8).wrapping_sub(Metric::RequestsPut as u8)
 }
 

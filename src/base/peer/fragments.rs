@@ -128,8 +128,7 @@ pub struct Reassembly {
     bytes: usize,
     given_up: u64,
     /// An injected bug: parity is used undecoded in place of the missing fragment.
-    #[cfg(test)]
-    pub(crate) takes_spares_for_parts: bool,
+    pub takes_spares_for_parts: bool,
 }
 
 impl Reassembly {
@@ -155,8 +154,7 @@ impl Reassembly {
         let Some(holes) = whole.holes(shape) else { return Reassembled::Kept };
         for (group, hole) in &holes {
             whole.fill(shape, *group, *hole);
-            #[cfg(test)]
-            if self.takes_spares_for_parts {
+            if crate::inject::IS_ENABLED && self.takes_spares_for_parts {
                 whole.copy(shape, shape.parts + group, *hole);
             }
         }

@@ -89,6 +89,7 @@ impl FrameVersions {
     /// Those of earlier releases, for simulated upgrades.
     pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 
+    #[inline]
     fn has(self, version: u8) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
@@ -305,12 +306,14 @@ impl FrameKey {
     }
 
     /// The newest frame version that this process supports.
+    #[inline]
     #[must_use]
     pub fn newest(&self) -> u8 {
         self.versions.newest
     }
 
     /// Whether these bytes claim to be a frame of this lane.
+    #[inline]
     #[must_use]
     pub fn claims(&self, bytes: &[u8]) -> bool {
         bytes.starts_with(&self.magic)

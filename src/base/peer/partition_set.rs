@@ -26,6 +26,7 @@ impl PartitionSet {
     }
 
     /// Whether it has this partition.
+    #[inline]
     #[must_use]
     pub fn contains(&self, partition: u16) -> bool {
         self.0.get(usize::from(partition / 8)).is_some_and(|byte| byte >> (partition % 8) & 1 == 1)

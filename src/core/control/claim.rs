@@ -102,7 +102,8 @@ pub struct Claim {
     deadline: Instant,
     ask_at: Instant,
     refusal: Option<Refusal>,
-    pub(crate) bugs: Bugs,
+    /// The injected bugs.
+    pub bugs: Bugs,
 }
 
 impl Claim {
@@ -311,7 +312,7 @@ impl Claim {
     }
 
     fn injected(&self) -> Bugs {
-        if cfg!(test) { self.bugs } else { Bugs::default() }
+        if crate::inject::IS_ENABLED { self.bugs } else { Bugs::default() }
     }
 }
 

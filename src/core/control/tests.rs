@@ -6,33 +6,50 @@ use super::identity::FORGOTTEN_MAX;
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
 use crate::cluster::membership::Standing;
+use crate::metrics::Metrics;
 use crate::node::identity::StoredIdentity;
 use crate::node::persisted_state::PersistedState;
-use crate::peer::greeting::{Greeting, IdReport};
-use crate::sim::Bugs;
-use crate::sim::host::{Host, Plan};
-use crate::sim::network::{Place, quiet};
-use crate::sim::world::{BEGIN, World};
+use crate::peer::greeting::{Accord, Greeting, IdReport};
 
-fn plan(config: Config) -> Plan {
-    Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false }
+const BEGIN: Instant = Instant::from_nanos(1_800_000_000_000_000_000);
+
+fn address(number: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, 1], 1 + number as u16))
+}
+
+fn config() -> Config {
+    Config { listen: address(0), ..Config::default() }
+}
+
+fn boot(seeds: Vec<SocketAddr>) -> Boot {
+    Boot {
+        identity: Identity::default(),
+        client_keys: Vec::new(),
+        now: BEGIN,
+        pid: 1,
+        seed: 1,
+        accord: Accord::new([7; 32], config().shared()),
+        members: seeds,
+        sites: BTreeMap::new(),
+        log: None,
+        huge_pages: false,
+    }
 }
 
 /// Runs `check` on the controller of one of two members.
 fn with_controller(check: impl FnOnce(&mut Control, Instant, &mut Outbox)) {
-    let mut world = World::new(1, vec![plan(Config::default()); 2], 2, quiet());
-    (0..2).for_each(|node| world.start(node));
-    world.run_for(Duration::from_secs(3));
-    let process = world.hosts[0].process.as_mut().expect("it runs");
-    check(&mut process.control, world.now, &mut process.outbox);
+    let metrics = Arc::new(Metrics::default());
+    let mut outbox = Outbox::new(metrics.sheet());
+    let mut control = Control::start(&config(), &boot(vec![address(0), address(1)]), metrics).control;
+    check(&mut control, BEGIN, &mut outbox);
 }
 
 #[test]
 fn a_claim_asks_a_long_seed_list_in_rounds_and_times_out() {
-    let seeds = (1..=ASKS_PER_ROUND_MAX + 1).map(|number| Place::Node(number).address());
-    let mut host = Host::new(0, plan(Config::default()), seeds.collect(), 1);
-    let boot = host.boot(BEGIN);
-    let (mut claim, mut asked, mut now) = (host.claim(&boot).expect("no conflict"), BTreeSet::new(), BEGIN);
+    let seeds = (1..=ASKS_PER_ROUND_MAX + 1).map(address);
+    let boot = boot(seeds.collect());
+    let (mut claim, mut asked, mut now) =
+        (Claim::new(&config(), &boot, None, BEGIN).expect("no conflict"), BTreeSet::new(), BEGIN);
     let identity = loop {
         let mut sends = Vec::new();
         if let Some(result) = claim.tick(now, &mut sends) {
@@ -48,20 +65,19 @@ fn a_claim_asks_a_long_seed_list_in_rounds_and_times_out() {
 #[test]
 fn reserved_ids_are_refused() {
     for id in [MemberId::PROGRAM, crate::cluster::layout::replicas_as_id(3)] {
-        let mut host = Host::new(0, plan(Config::default()), Vec::new(), 1);
-        host.configure("node-id", &id.to_string()).expect("it is well formed");
-        let boot = host.boot(BEGIN);
-        assert_eq!(Claim::new(host.config(), &boot, None, BEGIN).map(drop), Err(Refusal::Reserved(id)));
+        let config = Config::load(None, |_| None, |name| (name == "node-id").then(|| id.to_string()))
+            .expect("it is well formed");
+        let boot = boot(Vec::new());
+        assert_eq!(Claim::new(&config, &boot, None, BEGIN).map(drop), Err(Refusal::Reserved(id)));
     }
 }
 
 #[test]
 fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
-    let (former, seed) = (Name::at(Place::Node(8).address(), 0), Place::Node(9).address());
+    let (former, seed) = (Name::at(address(8), 0), address(9));
     let mode = IdMode::Available;
     for (holder, expected) in [(None, None), (Some(former.address), Some(former.id))] {
-        let mut host = Host::new(0, plan(Config::default()), vec![seed], 1);
-        let (boot, mut state, mut sends) = (host.boot(BEGIN), PersistedState::default(), Vec::new());
+        let (boot, mut state, mut sends) = (boot(vec![seed]), PersistedState::default(), Vec::new());
         state.identity = Some(StoredIdentity {
             name: former,
             directory: 1,
@@ -70,7 +86,7 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
             members: Vec::new(),
             forgotten: Vec::new(),
         });
-        let mut claim = Claim::new(host.config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
+        let mut claim = Claim::new(&config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
         assert_eq!(claim.tick(BEGIN, &mut sends), None);
         let answers = Greeting::open(&boot.accord, &sends[0].1).expect("it is a greeting").asks;
         let report = IdReport { has_joined: true, mode, holder, is_holder_down: true, ..IdReport::default() };
@@ -96,7 +112,7 @@ fn only_spaced_notices_of_one_twin_add_up() {
 fn excess_newcomers_are_held_back_without_a_challenge() {
     with_controller(|control, now, outbox| {
         let incumbent = control.membership.known().values().next().expect("the other member").name;
-        let newcomer = Name { address: Place::Node(9).address(), ..incumbent };
+        let newcomer = Name { address: address(9), ..incumbent };
         assert!(
             (0..=CHALLENGES_MAX as u64).all(|start| !control.has_no_incumbent(now, newcomer, start, outbox))
         );
@@ -110,7 +126,7 @@ fn excess_newcomers_are_held_back_without_a_challenge() {
 fn only_the_newest_tombstones_are_persisted() {
     with_controller(|control, now, _| {
         for number in 0..=FORGOTTEN_MAX {
-            let name = Name::at(Place::Node(10 + number).address(), 1 + number as u64);
+            let name = Name::at(address(10 + number), 1 + number as u64);
             control.membership.apply_tombstone(now, name, Standing::Forgotten, &mut Vec::new());
         }
         let forgotten = control.identity_to_store().forgotten;

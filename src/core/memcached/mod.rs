@@ -14,8 +14,6 @@ mod pipeline;
 mod progress;
 pub mod room;
 mod statistics;
-#[cfg(test)]
-mod tests;
 mod text;
 
 pub use crate::requests::front_end::batch::connection_of;

@@ -11,8 +11,8 @@ use super::scope::LoggedFloors;
 use crate::config::{Config, Durability, Values};
 use crate::ids::{Form, RequestKey};
 use crate::log::{
-    Damage, Entry, Integrity, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError, ReplayProgress,
-    SEGMENT_BYTES, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
+    Damage, Entry, Geometry, Integrity, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError,
+    ReplayProgress, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
 };
 use crate::outbox::Outbox;
 use crate::peer::Write;
@@ -84,8 +84,8 @@ pub struct Restored {
 
 /// An empty log for these settings, with a buffer of this size.
 #[must_use]
-pub fn new_log(config: &Config, buffer_bytes: usize) -> Log {
-    Log::new(buffer_bytes, config.partitions_log2)
+pub fn new_log(config: &Config, geometry: Geometry, buffer_bytes: usize) -> Log {
+    Log::with_geometry(geometry, buffer_bytes, config.partitions_log2)
         .in_sync_mode(config.durability == Durability::Sync && config.backups == 0)
         .with_values_on_disk((config.values == Values::Disk).then_some(config.disk_mib << 20))
 }
@@ -235,7 +235,6 @@ impl DiskPlane {
         // The entries are also the completion records, and strict mode must not execute a retry again.
         writer.never_compacts_early = node.roles.strict.is_some();
         writer.has_no_records = 0 < node.backups();
-        #[cfg(test)]
         let writer = writer.with_pin_bugs(node.replica.injected());
         let lost_period = lost_period
             .filter(|_| node.roles.strict.is_none() && !inject!(node.replica, salvaged_logs_are_trusted));
@@ -331,7 +330,7 @@ impl DiskPlane {
         // What is on the disk counts only if the node was there lately, also when nobody writes.
         let is_due = self.node.comes_back_within() / SEEN_SHARE <= now.since(self.seen_at);
         // The next process reads backwards to the newest cluster entry before it replays the log.
-        let is_buried = self.seen_offset + SEGMENT_BYTES as u64 <= self.log.end();
+        let is_buried = self.seen_offset + self.log.geometry().segment_bytes() as u64 <= self.log.end();
         if (is_due || is_buried) && !self.log.is_read_only() {
             (self.seen_at, self.seen_offset) = (now, self.log.end());
             self.node.note_presence(now);
@@ -437,8 +436,8 @@ mod tests {
     use crate::node::Boot;
     use crate::peer::WriteOutcome;
     use crate::peer::greeting::Accord;
-    use crate::sim::disk::Disk;
     use violet_client::{Key, Value};
+    use violet_store::simulated::disk::Disk;
 
     /// A node alone that begins at this moment.
     fn start(disk: &mut Disk, now: Instant) -> (Arc<Node>, DiskPlane) {
@@ -455,7 +454,7 @@ mod tests {
         now: Instant,
         superseded: &Superseded,
     ) -> Result<(Arc<Node>, DiskPlane), Damage> {
-        let log = Arc::new(new_log(config, 1 << 20));
+        let log = Arc::new(new_log(config, disk.geometry(), 1 << 20));
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
@@ -498,7 +497,7 @@ mod tests {
 
     /// Runs a workload, then restarts with the same memory limit and with a much smaller one.
     fn check_restart(memory_mib: u64, workload: impl Fn(&Node)) {
-        let (mut disk, now) = (Disk::default(), Instant::ZERO);
+        let (mut disk, now) = (Disk::small(), Instant::ZERO);
         let config = Config { memory_mib, ..Config::default() };
         let (node, mut plane) = start_with(&config, &mut disk, now).expect("a new log");
         workload(&node);
@@ -535,7 +534,7 @@ mod tests {
 
     #[test]
     fn a_dropped_partition_stays_dropped_under_another_partition_count() {
-        let (mut disk, now) = (Disk::default(), Instant::ZERO);
+        let (mut disk, now) = (Disk::small(), Instant::ZERO);
         let config = |partitions_log2| Config { partitions_log2, ..Config::default() };
         let (node, mut plane) = start_with(&config(8), &mut disk, now).expect("a new log");
         assert!((0..5_000).all(|number| write(&node, number, 1, Some(b"x"), |_| true)));
@@ -552,7 +551,7 @@ mod tests {
 
     #[test]
     fn after_a_wipe_out_the_next_process_can_write_although_its_clock_is_behind() {
-        let (mut disk, wiped_at) = (Disk::default(), Instant::from_nanos(7_200_000_000_000));
+        let (mut disk, wiped_at) = (Disk::small(), Instant::from_nanos(7_200_000_000_000));
         let (node, mut plane) = start(&mut disk, wiped_at);
         node.replica.wipe(Version { time: wiped_at.as_nanos(), writer: 1 });
         plane.close();

@@ -43,7 +43,7 @@ impl Node {
 
     /// Runs the copies that are due, and returns the progress of the layout transition. In strict mode the gossip layout only
     /// guides the chains, so it needs no transition.
-    pub(crate) fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
+    pub fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
         self.replica.resume_drops();
         let Some(strict) = &self.roles.strict else {
             let is_checking = self.check_returns(turn);
@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// The same if only the assigned partitions matter, which is cheaper.
-    pub(crate) fn syncing(&self) -> Backlog {
+    pub fn syncing(&self) -> Backlog {
         self.roles
             .strict
             .as_ref()
@@ -162,7 +162,7 @@ impl Node {
     }
 
     /// The memory of the completion records.
-    pub(crate) fn completion_bytes(&self) -> usize {
+    pub fn completion_bytes(&self) -> usize {
         self.roles.shared.reply_cache_bytes()
             + self.roles.strict.as_ref().map_or(0, |strict| strict.record_bytes())
     }

@@ -28,8 +28,13 @@ impl Node {
     pub fn note_free_space(&self, free_bytes: u64) {
         let held_bytes = self.replica.log_state().map_or(0, |log| log.held_bytes);
         // Whole slots, so that other users of the filesystem rarely change the node's report.
-        let usable_bytes = free_bytes - free_bytes % SEGMENT_BYTES as u64;
+        let usable_bytes = free_bytes - free_bytes % self.slot_bytes();
         self.disk_bytes.store(held_bytes.saturating_add(usable_bytes), Ordering::Relaxed);
+    }
+
+    /// The size of the files in which its log grows.
+    pub(super) fn slot_bytes(&self) -> u64 {
+        self.replica.local_log().map_or(SEGMENT_BYTES, |log| log.geometry().segment_bytes()) as u64
     }
 
     /// The live bytes at which the memory or the disk refuses new keys. A cache reports when it evicts.
@@ -52,14 +57,14 @@ impl Node {
             let free_bytes = disk_bytes.saturating_sub(log.state().held_bytes);
             return Some(live_bytes + free_bytes / (2 * self.backups() as u64));
         }
-        let entry_bytes = log.space().map_or(Writer::capacity_bytes(disk_bytes), |limit| {
-            log::Space::new(disk_bytes, log.limit_bytes())
+        let entry_bytes = log.space().map_or(Writer::capacity_bytes(log.geometry(), disk_bytes), |limit| {
+            log::Space::new(log.geometry(), disk_bytes, log.limit_bytes())
                 .capacity_bytes(true)
                 .min(limit.capacity_bytes(false)) as u64
         });
         // Further records are assumed to be like the stored ones, or with few of those, to take as much memory as log.
-        let [live, logged] =
-            [live_bytes, self.replica.logged_bytes()].map(|bytes| u128::from(bytes) + SEGMENT_BYTES as u128);
+        let [live, logged] = [live_bytes, self.replica.logged_bytes()]
+            .map(|bytes| u128::from(bytes) + u128::from(self.slot_bytes()));
         Some(u64::try_from(u128::from(entry_bytes) * live / logged).unwrap_or(u64::MAX))
     }
 
@@ -106,8 +111,8 @@ impl Node {
         let live = usage.payload_bytes + ENTRY_BYTES * (usage.keys + usage.tombstones);
         let bytes = added.saturating_add(live as u64);
         let slots =
-            bytes.saturating_add(bytes / 8 * RESERVE_EIGHTHS).div_ceil(SEGMENT_BYTES as u64) + RESERVE_SLOTS;
-        let growth = slots.saturating_mul(SEGMENT_BYTES as u64).saturating_sub(log.state().held_bytes);
-        growth.max(if log.is_full() { SEGMENT_BYTES as u64 } else { 0 })
+            bytes.saturating_add(bytes / 8 * RESERVE_EIGHTHS).div_ceil(self.slot_bytes()) + RESERVE_SLOTS;
+        let growth = slots.saturating_mul(self.slot_bytes()).saturating_sub(log.state().held_bytes);
+        growth.max(if log.is_full() { self.slot_bytes() } else { 0 })
     }
 }

@@ -11,9 +11,6 @@ use violet_client::members::questions::ANSWER_BYTES;
 use violet_client::members::snapshot::{ACCEPTED, Action, Locator, PinStatus, Refusal, Request};
 use violet_client::members::strict::Link;
 
-/// A request reads no further batch after this many bytes, because other bulk requests wait meanwhile.
-const SNAPSHOT_READ_BYTES_MAX: usize = crate::log::SEGMENT_BYTES / 4;
-
 impl Node {
     /// Appends the response to a snapshot request, or in strict mode to a request for links. Returns `false` for any other
     /// or an invalid request.
@@ -111,7 +108,7 @@ impl Node {
         let (view, mut reader, mut answer) =
             (self.view.load(), PinnedReader::new(pinned, read), Answer::new(out));
         for &locator in locators {
-            if answer.is_full() || SNAPSHOT_READ_BYTES_MAX <= reader.read_bytes() {
+            if answer.is_full() || reader.has_read_enough() {
                 break;
             }
             let Entry::Record { key, version, value, form, .. } = reader.entry(locator)?.0? else {
@@ -138,7 +135,7 @@ fn list(
     out: &mut Vec<u8>,
 ) -> Option<()> {
     let (end, mut reader) = (pinned.range().end, PinnedReader::new(pinned, read));
-    while at < end && out.len() < ANSWER_BYTES && reader.read_bytes() < SNAPSHOT_READ_BYTES_MAX {
+    while at < end && out.len() < ANSWER_BYTES && !reader.has_read_enough() {
         let (entry, next) = reader.entry(at)?;
         if let Some(change) = entry.and_then(|entry| replica.as_replayed(entry).change(at)) {
             change.encode(out);

@@ -6,7 +6,6 @@
 use super::Node;
 use crate::cluster::ClusterView;
 use crate::events::Level;
-use crate::log::SEGMENT_BYTES;
 use crate::outbox::Outbox;
 use crate::peer::PartitionSet;
 use crate::peer::notice::Report;
@@ -14,8 +13,8 @@ use crate::replica::state::Leave;
 
 /// The share must fit with one part in this many to spare before a node ends its standby, so that it does not flap.
 const REJOIN_MARGIN_SHARE: u64 = 8;
-/// A log grows by whole slots, so a full one can exceed its estimated capacity by about this much.
-const ESTIMATE_ERROR_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
+/// A log grows by whole slots, so a full one can exceed its estimated capacity by about this many.
+const ESTIMATE_ERROR_SLOTS: u64 = 2;
 
 /// The progress of the check. Locked before the reports.
 #[derive(Debug, Default)]
@@ -81,7 +80,7 @@ impl Node {
         let needed = self.share_bytes(&view, &partitions);
         let mut others = self.reports(&view);
         others[usize::from(view.me())] = None;
-        if is_too_small(capacity, needed, &others) && self.check_leave().is_ok() {
+        if is_too_small(capacity, needed, self.slot_bytes(), &others) && self.check_leave().is_ok() {
             self.states.advance_leave(Leave::None, Leave::HandingOff);
             *check = JoinCheck::StandingBy(partitions);
             self.replica.note_standby(true);
@@ -114,9 +113,9 @@ impl Node {
 
 /// Whether a disk cannot take a share. In a full cluster it gets the benefit of the doubt: new keys are refused anyway, and a
 /// replacement with the same disk as the others must be able to restore the redundancy.
-fn is_too_small(capacity_bytes: u64, share_bytes: u64, others: &[Option<Report>]) -> bool {
+fn is_too_small(capacity_bytes: u64, share_bytes: u64, slot_bytes: u64, others: &[Option<Report>]) -> bool {
     let is_full = |report: &Report| 0 < report.capacity_bytes && report.capacity_bytes <= report.live_bytes;
-    let tolerance = if others.iter().flatten().any(is_full) { ESTIMATE_ERROR_BYTES } else { 0 };
+    let tolerance = if others.iter().flatten().any(is_full) { ESTIMATE_ERROR_SLOTS * slot_bytes } else { 0 };
     capacity_bytes.saturating_add(tolerance) < share_bytes
 }
 
@@ -126,11 +125,17 @@ mod tests {
 
     #[test]
     fn a_disk_like_those_of_the_full_members_is_large_enough() {
-        let share = 10 * ESTIMATE_ERROR_BYTES;
+        let slot_bytes = 1 << 20;
+        let share = 10 * ESTIMATE_ERROR_SLOTS * slot_bytes;
         let others =
             |capacity_bytes| [Some(Report { live_bytes: share, capacity_bytes, ..Report::default() })];
-        assert!(!is_too_small(share - ESTIMATE_ERROR_BYTES, share, &others(share)));
-        assert!(is_too_small(share - ESTIMATE_ERROR_BYTES - 1, share, &others(share)));
-        assert!(is_too_small(share - 1, share, &others(2 * share)));
+        assert!(!is_too_small(share - ESTIMATE_ERROR_SLOTS * slot_bytes, share, slot_bytes, &others(share)));
+        assert!(is_too_small(
+            share - ESTIMATE_ERROR_SLOTS * slot_bytes - 1,
+            share,
+            slot_bytes,
+            &others(share)
+        ));
+        assert!(is_too_small(share - 1, share, slot_bytes, &others(2 * share)));
     }
 }

@@ -84,7 +84,6 @@ pub struct Hints {
     /// A leaf lock.
     kept: Mutex<Kept>,
     /// Planted: of two hints for one key the older one stays.
-    #[cfg(test)]
     pub keeps_older: std::sync::atomic::AtomicBool,
 }
 
@@ -114,7 +113,6 @@ impl Hints {
             budget,
             bytes_max,
             kept: Mutex::default(),
-            #[cfg(test)]
             keeps_older: std::sync::atomic::AtomicBool::new(false),
         }
     }
@@ -130,8 +128,10 @@ impl Hints {
             skipped.pop_last();
         }
         let old = kept.by_owner.get(&owner).and_then(|owner| owner.hints.get(&write.key));
-        #[cfg(test)]
-        if old.is_some() && self.keeps_older.load(std::sync::atomic::Ordering::Relaxed) {
+        if crate::inject::IS_ENABLED
+            && old.is_some()
+            && self.keeps_older.load(std::sync::atomic::Ordering::Relaxed)
+        {
             return true;
         }
         let hint = match old {

@@ -46,7 +46,7 @@ impl Replica {
     }
 
     /// The log on this node's disk, if there is one.
-    pub(crate) fn local_log(&self) -> Option<&Log> {
+    pub fn local_log(&self) -> Option<&Log> {
         self.local_log.as_deref()
     }
 

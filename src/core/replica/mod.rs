@@ -77,7 +77,6 @@ pub struct Replica {
     tombstones_from: AtomicU64,
     gc: reclaim::Gc,
     /// The injected bugs.
-    #[cfg(test)]
     pub bugs: std::sync::OnceLock<Bugs>,
 }
 
@@ -105,7 +104,6 @@ impl Replica {
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
             gc: reclaim::Gc::default(),
-            #[cfg(test)]
             bugs: std::sync::OnceLock::new(),
         }
     }
@@ -188,10 +186,7 @@ impl Replica {
     /// Always empty outside tests.
     #[inline]
     pub(crate) fn injected(&self) -> Bugs {
-        #[cfg(test)]
-        return self.bugs.get().copied().unwrap_or_default();
-        #[cfg(not(test))]
-        Bugs::default()
+        if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
     }
 
     /// The current batch sizes.
@@ -208,7 +203,6 @@ impl Replica {
     /// The digest of a partition's records.
     #[must_use]
     pub fn digest(&self, partition: u16) -> Digest {
-        #[cfg(test)]
         if inject!(self, unseen_tombstones) {
             return self.digest_of_values(partition);
         }
@@ -285,7 +279,6 @@ impl Replica {
 }
 
 /// Support for bug injection.
-#[cfg(test)]
 impl Replica {
     fn digest_of_values(&self, partition: u16) -> Digest {
         let mut digest = Digest::default();

@@ -50,7 +50,6 @@ impl Gc {
 impl Replica {
     /// Adopts new horizons, and collects some of the tombstones behind them.
     pub fn sweep(&self, horizons: Horizons) {
-        #[cfg(test)]
         if inject!(self, tombstones_without_agreement) {
             self.engine
                 .partitions_held()

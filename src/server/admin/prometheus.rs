@@ -593,7 +593,7 @@ above are these names without the prefix: `violet_shed_full` is `violet_requests
             page += &format!("| `violet_{name}` | {} | {help} |\n", types[name]);
         }
         page += &raw_counters;
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
         expect_test::expect_file![path].assert_eq(&page);
     }
 }

@@ -25,21 +25,21 @@ use violet_client::members::room::Demand;
 const DELAYS_MAX: usize = 200;
 
 /// A node and its data directory, if it has one.
-pub(in crate::server) struct NodePlane {
-    pub(in crate::server) node: Arc<Node>,
-    pub(in crate::server) directory: Option<PathBuf>,
-    pub(in crate::server) open_slots: Option<Arc<OpenSlots>>,
+pub(crate) struct NodePlane {
+    pub(crate) node: Arc<Node>,
+    pub(crate) directory: Option<PathBuf>,
+    pub(crate) open_slots: Option<Arc<OpenSlots>>,
     /// Wakes the disk thread for a group commit.
-    pub(in crate::server) disk: Unparker,
+    pub(crate) disk: Unparker,
     /// With `backups`: other masters' segments, and the waker of their writer.
-    pub(in crate::server) segments: Option<(SegmentFiles, Unparker)>,
+    pub(crate) segments: Option<(SegmentFiles, Unparker)>,
     /// The round that the last response must wait for.
-    pub(in crate::server) round: Mutex<Option<u64>>,
+    pub(crate) round: Mutex<Option<u64>>,
     /// Wakes the listener, which begins that round.
-    pub(in crate::server) data_plane: Arc<Shared>,
+    pub(crate) data_plane: Arc<Shared>,
     /// Takes streamed frames to the workers.
-    pub(in crate::server) inlet: JobInlet,
-    pub(in crate::server) clock: Clock,
+    pub(crate) inlet: JobInlet,
+    pub(crate) clock: Clock,
 }
 
 impl BulkPlane for NodePlane {

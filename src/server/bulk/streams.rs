@@ -21,20 +21,20 @@ struct Common {
 
 /// The sending end.
 #[derive(Clone, Debug)]
-pub(in crate::server) struct Streams(flume::Sender<(SocketAddr, Vec<u8>)>, Arc<Common>);
+pub(crate) struct Streams(flume::Sender<(SocketAddr, Vec<u8>)>, Arc<Common>);
 
 /// The bulk thread's end.
 #[derive(Debug)]
-pub(in crate::server) struct Frames(flume::Receiver<(SocketAddr, Vec<u8>)>, Arc<Common>);
+pub(crate) struct Frames(flume::Receiver<(SocketAddr, Vec<u8>)>, Arc<Common>);
 
 impl Streams {
-    pub(in crate::server) fn new() -> (Self, Frames) {
+    pub(crate) fn new() -> (Self, Frames) {
         let ((sender, receiver), common) = (flume::unbounded(), Arc::<Common>::default());
         (Self(sender, Arc::clone(&common)), Frames(receiver, common))
     }
 
     /// Queues a frame for the member at this address. Returns whether there was room.
-    pub(in crate::server) fn send(&self, to: SocketAddr, frame: &[u8]) -> bool {
+    pub(crate) fn send(&self, to: SocketAddr, frame: &[u8]) -> bool {
         let add = |bytes: usize| Some(bytes + frame.len()).filter(|bytes| *bytes <= STREAMED_BYTES_MAX);
         let is_queued = self.1.queued_bytes.try_update(Relaxed, Relaxed, add).is_ok()
             && self.0.send((to, frame.to_vec())).is_ok();

@@ -18,7 +18,7 @@ const STAGING_NAME: &str = "mending";
 ///
 /// # Errors
 /// `cause`, with nothing modified, unless the damage can be mended and the node `may_heal`. Or an I/O error.
-pub(in crate::server) fn mend(
+pub(crate) fn mend(
     path: &Path,
     cause: DataError,
     new_id: u64,

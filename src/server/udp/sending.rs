@@ -28,7 +28,7 @@ const FRAME_GROUPS_LOOKED_AT_MAX: usize = 32;
 /// requests in flight, are handed over as one message that the kernel cuts into segments
 /// (`UDP_SEGMENT`). That is one trip through its layers for all of them. Receivers see no difference.
 /// Frames to one member are joined in one datagram, which costs still less and asks for no equal lengths.
-pub(in crate::server) struct BatchSender {
+pub(crate) struct BatchSender {
     headers: Vec<libc::mmsghdr>,
     parts: Vec<libc::iovec>,
     /// The datagrams to send, each with the index of its group.
@@ -43,7 +43,7 @@ pub(in crate::server) struct BatchSender {
 
 /// How much may be put into one message.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) struct Segmentation {
+pub(crate) struct Segmentation {
     /// Longest datagram that is put together with others; 0 = none is.
     segment_bytes_max: usize,
     group_bytes_max: usize,
@@ -53,15 +53,14 @@ pub(in crate::server) struct Segmentation {
 
 impl Segmentation {
     /// Every datagram is a message of its own.
-    pub(in crate::server) const OFF: Self =
-        Self { segment_bytes_max: 0, group_bytes_max: 0, joined_bytes_max: 0 };
+    pub(crate) const OFF: Self = Self { segment_bytes_max: 0, group_bytes_max: 0, joined_bytes_max: 0 };
     /// A segment must fit the path's MTU, or its group is sent one datagram at a time; 1,472 bytes fit Ethernet's.
     /// A message must fit 65,535 bytes, including headers.
-    pub(in crate::server) const ON: Self =
+    pub(crate) const ON: Self =
         Self { segment_bytes_max: 1_472, group_bytes_max: 65_000, joined_bytes_max: JOINED_BYTES_MAX };
     /// Puts more into a message than the kernel takes.
     #[cfg(test)]
-    pub(in crate::server) const TOO_MUCH: Self =
+    pub(crate) const TOO_MUCH: Self =
         Self { segment_bytes_max: 1_400, group_bytes_max: usize::MAX, joined_bytes_max: 0 };
 }
 
@@ -201,7 +200,7 @@ impl Group {
 }
 
 impl BatchSender {
-    pub(in crate::server) fn new(segmentation: Segmentation, own_addresses: Arc<OwnAddresses>) -> Self {
+    pub(crate) fn new(segmentation: Segmentation, own_addresses: Arc<OwnAddresses>) -> Self {
         let slots = SEND_BATCH_DATAGRAMS;
         Self {
             headers: Vec::with_capacity(slots),
@@ -216,13 +215,13 @@ impl BatchSender {
 
     /// Whether datagrams are put together.
     #[cfg(test)]
-    pub(in crate::server) fn is_segmenting(&self) -> bool {
+    pub(crate) fn is_segmenting(&self) -> bool {
         0 < self.segmentation.segment_bytes_max
     }
 
     /// Sends all datagrams of these lanes; those to one destination that have the same length stay in
     /// order.
-    pub(in crate::server) fn send(&mut self, socket: &UdpSocket, lanes: &[Lane], outbox: &Outbox) -> Sent {
+    pub(crate) fn send(&mut self, socket: &UdpSocket, lanes: &[Lane], outbox: &Outbox) -> Sent {
         let mut sent = Sent::default();
         let mut waiting = outbox.sends().iter().filter(|send| lanes.contains(&send.lane));
         loop {

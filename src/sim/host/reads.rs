@@ -4,7 +4,7 @@
 //! slot reuse can therefore fall before, between or after the two.
 
 use super::Host;
-use crate::log::SEGMENT_BYTES;
+use crate::log::Slots;
 use crate::outbox::ColdRead;
 use crate::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ impl Host {
         let (disk, mut bytes) = (&self.disk, Vec::new());
         let is_read = value.read(
             key,
-            &mut |slot, at, bytes| disk.read_at(slot, (at + shift) % SEGMENT_BYTES, bytes),
+            &mut |slot, at, bytes| disk.read_at(slot, (at + shift) % disk.geometry().segment_bytes(), bytes),
             &mut bytes,
         );
         (is_read && !fails).then_some(bytes)

@@ -3,20 +3,21 @@
 use super::backups::BackupThreads;
 use super::keeper::{self, Keeper};
 use super::thread::Thread;
-use super::{CLIENT_KEY, Host, Plan, Process, State};
+use super::{CLIENT_KEY, Host, Process, State};
 use crate::control::claim::{Claim, Refusal};
 use crate::control::{Control, Planes};
 use crate::ids::OwnAddress;
-use crate::log::Superseded;
+use crate::log::{Slots, Superseded};
 use crate::metrics::Metrics;
-use crate::node::Boot;
 use crate::node::disk::{Start, new_log};
 use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
+use crate::node::{Boot, Node};
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::FrameVersions;
 use crate::peer::greeting::Accord;
 use crate::time::{Duration, Instant};
+use crate::world::BEGIN;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,7 +42,10 @@ impl Host {
             seed,
             accord,
             members: self.members.clone(),
-            log: config.data.as_ref().map(|_| Arc::new(new_log(config, keeper::LOG_BYTES))),
+            log: config
+                .data
+                .as_ref()
+                .map(|_| Arc::new(new_log(config, self.disk.geometry(), keeper::LOG_BYTES))),
             huge_pages: false,
             sites: BTreeMap::new(),
         }
@@ -83,7 +87,9 @@ impl Host {
         }
         let metrics = Arc::new(Metrics::default());
         let outbox = Outbox::new(metrics.sheet());
-        let Planes { node, mut control } = planes(&self.plan, &boot, Arc::clone(&metrics));
+        let inject = |node: &mut Node| node.inject(self.plan.bugs, BEGIN);
+        let Planes { node, mut control } =
+            Control::start_with(&self.plan.config, &boot, Arc::clone(&metrics), &inject);
         node.replica().set_limits(self.limits);
         let mut keeper = None;
         if let Some(log) = boot.log {
@@ -139,14 +145,4 @@ impl Host {
             false => FrameVersions::OWN,
         })
     }
-}
-
-#[cfg(test)]
-fn planes(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
-    Control::start_with(&plan.config, boot, metrics, |node| node.inject(plan.bugs))
-}
-
-#[cfg(not(test))]
-fn planes(plan: &Plan, boot: &Boot, metrics: Arc<Metrics>) -> Planes {
-    Control::start(&plan.config, boot, metrics)
 }

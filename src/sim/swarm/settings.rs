@@ -4,6 +4,7 @@
 
 use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::limits::Limits;
+use crate::log::Geometry;
 use crate::node::disk::new_log;
 use crate::sim::host::LOG_BYTES;
 use crate::sim::profile::FaultProfile;
@@ -76,7 +77,7 @@ pub(super) fn shrink_memory(config: &mut Config) {
     config.memory_mib = 12;
     if config.data.is_some() {
         // The log's buffers and the caches' larger share come on top.
-        config.memory_mib += (new_log(config, LOG_BYTES).limit_bytes() >> 20) as u64 + 1;
+        config.memory_mib += (new_log(config, Geometry::STANDARD, LOG_BYTES).limit_bytes() >> 20) as u64 + 1;
     }
 }
 

@@ -5,16 +5,14 @@
 //! total order, whichever stripes the entries took: an append that returns before another starts precedes it.
 
 use super::format::BATCH_HEAD_BYTES;
-use super::{Entry, SEGMENT_BYTES};
+use super::{Entry, Geometry};
 use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A batch is not split at the end of a segment, so this much of a segment may stay empty.
-const BATCH_BYTES_MAX: usize = SEGMENT_BYTES / 32;
-/// Room for a full batch and the entry that ends it.
-const RECYCLED_BYTES: usize = BATCH_BYTES_MAX + (64 << 10);
+/// The room that a recycled buffer has beyond a full batch, for the entry that ends it.
+const LAST_ENTRY_BYTES: usize = 64 << 10;
 /// Storage shards beyond this number share stripes.
 const STRIPES: usize = 32;
 /// The append that fills a stripe this far merges, which keeps stripes small while the writer waits for the disk.
@@ -23,6 +21,7 @@ const STRIPE_BYTES: usize = 12 << 10;
 /// Lock order: `merged`, then the stripes in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
+    geometry: Geometry,
     stripes: Box<[CachePadded<Mutex<Stripe>>; STRIPES]>,
     /// Bytes ever appended.
     end: CachePadded<AtomicU64>,
@@ -78,6 +77,10 @@ pub(super) struct Batch {
 }
 
 impl Buffer {
+    pub(super) fn new(geometry: Geometry) -> Self {
+        Self { geometry, ..Self::default() }
+    }
+
     /// Returns the entry's epoch.
     pub(super) fn append(&self, stripe: usize, entry: &Entry<'_>) -> u64 {
         let (time, changes_data) = match entry {
@@ -104,6 +107,7 @@ impl Buffer {
         epoch
     }
 
+    #[inline]
     pub(super) fn end(&self) -> u64 {
         self.end.load(Ordering::Acquire)
     }
@@ -143,13 +147,14 @@ impl Buffer {
 
     /// Keeps the buffer of a written batch for a later one, unless those kept already hold `limit_bytes`.
     pub(super) fn recycle(&self, mut bytes: Vec<u8>, limit_bytes: usize) {
-        if RECYCLED_BYTES < bytes.len() {
+        let batch_bytes = self.geometry.batch_bytes_max();
+        if batch_bytes + LAST_ENTRY_BYTES < bytes.len() {
             return;
         }
         bytes.clear();
-        bytes.reserve_exact(RECYCLED_BYTES);
+        bytes.reserve_exact(batch_bytes + LAST_ENTRY_BYTES);
         let recycled = &mut self.merged.lock().recycled;
-        if recycled.len() * BATCH_BYTES_MAX < limit_bytes {
+        if recycled.len() * batch_bytes < limit_bytes {
             recycled.push(bytes);
         }
     }
@@ -173,7 +178,7 @@ impl Buffer {
             std::mem::swap(&mut *stripe, &mut taken[count]);
             count += 1;
         }
-        merged.interleave(&taken[..count], epoch);
+        merged.interleave(&taken[..count], epoch, self.geometry.batch_bytes_max());
         taken[..count].iter_mut().for_each(Stripe::clear);
         merged.spare = taken;
     }
@@ -191,7 +196,7 @@ impl Stripe {
 
 impl Merged {
     /// Appends the entries of non-empty stripes in offset order.
-    fn interleave(&mut self, stripes: &[Stripe], epoch: u64) {
+    fn interleave(&mut self, stripes: &[Stripe], epoch: u64, batch_bytes_max: usize) {
         // For each stripe, the offset of its next entry, and the marks and bytes consumed.
         let (mut offsets, mut consumed) = ([0; STRIPES], [(0, 0); STRIPES]);
         let offsets = &mut offsets[..stripes.len()];
@@ -201,19 +206,19 @@ impl Merged {
             let (stripe, (index, start)) = (&stripes[next], consumed[next]);
             let mark = stripe.marks[index];
             let end = start + mark.bytes as usize;
-            self.push(epoch, mark, &stripe.bytes[start..end]);
+            self.push(epoch, mark, &stripe.bytes[start..end], batch_bytes_max);
             consumed[next] = (index + 1, end);
             offsets[next] = stripe.marks.get(index + 1).map_or(u64::MAX, |mark| mark.offset);
         }
     }
 
-    fn push(&mut self, epoch: u64, mark: Mark, entry: &[u8]) {
+    fn push(&mut self, epoch: u64, mark: Mark, entry: &[u8], batch_bytes_max: usize) {
         self.latest = self.latest.max(mark.time);
         self.end += u64::from(mark.bytes);
         if mark.changes_data {
             self.data_end = self.end;
         }
-        let has_room = |batch: &Batch| batch.epoch == epoch && batch.bytes.len() < BATCH_BYTES_MAX;
+        let has_room = |batch: &Batch| batch.epoch == epoch && batch.bytes.len() < batch_bytes_max;
         if !self.batches.back().is_some_and(has_room) {
             let bytes =
                 self.recycled.pop().unwrap_or_else(|| Vec::with_capacity(BATCH_HEAD_BYTES + self.last_bytes));
@@ -244,11 +249,15 @@ mod tests {
     #[test]
     fn written_buffers_are_reused_up_to_the_limit() {
         let buffer = Buffer::default();
-        (0..5).for_each(|_| buffer.recycle(vec![7; 100], 2 * BATCH_BYTES_MAX));
+        let batch_bytes = buffer.geometry.batch_bytes_max();
+        (0..5).for_each(|_| buffer.recycle(vec![7; 100], 2 * batch_bytes));
         assert_eq!(buffer.merged.lock().recycled.len(), 2);
         buffer.append(0, &done(0, 1));
         let batch = buffer.take(false).unwrap();
-        assert_eq!((batch.bytes.capacity(), batch.entry_bytes() as u64), (RECYCLED_BYTES, buffer.end()));
+        assert_eq!(
+            (batch.bytes.capacity(), batch.entry_bytes() as u64),
+            (batch_bytes + LAST_ENTRY_BYTES, buffer.end())
+        );
     }
 
     fn done(thread: usize, time: u64) -> Entry<'static> {

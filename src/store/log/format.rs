@@ -11,21 +11,11 @@
 //! the log the batch stands. So a torn write, a flipped bit, a page that is left from the slot's last use and a write that went
 //! elsewhere are all found.
 
-use super::Integrity;
 use super::parity::{PARITY_BYTES, WORD_BYTES, parity_of, suspects};
+use super::{Geometry, Integrity, SEGMENT_BYTES};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Bytes of a segment, and of the file that it is in. Short ones let tests pass from one to the next often.
-/// Fuzz builds use very small segments, because every input reads several of them.
-#[allow(unexpected_cfgs, reason = "`make fuzz` sets `fuzzing`")]
-pub const SEGMENT_BYTES: usize = if cfg!(fuzzing) {
-    64 << 10
-} else if cfg!(test) {
-    512 << 10
-} else {
-    8 << 20
-};
 /// What the disk writes at once at least.
 pub const PAGE_BYTES: usize = 4_096;
 /// The format that this program writes.
@@ -46,11 +36,6 @@ const IS_LAST: u8 = 1;
 const IS_GAP: u8 = 2;
 const TORN_TAIL: u8 = 4;
 const SALVAGED: u8 = 8;
-
-/// The place of a byte in the log: segments are numbered from 1, and follow each other without a gap.
-pub(super) const fn position(segment: u64, at: usize) -> u64 {
-    segment * SEGMENT_BYTES as u64 + at as u64
-}
 
 /// Where a batch stands.
 #[derive(Clone, Copy, Debug)]
@@ -104,8 +89,8 @@ pub enum Page {
 
 impl Head {
     /// The place of a batch at this offset of the segment.
-    pub(super) fn place(&self, at: usize) -> Place {
-        Place { log: self.log, generation: self.generation, position: position(self.segment, at) }
+    pub(super) fn place(&self, geometry: Geometry, at: usize) -> Place {
+        Place { log: self.log, generation: self.generation, position: geometry.position(self.segment, at) }
     }
 
     /// The header from which this page differs in one byte.
@@ -120,11 +105,11 @@ impl Head {
     }
 
     /// The header of a slot that has lost its own, if the process that wrote this header also began that segment.
-    pub(super) fn sibling_of(&self, slot: &[u8]) -> Option<Self> {
+    pub(super) fn sibling_of(&self, geometry: Geometry, slot: &[u8]) -> Option<Self> {
         let batch = slot.get(PAGE_BYTES..).filter(|batch| BATCH_HEAD_BYTES <= batch.len())?;
-        let head = Self { segment: u64_at(batch, 16) / SEGMENT_BYTES as u64, ..*self };
+        let head = Self { segment: u64_at(batch, 16) / geometry.segment_bytes() as u64, ..*self };
         let is_valid = Page::decode(&head.encode()) == Page::Head(head);
-        (is_valid && BatchHead::decode(head.place(PAGE_BYTES), batch).is_some()).then_some(head)
+        (is_valid && BatchHead::decode(head.place(geometry, PAGE_BYTES), batch).is_some()).then_some(head)
     }
 
     /// The page.
@@ -225,11 +210,11 @@ impl BatchHead {
 
     /// Whether one of these pages of a segment looks like the start of a later batch, even with one damaged field. The pages that
     /// are left from a slot's earlier use have a lower durable position and an older first segment.
-    pub(super) fn is_followed_in(&self, segment: u64, pages: &[u8]) -> bool {
+    pub(super) fn is_followed_in(&self, geometry: Geometry, segment: u64, pages: &[u8]) -> bool {
         pages.chunks_exact(PAGE_BYTES).any(|page| {
             let signs = [
                 page[8..12] == BATCH_MAGIC,
-                (self.durable.max(position(segment, 0))..position(segment + 1, 0))
+                (self.durable.max(geometry.position(segment, 0))..geometry.position(segment + 1, 0))
                     .contains(&u64_at(page, 16)),
                 (self.first.max(1)..=segment).contains(&u64_at(page, 24)),
             ];
@@ -254,18 +239,19 @@ impl BatchHead {
     }
 
     /// Whether a writer could have produced this header at this offset. The checksum does not prove that.
-    pub(super) fn is_consistent(&self, segment: u64, at: usize) -> bool {
+    pub(super) fn is_consistent(&self, geometry: Geometry, segment: u64, at: usize) -> bool {
         self.first <= segment
             && self.epoch <= COUNTER_MAX
-            && self.durable <= position(segment, at)
+            && self.durable <= geometry.position(segment, at)
             && self.durable.is_multiple_of(PAGE_BYTES as u64)
     }
 
     /// Whether a page, of whichever log, begins with a batch behind something that was safe.
-    pub(super) fn had_durable_data(page: &[u8]) -> bool {
+    pub(super) fn had_durable_data(geometry: Geometry, page: &[u8]) -> bool {
         // The last page of a truncated file may end inside the header.
-        page.get(..24)
-            .is_some_and(|head| head[8..12] == BATCH_MAGIC && position(1, PAGE_BYTES) < u64_at(head, 16))
+        page.get(..24).is_some_and(|head| {
+            head[8..12] == BATCH_MAGIC && geometry.position(1, PAGE_BYTES) < u64_at(head, 16)
+        })
     }
 
     /// The bytes on disk that the batch at the start of this page claims to take.
@@ -351,7 +337,7 @@ mod tests {
             is_gap: true,
             integrity: Integrity::Salvaged,
         };
-        let place = Place { log: 77, generation: 8, position: position(3, PAGE_BYTES) };
+        let place = Place { log: 77, generation: 8, position: Geometry::STANDARD.position(3, PAGE_BYTES) };
         let entries = vec![6; 5_000];
         let mut batch = [&[0; BATCH_HEAD_BYTES][..], &entries].concat();
         said.complete(place, &mut batch);
@@ -360,7 +346,7 @@ mod tests {
         let elsewhere = [
             Place { log: 78, ..place },
             Place { generation: 9, ..place },
-            Place { position: position(4, PAGE_BYTES), ..place },
+            Place { position: Geometry::STANDARD.position(4, PAGE_BYTES), ..place },
         ];
         elsewhere.iter().for_each(|other| assert_eq!(BatchHead::decode(*other, &batch), None, "{other:?}"));
         assert_eq!(BatchHead::decode(place, &batch[..PAGE_BYTES]), None, "torn");

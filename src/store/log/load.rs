@@ -3,10 +3,10 @@
 //! Invariant: replay passes through the node's former states, and only a tail that was not fsynced may be missing.
 //! Any other missing or unreadable data is reported as [`Damage`].
 
-use super::format::{BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, SEGMENT_BYTES, pages_of, position};
+use super::format::{BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, pages_of};
 use super::integrity::{Gaps, Integrity};
 use super::window::{Apply, InOrder, Replay, ReplayProgress, SegmentBytes};
-use super::{EPOCHS_MAX, Entry, Log, Unreadable};
+use super::{EPOCHS_MAX, Entry, Geometry, Log, Unreadable};
 use crate::ids::Generation;
 use crate::time::Instant;
 use std::collections::BTreeMap;
@@ -18,6 +18,11 @@ use std::sync::Arc;
 pub trait Slots {
     /// How many there are; they are numbered from 0.
     fn count(&self) -> u32;
+
+    /// Their size. Only simulated slots differ from the standard.
+    fn geometry(&self) -> Geometry {
+        Geometry::STANDARD
+    }
 
     /// Reads so many of the first bytes of a slot in place of what `read` has, fewer only if the slot is shorter.
     ///
@@ -204,6 +209,7 @@ impl Loaded {
 
 /// A segment that was read.
 struct Segment {
+    geometry: Geometry,
     slot: u32,
     head: Head,
     bytes: SegmentBytes,
@@ -230,11 +236,11 @@ impl<'a> Iterator for Batches<'a> {
 
 impl Segment {
     fn position(&self, at: usize) -> u64 {
-        position(self.head.segment, at)
+        self.geometry.position(self.head.segment, at)
     }
 
     fn batch(&self, at: usize) -> Option<(BatchHead, &[u8])> {
-        BatchHead::decode(self.head.place(at), self.bytes.0.get(at..)?)
+        BatchHead::decode(self.head.place(self.geometry, at), self.bytes.0.get(at..)?)
     }
 
     /// Corrects a batch that would pass for a torn tail. The writer stores the result when it rewrites the last pages.
@@ -243,7 +249,10 @@ impl Segment {
         batches.by_ref().for_each(drop);
         let end = batches.at;
         if !batches.is_over && !self.has_lost(end) {
-            BatchHead::correct(self.head.place(end), &mut Arc::make_mut(&mut self.bytes.0)[end..]);
+            BatchHead::correct(
+                self.head.place(self.geometry, end),
+                &mut Arc::make_mut(&mut self.bytes.0)[end..],
+            );
         }
     }
 
@@ -277,6 +286,7 @@ pub fn load_windows(
 ) -> Result<Option<Loaded>, Damage> {
     let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
     let Some((newest, said, end)) = catalogue.find_newest(slots)? else { return Ok(None) };
+    let geometry = slots.geometry();
     let segments = catalogue.chain(said.first, newest.head.segment)?;
     let is_free = |slot: &u32| !segments.contains(slot) && !catalogue.begun.contains(slot);
     let free = (0..slots.count()).filter(is_free);
@@ -293,12 +303,12 @@ pub fn load_windows(
         epochs: Vec::new(),
         filled: Vec::new(),
         tail: (end, Vec::new()),
-        is_torn: !said.is_last && said.is_followed_in(newest.head.segment, &newest.bytes.0[end..]),
+        is_torn: !said.is_last && said.is_followed_in(geometry, newest.head.segment, &newest.bytes.0[end..]),
         gaps: Gaps::default(),
         segments,
     };
     // Its memory serves the others; a node may have little.
-    let Segment { slot, head, mut bytes } = newest;
+    let Segment { slot, head, mut bytes, .. } = newest;
     let is_alone = loaded.first == head.segment;
     for number in loaded.first..head.segment {
         let (slot, head) = catalogue.segments[&number];
@@ -312,8 +322,11 @@ pub fn load_windows(
         }
         bytes = segment.bytes;
     }
-    let mut newest =
-        if is_alone { Segment { slot, head, bytes } } else { read_segment(slots, (slot, head), bytes)? };
+    let mut newest = if is_alone {
+        Segment { geometry, slot, head, bytes }
+    } else {
+        read_segment(slots, (slot, head), bytes)?
+    };
     if !is_alone {
         newest.correct_tail();
     }
@@ -321,14 +334,14 @@ pub fn load_windows(
     // Nothing was written to a segment before all earlier ones were safe.
     let durable = said.durable.saturating_sub(newest.position(0)) as usize;
     loaded.tail = (durable, newest.bytes.0[durable..end].to_vec());
-    if loaded.is_torn && end < SEGMENT_BYTES {
+    if loaded.is_torn && end < geometry.segment_bytes() {
         // The writer zeroes the torn pages. This one remains as evidence until a batch that records it takes its place.
-        let mut evidence = said.empty_batch(head.place(end));
+        let mut evidence = said.empty_batch(head.place(geometry, end));
         evidence[0] ^= 1;
         loaded.tail.1.extend(evidence);
     } else if let Some(&next) = catalogue.begun.last().filter(|_| said.is_last) {
         let next = read_segment(slots, (next, Head { segment: head.segment + 1, ..head }), newest.bytes)?;
-        loaded.is_torn = said.is_followed_in(next.head.segment, &next.bytes.0[PAGE_BYTES..]);
+        loaded.is_torn = said.is_followed_in(geometry, next.head.segment, &next.bytes.0[PAGE_BYTES..]);
     }
     Ok(Some(loaded))
 }
@@ -373,13 +386,16 @@ fn read_segment(
     (slot, head): (u32, Head),
     mut bytes: SegmentBytes,
 ) -> Result<Segment, Damage> {
+    let geometry = slots.geometry();
     bytes.1 = slot;
     let buffer = Arc::make_mut(&mut bytes.0);
-    slots.read(slot, SEGMENT_BYTES, buffer).map_err(|source| Damage::Unreadable { slot, source })?;
-    if buffer.len() < SEGMENT_BYTES {
+    slots
+        .read(slot, geometry.segment_bytes(), buffer)
+        .map_err(|source| Damage::Unreadable { slot, source })?;
+    if buffer.len() < geometry.segment_bytes() {
         return Err(Damage::Lost { slot, at: buffer.len() });
     }
-    Ok(Segment { slot, head, bytes })
+    Ok(Segment { geometry, slot, head, bytes })
 }
 
 /// Returns where the segment ends, and whether it says itself that it ends there.
@@ -390,7 +406,7 @@ fn apply_segment(
     replay: &mut impl Replay,
 ) -> Result<(usize, bool), Damage> {
     let refused = |source| Damage::Refused { slot: segment.slot, source };
-    let (first, segment_bytes) = (loaded.first, SEGMENT_BYTES as u64);
+    let (first, segment_bytes) = (loaded.first, segment.geometry.segment_bytes() as u64);
     // The headers that these numbers come from are validated only below.
     let bytes_until = |number: u64, at: usize| {
         number.saturating_sub(first).saturating_mul(segment_bytes).saturating_add(at as u64)
@@ -405,7 +421,7 @@ fn apply_segment(
     for (at, head, mut entries) in &mut batches {
         let number = head.epoch.max(oldest);
         let is_in_order = loaded.epochs.last().is_none_or(|last| last.number <= number);
-        if !is_in_order || !head.is_consistent(segment.head.segment, at) {
+        if !is_in_order || !head.is_consistent(segment.geometry, segment.head.segment, at) {
             return Err(Damage::Lost { slot: segment.slot, at });
         }
         if loaded.epochs.last().is_none_or(|last| last.number != number) {
@@ -460,12 +476,13 @@ impl Catalogue {
         }
         if heads.is_empty() {
             // A log that lost its heads is not a new one. What a first process left in the middle of its first write is none.
-            let mut bytes = Vec::new();
+            let (geometry, mut bytes) = (slots.geometry(), Vec::new());
+            let had_data = |page: &[u8]| BatchHead::had_durable_data(geometry, page);
             for slot in 0..slots.count() {
                 slots
-                    .read(slot, SEGMENT_BYTES, &mut bytes)
+                    .read(slot, geometry.segment_bytes(), &mut bytes)
                     .map_err(|source| Damage::Unreadable { slot, source })?;
-                if !damaged.contains(&slot) && bytes.chunks(PAGE_BYTES).any(BatchHead::had_durable_data) {
+                if !damaged.contains(&slot) && bytes.chunks(PAGE_BYTES).any(had_data) {
                     damaged.push(slot);
                 }
             }

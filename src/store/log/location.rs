@@ -1,7 +1,7 @@
 //! The physical address of a log entry, through which `values=disk` finds a value again.
 
-use super::Entry;
-use super::format::{BATCH_HEAD_BYTES, SEGMENT_BYTES};
+use super::format::BATCH_HEAD_BYTES;
+use super::{Entry, SEGMENT_BYTES};
 
 /// Entries are aligned to this many bytes.
 const UNIT_BYTES: u64 = 8;

@@ -6,9 +6,9 @@
 //!
 //! Invariant: the slot with the mark is replaced first, so a crash cannot leave a log that has lost entries and looks whole.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, RENEWED_MAGIC, SEGMENT_BYTES, pages_of, position};
+use super::format::{BatchHead, Head, PAGE_BYTES, Page, RENEWED_MAGIC, pages_of};
 use super::load::Catalogue;
-use super::{Damage, Entry, Integrity, Slots, is_damage};
+use super::{Damage, Entry, Geometry, Integrity, Slots, is_damage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -21,6 +21,7 @@ const REORDERED_NANOS: u64 = 50_000_000;
 /// The changes that a damaged log needs.
 #[derive(Debug, Default)]
 pub struct Mending {
+    geometry: Geometry,
     /// The number of slots afterwards.
     count: u32,
     patches: BTreeMap<u32, Vec<Patch>>,
@@ -71,7 +72,7 @@ impl Mending {
     /// # Errors
     /// [`Damage`] that cannot be mended.
     pub fn plan(slots: &mut dyn Slots, new_id: u64) -> Result<Self, Damage> {
-        let plan = Self { count: slots.count(), ..Self::default() };
+        let plan = Self { geometry: slots.geometry(), count: slots.count(), ..Self::default() };
         let mut planner = Planner { slots, bytes: Vec::new(), plan };
         let catalogue = planner.identify()?;
         planner.mend(catalogue, new_id)?;
@@ -112,8 +113,8 @@ impl Mending {
 
     /// Makes an empty batch the last thing in a slot.
     fn end_with(&mut self, (slot, segment): (u32, Head), at: usize, batch: BatchHead) {
-        let at = at.min(SEGMENT_BYTES - PAGE_BYTES);
-        let batch = BatchHead { durable: position(segment.segment, at), ..batch };
+        let at = at.min(self.geometry.segment_bytes() - PAGE_BYTES);
+        let batch = BatchHead { durable: self.geometry.position(segment.segment, at), ..batch };
         self.patch(
             slot,
             [Patch::ZerosFrom(at), Patch::Batches { pages: at..at + PAGE_BYTES, segment, batch }],
@@ -160,9 +161,10 @@ impl Planner<'_> {
         let processes: BTreeMap<u64, Head> = heads.iter().map(|(_, head)| (head.generation, *head)).collect();
         let mut damaged = Vec::new();
         for slot in headless {
-            let is_blank = self.read(slot, SEGMENT_BYTES)?
+            let is_blank = self.read(slot, self.plan.geometry.segment_bytes())?
                 && (Page::decode(&self.bytes) == Page::Blank || self.bytes.starts_with(&RENEWED_MAGIC));
-            let inferred = processes.values().find_map(|other| other.sibling_of(&self.bytes));
+            let inferred =
+                processes.values().find_map(|other| other.sibling_of(self.plan.geometry, &self.bytes));
             if let Some(head) = inferred.or_else(|| Head::correct(&self.bytes)) {
                 self.plan.patch(slot, [Patch::Bytes { at: 0, bytes: head.encode() }]);
                 heads.push((slot, head));
@@ -254,12 +256,13 @@ impl Planner<'_> {
         let mut cut = (!remains.is_readable).then_some(newest.0);
         let end = self.plan.fill_gaps(newest, remains, &self.bytes, &mut last);
         cut.take_if(|_| last.is_last);
-        let mut is_torn = !last.is_last && last.is_followed_in(newest.1.segment, &self.bytes[end..]);
+        let mut is_torn =
+            !last.is_last && last.is_followed_in(self.plan.geometry, newest.1.segment, &self.bytes[end..]);
         for (slot, head) in begun.values() {
-            if !self.read(*slot, SEGMENT_BYTES)? {
+            if !self.read(*slot, self.plan.geometry.segment_bytes())? {
                 cut = Some(*slot);
             }
-            is_torn |= last.is_followed_in(head.segment, &self.bytes[PAGE_BYTES..]);
+            is_torn |= last.is_followed_in(self.plan.geometry, head.segment, &self.bytes[PAGE_BYTES..]);
         }
         let lacks_next = last.is_last && !begun.contains_key(&next_head.segment);
         self.plan.lossy.extend(cut);
@@ -274,7 +277,7 @@ impl Planner<'_> {
             self.plan.free.push(*slot);
         }
         // The writer needs another page to close the segment.
-        if !last.is_last && end + 2 * PAGE_BYTES <= SEGMENT_BYTES {
+        if !last.is_last && end + 2 * PAGE_BYTES <= self.plan.geometry.segment_bytes() {
             self.mark(newest, end, last);
             return Ok(());
         }
@@ -306,15 +309,20 @@ impl Planner<'_> {
     }
 
     fn remains(&mut self, (slot, head): (u32, Head)) -> Result<Remains, Damage> {
-        let mut remains = Remains { is_readable: self.read(slot, SEGMENT_BYTES)?, ..Remains::default() };
+        let mut remains = Remains {
+            is_readable: self.read(slot, self.plan.geometry.segment_bytes())?,
+            ..Remains::default()
+        };
         let mut at = PAGE_BYTES;
-        while at < SEGMENT_BYTES && remains.batches.last().is_none_or(|(_, batch)| !batch.is_last) {
+        while at < self.plan.geometry.segment_bytes()
+            && remains.batches.last().is_none_or(|(_, batch)| !batch.is_last)
+        {
             let rest = &mut self.bytes[at..];
-            if let Some((batch, entries)) = BatchHead::decode(head.place(at), rest) {
+            if let Some((batch, entries)) = BatchHead::decode(head.place(self.plan.geometry, at), rest) {
                 let end = at + pages_of(entries.len());
                 remains.batches.push((at..end, batch));
                 at = end;
-            } else if let Some(word) = BatchHead::correct(head.place(at), rest) {
+            } else if let Some(word) = BatchHead::correct(head.place(self.plan.geometry, at), rest) {
                 remains.corrections.push(Patch::Bytes { at: at + word.start, bytes: rest[word].to_vec() });
             } else {
                 at += PAGE_BYTES;
@@ -340,19 +348,24 @@ impl Slots for Mended<'_> {
         self.plan.count
     }
 
+    fn geometry(&self) -> Geometry {
+        self.slots.geometry()
+    }
+
     fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()> {
         let Some(patches) = self.plan.patches.get(&slot) else { return self.slots.read(slot, bytes, read) };
         if slot < self.slots.count() {
-            read_padded(self.slots, slot, SEGMENT_BYTES, read)?;
+            read_padded(self.slots, slot, self.plan.geometry.segment_bytes(), read)?;
         }
-        read.resize(SEGMENT_BYTES, 0);
+        read.resize(self.plan.geometry.segment_bytes(), 0);
         for patch in patches {
             match patch {
                 Patch::Bytes { at, bytes } => read[*at..][..bytes.len()].copy_from_slice(bytes),
                 Patch::ZerosFrom(at) => read[*at..].fill(0),
                 Patch::Batches { pages, segment, batch } => {
                     for at in pages.clone().step_by(PAGE_BYTES) {
-                        read[at..][..PAGE_BYTES].copy_from_slice(&batch.empty_batch(segment.place(at)));
+                        read[at..][..PAGE_BYTES]
+                            .copy_from_slice(&batch.empty_batch(segment.place(self.plan.geometry, at)));
                     }
                 }
             }

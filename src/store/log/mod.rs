@@ -14,6 +14,7 @@
 mod buffer;
 mod entry;
 mod format;
+mod geometry;
 mod integrity;
 mod load;
 mod location;
@@ -35,7 +36,8 @@ mod window;
 mod writer;
 
 pub use entry::{Entry, Unreadable};
-pub use format::{FORMAT, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
+pub use format::{FORMAT, Head, PAGE_BYTES, Page};
+pub use geometry::{Geometry, SEGMENT_BYTES};
 pub use integrity::Integrity;
 pub use load::{
     Damage, Loaded, ReplayError, Slots, is_damage, load, load_windows, read_cluster_entry, slot_name,
@@ -46,7 +48,7 @@ pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use quarantine::ScrubTotals;
 pub use salvage::{Salvaged, salvage};
-pub use scrub::{Flaw, SCRUB_PAUSE, SCRUB_READ_BYTES, ScrubStep, Scrubber};
+pub use scrub::{Flaw, SCRUB_PAUSE, ScrubStep, Scrubber};
 pub use space::Space;
 pub use superseded::Superseded;
 pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
@@ -80,6 +82,7 @@ enum Pressure {
 /// Where changes are appended.
 #[derive(Debug)]
 pub struct Log {
+    geometry: Geometry,
     pins: pins::Pins,
     partitions_log2: u8,
     buffer: Buffer,
@@ -157,10 +160,17 @@ impl Log {
     /// A log that is being read ([`load`]) until [`Log::open`] is called.
     #[must_use]
     pub fn new(limit_bytes: usize, partitions_log2: u8) -> Self {
+        Self::with_geometry(Geometry::STANDARD, limit_bytes, partitions_log2)
+    }
+
+    /// [`Log::new`] for [`Slots`] of this geometry.
+    #[must_use]
+    pub fn with_geometry(geometry: Geometry, limit_bytes: usize, partitions_log2: u8) -> Self {
         Self {
+            geometry,
             pins: pins::Pins::default(),
             partitions_log2,
-            buffer: Buffer::default(),
+            buffer: Buffer::new(geometry),
             replayed: AtomicU64::new(0),
             buffer_bytes_max: limit_bytes,
             commit_queue_bytes_max: 0,
@@ -195,7 +205,13 @@ impl Log {
     /// The same new log for `values=disk`, within this many bytes or, with 0, the filesystem's limit.
     #[must_use]
     pub fn with_values_on_disk(self, disk_bytes: Option<u64>) -> Self {
-        Self { space: disk_bytes.map(|bytes| Space::new(bytes, self.limit_bytes())), ..self }
+        Self { space: disk_bytes.map(|bytes| Space::new(self.geometry, bytes, self.limit_bytes())), ..self }
+    }
+
+    /// Its segment size.
+    #[must_use]
+    pub fn geometry(&self) -> Geometry {
+        self.geometry
     }
 
     /// The disk limits, if values are kept on disk.
@@ -205,6 +221,7 @@ impl Log {
     }
 
     /// See [`Log::in_sync_mode`].
+    #[inline]
     #[must_use]
     pub fn is_sync(&self) -> bool {
         self.sync.is_some()
@@ -222,6 +239,7 @@ impl Log {
     }
 
     /// In sync mode, an offset that covers the last change of a key.
+    #[inline]
     #[must_use]
     pub fn offset_of(&self, key: &Key) -> u64 {
         self.sync.as_ref().map_or(0, |sync| sync.offset_of(key))
@@ -245,6 +263,7 @@ impl Log {
     }
 
     /// Appends an entry that comes from no storage shard, and returns its epoch.
+    #[inline]
     pub fn append(&self, entry: &Entry<'_>) -> u64 {
         // All workers log request outcomes, so those are spread over the stripes.
         let stripe = if let Entry::Done { request, .. } = entry { request.0 as usize } else { 0 };
@@ -252,6 +271,7 @@ impl Log {
     }
 
     /// Appends an entry and returns its epoch. Call it under the shard's lock, which orders the changes of a record.
+    #[inline]
     pub fn append_from(&self, shard: usize, entry: &Entry<'_>) -> u64 {
         let epoch = self.append_unchanged(shard, entry);
         if let Some(sync) = &self.sync {
@@ -290,6 +310,7 @@ impl Log {
     }
 
     /// Bytes that are appended but not written.
+    #[inline]
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         // Read first, so that it cannot exceed the end.
@@ -298,12 +319,14 @@ impl Log {
     }
 
     /// The end of what was appended so far, to be compared with [`Log::durable`].
+    #[inline]
     #[must_use]
     pub fn end(&self) -> u64 {
         self.buffer.end()
     }
 
     /// Up to where everything is on the disk.
+    #[inline]
     #[must_use]
     pub fn durable_offset(&self) -> u64 {
         self.durable.load(Ordering::Acquire)
@@ -317,12 +340,14 @@ impl Log {
     }
 
     /// Up to where everything is written. It is not safe yet, but outlives the process.
+    #[inline]
     #[must_use]
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
     /// Whether half of the memory for it waits for the disk.
+    #[inline]
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.buffer_bytes_max / 2 <= self.waiting_bytes()
@@ -334,11 +359,13 @@ impl Log {
         self.waiting_bytes() < self.buffer_bytes_max / 8 * 5 && !self.is_read_only()
     }
 
+    #[inline]
     fn is_stuck(&self) -> bool {
         self.pressure.load(Ordering::Relaxed) == Pressure::AllWrites as u8
     }
 
     /// Whether clients must be told to come back later.
+    #[inline]
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.is_crowded()
@@ -349,12 +376,14 @@ impl Log {
 
     /// Whether writes from other members must be skipped, too: the buffer is at its limit, or the disk has no space
     /// beyond what compaction needs.
+    #[inline]
     #[must_use]
     pub fn is_saturated(&self) -> bool {
         self.buffer_bytes_max <= self.waiting_bytes() || self.is_stuck() || self.is_read_only()
     }
 
     /// Whether nothing can be written until an operator frees disk space or puts the data directory back.
+    #[inline]
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed) || self.is_detached.load(Ordering::Relaxed)
@@ -393,6 +422,7 @@ impl Log {
     }
 
     /// Whether the disk has no room for more: then what is new is refused, as by a full memory.
+    #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)

@@ -3,8 +3,8 @@
 //! Invariant: an entry is returned only from a batch whose checksum holds for its position. The checksum covers the log's
 //! ID and the segment's number, so a slot that was reused after its pin ended reads as damaged, never as other data.
 
-use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Page, Place, SEGMENT_BYTES, position};
-use super::{Entry, Location};
+use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Page, Place};
+use super::{Entry, Geometry, Location};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -20,6 +20,7 @@ pub type ReadSlot<'a> = &'a mut dyn FnMut(u32, usize, &mut [u8]) -> io::Result<(
 /// The segments of a log at one moment. Replaying them yields the node's state at that moment.
 #[derive(Debug)]
 pub struct PinnedLog {
+    geometry: Geometry,
     log: u64,
     first: u64,
     /// The slots of the segments from `first` on.
@@ -31,8 +32,8 @@ pub struct PinnedLog {
 }
 
 impl PinnedLog {
-    pub(super) fn new(log: u64, first: u64, slots: Vec<u32>, end: usize) -> Self {
-        Self { log, first, slot_set: slots.iter().copied().collect(), slots, end }
+    pub(super) fn new(geometry: Geometry, log: u64, first: u64, slots: Vec<u32>, end: usize) -> Self {
+        Self { geometry, log, first, slot_set: slots.iter().copied().collect(), slots, end }
     }
 
     pub(super) fn has_slot(&self, slot: u32) -> bool {
@@ -42,20 +43,21 @@ impl PinnedLog {
     /// The physical place of an entry in its range.
     #[must_use]
     pub fn location(&self, entry: Locator) -> Location {
+        let segment_bytes = self.geometry.segment_bytes();
         let batch = (entry >> OFFSET_BITS) * PAGE_BYTES as u64;
-        let at = batch % SEGMENT_BYTES as u64 + BATCH_HEAD_BYTES as u64 + entry % (1 << OFFSET_BITS);
-        Location { slot: self.slots[(batch / SEGMENT_BYTES as u64 - self.first) as usize], at: at as u32 }
+        let at = batch % segment_bytes as u64 + BATCH_HEAD_BYTES as u64 + entry % (1 << OFFSET_BITS);
+        Location { slot: self.slots[(batch / segment_bytes as u64 - self.first) as usize], at: at as u32 }
     }
 
     /// The locators of its entries.
     #[must_use]
     pub fn range(&self) -> Range<Locator> {
-        locator(self.first, PAGE_BYTES)..locator(self.first + self.slots.len() as u64 - 1, self.end)
+        self.locator(self.first, PAGE_BYTES)..self.locator(self.first + self.slots.len() as u64 - 1, self.end)
     }
-}
 
-fn locator(segment: u64, at: usize) -> Locator {
-    (position(segment, at) / PAGE_BYTES as u64) << OFFSET_BITS
+    fn locator(&self, segment: u64, at: usize) -> Locator {
+        (self.geometry.position(segment, at) / PAGE_BYTES as u64) << OFFSET_BITS
+    }
 }
 
 /// Reads a pinned log one batch at a time.
@@ -89,6 +91,12 @@ impl<'a> PinnedReader<'a> {
         self.read_bytes
     }
 
+    /// Whether it has read as much as one request may.
+    #[must_use]
+    pub fn has_read_enough(&self) -> bool {
+        self.pinned.geometry.request_read_bytes_max() <= self.read_bytes
+    }
+
     /// Whether a locator is in the batch that was read last.
     #[must_use]
     pub fn has_batch_of(&self, at: Locator) -> bool {
@@ -109,8 +117,9 @@ impl<'a> PinnedReader<'a> {
 
     fn read_batch(&mut self, start: Locator) -> Option<()> {
         self.pinned.range().contains(&start).then_some(())?;
+        let segment_bytes = self.pinned.geometry.segment_bytes();
         let position = (start >> OFFSET_BITS) * PAGE_BYTES as u64;
-        let (segment, at) = (position / SEGMENT_BYTES as u64, (position % SEGMENT_BYTES as u64) as usize);
+        let (segment, at) = (position / segment_bytes as u64, (position % segment_bytes as u64) as usize);
         let slot = self.pinned.slots[(segment - self.pinned.first) as usize];
         let mut bytes = vec![0; PAGE_BYTES];
         if self.head.is_none_or(|head| head.segment != segment) {
@@ -119,7 +128,7 @@ impl<'a> PinnedReader<'a> {
             self.head = Some(head);
         }
         (self.read)(slot, at, &mut bytes).ok()?;
-        let fits = |length: &usize| at + length <= SEGMENT_BYTES && *length <= 1 << OFFSET_BITS;
+        let fits = |length: &usize| at + length <= segment_bytes && *length <= 1 << OFFSET_BITS;
         bytes.resize(BatchHead::claimed_bytes(&bytes).filter(fits)?, 0);
         (self.read)(slot, at + PAGE_BYTES, &mut bytes[PAGE_BYTES..]).ok()?;
         let place = Place { log: self.pinned.log, generation: self.head?.generation, position };
@@ -130,8 +139,11 @@ impl<'a> PinnedReader<'a> {
             }
             decoded => decoded?,
         };
-        let next =
-            if head.is_last { locator(segment + 1, PAGE_BYTES) } else { locator(segment, at + bytes.len()) };
+        let next = if head.is_last {
+            self.pinned.locator(segment + 1, PAGE_BYTES)
+        } else {
+            self.pinned.locator(segment, at + bytes.len())
+        };
         (self.batch, self.entries) = (start..next, entries.to_vec());
         self.read_bytes += bytes.len();
         Some(())

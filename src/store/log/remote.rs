@@ -2,15 +2,15 @@
 //! backups have buffered them, and "durable" that they have fsynced them.
 
 use super::format::BATCH_HEAD_BYTES;
-use super::{Entry, Log, Pressure};
+use super::{Entry, Geometry, Log, Pressure};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 
 impl Log {
-    /// An empty log that takes appends at once.
+    /// An empty log that takes appends at once. The geometry limits its batches.
     #[must_use]
-    pub fn remote(limit_bytes: usize, partitions_log2: u8) -> Self {
-        let log = Self::new(limit_bytes, partitions_log2);
+    pub fn remote(geometry: Geometry, limit_bytes: usize, partitions_log2: u8) -> Self {
+        let log = Self::with_geometry(geometry, limit_bytes, partitions_log2);
         log.open(1, 0, 0);
         log
     }

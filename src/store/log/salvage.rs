@@ -3,11 +3,9 @@
 //! [`super::load`] refuses such a log, because a lost tombstone resurrects its key. An operator without another copy
 //! may want the rest anyway.
 
-use super::format::{
-    BatchHead, Head, PAGE_BYTES, Page, Place, RENEWED_MAGIC, SEGMENT_BYTES, pages_of, position,
-};
+use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, RENEWED_MAGIC, pages_of};
 use super::load::{Slots, slot_name};
-use super::{Entry, Integrity};
+use super::{Entry, Geometry, Integrity};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -36,6 +34,7 @@ pub fn salvage<E>(
     slots: &mut dyn Slots,
     apply: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
 ) -> Result<Salvaged, E> {
+    let geometry = slots.geometry();
     let mut salvaged = Salvaged::default();
     let mut logs: BTreeMap<u64, Vec<(u32, Head)>> = BTreeMap::new();
     let mut bytes = Vec::new();
@@ -57,7 +56,7 @@ pub fn salvage<E>(
         // Of two copies of a slot the older one has less.
         let mut age = |(slot, head): (u32, Head)| {
             read_if_possible(slots, slot, &mut bytes);
-            (head.generation, batches(&head, &bytes).last().map(|(at, ..)| at))
+            (head.generation, batches(geometry, &head, &bytes).last().map(|(at, ..)| at))
         };
         if known.0 != slot && age(*known) < age((slot, head)) {
             *known = (slot, head);
@@ -67,8 +66,8 @@ pub fn salvage<E>(
     let (mut first, mut last_written) = (1, 0);
     for &(slot, head) in segments.values() {
         read_if_possible(slots, slot, &mut bytes);
-        for (_, said, _) in
-            batches(&head, &bytes).filter(|(at, said, _)| said.is_consistent(head.segment, *at))
+        for (_, said, _) in batches(geometry, &head, &bytes)
+            .filter(|(at, said, _)| said.is_consistent(geometry, head.segment, *at))
         {
             (first, last_written) = (first.max(said.first), head.segment);
         }
@@ -79,10 +78,10 @@ pub fn salvage<E>(
     for (number, (slot, head)) in needed {
         read_if_possible(slots, slot, &mut bytes);
         let mut end = PAGE_BYTES;
-        let mut is_whole = bytes.len() == SEGMENT_BYTES;
+        let mut is_whole = bytes.len() == geometry.segment_bytes();
         let mut is_followed = false;
-        for (at, said, mut entries) in batches(&head, &bytes) {
-            is_whole &= at == end && said.is_consistent(number, at);
+        for (at, said, mut entries) in batches(geometry, &head, &bytes) {
+            is_whole &= at == end && said.is_consistent(geometry, number, at);
             end = at + pages_of(entries.len());
             is_followed = said.is_last;
             salvaged.latest = salvaged.latest.max(said.latest);
@@ -111,18 +110,22 @@ pub fn salvage<E>(
 
 /// Reads a slot, or nothing of it.
 fn read_if_possible(slots: &mut dyn Slots, slot: u32, bytes: &mut Vec<u8>) {
-    if slots.read(slot, SEGMENT_BYTES, bytes).is_err() {
+    if slots.read(slot, slots.geometry().segment_bytes(), bytes).is_err() {
         bytes.clear();
     }
 }
 
 /// All batches of a segment, wherever they begin.
-fn batches<'a>(head: &Head, bytes: &'a [u8]) -> impl Iterator<Item = (usize, BatchHead, &'a [u8])> + use<'a> {
+fn batches<'a>(
+    geometry: Geometry,
+    head: &Head,
+    bytes: &'a [u8],
+) -> impl Iterator<Item = (usize, BatchHead, &'a [u8])> + use<'a> {
     let Head { log, segment, generation } = *head;
     let mut at = PAGE_BYTES;
     std::iter::from_fn(move || {
         while at < bytes.len() {
-            let place = Place { log, generation, position: position(segment, at) };
+            let place = Place { log, generation, position: geometry.position(segment, at) };
             let here = at;
             if let Some((said, entries)) = BatchHead::decode(place, &bytes[at..]) {
                 at += pages_of(entries.len());

@@ -2,13 +2,11 @@
 //!
 //! It pins nothing. A slot that is reused during a read looks damaged, so a failure counts only if the log still has the segment.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, SEGMENT_BYTES};
-use super::{Log, ReadSlot, is_damage};
+use super::format::{BatchHead, Head, PAGE_BYTES, Page};
+use super::{Geometry, Log, ReadSlot, is_damage};
 use crate::time::Duration;
 use std::io;
 
-/// The most bytes in one read.
-pub const SCRUB_READ_BYTES: usize = SEGMENT_BYTES / 32;
 /// The pause between two passes, which keeps a short log from being read all the time.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(5);
 
@@ -56,7 +54,7 @@ impl Scrubber {
         let newest = (extent.first + extent.slots.len() as u64).saturating_sub(1);
         let last = *self.last_segment.get_or_insert(newest);
         let (id, slot) = (extent.log, extent.slot_of(self.segment).filter(|_| self.segment <= last));
-        let end = if self.segment == newest { extent.end } else { SEGMENT_BYTES };
+        let end = if self.segment == newest { extent.end } else { log.geometry.segment_bytes() };
         drop(extent);
         let Some(slot) = slot else {
             log.quarantine.lock().totals.passes += u64::from(0 < newest);
@@ -64,10 +62,10 @@ impl Scrubber {
             return ScrubStep { pause: SCRUB_PAUSE, found: None };
         };
         let kept = self.pending.len();
-        let bytes = (end - self.at - kept).min(SCRUB_READ_BYTES);
+        let bytes = (end - self.at - kept).min(log.geometry.scrub_read_bytes());
         self.pending.resize(kept + bytes, 0);
         let result = read(slot, self.at + kept, &mut self.pending[kept..]);
-        let result = result.map_err(Flaw::from).and_then(|()| self.verify(id, end));
+        let result = result.map_err(Flaw::from).and_then(|()| self.verify(log.geometry, id, end));
         log.quarantine.lock().totals.bytes += bytes as u64;
         let is_live = log.extent.lock().slot_of(self.segment).is_some();
         if !matches!(result, Ok(false)) {
@@ -89,7 +87,7 @@ impl Scrubber {
     }
 
     /// Verifies and drops the complete batches that are pending. Returns whether the segment is done.
-    fn verify(&mut self, log: u64, end: usize) -> Result<bool, Flaw> {
+    fn verify(&mut self, geometry: Geometry, log: u64, end: usize) -> Result<bool, Flaw> {
         let start = self.at;
         let head = match self.head.map_or_else(|| Page::decode(&self.pending), Page::Head) {
             Page::Head(head) if (head.log, head.segment) == (log, self.segment) => head,
@@ -102,7 +100,8 @@ impl Scrubber {
             if rest.len() < bytes {
                 break;
             }
-            let (batch, _) = BatchHead::decode(head.place(self.at), rest).ok_or(Flaw::Corrupt(self.at))?;
+            let (batch, _) =
+                BatchHead::decode(head.place(geometry, self.at), rest).ok_or(Flaw::Corrupt(self.at))?;
             if batch.is_last {
                 return Ok(true);
             }

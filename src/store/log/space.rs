@@ -3,7 +3,7 @@
 //! Invariant: writes stop while the buffered entries and one segment's live records still fit, so compaction can always
 //! make progress within `disk-mib`.
 
-use super::SEGMENT_BYTES;
+use super::{Geometry, SEGMENT_BYTES};
 
 /// Slots for the rest of the newest segment, the copy of the oldest one, and one that is waiting for an fsync.
 const COMPACTION_SLOTS: usize = 3;
@@ -20,6 +20,7 @@ const OVERWRITES_PERCENT: usize = 85;
 /// The limits that follow from `disk-mib` and the size of the log buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
+    segment_bytes: usize,
     slots_max: Option<usize>,
     buffer_slots: usize,
 }
@@ -27,15 +28,18 @@ pub struct Space {
 impl Space {
     /// The limits for a directory of at most `disk_bytes`; 0 leaves only the filesystem's limit.
     #[must_use]
-    pub fn new(disk_bytes: u64, buffer_bytes: usize) -> Self {
-        let slots_max = (0 < disk_bytes).then_some((disk_bytes / SEGMENT_BYTES as u64) as usize);
-        Self { slots_max, buffer_slots: buffer_bytes.div_ceil(SEGMENT_BYTES) }
+    pub fn new(geometry: Geometry, disk_bytes: u64, buffer_bytes: usize) -> Self {
+        let segment_bytes = geometry.segment_bytes();
+        let slots_max = (0 < disk_bytes).then_some((disk_bytes / segment_bytes as u64) as usize);
+        Self { segment_bytes, slots_max, buffer_slots: buffer_bytes.div_ceil(segment_bytes) }
     }
 
-    /// The smallest `disk_bytes` that works with this buffer.
+    /// The smallest `disk_bytes` that works for a server with this buffer.
     #[must_use]
     pub fn bytes_min(buffer_bytes: usize) -> u64 {
-        let works = |bytes: &u64| Self::new(*bytes, buffer_bytes).usable_slots() >= Some(USABLE_SLOTS_MIN);
+        let works = |bytes: &u64| {
+            Self::new(Geometry::STANDARD, *bytes, buffer_bytes).usable_slots() >= Some(USABLE_SLOTS_MIN)
+        };
         (1..).map(|slots| slots * SEGMENT_BYTES as u64).find(works).expect("the reserve grows slower")
     }
 
@@ -49,21 +53,21 @@ impl Space {
     #[must_use]
     pub fn capacity_bytes(&self, may_use_reserve: bool) -> usize {
         let percent = if may_use_reserve { OVERWRITES_PERCENT } else { NEW_KEYS_PERCENT };
-        self.usable_slots().map_or(usize::MAX, |slots| slots * SEGMENT_BYTES / 100 * percent)
+        self.usable_slots().map_or(usize::MAX, |slots| slots * self.segment_bytes / 100 * percent)
     }
 
     /// Whether a node may start with this many bytes of live entries. Concurrent writes can exceed the capacity a little.
     #[must_use]
     pub fn admits_stored(&self, live_bytes: usize) -> bool {
-        live_bytes <= self.capacity_bytes(true).saturating_add(SEGMENT_BYTES / 8)
+        live_bytes <= self.capacity_bytes(true).saturating_add(self.segment_bytes / 8)
     }
 
     /// The smallest `disk-mib` that [admits](Self::admits_stored) this many bytes with the same buffer.
     #[must_use]
     pub fn mib_for(&self, live_bytes: usize) -> u64 {
         let admits = |slots: &usize| Self { slots_max: Some(*slots), ..*self }.admits_stored(live_bytes);
-        let slots = (live_bytes / SEGMENT_BYTES..).find(admits).expect("the reserve grows slower");
-        ((slots * SEGMENT_BYTES) as u64).div_ceil(1 << 20)
+        let slots = (live_bytes / self.segment_bytes..).find(admits).expect("the reserve grows slower");
+        ((slots * self.segment_bytes) as u64).div_ceil(1 << 20)
     }
 
     /// The free slots at which all writes stop, for a log of this many slots.
@@ -88,10 +92,13 @@ mod tests {
 
     #[test]
     fn a_large_disk_holds_seven_tenths_of_its_size_and_the_smallest_holds_something() {
-        let large = Space::new(10_000 * SEGMENT_BYTES as u64, SEGMENT_BYTES);
+        let large = Space::new(Geometry::STANDARD, 10_000 * SEGMENT_BYTES as u64, SEGMENT_BYTES);
         assert_eq!(large.capacity_bytes(false) / SEGMENT_BYTES / 100, 70);
         let bytes = Space::bytes_min(SEGMENT_BYTES);
-        assert_eq!(Space::new(bytes, SEGMENT_BYTES).usable_slots(), Some(USABLE_SLOTS_MIN));
-        assert_eq!(Space::new(0, SEGMENT_BYTES).capacity_bytes(false), usize::MAX);
+        assert_eq!(
+            Space::new(Geometry::STANDARD, bytes, SEGMENT_BYTES).usable_slots(),
+            Some(USABLE_SLOTS_MIN)
+        );
+        assert_eq!(Space::new(Geometry::STANDARD, 0, SEGMENT_BYTES).capacity_bytes(false), usize::MAX);
     }
 }

@@ -6,11 +6,14 @@ mod damage;
 use super::*;
 use crate::ids::{Form, RequestKey, Version};
 use crate::inject::Bugs;
-use crate::sim::disk::Disk;
+use crate::simulated::disk::Disk;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 use violet_client::{Key, Value};
 use violet_link::Rng;
+
+const GEOMETRY: Geometry = Geometry::SMALL;
+const SEGMENT_BYTES: usize = GEOMETRY.segment_bytes();
 
 fn times(flush_ms: u64) -> Times {
     Times { flush_after: Duration::from_millis(flush_ms), keep_for: Duration::from_secs(1) }
@@ -62,7 +65,7 @@ fn without_epochs(contents: &Contents) -> Vec<(u32, u64, Option<usize>)> {
 
 impl Node {
     fn start(disk: &mut Disk, now: Instant, flush_ms: u64, bugs: Bugs) -> Result<Self, Damage> {
-        let log = Log::new(SEGMENT_BYTES / 2, 0);
+        let log = Log::with_geometry(disk.geometry(), SEGMENT_BYTES / 2, 0);
         let mut contents = Contents::new();
         let loaded = load(disk, &log, &mut |entries| {
             entries.iter().for_each(|entry| apply(&mut contents, entry, log.append(entry)));
@@ -160,7 +163,7 @@ impl Node {
 fn live(seed: u64, steps: usize, bugs: Bugs) {
     let mut rng = Rng::new(seed);
     let slots_max = if rng.chance(300_000) { 12 + rng.below(8) as u32 } else { 0 };
-    let mut disk = Disk::with_slots(slots_max);
+    let mut disk = Disk::small().with_slots(slots_max);
     let mut now = Instant::ZERO;
     let mut node = Node::start(&mut disk, now, [5, 100, 2_000][rng.index(3)], bugs).expect("a new disk");
     let (mut first, mut looks) = (1, 0);
@@ -211,7 +214,7 @@ fn a_log_comes_back_from_any_crash() {
 
 #[test]
 fn a_log_does_not_grow_for_ever() {
-    let mut disk = Disk::default();
+    let mut disk = Disk::small();
     let mut now = Instant::ZERO;
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     for round in 0..2_000_u32 {
@@ -229,7 +232,7 @@ fn a_log_does_not_grow_for_ever() {
 #[test]
 fn starts_without_writes_take_little_of_the_disk() {
     const VALUES: u32 = 1_000;
-    let mut disk = Disk::default();
+    let mut disk = Disk::small();
     let mut now = Instant::ZERO;
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     for number in 0..VALUES {
@@ -252,7 +255,7 @@ fn starts_without_writes_take_little_of_the_disk() {
 
 #[test]
 fn damage_to_the_last_entries_is_known_after_an_orderly_end() {
-    let mut disk = Disk::default();
+    let mut disk = Disk::small();
     let mut now = Instant::ZERO;
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     while node.work(now, &mut disk, false) {}
@@ -269,7 +272,7 @@ fn damage_to_the_last_entries_is_known_after_an_orderly_end() {
 
 #[test]
 fn a_segment_is_missed_also_when_the_next_one_holds_nothing() {
-    let (mut disk, now) = (Disk::default(), Instant::ZERO);
+    let (mut disk, now) = (Disk::small(), Instant::ZERO);
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     for segment in 1..=2 {
         for number in 0..5 {
@@ -295,7 +298,7 @@ fn a_segment_is_missed_also_when_the_next_one_holds_nothing() {
 
 #[test]
 fn whoever_accepts_a_loss_is_told_all_of_it() {
-    let (mut disk, now) = (Disk::default(), Instant::ZERO);
+    let (mut disk, now) = (Disk::small(), Instant::ZERO);
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     for number in 0..20 {
         node.record(number, Some(60_000));
@@ -329,7 +332,7 @@ fn whoever_accepts_a_loss_is_told_all_of_it() {
 
 #[test]
 fn a_full_disk_takes_what_replaces_something() {
-    let mut disk = Disk::with_slots(12);
+    let mut disk = Disk::small().with_slots(12);
     let mut now = Instant::ZERO;
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     let (mut written, mut refused) = (0, 0);
@@ -353,7 +356,7 @@ fn a_full_disk_takes_what_replaces_something() {
 
 /// Fills a disk, restarts, grows as far as longer values may, and overwrites one key many times. Returns whether writes never had to stop.
 fn keeps_writing_when_full(slots: u32, bugs: Bugs) -> bool {
-    let (mut disk, now) = (Disk::with_slots(slots), Instant::ZERO);
+    let (mut disk, now) = (Disk::small().with_slots(slots), Instant::ZERO);
     let mut node = Node::start(&mut disk, now, 0, bugs).expect("a new disk");
     let settle = |node: &mut Node, disk: &mut Disk| {
         (0..10_000).any(|_| !node.work(now, disk, false)) && !node.log.is_behind()
@@ -392,7 +395,7 @@ fn a_full_disk_of_any_size_keeps_room_for_compaction() {
 #[test]
 fn a_full_disk_compacts_recent_entries_unless_that_is_ruled_out() {
     let written_before_and_after = |never_compacts_early| {
-        let mut disk = Disk::with_slots(12);
+        let mut disk = Disk::small().with_slots(12);
         let mut node = Node::start(&mut disk, Instant::ZERO, 0, Bugs::default()).expect("a new disk");
         node.writer.never_compacts_early = never_compacts_early;
         [Instant::ZERO, Instant::ZERO + times(0).keep_for].map(|now| {
@@ -414,7 +417,7 @@ fn a_full_disk_compacts_recent_entries_unless_that_is_ruled_out() {
 
 #[test]
 fn a_log_survives_running_out_of_space_at_any_page() {
-    let (mut disk, mut now, mut rng) = (Disk::default(), Instant::ZERO, Rng::new(1));
+    let (mut disk, mut now, mut rng) = (Disk::small(), Instant::ZERO, Rng::new(1));
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     let mut blocked = 0;
     for round in 0..300 {
@@ -450,7 +453,7 @@ fn planted_bugs_are_found() {
 
 #[test]
 fn excess_epochs_wait_for_compaction() {
-    let (mut disk, mut now) = (Disk::default(), Instant::ZERO);
+    let (mut disk, mut now) = (Disk::small(), Instant::ZERO);
     let mut node = Node::start(&mut disk, now, 100, Bugs::default()).expect("a new disk");
     node.writer =
         Writer::begin(&node.log, (1, 0), now, Times { keep_for: Duration::from_secs(600), ..times(100) });

@@ -1,7 +1,7 @@
 //! Where the segments are, for a reader that can do without some of them. Unlike a pin, it holds no slot back: a segment that
 //! compaction frees during a read fails its checksums.
 
-use super::{Log, PinnedLog, SEGMENT_BYTES};
+use super::{Log, PinnedLog};
 use std::ops::Range;
 
 impl Log {
@@ -17,8 +17,11 @@ impl Log {
     pub fn unpinned_segment(&self, number: u64) -> Option<PinnedLog> {
         let extent = self.extent.lock();
         let slot = extent.slot_of(number)?;
-        let end =
-            if number + 1 == extent.first + extent.slots.len() as u64 { extent.end } else { SEGMENT_BYTES };
-        Some(PinnedLog::new(extent.log, number, vec![slot], end))
+        let end = if number + 1 == extent.first + extent.slots.len() as u64 {
+            extent.end
+        } else {
+            self.geometry.segment_bytes()
+        };
+        Some(PinnedLog::new(self.geometry, extent.log, number, vec![slot], end))
     }
 }

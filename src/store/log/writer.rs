@@ -10,19 +10,15 @@ mod reclaim;
 mod repair;
 mod retry;
 
-use super::format::{
-    BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, SEGMENT_BYTES, pages_of, position,
-};
+use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, pages_of};
 use super::load::{Epoch, Loaded};
-use super::{Batch, EPOCHS_MAX, Integrity, Log, Pressure, Space};
+use super::{Batch, EPOCHS_MAX, Geometry, Integrity, Log, Pressure, Space};
 use crate::ids::Generation;
 use crate::inject::Bugs;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The log may always be as long as this. In tests it is short, so that slots are used again often.
-const LOG_BYTES_MIN: usize = if cfg!(test) { 2 * SEGMENT_BYTES } else { 64 << 20 };
 /// The log may be so many times as long as what stands.
 const LOG_SHARE: usize = 2;
 /// An epoch takes one part in so many of what stands: the log then has some eight epochs.
@@ -39,7 +35,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// One thing to do on the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Make a slot of [`SEGMENT_BYTES`] zeros, safe under its name. It is the next one, or replaces a damaged one.
+    /// Make a slot full of zeros, safe under its name. It is the next one, or replaces a damaged one.
     Make {
         /// Its number; slots are numbered from 0.
         slot: u32,
@@ -126,6 +122,7 @@ fn blank(slot: u32) -> [(Task, Then); 2] {
 /// Keeps the log on the disk.
 #[derive(Debug)]
 pub struct Writer {
+    geometry: Geometry,
     log: u64,
     /// This start of the process, and the one that began the newest segment.
     generation: Generation,
@@ -190,7 +187,6 @@ pub struct Writer {
     /// A batch has to say that everything before it is safe.
     is_closing: bool,
     /// Planted, for proving that tests find them.
-    #[cfg(test)]
     pub(super) bugs: Bugs,
 }
 
@@ -199,7 +195,7 @@ impl Writer {
     #[must_use]
     pub fn begin(log: &Log, (id, slots): (u64, u32), now: Instant, times: Times) -> Self {
         log.open(1, 0, 0);
-        let mut writer = Self::new(id, now.as_millis(), times, log.space());
+        let mut writer = Self::new(log, id, now.as_millis(), times);
         (writer.made, writer.free) = (slots, (0..slots).collect());
         // One that has lost everything may have begun some of them.
         writer.tasks = (0..slots).flat_map(blank).collect();
@@ -240,13 +236,14 @@ impl Writer {
             epochs,
             begun_by: loaded.newest.generation,
             // The clock may have been set back.
-            ..Self::new(loaded.newest.log, now.as_millis().max(loaded.generation + 1), times, log.space())
+            ..Self::new(log, loaded.newest.log, now.as_millis().max(loaded.generation + 1), times)
         }
     }
 
-    fn new(log: u64, generation: Generation, times: Times, space: Option<Space>) -> Self {
+    fn new(log: &Log, id: u64, generation: Generation, times: Times) -> Self {
         Self {
-            log,
+            geometry: log.geometry,
+            log: id,
             generation,
             begun_by: generation,
             times,
@@ -255,12 +252,12 @@ impl Writer {
             segments: VecDeque::new(),
             filled: VecDeque::new(),
             closed_at: VecDeque::new(),
-            space,
+            space: log.space(),
             first: 1,
             free: Vec::new(),
             withheld: Vec::new(),
             made: 0,
-            at: SEGMENT_BYTES,
+            at: log.geometry.segment_bytes(),
             is_new: true,
             cleared: 0,
             tail: None,
@@ -283,16 +280,16 @@ impl Writer {
             repair: repair::Repair::default(),
             passes: full::Passes::default(),
             is_closing: false,
-            #[cfg(test)]
             bugs: Bugs::default(),
         }
     }
 
-    fn injected(&self) -> Bugs {
-        #[cfg(test)]
-        return self.bugs;
-        #[cfg(not(test))]
-        Bugs::default()
+    fn injected(&self) -> &Bugs {
+        &self.bugs
+    }
+
+    fn segment_bytes(&self) -> usize {
+        self.geometry.segment_bytes()
     }
 
     /// The number of the segment that is written to.
@@ -309,7 +306,7 @@ impl Writer {
     /// Bytes that the log takes on the disk, free slots included.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
-        u64::from(self.made) * SEGMENT_BYTES as u64
+        u64::from(self.made) * self.segment_bytes() as u64
     }
 
     /// Says how many bytes of the log's entries stand in memory.
@@ -436,7 +433,7 @@ impl Writer {
             return self.adjust_slots(now, &space);
         }
         // The next process needs one, also if the disk is full by then.
-        let is_soon = self.free.is_empty() || SEGMENT_BYTES / 2 <= self.at || 1 < self.epochs.len();
+        let is_soon = self.free.is_empty() || self.segment_bytes() / 2 <= self.at || 1 < self.epochs.len();
         if is_soon && self.free.len() < self.spares() {
             self.make_slot(now);
         }
@@ -445,7 +442,7 @@ impl Writer {
     fn write(&mut self, now: Instant, log: &Log, batch: Batch) {
         // The page behind it is for the batch that ends the segment.
         let end = self.at + pages_of(batch.entry_bytes());
-        if SEGMENT_BYTES - PAGE_BYTES < end || self.has_damage_from(self.newest()) {
+        if self.segment_bytes() - PAGE_BYTES < end || self.has_damage_from(self.newest()) {
             self.next = Some(batch);
             return self.turn(now);
         }
@@ -465,7 +462,7 @@ impl Writer {
     }
 
     fn push_batch(&mut self, head: BatchHead, mut bytes: Vec<u8>, then: Then) {
-        let position = position(self.newest(), self.at);
+        let position = self.geometry.position(self.newest(), self.at);
         let slot = *self.segments.back().expect("there is a segment");
         head.complete(Place { log: self.log, generation: self.begun_by, position }, &mut bytes);
         self.said = head;
@@ -474,7 +471,7 @@ impl Writer {
 
     /// Whether a process that starts goes on in the newest segment. A start must not cost a slot: on a full disk there are few.
     fn has_room_left(&self) -> bool {
-        !self.segments.is_empty() && !self.is_followed && self.at <= SEGMENT_BYTES / 2
+        !self.segments.is_empty() && !self.is_followed && self.at <= self.segment_bytes() / 2
     }
 
     /// A piece after the other, and then all of it is safe.
@@ -482,10 +479,10 @@ impl Writer {
         self.write_tail();
         let slot = *self.segments.back().expect("it has room left");
         let at = self.cleared.max(self.tail_end);
-        if at == SEGMENT_BYTES {
+        if at == self.segment_bytes() {
             return self.tasks.push_back((Task::Sync { slot }, Then::Ready));
         }
-        let bytes = vec![0; CLEARED_BYTES.min(SEGMENT_BYTES - at)];
+        let bytes = vec![0; CLEARED_BYTES.min(self.segment_bytes() - at)];
         self.cleared = at + bytes.len();
         self.tasks.push_back((Task::Write { slot, at, bytes }, Then::Nothing));
     }
@@ -532,7 +529,7 @@ impl Writer {
     fn oldest_segments(&self) -> usize {
         let Some(next) = self.epochs.get(1) else { return 0 };
         let count = next.segment.saturating_sub(self.first) as usize;
-        self.filled.iter().take(count).sum::<usize>().div_ceil(SEGMENT_BYTES)
+        self.filled.iter().take(count).sum::<usize>().div_ceil(self.segment_bytes())
     }
 
     /// Slots that should be free.
@@ -548,7 +545,7 @@ impl Writer {
         self.unsynced_since = None;
         self.free.append(&mut self.leaving);
         self.publish_extent(log);
-        self.said.durable = position(self.newest(), self.at);
+        self.said.durable = self.geometry.position(self.newest(), self.at);
         log.note_durable(self.written);
     }
 
@@ -556,7 +553,7 @@ impl Writer {
     fn follow_epochs(&mut self, now: Instant, log: &Log) {
         let newest = self.newest();
         let begun = self.epochs.back().map_or(newest, |last| last.segment);
-        let bytes = newest.saturating_sub(begun) as usize * SEGMENT_BYTES;
+        let bytes = newest.saturating_sub(begun) as usize * self.segment_bytes();
         let is_long = 0 < bytes && self.standing_bytes / EPOCH_SHARE <= bytes;
         if (is_long || begun <= self.rewritten || self.has_damage_from(begun)) && may_begin(&self.epochs) {
             self.epochs.push_back(Epoch { number: log.begin_epoch(), segment: newest, begun_at: now });
@@ -567,13 +564,16 @@ impl Writer {
     /// [`Writer::release`].
     #[must_use]
     pub fn epoch_to_go(&self, now: Instant) -> Option<u64> {
-        let (log_bytes, limit) =
-            (self.segments.len() * SEGMENT_BYTES, LOG_BYTES_MIN.max(LOG_SHARE * self.standing_bytes));
+        let (log_bytes, limit) = (
+            self.segments.len() * self.segment_bytes(),
+            self.geometry.log_bytes_min().max(LOG_SHARE * self.standing_bytes),
+        );
         // On a full disk less is worth the work, but not nothing.
         let waste = self.filled.iter().sum::<usize>().saturating_sub(self.standing_bytes);
         // Each process begins a segment, and some end soon.
-        let segments = 2 + (self.standing_bytes + self.standing_bytes / 8).div_ceil(SEGMENT_BYTES);
-        let has_waste = SEGMENT_BYTES + self.standing_bytes / 16 < waste || segments < self.segments.len();
+        let segments = 2 + (self.standing_bytes + self.standing_bytes / 8).div_ceil(self.segment_bytes());
+        let has_waste =
+            self.segment_bytes() + self.standing_bytes / 16 < waste || segments < self.segments.len();
         let is_long = limit < log_bytes
             || (self.refused_at.is_some() && has_waste)
             || (self.is_starved() && !self.is_releasing());

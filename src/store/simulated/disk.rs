@@ -5,7 +5,7 @@ mod damage;
 pub use damage::{Harm, Spot};
 
 use super::segment_disk::SegmentDisk;
-use crate::log::{Outcome, PAGE_BYTES, SEGMENT_BYTES, Slots, Task};
+use crate::log::{Geometry, Outcome, PAGE_BYTES, Slots, Task};
 use std::collections::BTreeMap;
 use violet_link::Rng;
 
@@ -19,6 +19,7 @@ type Place = (u32, usize);
 pub struct Disk {
     /// With `backups`, the segments of other masters.
     pub segments: SegmentDisk,
+    geometry: Geometry,
     slots: u32,
     /// Set by [`Disk::harm`]. On any other disk a damaged log is a bug.
     is_harmed: bool,
@@ -37,10 +38,22 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// A disk with room for so many slots; 0 = for any number.
+    /// An empty disk for a log of this geometry.
     #[must_use]
-    pub fn with_slots(slots_max: u32) -> Self {
-        Self { slots_max, ..Self::default() }
+    pub fn new(geometry: Geometry) -> Self {
+        Self { geometry, ..Self::default() }
+    }
+
+    /// An empty disk with [small](Geometry::SMALL) slots.
+    #[must_use]
+    pub fn small() -> Self {
+        Self::new(Geometry::SMALL)
+    }
+
+    /// The same disk with room for so many slots; 0 = for any number.
+    #[must_use]
+    pub fn with_slots(self, slots_max: u32) -> Self {
+        Self { slots_max, ..self }
     }
 
     /// From now on there is room for so many slots; 0 = for any number.
@@ -164,8 +177,14 @@ impl Slots for Disk {
         self.slots
     }
 
+    fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
     fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> std::io::Result<()> {
-        assert!(slot < self.slots && bytes.is_multiple_of(PAGE_BYTES) && bytes <= SEGMENT_BYTES);
+        assert!(
+            slot < self.slots && bytes.is_multiple_of(PAGE_BYTES) && bytes <= self.geometry.segment_bytes()
+        );
         read.clear();
         read.resize(bytes, 0);
         for ((_, at), page) in self.pages.range((slot, 0)..(slot, bytes)) {

@@ -37,6 +37,7 @@ pub struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// The record that a read has returned.
+    #[inline]
     #[must_use]
     pub fn of(meta: &Meta, bytes: &'a [u8]) -> Self {
         let value = (!meta.removed).then_some(Value { bytes, version: meta.client_version });
@@ -70,6 +71,7 @@ impl Meta {
     }
 
     /// Whether it is a set of siblings.
+    #[inline]
     #[must_use]
     pub fn is_set(&self) -> bool {
         self.form.is_set()
@@ -332,6 +334,7 @@ impl Budget {
     }
 
     /// Reserves bytes if at least `leave_bytes` remain free.
+    #[inline]
     #[must_use]
     pub fn take(&self, bytes: usize, leave_bytes: usize) -> bool {
         let ceiling = self.limit_bytes.saturating_sub(leave_bytes);
@@ -359,11 +362,13 @@ impl Budget {
     }
 
     /// Releases bytes.
+    #[inline]
     pub fn give(&self, bytes: usize) {
         self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// The bytes in use.
+    #[inline]
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)

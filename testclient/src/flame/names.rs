@@ -92,7 +92,10 @@ pub fn shorten(name: &str) -> Option<String> {
     let path = path.trim_end_matches("_[inlined]");
     let segments: Vec<&str> = path.split("::").filter(|segment| is_telling(segment)).collect();
     let short = match segments.split_first() {
-        Some((&"violet", inner)) => own(inner),
+        // The server's frames are named by module, whichever crate that is in, so that profiles of all releases compare.
+        Some((&("violet" | "violet_base" | "violet_store" | "violet_core"), inner))
+        | Some((&"violet_server", inner @ ["admin" | "descriptors", ..])) => own(inner),
+        Some((&"violet_server", inner)) => own(&[&["server"], inner].concat()),
         Some((first, rest)) if first.starts_with("violet_") => {
             [&[first.trim_start_matches("violet_")], rest].concat().join("::")
         }
@@ -230,6 +233,10 @@ mod tests {
         );
         check("violet::server::listener::Listener<P>::run", "server::Listener::run");
         check("violet::server::job::Runner::run_batch<violet::node::Node>", "server::Runner::run_batch");
+        check("violet_core::node::Node::handle", "node::Node::handle");
+        check("<violet_store::storage::ram::Ram as violet_store::storage::Engine>::get", "storage::Ram::get");
+        check("violet_server::listener::Listener<P>::run", "server::Listener::run");
+        check("violet_server::admin::routes::route", "admin::routes::route");
         check("violet_client::wire::protobuf::decode_request", "client::wire::protobuf::decode_request");
         check(
             "alloc::collections::btree::map::BTreeMap<K,V,A>::insert",
@@ -250,7 +257,7 @@ mod tests {
             "std::sys::backtrace::__rust_begin_short_backtrace",
             "<std::sys::thread::unix::Thread>::new::thread_start",
             "start_thread",
-            "violet::server::spawn::{{closure}}",
+            "violet_server::spawn::{{closure}}",
             "main",
             "core::iter::adapters::map::Map<A, B>::fold",
             "core::slice::iter::Iter<T>::next",

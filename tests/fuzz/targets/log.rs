@@ -5,9 +5,14 @@
 
 use super::state::sample_entries;
 use super::{chunks, flip_bit, key, push_chunk};
-use violet::log::{self, Entry, Log, Outcome, PAGE_BYTES, SEGMENT_BYTES, Slots, Task, Times, Writer};
+use violet::log::{self, Entry, Geometry, Log, Outcome, PAGE_BYTES, Slots, Task, Times, Writer};
 use violet::time::{Duration, Instant};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// The fuzzer needs many inputs a second. The tests that replay its targets use the real size.
+#[allow(unexpected_cfgs, reason = "`make fuzz` sets `fuzzing`")]
+const GEOMETRY: Geometry = if cfg!(fuzzing) { Geometry::TINY } else { Geometry::STANDARD };
+pub const SEGMENT_BYTES: usize = GEOMETRY.segment_bytes();
 
 pub const KEEP_CHECKSUM: u8 = 1;
 /// One bit is flipped after the checksum is corrected.
@@ -83,7 +88,7 @@ impl Directory {
 
     /// The encoded entries, if the log loads. A writer must then be able to resume it.
     fn load(&mut self) -> Option<Vec<u8>> {
-        let (log, mut out) = (Log::new(SEGMENT_BYTES, 11), Vec::new());
+        let (log, mut out) = (Log::with_geometry(GEOMETRY, SEGMENT_BYTES, 11), Vec::new());
         let loaded = log::load(self, &log, &mut |entries| {
             entries.iter().for_each(|entry| entry.encode(&mut out));
             Ok(())
@@ -108,6 +113,10 @@ fn salvage(slots: &mut dyn Slots) -> Vec<u8> {
 }
 
 impl Slots for Directory {
+    fn geometry(&self) -> Geometry {
+        GEOMETRY
+    }
+
     fn count(&self) -> u32 {
         self.0.len() as u32
     }
@@ -159,7 +168,7 @@ fn flush(writer: &mut Writer, log: &Log, mut write: impl FnMut(u32, usize, Vec<u
 /// Logs of one and two segments. Only the first and last batches of the full segment are kept.
 pub fn seeds() -> Vec<Vec<u8>> {
     let of_batches = |count: usize, flags: u8| {
-        let (log, mut seed) = (Log::new(SEGMENT_BYTES, 11), Vec::new());
+        let (log, mut seed) = (Log::with_geometry(GEOMETRY, SEGMENT_BYTES, 11), Vec::new());
         // Without fsyncs, no batch refers to the position of one that is left out.
         let flush_after = if count < 3 { Duration::ZERO } else { Duration::MAX };
         let mut writer = Writer::begin(&log, (1, 0), Instant::ZERO, Times { flush_after, ..TIMES });

@@ -21,7 +21,6 @@ pub mod cli {
 }
 
 use violet::ids::Version;
-use violet::log::SEGMENT_BYTES;
 use violet_client::members::fields::Reader;
 use violet_client::{Key, Value};
 
@@ -36,7 +35,7 @@ pub static TARGETS: [Target; 11] = [
     Target::new("peer", peer::seeds, peer::check),
     Target::new("bulk", bulk::seeds, bulk::check),
     Target {
-        fixed_bytes_max: FIXED_BYTES_MAX + 2 * SEGMENT_BYTES,
+        fixed_bytes_max: FIXED_BYTES_MAX + 2 * log::SEGMENT_BYTES,
         ..Target::new("log", log::seeds, log::check)
     },
     Target::new("state", state::seeds, state::check),

@@ -34,9 +34,9 @@ static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=250).cycle().take(1 << 
 
 /// Every message type. The encoder's unit tests generate these files.
 const RECORDED: [&str; 3] = [
-    include_str!("../../../src/peer/message/recorded/frames-1.txt"),
-    include_str!("../../../src/peer/message/recorded/frames-2.txt"),
-    include_str!("../../../src/peer/message/recorded/frames-3.txt"),
+    include_str!("../../../src/base/peer/message/recorded/frames-1.txt"),
+    include_str!("../../../src/base/peer/message/recorded/frames-2.txt"),
+    include_str!("../../../src/base/peer/message/recorded/frames-3.txt"),
 ];
 
 pub fn check(input: &[u8]) -> Option<()> {

@@ -4,15 +4,14 @@
 
 use super::{Cursor, LOG_SCAN, Plan, Progress, Request, encode};
 use crate::cluster::ClusterView;
-use crate::log::{Entry, Log, PinnedReader, ReadSlot, SEGMENT_BYTES};
+use crate::log::{Entry, Log, PinnedReader, ReadSlot};
 use crate::peer::PartitionSet;
 use crate::peer::bulk::LARGE_FRAME_BYTES_MAX;
 use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
 
-/// A page takes no further batch after this many bytes of records, or after this many bytes of the log.
-const PAGE_BYTES_MAX: usize = SEGMENT_BYTES / 16;
-const READ_BYTES_MAX: usize = SEGMENT_BYTES / 4;
+/// A page takes no further batch once its records are one part in this many of a segment.
+const PAGE_SHARE: usize = 16;
 /// Covers the fields of a record beside its value, and the [`Progress`].
 const OVERHEAD_BYTES: usize = 256;
 /// A disk reads about this much in sequence in the time of one random read.
@@ -43,7 +42,7 @@ impl Source<'_> {
                 encode(&log.and_then(|log| self.plan(log, &offer)).unwrap_or_default(), Vec::new())
             }
             (Request::Page { partitions, from, bytes }, Some(log)) => {
-                let page = Page { partitions, bytes: bytes.min(PAGE_BYTES_MAX) };
+                let page = Page { partitions, bytes: bytes.min(log.geometry().segment_bytes() / PAGE_SHARE) };
                 let progress = self.fill(log, &page, from, read, &mut answer).unwrap_or_else(|| {
                     let segments = log.segment_numbers();
                     if from.segment < segments.start {
@@ -75,7 +74,8 @@ impl Source<'_> {
         let records = (usage.keys + usage.tombstones).max(1) as u64;
         let cold_reads = missing.saturating_mul(usage.cold_keys as u64) / records;
         let random_bytes = cold_reads.saturating_mul(SEEK_BYTES + usage.payload_bytes as u64 / records);
-        let is_cheaper = (segments.end - segments.start) * (SEGMENT_BYTES as u64) < random_bytes;
+        let is_cheaper =
+            (segments.end - segments.start) * (log.geometry().segment_bytes() as u64) < random_bytes;
         (is_cheaper && !inject!(self.replica, logs_are_not_scanned)).then_some(Plan { partitions, segments })
     }
 
@@ -104,8 +104,7 @@ impl Source<'_> {
             }
             at = next;
             // A page that ended within a batch would have the next one read that batch again.
-            let is_full =
-                entries_left == 0 || page.bytes <= answer.bytes() || READ_BYTES_MAX <= reader.read_bytes();
+            let is_full = entries_left == 0 || page.bytes <= answer.bytes() || reader.has_read_enough();
             if is_full && !reader.has_batch_of(at) {
                 break;
             }

@@ -98,7 +98,7 @@ impl Access {
 
     #[inline]
     fn injected(&self) -> Bugs {
-        if cfg!(test) { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
+        if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
     }
 
     /// Whether datagrams must pass [`Self::admit`].

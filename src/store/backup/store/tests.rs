@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::backup::segment::{Digest, FORMAT, mark_as_copied};
-use crate::sim::segment_disk::{Damage, SegmentDisk};
+use crate::simulated::segment_disk::{Damage, SegmentDisk};
 
 const LOG: LogId = LogId { master: 1, since: 2 };
 const ME: Backup = Backup { id: 3, incarnation: 4, directory: 5, starts: 1 };

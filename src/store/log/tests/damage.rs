@@ -1,13 +1,13 @@
 //! Damaged logs: no loss goes unreported, mending keeps what is readable, and a running node repairs its log from memory.
 
 use super::*;
-use crate::sim::disk::{Harm, Spot};
+use crate::simulated::disk::{Harm, Spot};
 
 const NOW: Instant = Instant::ZERO;
 
 /// A node that has written so many batches, each fsynced. About 40 fill a segment.
 fn written(batches: u32, keys: u32) -> (Node, Disk) {
-    let mut disk = Disk::default();
+    let mut disk = Disk::small();
     let mut node = Node::start(&mut disk, NOW, 0, Bugs::default()).expect("a new disk");
     for number in 0..batches {
         node.record(number % keys, Some(9_000));
@@ -132,8 +132,9 @@ fn the_lost_period_covers_a_record_that_was_logged_late() {
 fn too_many_missing_segments_are_not_mended() {
     for (missing, is_mended) in [(MISSING_MAX, true), (MISSING_MAX + 1, false)] {
         let (mut disk, head) =
-            (Disk::default(), Head { log: 1, segment: u64::from(missing) + 1, generation: 1 });
-        let batch = format::BatchHead { first: 1, ..Default::default() }.empty_batch(head.place(PAGE_BYTES));
+            (Disk::small(), Head { log: 1, segment: u64::from(missing) + 1, generation: 1 });
+        let batch = format::BatchHead { first: 1, ..Default::default() }
+            .empty_batch(head.place(GEOMETRY, PAGE_BYTES));
         disk.obey(&Task::Make { slot: 0 });
         disk.obey(&Task::Write { slot: 0, at: 0, bytes: [head.encode(), batch].concat() });
         assert_eq!(Mending::plan(&mut disk, 1).is_ok(), is_mended);
@@ -176,7 +177,7 @@ fn the_scrub_keeps_its_rate_and_takes_no_reused_slot_for_damage() {
     for step in 0..200 {
         let mut read_bytes = 0;
         // The log moves on between the choice of a slot and the read.
-        let log = Log::new(0, 0);
+        let log = Log::with_geometry(GEOMETRY, 0, 0);
         std::mem::swap(&mut *log.extent.lock(), &mut *node.log.extent.lock());
         let done = scrubber.step(&log, 2, &mut |slot, at, bytes| {
             for second in seconds.by_ref().take(if step % 70 == 5 { 200 } else { 1 }) {
@@ -188,7 +189,7 @@ fn the_scrub_keeps_its_rate_and_takes_no_reused_slot_for_damage() {
             disk.read_at(slot, at, bytes)
         });
         std::mem::swap(&mut *log.extent.lock(), &mut *node.log.extent.lock());
-        assert!(done.found.is_none() && read_bytes <= SCRUB_READ_BYTES, "{done:?}");
+        assert!(done.found.is_none() && read_bytes <= GEOMETRY.scrub_read_bytes(), "{done:?}");
         assert!(Duration::from_secs(read_bytes as u64) / (2 << 20) <= done.pause);
     }
     assert!(600 < seconds.start);

@@ -3,12 +3,14 @@
 //! Compaction must copy an epoch before it can free it. Writes therefore wait only for a compaction that is due, and the
 //! live data may not grow into the room for that copy.
 
-use super::{EPOCH_SHARE, Pressure, SEGMENT_BYTES, SPARE_SHARE, SPARE_SLOTS, Writer};
+use super::{EPOCH_SHARE, Geometry, Pressure, SPARE_SHARE, SPARE_SLOTS, Writer};
 
-/// The room that writes leave beyond the copy of the oldest epoch, for those that are still in the buffer.
-const MARGIN_BYTES: usize = SEGMENT_BYTES / 4;
-/// Without that room, writes may still add this much garbage between two passes. Only deletes can make more room.
-const SMALL_STEP_BYTES: usize = SEGMENT_BYTES / 32;
+/// The room that writes leave beyond the copy of the oldest epoch, for those that are still in the buffer: one part in
+/// this many of a segment.
+const MARGIN_SHARE: usize = 4;
+/// Without that room, writes may still add garbage between two passes, up to one part in this many of a segment.
+/// Only deletes can make more room.
+const SMALL_STEP_SHARE: usize = 32;
 /// Padding makes a log longer than its live entries by up to one part in this many.
 const PADDING_SHARE: usize = 16;
 /// The partly used segments at both ends of a log, and that by which an epoch exceeds its share.
@@ -26,16 +28,17 @@ pub(super) struct Passes {
 impl Writer {
     /// With `values=memory`, the bytes of live entries at which new keys are refused if the log can have this much space.
     #[must_use]
-    pub fn capacity_bytes(disk_bytes: u64) -> u64 {
+    pub fn capacity_bytes(geometry: Geometry, disk_bytes: u64) -> u64 {
         let parts = (SPARE_SHARE * EPOCH_SHARE) as u64;
-        let usable = disk_bytes.saturating_sub(((SPARE_SLOTS + 1) * SEGMENT_BYTES) as u64);
+        let usable = disk_bytes.saturating_sub(((SPARE_SLOTS + 1) * geometry.segment_bytes()) as u64);
         // A new log asks for its spare slots when half a segment is written.
-        (usable / (parts + (SPARE_SHARE + EPOCH_SHARE) as u64) * parts).max(SEGMENT_BYTES as u64 / 2)
+        (usable / (parts + (SPARE_SHARE + EPOCH_SHARE) as u64) * parts)
+            .max(geometry.segment_bytes() as u64 / 2)
     }
 
     /// The free slots that the copy of an epoch needs. In a log that has only grown, the oldest epoch is the shortest.
     pub(super) fn slots_for_an_epoch(&self) -> usize {
-        let longest = self.standing_bytes / EPOCH_SHARE / SEGMENT_BYTES;
+        let longest = self.standing_bytes / EPOCH_SHARE / self.segment_bytes();
         self.oldest_segments().max(if inject!(self, full_logs_keep_no_room) { 0 } else { longest })
     }
 
@@ -65,13 +68,14 @@ impl Writer {
             self.passes = Passes::default();
             return;
         }
-        let used_bytes = self.segments.len().saturating_sub(1) * SEGMENT_BYTES + self.at;
+        let used_bytes = self.segments.len().saturating_sub(1) * self.segment_bytes() + self.at;
         let garbage_bytes = used_bytes.saturating_sub(self.standing_bytes);
         let has_ended = self.passes.until.take_if(|until| *until <= self.first).is_some();
         if has_ended || garbage_bytes < self.passes.garbage_bytes {
             self.passes.garbage_bytes = garbage_bytes;
         }
-        let step_bytes = if self.has_room_for_a_copy() { MARGIN_BYTES } else { SMALL_STEP_BYTES };
+        let step_bytes =
+            self.segment_bytes() / if self.has_room_for_a_copy() { MARGIN_SHARE } else { SMALL_STEP_SHARE };
         if self.passes.garbage_bytes + step_bytes < garbage_bytes && !self.is_releasing() {
             self.passes.until = self.passes.until.or(Some(self.newest()));
         }
@@ -82,8 +86,8 @@ impl Writer {
     pub(super) fn is_exhausted(&self) -> bool {
         let live = self.standing_bytes;
         let reserve = match self.space {
-            Some(space) => space.reserve_slots(self.made as usize) * SEGMENT_BYTES,
-            None => live / EPOCH_SHARE + live / PADDING_SHARE + OPEN_SEGMENTS * SEGMENT_BYTES,
+            Some(space) => space.reserve_slots(self.made as usize) * self.segment_bytes(),
+            None => live / EPOCH_SHARE + live / PADDING_SHARE + OPEN_SEGMENTS * self.segment_bytes(),
         };
         // A little data can be copied within a few slots.
         self.refused_at.is_some()
@@ -92,7 +96,8 @@ impl Writer {
     }
 
     fn has_room_for_a_copy(&self) -> bool {
-        let copy_bytes = (self.oldest_segments() * SEGMENT_BYTES).min(self.standing_bytes);
-        copy_bytes + MARGIN_BYTES < (self.free.len() + 1) * SEGMENT_BYTES - self.at
+        let copy_bytes = (self.oldest_segments() * self.segment_bytes()).min(self.standing_bytes);
+        copy_bytes + self.segment_bytes() / MARGIN_SHARE
+            < (self.free.len() + 1) * self.segment_bytes() - self.at
     }
 }

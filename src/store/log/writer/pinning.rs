@@ -17,7 +17,13 @@ impl Writer {
                 && (offset <= self.written || inject!(self, pins_skip_buffered_entries))
             {
                 let slots = self.segments.iter().copied().collect();
-                pin.state = State::Held(Arc::new(PinnedLog::new(self.log, self.first, slots, self.at)));
+                pin.state = State::Held(Arc::new(PinnedLog::new(
+                    self.geometry,
+                    self.log,
+                    self.first,
+                    slots,
+                    self.at,
+                )));
             }
             now.since(*pin.idle_since.get_or_insert(now)) < PIN_IDLE_MAX
         });
@@ -46,8 +52,8 @@ impl Writer {
     }
 
     /// Injects those of a simulated node's bugs that concern pins.
-    #[cfg(test)]
-    pub(crate) fn with_pin_bugs(mut self, bugs: crate::inject::Bugs) -> Self {
+    #[must_use]
+    pub fn with_pin_bugs(mut self, bugs: crate::inject::Bugs) -> Self {
         self.bugs.pinned_slots_are_reused = bugs.pinned_slots_are_reused;
         self.bugs.pins_ignore_full_disks = bugs.pins_ignore_full_disks;
         self.bugs.pins_skip_buffered_entries = bugs.pins_skip_buffered_entries;

@@ -4,7 +4,7 @@
 //! Slots are numbered without gaps, so only the last one can be deleted. New segments take the lowest free slot, and
 //! after a large delete compaction runs until the high slots are free.
 
-use super::{LOG_BYTES_MIN, LOG_SHARE, Log, SEGMENT_BYTES, Task, Then, Writer};
+use super::{LOG_SHARE, Log, Task, Then, Writer};
 use crate::log::{PinnedLog, Pressure, Space};
 use crate::time::Instant;
 
@@ -25,15 +25,16 @@ impl Writer {
         let is_urgent = self.is_compaction_urgent();
         // Entries also record requests, which a restarted node must recognise within the reply window.
         let is_old = self.times.keep_for <= now.since(*self.closed_at.front()?) || self.is_hurried();
-        let is_long = self.bytes_max(&space) < self.segments.len() * SEGMENT_BYTES;
+        let is_long = self.bytes_max(&space) < self.segments.len() * self.segment_bytes();
         let is_due = (is_urgent && (is_old || !self.never_compacts_early))
             || (is_old
                 && (is_long
                     || self.first <= self.rewritten
                     || self.has_damage_from(self.first)
                     || self.segments.iter().any(self.must_vacate())));
-        (is_due && self.release.is_none())
-            .then(|| PinnedLog::new(self.log, self.first, vec![self.segments[0]], SEGMENT_BYTES))
+        (is_due && self.release.is_none()).then(|| {
+            PinnedLog::new(self.geometry, self.log, self.first, vec![self.segments[0]], self.segment_bytes())
+        })
     }
 
     /// No live record has its last entry in the oldest segment any more.
@@ -106,23 +107,24 @@ impl Writer {
 
     fn has_garbage(&self) -> bool {
         let live = self.standing_bytes;
-        let is_padded = 2 + (live + live / 8).div_ceil(SEGMENT_BYTES) < self.segments.len();
-        is_padded || live + live / GARBAGE_SHARE + SEGMENT_BYTES / 2 < self.filled.iter().sum()
+        let is_padded = 2 + (live + live / 8).div_ceil(self.segment_bytes()) < self.segments.len();
+        is_padded || live + live / GARBAGE_SHARE + self.segment_bytes() / 2 < self.filled.iter().sum()
     }
 
     /// The length at which compaction starts. It leaves room for the writes that arrive while it copies a long run of
     /// live records.
     fn bytes_max(&self, space: &Space) -> usize {
         let live = self.standing_bytes;
-        let usable = space.usable_slots().map_or(usize::MAX / 4, |slots| slots * SEGMENT_BYTES);
-        let within_limit = live + (usable.saturating_sub(live) / 4 * 3).max(live / 8 + 2 * SEGMENT_BYTES);
-        LOG_BYTES_MIN.max(LOG_SHARE * live).min(within_limit)
+        let usable = space.usable_slots().map_or(usize::MAX / 4, |slots| slots * self.segment_bytes());
+        let within_limit =
+            live + (usable.saturating_sub(live) / 4 * 3).max(live / 8 + 2 * self.segment_bytes());
+        self.geometry.log_bytes_min().max(LOG_SHARE * live).min(within_limit)
     }
 
     /// Whether a segment should leave a slot, because the slot keeps the directory far too large.
     fn must_vacate(&self) -> impl Fn(&u32) -> bool + use<> {
         let space = self.space.expect("only called with values on disk");
-        let needed = self.segments.len().max(self.bytes_max(&space) / SEGMENT_BYTES);
+        let needed = self.segments.len().max(self.bytes_max(&space) / self.segment_bytes());
         let kept = needed + slack(needed);
         let allowed = space.slots_max().filter(|slots| self.segments.len() + self.withheld.len() < *slots);
         let kept = kept.min(allowed.unwrap_or(kept));

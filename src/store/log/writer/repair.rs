@@ -5,7 +5,7 @@
 
 use super::{ASK_AGAIN, Log, Task, Then, Writer, may_begin};
 use crate::log::Integrity;
-use crate::log::format::{PAGE_BYTES, RENEWED_MAGIC, SEGMENT_BYTES};
+use crate::log::format::{PAGE_BYTES, RENEWED_MAGIC};
 use crate::time::Instant;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -65,8 +65,8 @@ impl Writer {
     /// Whether compaction has yet to free a damaged segment, and the disk has room for that.
     pub(super) fn must_pass_damage(&self) -> bool {
         let has_room = || {
-            let moved_bytes = self.standing_bytes.min(self.oldest_segments() * SEGMENT_BYTES);
-            moved_bytes + moved_bytes / PADDING_SHARE + self.at < (self.free.len() + 1) * SEGMENT_BYTES
+            let moved_bytes = self.standing_bytes.min(self.oldest_segments() * self.segment_bytes());
+            moved_bytes + moved_bytes / PADDING_SHARE + self.at < (self.free.len() + 1) * self.segment_bytes()
         };
         self.has_damage_from(self.first) && (self.refused_at.is_none() || has_room())
     }

@@ -1,7 +1,7 @@
 //! Damage to the log files of a simulated disk, and what the server's shell does about it.
 
 use super::{Disk, ZEROS};
-use crate::log::{Mending, PAGE_BYTES, Page, SEGMENT_BYTES, Slots};
+use crate::log::{Mending, PAGE_BYTES, Page, Slots};
 use violet_link::Rng;
 
 /// An offset in a page that is past a batch's header, and within even the shortest entry.
@@ -96,8 +96,8 @@ impl Disk {
     /// # Panics
     /// Never: a simulated slot can always be read.
     pub fn replace(&mut self, mending: &Mending, slot: u32) {
-        let mut bytes = Vec::new();
-        mending.over(self).read(slot, SEGMENT_BYTES, &mut bytes).expect("reads do not fail");
+        let (length, mut bytes) = (self.geometry.segment_bytes(), Vec::new());
+        mending.over(self).read(slot, length, &mut bytes).expect("reads do not fail");
         self.erase(slot);
         self.slots = self.slots.max(slot + 1);
         let pages =

@@ -23,7 +23,7 @@ fn run(plane: &mut DiskPlane, disk: &mut Disk, now: Instant) {
 
 /// A directory with 13 MB of items, of which all but 100 expire after 10 s.
 fn filled() -> Disk {
-    let mut disk = Disk::default();
+    let mut disk = Disk::small();
     let (node, mut plane) = start_with(&config(64), &mut disk, at(0)).unwrap();
     node.replica.raise_floor(1);
     for number in 0..KEYS {

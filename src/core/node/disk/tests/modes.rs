@@ -18,7 +18,7 @@ fn flush(plane: &mut DiskPlane, disk: &mut Disk) {
 
 /// A directory with 13 MB of values.
 fn filled(values: Values) -> (Disk, Arc<Node>, DiskPlane) {
-    let mut disk = Disk::default();
+    let mut disk = Disk::small();
     let (node, mut plane) = start_with(&config(values, 64, 0), &mut disk, NOW).expect("a new log");
     assert!((0..KEYS).all(|number| write(&node, number, 1, Some(&[number as u8; 9_000]), |_| true)));
     flush(&mut plane, &mut disk);

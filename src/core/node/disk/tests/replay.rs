@@ -23,7 +23,7 @@ fn config(partitions_log2: u8) -> Config {
 
 /// A log of writes, deletes, dropped records and dropped partitions, with 256 partitions.
 fn random_log() -> Disk {
-    let (mut disk, now, mut random) = (Disk::default(), Instant::ZERO, StdRng::seed_from_u64(1));
+    let (mut disk, now, mut random) = (Disk::small(), Instant::ZERO, StdRng::seed_from_u64(1));
     let (node, mut plane) = start_with(&config(8), &mut disk, now).expect("a new log");
     for time in 1..=50_000_u64 {
         // A few hot keys change many times per window.

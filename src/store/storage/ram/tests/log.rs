@@ -3,7 +3,7 @@
 use super::model::{Step, apply, step};
 use super::*;
 use crate::log::{Entry, Slots, Times, Writer, load};
-use crate::sim::disk::Disk;
+use crate::simulated::disk::Disk;
 use crate::time::{Duration, Instant};
 
 const TIMES: Times = Times { flush_after: Duration::from_millis(1), keep_for: Duration::ZERO };
@@ -15,7 +15,7 @@ fn engine_with(log: &Arc<Log>) -> Ram {
 
 /// An engine that holds what the log has, and the log's writer.
 pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer) {
-    let log = Arc::new(Log::new(1 << 20, 6));
+    let log = Arc::new(Log::with_geometry(disk.geometry(), 1 << 20, 6));
     let engine = engine_with(&log);
     let apply = |entry: &Entry<'_>| match *entry {
         Entry::Record { key, version, value, form, request } => {
@@ -65,7 +65,7 @@ proptest! {
     fn what_is_read_back_is_what_stood(
         lives in proptest::collection::vec((proptest::collection::vec(step(), 0..60), any::<bool>()), 1..4),
     ) {
-        let mut disk = Disk::default();
+        let mut disk = Disk::small();
         let mut now = Instant::ZERO;
         let (mut engine, mut log, mut writer) = restored(&mut disk, now);
         for (steps, compacts) in &lives {
@@ -86,7 +86,7 @@ proptest! {
 
 #[test]
 fn compaction_visits_each_record_once() {
-    let (engine, log, _) = restored(&mut Disk::default(), Instant::ZERO);
+    let (engine, log, _) = restored(&mut Disk::small(), Instant::ZERO);
     numbers_of(0, 20_000).for_each(|number| assert_ne!(put(&engine, number, 1, b"x"), Written::NoSpace));
     let written = log.end();
     // The records stay in the current epoch, so a rescan would append them again.
@@ -96,7 +96,7 @@ fn compaction_visits_each_record_once() {
 
 #[test]
 fn gc_waits_for_a_slow_disk() {
-    let (mut disk, now) = (Disk::default(), Instant::ZERO);
+    let (mut disk, now) = (Disk::small(), Instant::ZERO);
     let (engine, log, mut writer) = restored(&mut disk, now);
     agree_on_all(&engine, 1);
     (0..12_000).for_each(|number| assert_ne!(remove(&engine, number, 1), Written::NoSpace));
@@ -109,7 +109,7 @@ fn gc_waits_for_a_slow_disk() {
 
 #[test]
 fn on_a_full_disk_gc_yields_only_to_compaction() {
-    let (mut disk, now) = (Disk::with_slots(1), Instant::ZERO);
+    let (mut disk, now) = (Disk::small().with_slots(1), Instant::ZERO);
     let (engine, log, mut writer) = restored(&mut disk, now);
     agree_on_all(&engine, 1);
     remove(&engine, 0, 1);

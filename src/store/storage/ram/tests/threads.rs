@@ -2,7 +2,7 @@
 
 use super::log::{restored, write_all};
 use super::*;
-use crate::sim::disk::Disk;
+use crate::simulated::disk::Disk;
 use crate::time::Instant;
 use violet_link::Rng;
 
@@ -54,7 +54,7 @@ fn concurrent_writes_at_the_memory_limit_corrupt_and_leak_nothing() {
 
 #[test]
 fn the_log_of_concurrent_writes_replays_to_the_same_state() {
-    let (mut disk, now) = (Disk::default(), Instant::ZERO);
+    let (mut disk, now) = (Disk::small(), Instant::ZERO);
     let (engine, log, mut writer) = restored(&mut disk, now);
     stress(&engine, 500, 400, || write_all(&log, &mut writer, &mut disk, now));
     assert_eq!(log.written(), log.end());

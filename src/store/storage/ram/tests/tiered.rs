@@ -1,11 +1,11 @@
 //! The engine of `values=disk` against the plain one, and its memory limit.
 
 use super::*;
-use crate::log::{Location, Space};
+use crate::log::{Geometry, Location, Space};
 
 fn tiered(bytes: usize) -> (Tiered, Arc<Budget>) {
     let (ram, budget) = engine(bytes);
-    (Tiered::new(ram, Space::new(0, 0)), budget)
+    (Tiered::new(ram, Space::new(Geometry::STANDARD, 0, 0)), budget)
 }
 
 /// Writes a record, and reports its entry as written at a location that stands for the time.
@@ -51,7 +51,7 @@ fn values_that_are_read_outlast_those_that_are_only_written() {
 fn the_cache_yields_to_other_users_of_the_budget() {
     let budget = Arc::new(Budget::new(16 * CHUNK_BYTES));
     let ram = Ram::new(Chunks::new(Arc::clone(&budget), CHUNK_BYTES, false), 1, None);
-    let engine = Tiered::new(ram, Space::new(0, 0));
+    let engine = Tiered::new(ram, Space::new(Geometry::STANDARD, 0, 0));
     (0..5_000).for_each(|number| _ = write(&engine, number, 1, Some(&[1; 9_000])));
     for _ in 0..8 {
         assert!(budget.take(CHUNK_BYTES / 2, 0));

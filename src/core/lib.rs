@@ -1,0 +1,17 @@
+//! A node as a state machine: membership, replication, the request path and the control plane.
+//!
+//! It does no I/O. Time comes in as `now`, and packets leave by the [`outbox`]. See "Crates" in docs/contributing.md.
+
+#[macro_use]
+extern crate violet_base;
+
+pub mod cluster;
+pub mod control;
+pub mod memcached;
+pub mod node;
+pub mod outbox;
+pub mod replica;
+pub mod requests;
+
+use violet_base::{clock, config, events, ids, inject, limits, metrics, peer, time};
+use violet_store::{backup, log, storage};

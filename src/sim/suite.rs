@@ -1,0 +1,30 @@
+//! The tests that simulate whole clusters: `cargo test --test sim`. They link the same libraries as the `violet` binary.
+
+mod access_tests;
+mod apart_tests;
+mod backup_tests;
+mod bad_node_tests;
+mod cold_tests;
+mod damage_tests;
+mod disk_tests;
+mod feature_tests;
+mod item_tests;
+mod limit_tests;
+mod memcached_tests;
+mod retention_tests;
+mod script_tests;
+mod siblings_tests;
+mod snapshot_tests;
+mod stall_tests;
+mod state_tests;
+mod strict_tests;
+mod tests;
+
+use violet_base::{config, ids, metrics, peer, time};
+use violet_core::{memcached, node, outbox, replica, requests};
+use violet_sim::{self as sim, *};
+use violet_store::{log, storage};
+
+/// The node's allocator, which is also faster for the simulator.
+#[global_allocator]
+static ALLOCATOR: violet_base::allocator::Allocator = violet_base::allocator::Allocator;
