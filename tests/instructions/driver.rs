@@ -5,17 +5,17 @@
 
 use std::net::SocketAddr;
 
-use violet::config::Config;
-use violet::ids::OwnAddress;
-use violet::memcached::{Connection, Context, Options, Room, connection_of};
-use violet::metrics::Metric;
-use violet::outbox::{ColdRead, Datagram};
-use violet::sim::host::{Host, Plan, Plane, Process};
-use violet::sim::network::{Place, quiet};
-use violet::sim::world::World;
-use violet::sim::{Bugs, convergence};
-use violet::time::Instant;
+use violet_base::config::Config;
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
 use violet_client::Key;
+use violet_core::memcached::{Connection, Context, Options, Room, connection_of};
+use violet_core::outbox::{ColdRead, Datagram};
+use violet_sim::host::{Host, Plan, Plane, Process};
+use violet_sim::network::{Place, quiet};
+use violet_sim::world::World;
+use violet_sim::{Bugs, convergence};
 
 use crate::cluster::{BETWEEN, Row, SETTLE, TOLD_AFTER};
 

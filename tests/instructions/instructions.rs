@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 /// The allocator of the `violet` binary.
 #[global_allocator]
-static ALLOCATOR: violet::server::allocator::Allocator = violet::server::allocator::Allocator;
+static ALLOCATOR: violet_base::allocator::Allocator = violet_base::allocator::Allocator;
 
 /// Makes the program the workload.
 const WORK_FLAG: &str = "--work";
@@ -112,12 +112,15 @@ fn work(wanted: Wanted<'_>) {
 }
 
 fn compare() -> Result<(), String> {
+    if violet_base::inject::IS_ENABLED && !cfg!(debug_assertions) {
+        return Err("this build has bug injection, unlike a release; run make instructions".into());
+    }
     let Some(machine) = callgrind::machine()? else {
         println!("instructions: skipped, because there is no valgrind");
         return Ok(());
     };
     let rows = callgrind::count("", None)?;
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(book::NAME);
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(book::NAME);
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         let text = book::write(&machine, &rows);
         std::fs::write(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;

@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use violet::cluster::layout::{Layout, Layouts};
-use violet::cluster::placement::suggested_partitions_log2;
-use violet::cluster::{ClusterView, Member, MemberState};
-use violet::ids::MemberId;
+use violet_base::ids::MemberId;
 use violet_client::Key;
+use violet_core::cluster::layout::{Layout, Layouts};
+use violet_core::cluster::placement::suggested_partitions_log2;
+use violet_core::cluster::{ClusterView, Member, MemberState};
 
 use crate::paths::key_of;
 

@@ -3,7 +3,7 @@
 //! A round sends one request for each of 16 keys to their coordinator. Every reply is checked, and so is the stored value
 //! after the last round.
 
-use violet::metrics::Metric;
+use violet_base::metrics::Metric;
 use violet_client::wire::batch::{self, Batch};
 use violet_client::wire::item::{Command, Reply, Verb};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value, wire};

@@ -6,13 +6,13 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use violet::cluster::placement::{PartitionTable, suggested_partitions_log2};
-use violet::ids::Version;
-use violet::storage::chunks::Chunks;
-use violet::storage::ram::Ram;
-use violet::storage::{Budget, Engine, Record};
+use violet_base::ids::Version;
 use violet_client::wire::{self, Accept};
 use violet_client::{Format, Key, MessageId, Operation, Request, Response, Status, Value};
+use violet_core::cluster::placement::{PartitionTable, suggested_partitions_log2};
+use violet_store::storage::chunks::Chunks;
+use violet_store::storage::ram::Ram;
+use violet_store::storage::{Budget, Engine, Record};
 
 use crate::Wanted;
 

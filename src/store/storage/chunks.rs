@@ -87,7 +87,10 @@ impl Chunks {
 /// Linux sees to that itself since 6.7. Before, a mapping begins where the last one ends, or fills a gap; so what is
 /// too much is filled first. Other threads map memory as well, so this may fail; then the memory is as good, only
 /// slower.
-fn map_aligned(bytes: usize) -> io::Result<MmapMut> {
+///
+/// # Errors
+/// The kernel has no memory.
+pub fn map_aligned(bytes: usize) -> io::Result<MmapMut> {
     const TRIES: usize = 16;
     let mut fillers = Vec::new();
     let mut memory = MmapMut::map_anon(bytes)?;
@@ -103,23 +106,6 @@ fn map_aligned(bytes: usize) -> io::Result<MmapMut> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn memory_for_large_pages_begins_where_they_do() {
-        // Half a large page, which no kernel aligns by itself.
-        const BYTES: usize = CHUNK_BYTES / 2;
-        let are_aligned = |_: u32| {
-            let _odd = MmapMut::map_anon(12_288).expect("memory");
-            let all: Vec<MmapMut> = (0..8).map(|_| map_aligned(BYTES).expect("memory")).collect();
-            all.iter().all(|memory| memory.as_ptr().addr().is_multiple_of(BYTES))
-        };
-        // Other tests map memory meanwhile, some of them for seconds.
-        let is_aligned_soon = |attempt: u32| {
-            std::thread::sleep(std::time::Duration::from_millis(u64::from(attempt / 100)));
-            are_aligned(attempt)
-        };
-        assert!((0..2_000).any(is_aligned_soon));
-    }
 
     #[test]
     fn chunks_leave_something_to_others() {
